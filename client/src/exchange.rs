@@ -2,10 +2,11 @@
 //! arrived.
 //!
 //! An [`Exchange`] takes its connections from [`Connect`], and its time and tasks from an [`Env`]. It never
-//! sends a request twice.
+//! sends a request again that a node may have carried out.
 
 mod connect;
 mod liveness;
+pub(crate) mod order;
 mod runtime;
 #[cfg(test)]
 mod tests;

@@ -78,6 +78,9 @@ pub mod shared {
     pub mod attempts {
         pub use crate::attempts::*;
     }
+    pub mod order {
+        pub use crate::exchange::order::*;
+    }
     pub mod values {
         pub use crate::values::*;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use hyper::body::Incoming;
-use openraft_client::api::WITHIN_HEADER;
+use openraft_client::api::{APP_PATH, PREFIX, WITHIN_HEADER};
 use openraft_client::exchange::{self, Connections, Exchange, NoAnswer, Request, env_of_caller};
 use openraft_node::HumanTime;
 use openraft_node::adapters::Env;
@@ -57,6 +57,11 @@ impl Call {
     pub fn body(mut self, body: Bytes) -> Self {
         self.body = body;
         self
+    }
+
+    /// Whether it asks an admin route to change something.
+    fn is_order(&self) -> bool {
+        !self.method.is_safe() && self.path.starts_with(PREFIX) && !self.path.starts_with(APP_PATH)
     }
 
     fn request(&self) -> Request {
@@ -135,7 +140,7 @@ impl Http {
 
     /// Sends `call` to `target` (`host:port`) and reads the whole answer, all within `within`.
     pub async fn call(&self, target: &str, call: &Call, within: Duration) -> Result<Answer, HttpError> {
-        self.ask(target, call.request(), within).await
+        self.ask(target, call, call.request(), within).await
     }
 
     /// Like [`call`](Self::call), and tells the node the time, so that it says before the end what it waits
@@ -147,11 +152,22 @@ impl Http {
         within: Duration,
     ) -> Result<Answer, HttpError> {
         let milliseconds = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-        self.ask(target, call.request().header(WITHIN_HEADER, milliseconds.into()), within).await
+        self.ask(target, call, call.request().header(WITHIN_HEADER, milliseconds.into()), within).await
     }
 
-    async fn ask(&self, target: &str, request: Request, within: Duration) -> Result<Answer, HttpError> {
-        match self.exchange.ask(target, request, within).await {
+    /// The node does not begin an operator's order after `within`, however late it gets it.
+    async fn ask(
+        &self,
+        target: &str,
+        call: &Call,
+        request: Request,
+        within: Duration,
+    ) -> Result<Answer, HttpError> {
+        let answer = match call.is_order() {
+            true => self.exchange.order(target, request, within, Duration::ZERO).await,
+            false => self.exchange.ask(target, request, within).await,
+        };
+        match answer {
             Ok(exchange::Answer { status, headers, body, .. }) => Ok(Answer { status, headers, body }),
             Err(error) => Err(HttpError::of(target, error)),
         }

@@ -201,8 +201,9 @@ pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, with
     }
     // A node that has joined meanwhile was not asked.
     let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
-    let left = within.saturating_sub(host.env.now().since(begun));
-    match host.env.timeout(left, raft.raise_app_version(to, unchanged)).await {
+    match crate::http::deadline::before(&host.env, begun + within, raft.raise_app_version(to, unchanged))
+        .await
+    {
         Ok(Err(CallError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
             Outcome::NotTaken(changed.to_string())
         }

@@ -3,14 +3,30 @@
 //!
 //! The deadline belongs to the future of the request. So it holds in the application's routes too, but not in
 //! tasks that they start.
+//!
+//! A time counts from the arrival of the request, which may be late. So the caller of an operator's order also
+//! states its end on this node's clock (`client/src/exchange/order.rs`), and the order is not begun after that.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Weak;
+use std::task::Poll;
 use std::time::Duration;
 
-use hyper::HeaderMap;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{HeaderMap, Response, StatusCode};
 use openraft_adapters::Env;
-use openraft_client::api::WITHIN_HEADER;
+use openraft_client::api::{Code, WITHIN_HEADER};
+use openraft_client::shared::order::{ASKS_FOR_CLOCK, CLOCK_HEADER, Moment, UNTIL_HEADER};
 use openraft_engine::Timestamp;
 use tokio::task::futures::TaskLocalFuture;
+
+use super::answers::refusal;
+use crate::host::replica::Replica;
+
+/// Why an order is not begun.
+pub(crate) const TIME_IS_OVER: &str = "the time of the order was over before it could begin";
 
 /// How long before the client's deadline the node answers: a tenth of the time, and at most this.
 const MAX_MARGIN: Duration = Duration::from_millis(500);
@@ -28,9 +44,53 @@ pub(crate) struct Deadline {
 /// The future of a request, with the deadline of its client.
 pub(crate) type InTime<F> = TaskLocalFuture<Option<Deadline>, F>;
 
+/// Why a request is answered at once, and not carried out.
+pub(crate) enum NotNow {
+    /// Its caller has asked for this moment.
+    Clock(Moment),
+    /// Its caller has given up.
+    Late,
+}
+
+impl NotNow {
+    pub(crate) fn answer(self) -> Response<Full<Bytes>> {
+        let Self::Clock(now) = self else { return refusal(Code::NotProposed, TIME_IS_OVER) };
+        let mut answer =
+            refusal(Code::NotProposed, "send the order again, with its end on this node's clock");
+        *answer.status_mut() = StatusCode::PRECONDITION_REQUIRED;
+        answer.headers_mut().insert(CLOCK_HEADER, now.to_header());
+        answer
+    }
+}
+
 impl Deadline {
-    /// The deadline that a request states, which has just arrived.
-    pub(crate) fn of(headers: &HeaderMap, env: &Env) -> Option<Self> {
+    /// The deadline of a request that has just arrived at `node`.
+    pub(crate) fn of_request(
+        headers: &HeaderMap,
+        env: &Env,
+        node: &Weak<Replica>,
+    ) -> Result<Option<Self>, NotNow> {
+        let stated = Self::of(headers, env);
+        let Some((until, node)) = headers.get(UNTIL_HEADER).and_then(|until| Some((until, node.upgrade()?)))
+        else {
+            return Ok(stated);
+        };
+        let now = Moment::new(node.raft.replica().store_id, env.now().since(node.host.started));
+        if until == ASKS_FOR_CLOCK {
+            return Err(NotNow::Clock(now));
+        }
+        match Moment::of(until).filter(|until| until.store_id == now.store_id) {
+            None => Ok(stated),
+            Some(until) if until.uptime <= now.uptime => Err(NotNow::Late),
+            Some(until) => {
+                let at = node.host.started + until.uptime;
+                Ok(Some(Self { env: env.clone(), at: stated.map_or(at, |stated| stated.at.min(at)) }))
+            }
+        }
+    }
+
+    /// The deadline by the time that a request states, which has just arrived.
+    fn of(headers: &HeaderMap, env: &Env) -> Option<Self> {
         let within = Duration::from_millis(headers.get(WITHIN_HEADER)?.to_str().ok()?.parse().ok()?);
         Some(Self { env: env.clone(), at: env.now() + (within - MAX_MARGIN.min(within / 10)) })
     }
@@ -44,9 +104,34 @@ pub(crate) fn in_time<F: Future>(deadline: Option<Deadline>, request: F) -> InTi
 /// The time for a call whose own limit is `limit_ms`. It is less if the call is made for a client that waits
 /// less.
 pub(crate) fn time_for(limit_ms: u64) -> Duration {
+    left_of(Duration::from_millis(limit_ms))
+}
+
+/// Like [`time_for`].
+pub(crate) fn left_of(limit: Duration) -> Duration {
     let left =
         DEADLINE.try_with(|deadline| deadline.as_ref().map(|Deadline { env, at }| at.since(env.now())));
-    left.ok().flatten().unwrap_or(Duration::MAX).min(Duration::from_millis(limit_ms))
+    left.ok().flatten().unwrap_or(Duration::MAX).min(limit)
+}
+
+/// Lets `work` have a deadline `limit` from now, unless it has an earlier one.
+pub(crate) fn at_most<F: Future>(env: &Env, limit: Duration, work: F) -> InTime<F> {
+    let now = env.now();
+    in_time(Some(Deadline { env: env.clone(), at: now + left_of(limit) }), work)
+}
+
+/// The time is over.
+pub(crate) struct Over;
+
+/// Like [`Env::timeout`], but `work` takes no step at `end` or later. A timeout gives it one more, however long
+/// the process was paused.
+pub(crate) async fn before<T>(env: &Env, end: Timestamp, work: impl Future<Output = T>) -> Result<T, Over> {
+    let mut work = pin!(work);
+    let in_time = poll_fn(|context| match env.now() < end {
+        true => work.as_mut().poll(context).map(Ok),
+        false => Poll::Ready(Err(Over)),
+    });
+    env.timeout(end.since(env.now()), in_time).await.unwrap_or(Err(Over))
 }
 
 #[cfg(test)]

@@ -95,6 +95,16 @@ impl Service<Request<Incoming>> for NodeService {
             Err(denied) => return own_answer(self.refuse(denied, request)),
         };
         request.extensions_mut().insert(caller.clone());
+        let deadline = match Deadline::of_request(request.headers(), &self.gate.env, &self.node) {
+            Ok(deadline) => deadline,
+            Err(not_now) => {
+                let gate = self.gate.clone();
+                return own_answer(
+                    async move { gate.read_rest(request.into_body()).map(|()| not_now.answer()).await }
+                        .boxed(),
+                );
+            }
+        };
         // The other routes are behind checks of their own.
         let needed = match request.uri().path() {
             path if FOR_NODES.contains(&path) => Some(Role::Node),
@@ -103,13 +113,14 @@ impl Service<Request<Incoming>> for NodeService {
         if let Some(Err(denied)) = needed.map(|needed| self.gate.permit(&request, needed)) {
             own_answer(self.refuse(denied, request))
         } else if request.uri().path() == ORDER_PATH {
-            own_answer(take_order(self.node.clone(), self.gate.largest, caller, request).boxed())
+            own_answer(
+                in_time(deadline, take_order(self.node.clone(), self.gate.largest, caller, request)).boxed(),
+            )
         } else if needed == Some(Role::Node) {
             own_answer(answer_member(self.node.clone(), request).boxed())
         } else {
             #[cfg(feature = "routes")]
             let may_lead_to_page = super::page::is_root_in_a_browser(&request);
-            let deadline = Deadline::of(request.headers(), &self.gate.env);
             let answer = at_address(caller.is_at_address_for_peers(), self.rest.call(request));
             #[cfg(feature = "routes")]
             if may_lead_to_page {

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft_client::{Consistency, WriteError};
-use openraft_engine::{BasicNode, MembershipChange, Timestamp};
+use openraft_engine::{BasicNode, MembershipChange};
 use tokio::sync::MutexGuard;
 
 use super::census::{CENSUS_WITHIN, Census};
 use super::sets::named;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
+use crate::http::deadline::{self, InTime};
 use crate::order::message::{Changed, Order, VoterCheck, removal};
 
 /// The removal of a node from its cluster, and which checks it skips. For
@@ -76,18 +77,22 @@ impl Replica {
             if !may_remove(&change) || self.group().is_some() {
                 return self.order(Order::change(change, check)).await;
             }
-            let (_turn, end) = (self.turn_to_remove().await, self.end_of_a_write());
-            loop {
-                let census = self.census(None, CENSUS_WITHIN).await;
-                let leaving = leaving(&census, &change);
-                self.check_drained(&census, &leaving).map_err(|reason| WriteError::Refused { reason })?;
-                check_groups(&census, &leaving)?;
-                if let Changed::Done(index) =
-                    self.change_as_found(&census, change.clone(), check, end).await?
-                {
-                    return Ok(index);
+            let _turn = self.turn_to_remove().await;
+            let changing = async {
+                let mut is_repeated = false;
+                loop {
+                    let census = self.census(None, CENSUS_WITHIN).await;
+                    let leaving = leaving(&census, &change);
+                    self.check_drained(&census, &leaving).map_err(|reason| WriteError::Refused { reason })?;
+                    check_groups(&census, &leaving)?;
+                    let changed = self.change_as_found(&census, change.clone(), check).await;
+                    if let Changed::Done(index) = changed.map_err(|error| in_doubt_if(is_repeated, error))? {
+                        return Ok(index);
+                    }
+                    is_repeated = true;
                 }
-            }
+            };
+            self.while_a_census_holds(changing).await
         })
     }
 
@@ -103,19 +108,20 @@ impl Replica {
         turn
     }
 
-    /// When a write that begins now is given up.
-    pub(crate) fn end_of_a_write(&self) -> Timestamp {
-        self.host.env.now() + Duration::from_millis(self.host.config.write_timeout_ms)
+    /// Gives `work` the time for a census and a write. So no change begins by a census that is older, also if this
+    /// process is paused in between.
+    pub(crate) fn while_a_census_holds<F: Future>(&self, work: F) -> InTime<F> {
+        let limit = CENSUS_WITHIN + Duration::from_millis(self.host.config.write_timeout_ms);
+        deadline::at_most(&self.host.env, limit, work)
     }
 
     /// Changes the members if they are still those of `census`: another node may have removed one since. If
-    /// they are not, waits until this node knows that the other change is finished, or until `end`.
+    /// they are not, waits until this node knows that the other change is finished, or until the deadline.
     pub(crate) async fn change_as_found(
         &self,
         census: &Census,
         change: MembershipChange<u64, BasicNode>,
         check: VoterCheck,
-        end: Timestamp,
     ) -> Result<Changed, WriteError> {
         let is_understood = !census.answers.values().any(|node| node.of_an_earlier_release);
         let Some(membership) = census.membership.filter(|_| is_understood) else {
@@ -134,14 +140,22 @@ impl Replica {
                 && !stored.membership.is_joint()
         };
         let knows_others = async { self.raft.wait_for(has_changed).await.is_some() };
-        let in_time =
-            env.now() < end && env.timeout(end.since(env.now()), knows_others).await.unwrap_or(false);
-        if !in_time {
+        let end = env.now() + deadline::time_for(self.host.config.write_timeout_ms);
+        if !deadline::before(env, end, knows_others).await.unwrap_or(false) {
             // An earlier attempt of this order, whose answer was lost, may have made that change.
             let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
             return Err(WriteError::OutcomeUnknown { reason });
         }
         Ok(changed)
+    }
+}
+
+/// An order `is_repeated` if the members have changed since its census. An attempt of its own, whose answer was lost,
+/// may have changed them. So it must not say that nothing was written.
+pub(super) fn in_doubt_if(is_repeated: bool, error: WriteError) -> WriteError {
+    match error {
+        WriteError::NotWritten { reason } if is_repeated => WriteError::OutcomeUnknown { reason },
+        error => error,
     }
 }
 

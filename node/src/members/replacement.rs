@@ -7,19 +7,25 @@
 //!    deletes its data.
 //!
 //! Nothing is remembered between two calls. Each call finds out from a census which steps are left.
+//!
+//! The first step belongs to its caller, and is not begun once that has given up. If there is nothing to remove,
+//! the leader confirms the census instead. The other steps go on without the caller.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use openraft_client::shared::values;
 use openraft_client::{Consistency, WriteError};
-use openraft_engine::{ClusterId, StoreId};
+use openraft_engine::{ClusterId, MembershipChange, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::census::{CENSUS_WITHIN, Census, FoundGroup};
-use super::holdings::Holdings;
+use super::holdings::{HeldReplica, Holdings};
 use super::rejoin::{REJOIN_PATH, RejoinOrder, ReplacedNode};
+use super::removal::in_doubt_if;
 use super::sets::{is_quorum, named};
 use crate::builder::check;
 use crate::host::replica::Replica;
@@ -53,6 +59,14 @@ struct ReplacementPlan {
     replicas: Vec<OldReplica>,
 }
 
+/// What the leader has confirmed by the first step.
+struct Confirmed {
+    census: Census,
+    plan: ReplacementPlan,
+    /// That of the node.
+    address: Option<String>,
+}
+
 /// A replica that its group must remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct OldReplica {
@@ -61,9 +75,14 @@ struct OldReplica {
     store_id: StoreId,
 }
 
+/// The replica that knows the members of `group` best, of those on other nodes than `id`.
+fn witness<'a>(group: &FoundGroup<'a>, id: u64) -> Option<&'a HeldReplica> {
+    group.newest(|on, held| on != id && !held.stores.is_empty())
+}
+
 /// The store that `group` names for the node `id`, as the other nodes know it.
 fn named_store(group: &FoundGroup<'_>, id: u64) -> Option<StoreId> {
-    group.newest(|on, held| on != id && !held.stores.is_empty())?.stores.get(&id).copied()
+    witness(group, id)?.stores.get(&id).copied()
 }
 
 /// Decides what is left to do for the node `id`. An error is the reason to do nothing.
@@ -122,8 +141,8 @@ fn old_replicas(census: &Census, id: u64, takes_part: bool) -> Result<Vec<OldRep
         .filter(|group| group.has_member(id) && !census.planned.contains_key(&group.number))
     {
         let store_id = named_store(group, id);
-        // The group goes on, so what the node has destroyed was a twin.
-        let held = group.replicas.get(&id).filter(|held| held.info.role != "destroyed");
+        // A destroyed replica has neither store nor data. The group goes on, so that one was of a twin.
+        let held = group.replicas.get(&id).filter(|held| held.store_id.is_some() || held.has_data());
         let still_has = held.is_some_and(|held| match (held.store_id, store_id) {
             (Some(held), Some(named)) => held == named,
             _ => true,
@@ -164,35 +183,70 @@ impl Replica {
         if let Some(Err(error)) = address.map(|address| check::reachable("the node", address)) {
             return Err(WriteError::Refused { reason: error.to_string() });
         }
-        let (node, address) = (self.clone(), address.map(str::to_owned));
-        let replaced = self.host.detached("replacement", async move { node.replace(id, address).await });
-        replaced.await.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
+        let confirmed = self.remove_unless_sound(id, address.map(str::to_owned)).await?;
+        let node = self.clone();
+        let finishing = async move { node.finish_replacement(id, confirmed).await };
+        let replaced = self.host.detached("replacement", finishing).await;
+        replaced.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
     }
 
-    async fn replace(&self, id: u64, mut address: Option<String>) -> Result<Replacement, WriteError> {
-        let (turn, end) = (self.host.removing.lock().await, self.end_of_a_write());
-        let up_to_date = self.confirmed(Consistency::Linearizable).await;
-        let (census, plan) = loop {
-            let census = self.census(address.as_deref().map(|address| (id, address)), CENSUS_WITHIN).await;
-            if let Some(reason) = self.why_no_member() {
-                return Err(WriteError::NoMember { reason });
-            }
-            let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
-            up_to_date.as_ref().map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
-            address = census.members.get(&id).map(|(_, known)| known.clone()).or(address);
-            if !plan.remove {
-                break (census, plan);
-            }
-            if let Changed::Done(_) = self.change_as_found(&census, removal(id), VoterCheck::Ask, end).await?
-            {
-                tracing::info!(
-                    node = id,
-                    "a node was removed from the cluster, to come back with a new store"
-                );
-                break (census, plan);
-            }
-        };
-        drop(turn);
+    /// Takes the first step.
+    fn remove_unless_sound(
+        &self,
+        id: u64,
+        mut address: Option<String>,
+    ) -> BoxFuture<'_, Result<Confirmed, WriteError>> {
+        Box::pin(async move {
+            let _turn = self.host.removing.lock().await;
+            let up_to_date = self.confirmed(Consistency::Linearizable).await;
+            let deciding = async {
+                let mut is_repeated = false;
+                loop {
+                    let also = address.as_deref().map(|address| (id, address));
+                    let census = self.census(also, CENSUS_WITHIN).await;
+                    if let Some(reason) = self.why_no_member() {
+                        return Err(WriteError::NoMember { reason });
+                    }
+                    let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
+                    up_to_date
+                        .as_ref()
+                        .map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
+                    address = census.members.get(&id).map(|(_, known)| known.clone()).or(address.take());
+                    let is_confirmed = match plan.remove {
+                        true => self.remove_as_found(&census, id).await,
+                        false => self.is_final(&census).await,
+                    };
+                    if is_confirmed.map_err(|error| in_doubt_if(is_repeated, error))? {
+                        return Ok(Confirmed { census, plan, address: address.take() });
+                    }
+                    is_repeated |= plan.remove;
+                }
+            };
+            self.while_a_census_holds(deciding).await
+        })
+    }
+
+    /// Returns `false` if the members are no longer those of `census`.
+    async fn remove_as_found(&self, census: &Census, id: u64) -> Result<bool, WriteError> {
+        let is_done =
+            self.change_as_found(census, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
+        if is_done {
+            tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
+        }
+        Ok(is_done)
+    }
+
+    /// Whether the membership of `census` is the leader's, is committed and is not joint. It asks by a change that
+    /// changes nothing. The leader takes that only when no other change is under way, also none that still waits
+    /// for its voters, and answers when a majority has confirmed that it leads.
+    async fn is_final(&self, census: &Census) -> Result<bool, WriteError> {
+        let unchanged =
+            self.change_as_found(census, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
+        Ok(unchanged == Changed::Done(census.membership.map(|stated| stated.index)))
+    }
+
+    async fn finish_replacement(&self, id: u64, confirmed: Confirmed) -> Result<Replacement, WriteError> {
+        let Confirmed { census, plan, address } = confirmed;
         let node = match plan.tell.zip(address) {
             Some((store_id, address)) => self.tell_to_rejoin(&census, id, store_id, &address).await?,
             None if plan.takes_part => ReplacedNode::TakesPart,
@@ -238,11 +292,10 @@ impl Replica {
         mut left: Vec<OldReplica>,
     ) -> Result<(), WriteError> {
         let (env, patience) = (&self.host.env, Duration::from_millis(self.host.config.write_timeout_ms));
-        let order = postcard::to_stdvec(&Order::<()>::Change(removal(id))).unwrap_or_default();
         let mut end = env.now() + patience;
         while !left.is_empty() {
             let before = left.len();
-            left = self.ask_leaders(&census, id, left, &order).await;
+            left = self.ask_leaders(&census, id, left).await;
             if left.len() < before {
                 end = env.now() + patience;
             } else if env.now() >= end {
@@ -259,14 +312,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Sends `order` once for each replica that its group still names. Returns those that are left.
-    async fn ask_leaders(
-        &self,
-        census: &Census,
-        id: u64,
-        old: Vec<OldReplica>,
-        order: &[u8],
-    ) -> Vec<OldReplica> {
+    /// Orders the removal once for each replica that its group still names. Returns those that are left.
+    async fn ask_leaders(&self, census: &Census, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
         let groups = census.groups();
         let mut asked = Vec::new();
         for replica in old {
@@ -280,15 +327,27 @@ impl Replica {
             }
             let leader =
                 group.and_then(FoundGroup::leader).and_then(|to| Some((to, &census.members.get(&to)?.1)));
+            // A removal names only the node, and the census may be old when it arrives.
+            let knows_conditions = leader.is_some_and(|(to, _)| {
+                census.answers.get(&to).is_some_and(|node| !node.of_an_earlier_release)
+            });
+            let only_of = group.and_then(|group| witness(group, id)?.membership).filter(|_| knows_conditions);
             let ask = async move {
                 let Some((to, target)) = leader else { return Some(replica) };
+                let order: Order = match only_of {
+                    Some(membership) => Order::ChangeIf { change: removal(id), force: false, membership },
+                    None => Order::Change(removal(id)),
+                };
+                let order = postcard::to_stdvec(&order).unwrap_or_default();
                 let address = Address {
                     to,
                     cluster_id: replica.group_id,
                     within_ms: self.host.config.write_timeout_ms,
                 };
-                let outcome = self.host.forwarder.send(target, Some(replica.group), address, order).await;
-                (!matches!(outcome, Outcome::Done(_))).then_some(replica)
+                let outcome = self.host.forwarder.send(target, Some(replica.group), address, &order).await;
+                let is_removed = matches!(outcome, Outcome::Done(answer)
+                    if only_of.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_))));
+                (!is_removed).then_some(replica)
             };
             asked.push(ask.boxed());
         }

@@ -18,12 +18,28 @@ use crate::app_version;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
+use crate::http::deadline::{self, before};
 use crate::members::sets::named;
 
 /// How long an order waits for a member that does not answer, before it is refused. The leader tries such a member
 /// only about once a second, so one that has just come back may be ready before the leader knows it.
 const SILENCE_GRACE: Duration = Duration::from_millis(1_500);
 const SILENCE_PAUSE: Duration = Duration::from_millis(50);
+
+impl<D> Order<D> {
+    /// Whether it changes members, leader, settings or plan. Such an order is not begun once its caller has given
+    /// up: the caller looks at the cluster next, and acts on what it sees.
+    pub(crate) fn begins_only_in_time(&self) -> bool {
+        !matches!(
+            self,
+            Self::Write(_)
+                | Self::WriteInSession(..)
+                | Self::OpenSession(_)
+                | Self::IsRemoved(_)
+                | Self::Hears(_)
+        )
+    }
+}
 
 /// Carries `order` out here, if this node leads `group`, in about `within`.
 pub(crate) async fn carry_out(
@@ -39,6 +55,12 @@ pub(crate) async fn carry_out(
         return Outcome::NotTaken(fatal.to_string());
     }
     let (mut needed, mut within) = (0, within);
+    if order.begins_only_in_time() {
+        within = deadline::left_of(within);
+        if within.is_zero() {
+            return Outcome::NotTaken(deadline::TIME_IS_OVER.to_owned());
+        }
+    }
     if let Order::Write(data) | Order::WriteInSession(_, data) = &order {
         if let Some(Err(reason)) = host.states.as_ref().map(|states| states.admit(group, data)) {
             return Outcome::Refused(reason);
@@ -95,7 +117,7 @@ pub(crate) async fn carry_out(
         Order::RaiseVersion(to) => {
             let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
             let raising = despite_silence(env, within, || raft.raise_version(to), is_silence).boxed();
-            let raised = env.timeout(within, raising).await;
+            let raised = before(env, env.now() + within, raising).await;
             match changed(raised, within) {
                 Ok(_) => Outcome::done(&raft.metrics().membership.membership.version()),
                 Err(outcome) => outcome,
@@ -113,11 +135,14 @@ async fn despite_silence<T, R, F: Future<Output = Result<T, CallError<R>>>>(
 ) -> Result<T, CallError<R>> {
     let end = env.now() + SILENCE_GRACE.min(within / 2);
     loop {
-        match attempt().await {
-            Err(CallError::Refused(refused)) if is_silence(&refused) && env.now() + SILENCE_PAUSE < end => {}
-            result => return result,
+        let result = attempt().await;
+        if !matches!(&result, Err(CallError::Refused(refused)) if is_silence(refused)) {
+            return result;
         }
-        env.sleep(SILENCE_PAUSE).await;
+        env.sleep(SILENCE_PAUSE.min(end.since(env.now()))).await;
+        if env.now() >= end {
+            return result;
+        }
     }
 }
 
@@ -149,7 +174,7 @@ async fn change(
     };
     let conditions = only_of.map(ChangePrecondition::Membership).into_iter().collect();
     let removal = matches!(wanted, MembershipChange::RemoveNodes(_));
-    match env.timeout(within, raft.change_membership(wanted, conditions, check)).await {
+    match before(env, env.now() + within, raft.change_membership(wanted, conditions, check)).await {
         // It is no member: removed already, perhaps by an earlier attempt.
         Ok(Err(CallError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode { .. })))) if removal => {
             done(None)
@@ -161,11 +186,18 @@ async fn change(
     }
 }
 
-/// Whether a committed membership that is at least as new as this call is without `replica`.
+/// Whether a committed membership that is at least as new as this call is without `replica`. A joint one does not
+/// count: it still names the node that it removes.
 async fn is_removed(raft: &dyn AnyRaft, replica: Replica<u64>) -> Result<bool, String> {
     let read = raft.ensure_linearizable(ReadPolicy::Follower).await.map_err(|error| error.to_string())?;
     // The metrics lag: wait for ones that show the read.
-    let settled = raft.wait_for(|m| m.applied >= Some(read) && m.membership.log_id <= m.committed).await;
+    let settled = raft
+        .wait_for(|m| {
+            m.applied >= Some(read)
+                && m.membership.log_id <= m.committed
+                && !m.membership.membership.is_joint()
+        })
+        .await;
     settled.map(|m| !m.membership.membership.knows(&replica)).ok_or_else(|| "the node has ended".to_owned())
 }
 
@@ -182,7 +214,12 @@ fn why_no_target(voters: BTreeSet<u64>, me: u64, to: Option<u64>) -> String {
 async fn transfer(raft: &dyn AnyRaft, env: &Env, to: Option<u64>, within: Duration) -> Outcome {
     let me = raft.replica().node_id;
     if raft.metrics().leads() && to == Some(me) {
-        return Outcome::done(&me);
+        // Another node may lead without this one knowing it.
+        return match env.timeout(within, raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
+            Ok(Ok(_)) => Outcome::done(&me),
+            Ok(Err(error)) => Outcome::NotTaken(error.to_string()),
+            Err(_) => Outcome::NotTaken(format!("no majority has confirmed that node {me} still leads")),
+        };
     }
     let voters = raft.metrics().membership.membership.voter_ids();
     let has_target = voters.iter().any(|voter| *voter != me && to.is_none_or(|to| to == *voter));

@@ -19,9 +19,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::budget::OrderBudget;
-use super::message::{Address, GROUP_QUERY, ORDER_PATH, Outcome};
+use super::message::{Address, GROUP_QUERY, ORDER_PATH, Order, Outcome};
 use super::whois::{self, Found};
 use crate::dials::report::DIALS_PATH;
+use crate::http::deadline;
 
 /// How much longer than the order's own time limit this node waits. The leader answers at that limit at the
 /// latest, and its answer needs some time to arrive.
@@ -124,7 +125,13 @@ impl Forwarder {
         body.extend_from_slice(order);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
         let request = of_a_peer(Method::POST, format!("{ORDER_PATH}{query}")).body(body);
-        match self.orders.ask(target, request, Duration::from_millis(address.within_ms) + MARGIN).await {
+        let within = Duration::from_millis(address.within_ms);
+        let answer = match postcard::from_bytes::<Order>(order).is_ok_and(|order| order.begins_only_in_time())
+        {
+            true => Box::pin(self.orders.order(target, request, deadline::left_of(within), MARGIN)).await,
+            false => self.orders.ask(target, request, within + MARGIN).await,
+        };
+        match answer {
             Ok(answer) if answer.status.is_success() => {
                 values::decode(&answer.body).unwrap_or_else(|error| {
                     Outcome::Unknown(format!("the answer of the leader {target} is not understood: {error}"))

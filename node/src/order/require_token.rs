@@ -12,6 +12,7 @@ use crate::erased::bootstrap::AnyTokenNetwork;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
+use crate::http::deadline::before;
 
 pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which sends no token: upgrade it first";
 
@@ -36,8 +37,7 @@ pub(crate) async fn carry_out(raft: &dyn AnyRaft, host: &Host, required: bool, w
     }
     // A node that has joined meanwhile was not asked.
     let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
-    let left = within.saturating_sub(host.env.now().since(begun));
-    match host.env.timeout(left, raft.set_token_required(required, unchanged)).await {
+    match before(&host.env, begun + within, raft.set_token_required(required, unchanged)).await {
         Ok(Err(CallError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
             Outcome::NotTaken(changed.to_string())
         }

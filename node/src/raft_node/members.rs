@@ -96,7 +96,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// cluster and all groups remove the old store. If the node answers, it confirms its removal with the
     /// leader and joins again; if it still has the old store, it first stops with
     /// [`Fatal::Replaced`](openraft_core::Fatal::Replaced), and its next start moves the old files aside. A
-    /// sound member is left as it is, so this may be repeated.
+    /// sound member is left as it is, so this may be repeated. That answer comes only when no change of the
+    /// members is under way.
     ///
     /// `address` says where the node is if it is no member any more. A member is asked at the address that
     /// the cluster knows.
@@ -107,7 +108,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// entries. After [`WriteError::OutcomeUnknown`], call this again.
     ///
     /// # Cancellation
-    /// If the future is dropped, the replacement goes on.
+    /// If the future is dropped, a removal that has begun takes effect. If the leader had confirmed it, the other
+    /// steps follow too. Otherwise call this again.
     pub async fn replace_member(&self, id: u64, address: Option<&str>) -> Result<Replacement, WriteError> {
         self.replica.replace_member(id, address).await
     }

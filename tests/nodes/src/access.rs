@@ -2,12 +2,15 @@
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use openraft_node::exchange::{Connections, Dialer, Exchange, env_of_caller};
 use openraft_node::{Client, NodeBuilder, NodeTypes, OfApp, Tls, TlsFiles, Token};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use tempfile::TempDir;
 
 use crate::ledger::Ledger;
+use crate::scene::SECOND;
 
 type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
 
@@ -54,6 +57,13 @@ impl Credentials {
             Access::Token => client.token(self.token()),
             Access::Tls => client.tls(self.tls()),
         }
+    }
+
+    /// What an operator's command sends its requests with. Call it on the machine of the clients.
+    pub(crate) fn exchange(&self) -> Exchange {
+        let dialer = Dialer::new((self.access == Access::Tls).then(|| self.tls()), SECOND);
+        let exchange = Exchange::new(env_of_caller(), Arc::new(dialer), Connections::Fresh);
+        exchange.with_token((self.access == Access::Token).then(|| self.token()))
     }
 
     /// Keys and handshakes are random, but with Ed25519 and a fixed serial number their lengths are not. So

@@ -23,6 +23,8 @@ pub(crate) enum Event {
     /// A replica has got the state of another member in the place of its own.
     StateFetched,
     Replacement,
+    /// `member replace` has answered, after a call that had not.
+    RepeatedReplacement,
     Join,
     Leave,
     Destruction,
@@ -97,6 +99,7 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::Repair, During::Anything),
     (Event::Purge, During::Damage),
     (Event::Misfit, During::Groups),
+    (Event::RepeatedReplacement, During::Anything),
     (Event::Replacement, During::Groups),
     (Event::Join, During::Outage),
     (Event::Leave, During::Rest),

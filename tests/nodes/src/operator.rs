@@ -5,7 +5,7 @@ use futures::FutureExt;
 
 use crate::meetings::During;
 use crate::scene::{SECOND, Scene};
-use crate::{absence, damage, doctor, groups, machines, service, twin};
+use crate::{absence, damage, doctor, doubt, groups, machines, service, twin};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Task {
@@ -16,6 +16,8 @@ pub(crate) enum Task {
     /// All other faults pause, and a node fails.
     LoseNode,
     ReplaceMachine,
+    /// `member replace` ends without an answer, and is repeated when the node is back.
+    ReplaceTwice,
     CreateGroup,
     MoveReplica,
     MoveGroup,
@@ -25,7 +27,7 @@ pub(crate) enum Task {
 }
 
 impl Task {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Damage,
         Self::Examine,
         Self::LoseNode,
@@ -35,10 +37,14 @@ impl Task {
         Self::MoveGroup,
         Self::DestroyGroup,
         Self::LeadElsewhere,
+        Self::ReplaceTwice,
     ];
 
     pub(crate) fn needs_groups(self) -> bool {
-        !matches!(self, Self::Damage | Self::Examine | Self::LoseNode | Self::ReplaceMachine)
+        !matches!(
+            self,
+            Self::Damage | Self::Examine | Self::LoseNode | Self::ReplaceMachine | Self::ReplaceTwice
+        )
     }
 
     /// Whether a node may miss all of it.
@@ -51,6 +57,7 @@ impl Task {
         match self {
             Self::Damage => 6,
             Self::MoveReplica | Self::MoveGroup | Self::DestroyGroup => 3,
+            Self::ReplaceTwice => 2,
             _ => 1,
         }
     }
@@ -64,6 +71,7 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
         (Task::Examine, _) => doctor::examine_sound_node(scene).boxed(),
         (Task::LoseNode, _) => service::lose_a_node(scene).boxed(),
         (Task::ReplaceMachine, _) => changing(scene, machines::replace_machine(scene)).boxed(),
+        (Task::ReplaceTwice, _) => changing(scene, doubt::replace_twice(scene)).boxed(),
         (Task::CreateGroup, _) | (_, None) => changing(scene, groups::create(scene, 1, 3).map(drop)).boxed(),
         (Task::MoveReplica, Some(group)) => {
             let moving = groups::move_replica(scene, group, None);

@@ -6,6 +6,7 @@ mod lost_groups;
 mod lost_states;
 mod older_programs;
 mod on_disk;
+mod orders;
 mod plans;
 mod recovered_plans;
 mod repairs;

@@ -1,0 +1,136 @@
+//! The operator gives up a `member replace` for a node that is down, while a disk or a line is slow or the asked
+//! node is paused. The node comes back, and the operator repeats the command. What that says must hold.
+
+use std::time::Duration;
+
+use hyper::Method;
+use openraft_adapters::Env;
+use openraft_adapters::simulation::sleep;
+use openraft_node::engine::{Replica, StoreId};
+use openraft_node::exchange::Request;
+use openraft_node::{Node, ReplacedNode, Replacement, serde_json};
+use tokio::sync::oneshot;
+
+use crate::absence::Absence;
+use crate::ask::{ask, confirmed_state};
+use crate::faults::{heal_lines, leader};
+use crate::groups::without_strays;
+use crate::ledger::Ledger;
+use crate::machines::replace_store;
+use crate::meetings::{During, Event};
+use crate::scene::{SECOND, Scene};
+
+pub(crate) async fn replace_twice(scene: &Scene) {
+    let id = scene.any_present(0);
+    let own = async |node: Node<Ledger>| Ok::<_, String>(node.raft().replica());
+    let old = scene.until(format!("asking node {id} for its store"), || ask(&scene.cluster, id, own)).await;
+    scene.tell(format_args!("node {id} goes down, and is to be replaced"));
+    scene.book().damaged.insert(id);
+    scene.book().away = Some((id, Absence::Down));
+    scene.cluster.crash(id);
+    sleep(scene.millis(0, 3_000)).await;
+
+    let (asked, patience) = (scene.any_present(0), scene.millis(500, 3_000));
+    let lasts = patience + scene.millis(2_000, 9_000);
+    let end = scene.now() + lasts;
+    if !scene.book().is_calm {
+        let hindrance = scene.begin(hinder(scene.clone(), asked, lasts));
+        scene.lasting.lock().push(hindrance);
+    }
+    sleep(scene.millis(0, 60)).await;
+    let first = command(scene, asked, id, patience).await;
+    scene.tell(format_args!("node {asked} was asked to replace node {id}: {first:?}; node {id} is back"));
+    scene.book().away = None;
+    sleep(scene.millis(500, 2_500)).await;
+
+    let repeat = async || {
+        let asked = scene.any_present(0);
+        let done = command(scene, asked, id, 3 * SECOND).await?;
+        Ok((done, store_named_by(scene, asked, id)))
+    };
+    let (done, named) = scene.until(format!("repeating the replacement of node {id}"), repeat).await;
+    scene.tell(format_args!("the replacement of node {id} was repeated: {done:?}"));
+    if first.is_err() {
+        scene.count(Event::RepeatedReplacement, 0);
+    }
+    if let (ReplacedNode::TakesPart, Some(store_id)) = (done, named) {
+        sleep(end.saturating_sub(scene.now()) + 3 * SECOND).await;
+        check_that_it_stays(scene, Replica { node_id: id, store_id }).await;
+    }
+    if (done, named) != (ReplacedNode::TakesPart, Some(old.store_id)) {
+        replace_store(scene, id, &old.store_id.to_string()).await;
+        scene.book().copies.remove(&id);
+    }
+    scene.book().damaged.remove(&id);
+    without_strays(scene, id).await;
+}
+
+/// Holds up an order that node `asked` is about to get, for `lasts`.
+async fn hinder(scene: Scene, asked: u64, lasts: Duration) {
+    let address = |id| scene.cluster.address(id).ip();
+    match (scene.below(4), leader(&scene, 0)) {
+        (0 | 1, Some(leader)) => {
+            scene.tell(format_args!("the disks of the followers of node {leader} stand still for {lasts:?}"));
+            scene.lasts(During::StalledDisk, lasts);
+            for id in scene.present(0).into_iter().filter(|id| *id != leader) {
+                scene.cluster.machine(id).disk().stall(lasts);
+            }
+        }
+        (2, Some(leader)) if leader != asked => {
+            sleep(scene.millis(0, 1_200)).await;
+            scene.tell(format_args!("the line between the nodes {asked} and {leader} is cut for {lasts:?}"));
+            scene.lasts(During::Partition, lasts);
+            scene.lines().cut(address(asked), address(leader));
+            sleep(lasts).await;
+            heal_lines(&scene);
+        }
+        _ => {
+            // Before it reads the request, or while it waits for the node that is down.
+            sleep(scene.millis(0, 500)).await;
+            scene.tell(format_args!("node {asked} is paused for {lasts:?}"));
+            let Some(program) = scene.program(asked) else { return };
+            program.pause();
+            sleep(lasts).await;
+            program.resume();
+        }
+    }
+}
+
+/// Sends `member replace` for node `id` to node `asked` as `raftctl` does, and gives up after `within`.
+async fn command(scene: &Scene, asked: u64, id: u64, within: Duration) -> Result<ReplacedNode, String> {
+    let path = format!("/node/v1/members/{id}/replace?address={}", scene.cluster.address(id));
+    let (target, (tell, told)) = (scene.cluster.address(asked).to_string(), oneshot::channel());
+    scene.cluster.as_client(|| {
+        let exchange = scene.settings.credentials.exchange();
+        Env::tokio().spawn("command", async move {
+            let request = Request::new(Method::POST, path);
+            drop(tell.send(exchange.order(&target, request, within, Duration::ZERO).await));
+        })
+    });
+    let answer = told.await.map_err(|_| "the command has ended".to_owned())?;
+    let body = answer.map_err(|error| format!("node {asked} {error}"))?.body;
+    let done = serde_json::from_slice::<Replacement>(&body);
+    done.map(|done| done.node).map_err(|_| format!("node {asked}: {}", String::from_utf8_lossy(&body)))
+}
+
+/// The store of node `id` in the membership that node `asked` has.
+fn store_named_by(scene: &Scene, asked: u64, id: u64) -> Option<StoreId> {
+    Some(scene.metrics(asked, 0)?.membership.membership.nodes().get(&id)?.store_id)
+}
+
+async fn check_that_it_stays(scene: &Scene, promised: Replica<u64>) {
+    let look = async || {
+        let asked = scene.any_present(0);
+        confirmed_state(&scene.cluster, asked, 0).await?;
+        let membership = scene.metrics(asked, 0).ok_or("it has ended")?.membership;
+        match membership.membership.is_joint() {
+            true => Err("the members change".to_owned()),
+            false => Ok(membership.membership.knows(&promised)),
+        }
+    };
+    if !scene.until("looking at the members", look).await {
+        scene.fail(format!(
+            "`member replace` has said that {promised} takes part and stays, and it was removed"
+        ));
+    }
+}
