@@ -24,7 +24,7 @@ pub(crate) const DETAILS: &str = "\
     store. The node moves its old files into a subdirectory, and joins again. If it does not run, start it afterwards on a new \
     directory, with --join and the address of a member.\n\n\
     A sound member is left as it is, so you can repeat the command, also after an interruption. Have the node among the endpoints \
-    then, because the cluster forgets its address.\n\n\
+    then, because the cluster forgets its address. The command fails for an id that no member and no group knows.\n\n\
     It is refused if the cluster or a group has no majority without the node, and if the node may have the only true copy. Groups that only a silent node has are not known: keep its old directory.";
 
 /// The pause before the members are asked again whether the node is back.
@@ -53,7 +53,9 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     let client = cluster.client()?;
     let found = answering(&client).await;
     check_one_cluster(&found)?;
-    let node = found.iter().find_map(|(_, status)| status.as_ref().ok().filter(|status| status.id == id));
+    let statuses = || found.iter().filter_map(|(_, status)| status.as_ref().ok());
+    let node = statuses().find(|status| status.id == id);
+    let was_listed = statuses().any(|status| status.members.iter().any(|member| member.id == id));
     let mut others = other_nodes(id, &found);
     if others.is_empty()
         && let Some(members) = node
@@ -76,6 +78,14 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
         error => error.of_an_earlier_release("replace a node"),
     })?;
     let replacement: Replacement = answered.json("the node is replaced")?;
+    let is_known = node.is_some() || was_listed || !replacement.groups.is_empty();
+    if replacement.node == ReplacedNode::Removed && !is_known {
+        return Err(Failure::error(format!(
+            "node {id} is no member, and no group names it, so nothing was changed: check the id with `member list`. If an \
+             earlier command has removed the node, start it on a new directory with --join, or repeat this with it among the \
+             endpoints"
+        )));
+    }
     let member = match replacement.node {
         ReplacedNode::TakesPart => true,
         ReplacedNode::Removed => false,
@@ -93,22 +103,32 @@ fn other_nodes(id: u64, found: &[Found]) -> Vec<String> {
     others.into_iter().map(|(endpoint, _)| endpoint.clone()).collect()
 }
 
-/// Waits until a leader has the node `id` as a member that answers.
+/// Waits until a leader has the node `id` as a member that answers, and has committed that.
 async fn until_member(client: &Client, id: u64) {
-    let is_back = async |endpoint: &String| loop {
-        let mut asked = node_status(client, endpoint).await.1;
-        if let Ok(NodeStatus { leader_address: Some(leader), .. }) = &asked {
-            asked = node_status(client, leader).await.1;
-        } else if let Ok(status) = &asked
-            && let Some(leader) = leader_status_via_follower(client, status).await
-        {
-            asked = Ok(leader);
+    let is_back = async |endpoint: &String| {
+        // The term and the last entry of the leader when it first named the node. The admission is not later.
+        let mut named = None;
+        loop {
+            let mut asked = node_status(client, endpoint).await.1;
+            if let Ok(NodeStatus { leader_address: Some(leader), .. }) = &asked {
+                asked = node_status(client, leader).await.1;
+            } else if let Ok(status) = &asked
+                && let Some(leader) = leader_status_via_follower(client, status).await
+            {
+                asked = Ok(leader);
+            }
+            let has_it = |status: &NodeStatus| {
+                status.members.iter().any(|member| member.id == id && member.matched_index.is_some())
+            };
+            if let Some(status) = asked.ok().filter(has_it) {
+                named.take_if(|(term, _)| *term != status.term);
+                let (_, last) = *named.get_or_insert((status.term, status.last_log_index));
+                if status.committed_index >= last {
+                    return;
+                }
+            }
+            sleep(PAUSE).await;
         }
-        let members = asked.map(|status| status.members).unwrap_or_default();
-        if members.iter().any(|member| member.id == id && member.matched_index.is_some()) {
-            return;
-        }
-        sleep(PAUSE).await;
     };
     futures::future::select_all(client.endpoints().iter().map(|endpoint| Box::pin(is_back(endpoint)))).await;
 }

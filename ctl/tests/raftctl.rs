@@ -155,6 +155,12 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
     let said = done(nodes[2].address(), &["member", "replace", "3"]).await;
     assert!(said.contains("stays as it is"), "the node itself names the members to ask: {said}");
 
+    assert!(
+        failed(&two, &["member", "replace", "9"])
+            .await
+            .contains("node 9 is no member, and no group names it")
+    );
+
     nodes.pop().unwrap().shutdown().await.unwrap();
     nodes[0].write(1).await.unwrap();
     assert!(failed(&two, &["health", "--cluster"]).await.contains("no node leads the group 7"));

@@ -149,7 +149,13 @@ impl Operator<'_> {
 
     /// Runs `member replace`. After an error, it must be repeated.
     fn replace(&self, remedy: Remedy) -> Result<(), String> {
-        let said = self.cluster.order(&["member", "replace", "--json"], &[&self.id.to_string()])?;
+        let said = match self.cluster.order(&["member", "replace", "--json"], &[&self.id.to_string()]) {
+            // An earlier call, whose answer was lost, has done it all.
+            Err(said) if remedy == Remedy::NewDirectory && said.contains("no group names it") => {
+                return Ok(());
+            }
+            said => said?,
+        };
         let answer: Value = serde_json::from_str(&said).map_err(|e| format!("{said:?} is no JSON: {e}"))?;
         match answer["node"].as_str() {
             // It runs, but has not answered in time.
