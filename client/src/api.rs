@@ -54,6 +54,8 @@ pub const WITHIN_HEADER: &str = "openraft-within-ms";
 /// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status
 /// then has no `leader_address`, because the client may be unable to reach that.
 pub const AT_OTHER_ADDRESS: &str = "at_other_address";
+/// A field of the status, `true` while the node demands the token from other nodes. Otherwise it is absent.
+pub const REQUIRES_TOKEN: &str = "requires_token";
 /// What the answer to a request without the token says in the header `WWW-Authenticate`.
 pub const TOKEN_CHALLENGE: &str = "Bearer realm=\"openraft\"";
 

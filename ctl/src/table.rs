@@ -122,7 +122,11 @@ pub fn version(program: &str, nodes: &[Found]) -> String {
     let raise = common.map_or_else(String::new, |common| {
         format!("; all its nodes know version {common}: `{program} raise-version` ends the upgrade")
     });
-    format!("the cluster has version {version}{raise}\n")
+    let token = match status.details.contains_key(openraft_node::api::REQUIRES_TOKEN) {
+        true => "the nodes demand the token from each other\n",
+        false => "",
+    };
+    format!("the cluster has version {version}{raise}\n{token}")
 }
 
 #[cfg(test)]

@@ -58,6 +58,8 @@ pub(super) struct Starting {
     cluster_name: String,
     /// If there is one, the node joins again.
     note: Option<RejoinNote>,
+    /// The addresses in the note, or else those of `join`.
+    members_to_join: Vec<String>,
     rejoining: Arc<Rejoining>,
     gate: Arc<Gate>,
 }
@@ -98,8 +100,13 @@ impl Starting {
         }
         let env = settings.env.take().unwrap_or_else(Env::tokio);
         let (gate, rejoining) = (settings.gate(&env, &addresses), Rejoining::new(dir, settings.promote));
+        let members_to_join = match &note {
+            Some(note) => note.members.clone(),
+            None => settings.join.iter().map(|member| member.addr.clone()).collect(),
+        };
         Ok(Self {
             id,
+            members_to_join,
             settings,
             addresses,
             env,
@@ -147,6 +154,8 @@ impl Starting {
         let versions = Arc::new(versions.forming_with((!is_set_back).then_some(self.settings.first_version)));
         // A node without a membership may be told to join later.
         let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
+        let joins = joins
+            && !crate::token::removal::is_noted(self.rejoining.dir.as_deref(), identity.replica.store_id);
         let token = TokenRequirement::new(raft, versions.clone(), joins);
         if self.settings.token.is_none() && raft.metrics_meet(&mut |metrics| token.is_stated(raft, metrics)) {
             return Err(StartError::Node { id: self.id, reason: Fatal::NoToken.to_string() });
@@ -268,9 +277,9 @@ impl Starting {
 
     /// Starts the task that enforces the token and the version of the application, and then that of the server, which runs `serving`.
     pub(super) fn serve(self, node: &Arc<Replica>, demand: DemandToken, serving: BoxFuture<'static, ()>) {
-        let Self { id, settings, addresses, env, .. } = self;
+        let Self { id, settings, addresses, env, members_to_join, .. } = self;
         let token = match settings.token {
-            Some(_) => enforcement::demand_when_required(node, demand).boxed(),
+            Some(_) => enforcement::demand_when_required(node, demand, members_to_join).boxed(),
             None => enforcement::stop_when_required(node).boxed(),
         };
         env.spawn("enforcement", futures::future::join(token, stop_when_too_old(node)).map(drop));

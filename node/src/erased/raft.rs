@@ -39,6 +39,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     fn replica(&self) -> Replica<u64>;
     fn is_initialized(&self) -> bool;
     fn requires_token(&self) -> bool;
+    fn require_token_with_first_raise(&self, agreed: Box<dyn Fn() -> Option<ClusterVersion> + Send + Sync>);
     fn write_times(&self) -> WriteTimes;
     fn snapshot_failure(&self) -> Option<SnapshotFailure>;
     fn snapshot_builds(&self) -> SnapshotBuilds;
@@ -117,6 +118,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     fn requires_token(&self) -> bool {
         Raft::requires_token(self)
+    }
+
+    fn require_token_with_first_raise(&self, agreed: Box<dyn Fn() -> Option<ClusterVersion> + Send + Sync>) {
+        Raft::require_token_with_first_raise(self, agreed);
     }
 
     fn write_times(&self) -> WriteTimes {

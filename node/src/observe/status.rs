@@ -91,6 +91,9 @@ impl Replica {
         status.waiting_for.extend(self.waits_for_snapshots());
         status.waiting_for.extend(waits_for_state(&*self.raft));
         status.waiting_for.extend(self.waits_for_plan());
+        if self.requires_token() {
+            status.details.insert(openraft_client::api::REQUIRES_TOKEN.to_owned(), true.into());
+        }
         match self.own() {
             Some(_) => status.waiting_for.extend(host.dials.lock().waiting_for()),
             None => status.waiting_for.extend(self.why_cut_off(&metrics)),

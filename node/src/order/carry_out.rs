@@ -110,10 +110,6 @@ pub(crate) async fn carry_out(
             Ok(Err(reason)) => Outcome::NotTaken(reason),
             Err(_) => Outcome::NotTaken(format!("no leader has answered within {}", HumanTime(within))),
         },
-        // With the version raised by this order, the plan would end, and the token would never be required.
-        Order::RaiseVersion(_) if versions.plans_to_require_token() => Outcome::NotTaken(
-            "the cluster is new, and its leader is raising the version by itself".to_owned(),
-        ),
         Order::RaiseVersion(to) => {
             let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
             let raising = despite_silence(env, within, || raft.raise_version(to), is_silence).boxed();

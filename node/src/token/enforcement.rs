@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use openraft_core::{Fatal, Raft};
 use openraft_network_http::RaftSlot;
 
+use super::{joining, removal};
 use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::parts::NodeTypeConfig;
@@ -20,17 +21,24 @@ pub(crate) fn guard_data<C: NodeTypeConfig>(raft: &Raft<C>, slot: &RaftSlot<C>) 
     slot.demand_token_for_data(move || metrics.borrow().membership.membership.requires_token());
 }
 
-/// Makes the server of `node` demand the token, from now on, whenever it is required. The future ends with
-/// the node.
+/// Makes the server of `node` demand the token, from now on, whenever it is required. `members` are
+/// those that it was told to join. The future ends with the node.
 pub(crate) fn demand_when_required(
     node: &Replica,
     demand: DemandToken,
+    members: Vec<String>,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (raft, token) = (node.raft.clone(), node.host.token.clone());
     let draining = node.host.reached(Phase::Draining);
-    let mut demanded = node.requires_token();
+    let (presumption, noting) = (joining::presumption(node, members), removal::note(node));
+    let mut demanded = presumption.is_some() || node.requires_token();
     demand(demanded);
     let following = async move {
+        if let Some(presumption) = presumption {
+            presumption.await;
+            demanded = raft.metrics_meet(&mut |metrics| token.is_demanded(&*raft, metrics));
+            demand(demanded);
+        }
         loop {
             let plan_changed = token.versions.plan_changed();
             tokio::select! {
@@ -54,7 +62,7 @@ pub(crate) fn demand_when_required(
         tokio::select! {
             biased;
             () = draining => {}
-            () = following => {}
+            _ = futures::future::join(following, noting) => {}
         }
     }
 }

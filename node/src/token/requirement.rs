@@ -28,6 +28,7 @@ pub(crate) struct TokenRequirement {
 impl TokenRequirement {
     /// Call this before the server starts.
     pub(crate) fn new(raft: &dyn AnyRaft, versions: Arc<Versions>, joins: bool) -> Arc<Self> {
+        raft.require_token_with_first_raise(Box::new(versions.token_comes_with()));
         let found = raft.metrics().membership.log_id;
         Arc::new(Self { versions, found, joins, has_stopped_the_node: AtomicBool::new(false) })
     }

@@ -110,7 +110,21 @@ impl<C: RaftTypeConfig> Raft<C> {
         &self,
         to: Option<ClusterVersion>,
     ) -> Result<LogIdOf<C>, ChangeMembershipError<C>> {
+        if let Some(agreed) = self.shared.token_comes_with.get().and_then(|agreed| agreed()) {
+            self.raise_agreed_version(agreed, true).await?;
+        }
         self.change(&|tx| RaftMsg::RaiseVersion { to, tx }).await
+    }
+
+    /// For a new cluster whose [first raise](Self::raise_agreed_version) is to require the token. While `agreed`
+    /// names its version, [`raise_version`](Self::raise_version) makes that raise first. Otherwise it could
+    /// overtake it, and the token would never be required. If this is set already, changes nothing and returns
+    /// `false`.
+    pub fn require_token_with_first_raise(
+        &self,
+        agreed: Box<dyn Fn() -> Option<ClusterVersion> + Send + Sync>,
+    ) -> bool {
+        self.shared.token_comes_with.set(agreed).is_ok()
     }
 
     /// Like [`raise_version`](Self::raise_version), for a new cluster. The caller has found out, while the

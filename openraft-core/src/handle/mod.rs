@@ -86,6 +86,9 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) metrics: watch::Receiver<RaftMetrics<C>>,
     /// Whether the committed membership requires the token.
     pub(crate) requires_token: Arc<AtomicBool>,
+    /// Names the version with which the token is about to be required.
+    pub(crate) token_comes_with:
+        OnceLock<Box<dyn Fn() -> Option<openraft_engine::ClusterVersion> + Send + Sync>>,
     /// Names the nodes that should not lead.
     pub(crate) avoided: Avoided<C::NodeId>,
     /// Whether the state machine keeps client sessions.

@@ -240,6 +240,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             snapshots,
             metrics,
             requires_token,
+            token_comes_with: OnceLock::new(),
             avoided,
             keeps_sessions,
             keeps_plan,

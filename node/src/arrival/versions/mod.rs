@@ -96,6 +96,15 @@ impl Versions {
         matches!(*self.plan.borrow(), Some(RaisePlan::Agreed { requires_token: true, .. }))
     }
 
+    /// Tells whenever it is called with which version the token is about to be required, if it is.
+    pub(crate) fn token_comes_with(&self) -> impl Fn() -> Option<ClusterVersion> + Send + Sync + use<> {
+        let plan = self.plan.subscribe();
+        move || match *plan.borrow() {
+            Some(RaisePlan::Agreed { version, requires_token: true }) => Some(version),
+            _ => None,
+        }
+    }
+
     /// Completes at the first change of the plan after this call.
     pub(crate) fn plan_changed(&self) -> impl Future<Output = ()> + Send + '_ {
         let mut plans = self.plan.subscribe();

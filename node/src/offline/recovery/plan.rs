@@ -244,8 +244,8 @@ impl RecoveryPlan {
         if !cut.is_empty() {
             let settings = match group {
                 GROUP => {
-                    ". If they raised the version of the cluster or made it require the token, that is lost too: repeat \
-                     `raftctl raise-version` and `raftctl require-token`"
+                    ". If they raised the version of the cluster, repeat `raftctl raise-version`. If `raftctl status` no \
+                     longer says that the nodes demand the token, repeat `raftctl require-token`"
                 }
                 _ => "",
             };

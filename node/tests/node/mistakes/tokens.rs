@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, poll_fn};
 use futures::{FutureExt, TryStreamExt};
 use openraft_adapters::{Env, Spawn, TaskHandle};
 use openraft_network_http::WIRE_VERSION;
+use openraft_node::api::REQUIRES_TOKEN;
 use openraft_node::{Backup, Consistency, Fatal, Node, Survivor, Token, WriteError};
 use openraft_test_support::http::asynchronous::request_with;
 use openraft_test_support::ports::addresses;
@@ -277,6 +278,34 @@ async fn a_restored_and_a_recovered_cluster_require_a_token_which_may_be_a_new_o
     check(&site).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovery_that_cuts_off_the_entry_which_requires_the_token_still_requires_it() {
+    const MARK: &str = "a-word-that-will-be-damaged";
+    let site = Directories::new(2);
+    let [node, lost] = site.two([Some(OLD); 2]).await;
+    require(&node, false).await.unwrap();
+    assert!(!node.status().details.contains_key(REQUIRES_TOKEN));
+    decided(async || node.write(MARK.to_owned()).await).await.unwrap();
+    require(&node, true).await.unwrap();
+    write(&node).await;
+    end([node, lost]).await;
+    let data = site.dir.path().join("node-1");
+    let segment = data.join("log/00000001.segment");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(MARK.len()).position(|found| found == MARK.as_bytes()).unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+
+    let recovery = Survivor::open(data).await.unwrap().prepare(None, Vec::new()).await.unwrap();
+    assert!(recovery.changes.concat().contains("cut off"), "{:?}", recovery.changes);
+    recovery.carry_out().await.unwrap();
+    refusal(site.builder(1, None), NO_TOKEN).await;
+    let node = site.start(1, Some(OLD)).await;
+    write(&node).await;
+    assert_eq!(node.status().details[REQUIRES_TOKEN], true);
+    end([node]).await;
+}
+
 #[tokio::test]
 async fn a_node_does_not_start_with_the_token_of_a_client() {
     let row = "a node sends the first token of its file to its peers, and this one has the role …";
@@ -334,8 +363,10 @@ async fn a_node_that_may_be_joining_lets_a_leader_in_and_hands_out_nothing_witho
     let second = site.start(2, Some(OLD)).await;
     until(|| first.status().members.iter().filter(|member| member.voter).count() == 2).await;
     write(&second).await;
-    // This leaves the store as a snapshot from before the admission does.
     remove(second, 2, first).await;
+    refusal(site.builder(2, None), NO_TOKEN).await;
+    // This leaves the store as a snapshot from before the admission does.
+    std::fs::remove_file(site.dir.path().join("node-2/removed")).unwrap();
     for token in [Some(OLD), None] {
         let second = site.start(2, token).await;
         assert!(!second.raft_node().requires_token(), "the setting may have been taken back since");
@@ -347,8 +378,26 @@ async fn a_node_that_may_be_joining_lets_a_leader_in_and_hands_out_nothing_witho
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_joins_lets_no_stranger_in_until_a_member_says_that_the_token_is_not_required() {
+    let site = Directories::new(1);
+    let second = site.start(2, Some(OLD)).await;
+    assert!(
+        refuses(&second, "/raft/repair", None).await && !refuses(&second, "/raft/repair", Some(OLD)).await
+    );
+    let first = site.start(1, None).await;
+    until(|| second.status().members.iter().filter(|member| member.voter).count() == 2).await;
+    assert!(!refuses(&second, "/raft/repair", None).await);
+    end([second, first]).await;
+}
+
 #[tokio::test]
 async fn an_order_to_raise_the_version_does_not_overtake_the_entry_that_requires_the_token() {
+    raise_before_the_first_raise(async |node| node.raft_node().raise_version(None).await.is_ok()).await;
+    raise_before_the_first_raise(async |node| node.raft().raise_version(None).await.is_ok()).await;
+}
+
+async fn raise_before_the_first_raise(raise: impl AsyncFn(&Node<Words>) -> bool) {
     let site = Directories::new(1);
     let (has_formed, released) =
         (Arc::new(OnceLock::<Box<dyn Fn() -> bool + Send + Sync>>::new()), Arc::new(AtomicBool::new(false)));
@@ -363,7 +412,7 @@ async fn an_order_to_raise_the_version_does_not_overtake_the_entry_that_requires
     has_formed.get_or_init(|| Box::new(move || metrics.borrow().current_leader.is_some()));
     until(|| node.raft().metrics().borrow().current_leader.is_some()).await;
 
-    let early = node.raft_node().raise_version(None).await;
+    let early = raise(&node).await;
     released.store(true, Ordering::SeqCst);
     decided(async || node.raft_node().raise_version(None).await).await.unwrap();
     assert!(node.raft().metrics().borrow().membership.membership.requires_token(), "after {early:?}");
