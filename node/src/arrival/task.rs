@@ -52,6 +52,8 @@ pub(crate) struct ArrivalContext {
     /// The addresses of other nodes that the operator has given.
     pub(crate) given: Vec<BasicNode>,
     pub(crate) forwarder: Forwarder,
+    /// Whether a node that waits to form its cluster joins it when it sees that it was removed.
+    pub(crate) rejoins_by_itself: bool,
     pub(crate) groups: Option<Arc<dyn AnyGroups>>,
     pub(crate) rejoining: Arc<Rejoining>,
     pub(crate) versions: Arc<Versions>,
@@ -137,7 +139,7 @@ impl ArrivalContext {
     /// node's id. Then this node has lost its directory and was removed, and forming could never end. Returns
     /// the note by which it joins, which is durable.
     async fn until_removed(&self) -> RejoinNote {
-        if !self.rejoining.is_possible() {
+        if !self.rejoining.is_possible() || !self.rejoins_by_itself {
             return std::future::pending().await;
         }
         let id = self.raft.replica().node_id;

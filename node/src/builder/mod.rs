@@ -67,6 +67,13 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
+    /// With [`cluster`](Self::cluster): a node that has lost its directory, and that its cluster has removed,
+    /// joins again only if `member replace` tells it to. By default it joins as soon as it sees that it is removed.
+    pub fn rejoin_only_by_order(mut self) -> Self {
+        self.settings.rejoins_by_itself = false;
+        self
+    }
+
     /// Where to listen, `host:port`, for peers and clients. Default: the node's own address in the list.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.settings.listen = Some(address.into());

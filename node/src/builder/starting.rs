@@ -247,6 +247,7 @@ impl Starting {
             me: self.me(),
             given: others.chain(join).cloned().collect(),
             forwarder,
+            rejoins_by_itself: self.settings.rejoins_by_itself,
             groups: running.groups.clone(),
             rejoining: self.rejoining.clone(),
             versions: running.versions.clone(),

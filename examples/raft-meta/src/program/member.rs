@@ -9,25 +9,23 @@ use futures::future::{join, join_all};
 use openraft_ctl::access::Access;
 use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
-use openraft_ctl::http::Call;
 use openraft_ctl::serve::{Service, Stop, cannot_listen, make_room_for_connections, start_failure};
 use openraft_ctl::status::node_status;
 use openraft_node::adapters::IdentityStore;
-use openraft_node::axum::http::{Method, StatusCode};
 use openraft_node::storage_sled::{SledStore, owner_of};
 use openraft_node::{Fatal, Node, NodeStatus, NodeTypes, ReadyError, Tls};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use super::options::Arrival;
+use super::place::place_to_take;
 use super::{Options, member_id};
-use crate::server::{ClientTls, EXPECTED_PATH, Expected, Port, Server, Shared, Url, peer_routes, serve};
+use crate::server::{ClientTls, Port, Server, Shared, Url, peer_routes, serve};
 use crate::store::Store;
 
 /// How many of the process's connections are for peers and operators, unless it may have only few.
 const PEER_CONNECTIONS: usize = 256;
 const PEER_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// In the directory of a member that has met another cluster with its data.
 const TWIN_FILE: &str = "twin";
 const RELOADS_EVERY: Duration = Duration::from_secs(10);
@@ -137,18 +135,18 @@ async fn start(
     // Each request names the peer that it is for.
     let peers = Client::new(vec![options.peer_address.clone()], PEER_ANSWERS_WITHIN)
         .with_access(Access { tls: tls.clone(), token: None });
-    let expected = match &options.arrival {
-        Ok(Arrival::Joins) if owner.is_none() => Some(expectation(&peers, options).await?),
-        // An earlier start has found that it is expected, and may have ended before it joined.
-        Ok(Arrival::Joins) if !is_in_a_cluster(&options.data) => expectation(&peers, options).await.ok(),
+    let place = match &options.arrival {
+        Ok(Arrival::Joins) => place_to_take(&peers, options, owner.as_ref().map(|(id, _)| *id)).await?,
         _ => None,
     };
-    let is_learner = expected.as_ref().is_some_and(|(.., is_learner)| *is_learner);
-    let (id, token) = owner
-        .or(expected.map(|(id, token, _)| (id, token)))
+    let is_learner = place.as_ref().is_some_and(|place| place.is_learner);
+    let (id, token) = place
+        .map(|place| (place.id, place.cluster))
+        .or(owner)
         .unwrap_or_else(|| (member_id(&options.settings.name, &options.token), options.token.clone()));
     let builder =
         shared.builder(id, &options.data).name(&token).listen(&options.listen_peers).routes(peer_routes);
+    let builder = builder.rejoin_only_by_order();
     let builder = tls.into_iter().fold(builder, |builder, tls| builder.tls(tls));
     let builder = if is_learner { builder.learner() } else { builder };
     let builder = builder.http(|_, server| server.max_connections = peer_connections).config(|config| {
@@ -187,46 +185,6 @@ async fn start(
     }
 }
 
-/// The id that the cluster has for this member's address, the cluster's name, and whether it is to be a learner. This waits for
-/// an answer: a learner that joined without one would become a voter.
-async fn expectation(peers: &Client, options: &Options) -> Result<(u64, String, bool), Failure> {
-    let mut rounds = 0_u64;
-    loop {
-        for (_, peer) in &options.others {
-            let failure = match peers.ask(peer, &Call::new(Method::GET, EXPECTED_PATH)).await {
-                Ok(answer) => match serde_json::from_slice::<Expected>(&answer.body) {
-                    Ok(expected) => return place_in(expected, &options.peer_address),
-                    Err(_) if answer.status == StatusCode::NOT_FOUND => {
-                        "it has no such route: is it etcd, or does it still start?".to_owned()
-                    }
-                    Err(_) => format!("{}: {}", answer.status, String::from_utf8_lossy(&answer.body)),
-                },
-                Err(error) => error.to_string(),
-            };
-            if rounds.is_multiple_of(30) {
-                tracing::warn!(peer, failure, "this member waits for one that says whether it is expected");
-            }
-        }
-        rounds += 1;
-        tokio::time::sleep(ASKS_AGAIN_AFTER).await;
-    }
-}
-
-fn place_in(Expected { cluster, members }: Expected, address: &str) -> Result<(u64, String, bool), Failure> {
-    let known: Vec<_> = members.iter().map(|(_, known, _)| known.as_str()).collect();
-    let unknown = || {
-        Failure::error(format!(
-            "the cluster has no member at {address}, only at {}: add it with `etcdctl member add`, with exactly this address",
-            known.join(", ")
-        ))
-    };
-    members
-        .iter()
-        .find(|(_, known, _)| known == address)
-        .map(|(id, _, is_learner)| (*id, cluster, *is_learner))
-        .ok_or_else(unknown)
-}
-
 fn is_in_a_cluster(data: &Path) -> bool {
     SledStore::<NodeTypes<Store>>::open_read_only(data)
         .is_ok_and(|store| store.identity().cluster_id.is_some())
@@ -250,7 +208,7 @@ async fn until_back(node: &Node<Store>, shared: &Shared) {
     let mut metrics = node.raft().metrics();
     if metrics.wait_for(|metrics| metrics.removed).await.is_ok() {
         tracing::warn!(
-            "this member was removed from its cluster, and serves no clients. To come back, it needs `etcdctl member add` and an empty directory"
+            "this member was removed from its cluster, and serves no clients. To come back, it needs `etcdctl member add` and an empty directory, or `raft-meta member replace`"
         );
         shared.close();
     }

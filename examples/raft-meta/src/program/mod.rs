@@ -12,6 +12,7 @@ mod demo;
 mod flags;
 mod member;
 mod options;
+mod place;
 mod restore;
 
 use std::ffi::OsString;

@@ -166,6 +166,47 @@ async fn a_removed_member_closes_its_port_for_clients() {
 }
 
 #[tokio::test]
+async fn a_member_that_has_lost_its_directory_and_is_removed_comes_back_only_when_it_is_added() {
+    let mut processes = Processes::start(RAFT_META, 3, &[]);
+    let (client, old) = (processes.client(0, Form::Grpc), member_id("m2", "etcd-cluster"));
+    let ids = async || {
+        loop {
+            if let Ok(listed) = client.ask("cluster/member/list", json!({"linearizable": true})).await {
+                return list(&listed["members"])
+                    .iter()
+                    .map(|member| member["ID"].to_string())
+                    .collect::<Vec<_>>();
+            }
+        }
+    };
+    processes.nodes.stop(2, "TERM");
+    let joining = ["--data-dir=new", "--initial-cluster-state=existing"];
+    processes.launch(2, &joining);
+    assert_eq!(processes.nodes.wait_for_end(2).code(), Some(1));
+    assert!(processes.nodes.log(2).contains("has joined with another directory"));
+    eventually("the removal", || {
+        processes.run(&format!("member remove {old}")).status.success().then_some(())
+    });
+
+    // With the flags of its first start, it writes the old id into the directory.
+    processes.launch(2, &["--data-dir=new"]);
+    eventually("its directory", || processes.nodes.dir().join("new/log").exists().then_some(()));
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    assert_eq!(ids().await.len(), 2);
+    processes.nodes.kill(&[2]);
+    processes.launch(2, &joining);
+    assert_eq!(processes.nodes.wait_for_end(2).code(), Some(1));
+    assert!(processes.nodes.log(2).contains("add it with `etcdctl member add`"));
+
+    let url = format!("http://{}", processes.addresses[2][1]);
+    let added = client.ok("cluster/member/add", json!({"peerURLs": [url]})).await["member"]["ID"].to_string();
+    processes.launch(2, &joining);
+    processes.wait_for(2);
+    let ids = ids().await;
+    assert!(ids.len() == 3 && ids.contains(&added), "{added} is not among {ids:?}");
+}
+
+#[tokio::test]
 async fn of_two_members_that_are_restored_from_one_backup_only_one_serves() {
     let mut processes = Processes::new(RAFT_META, 2);
     let alone = format!("--initial-cluster=m0=http://{}", processes.addresses[0][1]);

@@ -1,0 +1,116 @@
+//! Under which id a member joins a cluster that exists.
+//!
+//! The library admits every node that asks. So a member asks only for a place that `member add` has made, and
+//! looks for it at each start until it has joined. Otherwise a member that was removed would come back by itself.
+
+use std::path::Path;
+use std::time::Duration;
+
+use openraft_ctl::client::Client;
+use openraft_ctl::exit::Failure;
+use openraft_ctl::http::Call;
+use openraft_ctl::status::node_status;
+use openraft_node::adapters::IdentityStore;
+use openraft_node::axum::http::{Method, StatusCode};
+use openraft_node::storage_sled::{SledStore, set_aside};
+use openraft_node::{MemberStatus, NodeTypes};
+
+use super::Options;
+use crate::server::{EXPECTED_PATH, Expected};
+use crate::store::Store;
+
+const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// `member replace` leaves this file in the directory until the member has joined again.
+const REJOIN_FILE: &str = "rejoin";
+
+/// What the cluster has for this member's address.
+pub(super) struct Place {
+    pub(super) id: u64,
+    /// The cluster's name.
+    pub(super) cluster: String,
+    pub(super) is_learner: bool,
+    /// The store that has joined under this id, if one has.
+    taken_by: Option<String>,
+}
+
+/// The place in which this member joins. `owner` is the id that an earlier start has written into the directory.
+/// `None` if the directory says itself how the member goes on.
+pub(super) async fn place_to_take(
+    peers: &Client,
+    options: &Options,
+    owner: Option<u64>,
+) -> Result<Option<Place>, Failure> {
+    let own_store = match owner {
+        None => None,
+        Some(_) if options.data.join(REJOIN_FILE).exists() => return Ok(None),
+        Some(_) => match store_without_members(&options.data).await {
+            None => return Ok(None),
+            store => store,
+        },
+    };
+    let place = expectation(peers, options).await?;
+    if place.taken_by.is_some() && place.taken_by != own_store {
+        return Err(Failure::error(format!(
+            "the member {:x} at {} has joined with another directory. If that is lost, remove the member with `etcdctl member \
+             remove {0:x}`, add it with `etcdctl member add`, and start this one again",
+            place.id, options.peer_address
+        )));
+    }
+    if owner.is_some_and(|owner| owner != place.id) {
+        let aside = set_aside(&options.data).map_err(|error| Failure::error(error.to_string()))?;
+        tracing::warn!(to = %aside.display(), "the directory had the id of a member that is removed: its files were moved aside");
+    }
+    Ok(Some(place))
+}
+
+/// The id of the store in `data`, if it has no membership. If it cannot be read, the start says why.
+async fn store_without_members(data: &Path) -> Option<String> {
+    let store = SledStore::<NodeTypes<Store>>::open_read_only(data).ok()?;
+    let is_empty = store.membership(0).await.ok()?.membership.is_empty();
+    is_empty.then(|| store.identity().replica.store_id.to_string())
+}
+
+/// This waits for an answer: a learner that joined without one would become a voter.
+async fn expectation(peers: &Client, options: &Options) -> Result<Place, Failure> {
+    let mut rounds = 0_u64;
+    loop {
+        for (_, peer) in &options.others {
+            let failure = match ask(peers, peer, &options.peer_address).await {
+                Ok(place) => return place,
+                Err(failure) => failure,
+            };
+            if rounds.is_multiple_of(30) {
+                tracing::warn!(peer, failure, "this member waits for one that says whether it is expected");
+            }
+        }
+        rounds += 1;
+        tokio::time::sleep(ASKS_AGAIN_AFTER).await;
+    }
+}
+
+/// What `peer` says of the member at `address`, or why it says nothing.
+async fn ask(peers: &Client, peer: &str, address: &str) -> Result<Result<Place, Failure>, String> {
+    let before = node_status(peers, peer).await.1.map(|status| status.members).unwrap_or_default();
+    let answer =
+        peers.ask(peer, &Call::new(Method::GET, EXPECTED_PATH)).await.map_err(|error| error.to_string())?;
+    let Expected { cluster, members } =
+        serde_json::from_slice(&answer.body).map_err(|_| match answer.status {
+            StatusCode::NOT_FOUND => "it has no such route: is it etcd, or does it still start?".to_owned(),
+            status => format!("{status}: {}", String::from_utf8_lossy(&answer.body)),
+        })?;
+    let Some(&(id, _, is_learner)) = members.iter().find(|(_, known, _)| known == address) else {
+        let known: Vec<_> = members.iter().map(|(_, known, _)| known.as_str()).collect();
+        return Ok(Err(Failure::error(format!(
+            "the cluster has no member at {address}, only at {}: add it with `etcdctl member add`, with exactly this address",
+            known.join(", ")
+        ))));
+    };
+    let after = node_status(peers, peer).await.1?.members;
+    let store_in = |members: Vec<MemberStatus>| members.into_iter().find(|member| member.id == id)?.store_id;
+    let taken_by = store_in(after);
+    // Otherwise a member that is removed just now would look like one that is expected.
+    if taken_by != store_in(before) {
+        return Err("the members are changing".to_owned());
+    }
+    Ok(Ok(Place { id, cluster, is_learner, taken_by }))
+}
