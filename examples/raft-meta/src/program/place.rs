@@ -10,7 +10,7 @@ use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::http::Call;
 use openraft_ctl::status::node_status;
-use openraft_node::adapters::IdentityStore;
+use openraft_node::adapters::{Identity, IdentityStore};
 use openraft_node::axum::http::{Method, StatusCode};
 use openraft_node::storage_sled::{SledStore, set_aside};
 use openraft_node::{MemberStatus, NodeTypes};
@@ -42,10 +42,12 @@ pub(super) async fn place_to_take(
 ) -> Result<Option<Place>, Failure> {
     let own_store = match owner {
         None => None,
-        Some(_) if options.data.join(REJOIN_FILE).exists() => return Ok(None),
         Some(_) => match store_without_members(&options.data).await {
-            None => return Ok(None),
-            store => store,
+            // Once it has been admitted, a removal counts for more than the earlier `member replace`.
+            Some(own) if own.cluster_id.is_some() || !options.data.join(REJOIN_FILE).exists() => {
+                Some(own.replica.store_id.to_string())
+            }
+            _ => return Ok(None),
         },
     };
     let place = expectation(peers, options).await?;
@@ -63,11 +65,11 @@ pub(super) async fn place_to_take(
     Ok(Some(place))
 }
 
-/// The id of the store in `data`, if it has no membership. If it cannot be read, the start says why.
-async fn store_without_members(data: &Path) -> Option<String> {
+/// The identity of the store in `data`, if it has no membership. If it cannot be read, the start says why.
+async fn store_without_members(data: &Path) -> Option<Identity<u64>> {
     let store = SledStore::<NodeTypes<Store>>::open_read_only(data).ok()?;
     let is_empty = store.membership(0).await.ok()?.membership.is_empty();
-    is_empty.then(|| store.identity().replica.store_id.to_string())
+    is_empty.then(|| store.identity())
 }
 
 /// This waits for an answer: a learner that joined without one would become a voter.
