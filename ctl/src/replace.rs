@@ -1,10 +1,12 @@
 //! `member replace`: finds a member that can carry out the replacement, and waits until the node is back.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use futures::future::join_all;
 use http::Method;
-use openraft_node::{NodeStatus, ReplacedNode, Replacement};
+use openraft_node::{GroupInfo, NodeStatus, ReplacedNode, Replacement};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +18,7 @@ use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::status::{answering, check_one_cluster, is_of_an_earlier_release, node_status};
 use crate::table::Found;
-use crate::wire::MEMBERS_PATH;
+use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
 pub(crate) const ABOUT: &str = "Let a node come back with a new store";
 pub(crate) const DETAILS: &str = "\
@@ -79,7 +81,7 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     })?;
     let replacement: Replacement = answered.json("the node is replaced")?;
     let is_known = node.is_some() || was_listed || !replacement.groups.is_empty();
-    if replacement.node == ReplacedNode::Removed && !is_known {
+    if replacement.node == ReplacedNode::Removed && !is_known && !is_in_a_group(&client, &found, id).await {
         return Err(Failure::error(format!(
             "node {id} is no member, and no group names it, so nothing was changed: check the id with `member list`. If an \
              earlier command has removed the node, start it on a new directory with --join, or repeat this with it among the \
@@ -93,6 +95,21 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     };
     let shown = ReplacementReport { replacement, member };
     output.show(&shown, describe(id, &shown))
+}
+
+/// Whether a group names the node `id`. The answer of a replacement leaves out those of a plan.
+async fn is_in_a_group(client: &Client, found: &[Found], id: u64) -> bool {
+    let members =
+        found.iter().filter_map(|(_, status)| status.as_ref().ok()).flat_map(|status| &status.members);
+    let addresses: BTreeSet<&String> =
+        members.map(|member| &member.address).chain(client.endpoints()).collect();
+    let call = Call::new(Method::GET, GROUPS_PATH);
+    let answers = join_all(addresses.into_iter().map(|address| client.ask(address, &call))).await;
+    let lists = answers
+        .into_iter()
+        .flatten()
+        .filter_map(|answer| serde_json::from_slice::<Vec<GroupInfo>>(&answer.body).ok());
+    lists.flatten().any(|group| group.voters.contains(&id) || group.learners.contains(&id))
 }
 
 /// The endpoints at which a node other than `id` has answered. Nodes of this release come first.
