@@ -61,6 +61,7 @@ impl Findings<'_> {
         } else {
             self.nothing_left(group, &row)
         };
+        let detail = detail + &super::removed::unasked(self.view, self.census, &row, state);
         let survivors = self.survivors(&row, found);
         (
             LostGroup { group, state, detail, survivors },
@@ -209,7 +210,7 @@ impl Findings<'_> {
         let is_it = |held: &HeldReplica| (held.info.group, held.group_id) == (group, id) && held.takes_part();
         let runs = |holdings: &Holdings| holdings.id == node && holdings.groups.iter().any(is_it);
         self.removed.get(&node)?.as_ref().is_none_or(runs).then(|| {
-            let address = super::removed::address(self.view, self.census, node).unwrap_or_default();
+            let address = super::removed::addresses_of(self.view, self.census, node).join(" or ");
             format!("the removed node {node} still answers at {address}, so the group could go on there. Switch it off for good")
         })
     }

@@ -123,10 +123,7 @@ impl Replica {
             Found::Silent | Found::Closed | Found::Unavailable(_) => Some((node, None)),
             Found::Nobody | Found::Other => None,
         };
-        join_all(removed.into_iter().map(|node| ask(node).boxed()).collect::<Vec<_>>())
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+        let asked: Vec<_> = removed.into_iter().map(|node| ask(node).boxed()).collect();
+        super::removed::merged(join_all(asked).await)
     }
 }
