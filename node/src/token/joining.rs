@@ -17,13 +17,17 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Completes when `node` no longer presumes that the token is required: its admission is committed, or one of
 /// `members` says that it is not. `None` if it presumes nothing.
-pub(super) fn presumption(node: &Replica, members: Vec<String>) -> Option<BoxFuture<'static, ()>> {
+pub(super) fn presumption(node: &Replica, mut members: Vec<String>) -> Option<BoxFuture<'static, ()>> {
     let (raft, env, forwarder) = (node.raft.clone(), node.host.env.clone(), node.host.forwarder.clone());
     let me = raft.replica();
     let has_token_network = node.host.open().as_ref().is_some_and(|open| open.token_network.is_ok());
     if members.is_empty() || !has_token_network || raft.metrics().membership.membership.knows(&me) {
         return None;
     }
+    // Those that it was given may be gone since an earlier start.
+    let known = raft.metrics().membership;
+    let others = known.membership.nodes().iter().filter(|(id, _)| **id != me.node_id);
+    members.extend(others.map(|(_, member)| member.node.addr.clone()));
     Some(Box::pin(async move {
         let says_no = async |address: &String| loop {
             // Release 0.3.0 and earlier ones never say that it is required.

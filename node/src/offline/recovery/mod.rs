@@ -423,13 +423,13 @@ impl Recovery {
         }
         drop(read_only);
         let store = open(&dir, SledStore::open_existing).await??;
-        let requires_token = token::is_required(&store).await?;
+        let requires_token = token::note_if_required(&store).await?;
         mend::mark(&plan, &store).await?;
         states::prepare(&plan, &examination, &store, opener.as_ref()).await?;
         mend::carry_out(&plan, &store, &sources).await?;
         store.found_new_cluster(BasicNode::new(address)).await?;
         if requires_token {
-            token::require(&store).await?;
+            token::keep(&store).await?;
         }
         Ok(())
     }
