@@ -6,8 +6,10 @@ mod lost_groups;
 mod lost_states;
 mod older_programs;
 mod on_disk;
+mod orders;
 mod plans;
 mod recovered_plans;
+mod repairs;
 mod services;
 mod tools;
 
