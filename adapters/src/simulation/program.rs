@@ -192,6 +192,10 @@ impl Simulated for Running {
     fn scale(&self) -> u64 {
         self.world.conditions.scale.clamp(1, 32)
     }
+
+    fn age_of_world(&self) -> std::time::Duration {
+        self.world.age()
+    }
 }
 
 impl Spawn for Running {

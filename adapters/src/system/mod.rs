@@ -26,6 +26,8 @@ use tokio::sync::oneshot;
 use crate::runtime::{Env, TaskHandle};
 
 const MAY_BE_SIMULATED: bool = cfg!(feature = "testing");
+/// The date at which every simulation begins.
+const SIMULATED_DATE: Duration = Duration::from_secs(1_800_000_000);
 
 /// The operating system, as one simulated program sees it.
 pub trait Simulated: fs::SimulatedFiles + net::SimulatedNetwork + thread::SimulatedThreads {
@@ -37,6 +39,11 @@ pub trait Simulated: fs::SimulatedFiles + net::SimulatedNetwork + thread::Simula
 
     /// By how much it divides sizes, see [`scaled`].
     fn scale(&self) -> u64;
+
+    /// The true time since its simulation began, see [`unix_micros`].
+    fn age_of_world(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 thread_local! {
@@ -110,9 +117,20 @@ pub fn process_id() -> u32 {
 
 /// The seconds since 1970, by the machine's own clock. It may jump, so it is only shown to people. A simulated program has
 /// one fixed time.
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // The node's clock has no date.
 pub fn unix_seconds() -> u64 {
-    if is_simulated() { 1_800_000_000 } else { std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() }
+    if is_simulated() { SIMULATED_DATE } else { since_1970() }.as_secs()
+}
+
+/// The microseconds since 1970, by the machine's own clock. In a simulation they pass with the virtual time, and all
+/// machines agree on them.
+pub fn unix_micros() -> u64 {
+    let now = simulated().map_or_else(since_1970, |program| SIMULATED_DATE + program.age_of_world());
+    now.as_micros().try_into().unwrap_or(u64::MAX)
+}
+
+#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // The node's clock has no date.
+fn since_1970() -> Duration {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 /// `bytes`, or a part of them in a simulation, so that a short run reaches a limit of this size.
