@@ -17,7 +17,8 @@
 //!   [`codec`]: their stored form.
 //! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application.
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
-//! - `recovery`: ends the log of a replica with a membership of itself alone.
+//! - `recovery`: ends the log of a replica with a membership of itself alone. `cut`: [`HistoryCut`], the gap in
+//!   terms and indexes that follows.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
@@ -29,6 +30,7 @@
 
 pub use openraft_engine as engine;
 
+mod cut;
 mod entries;
 mod error;
 pub mod memory;
@@ -48,6 +50,9 @@ mod traits;
 mod tuning;
 mod type_config;
 
+pub use cut::HistoryCut;
+#[doc(hidden)]
+pub use cut::LEAST_TERM_AFTER_CUT;
 pub use entries::{
     ClientSession, ENTRY_OVERHEAD_BYTES, Entry, EntryBatch, EntryPayload, EntryRange, EntryRun, codec,
     proposal_weight,

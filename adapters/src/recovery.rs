@@ -1,10 +1,11 @@
 //! What a recovery does with the log of a replica that does not run. Stores and groups of this library share it.
 
-use openraft_engine::{LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, Vote};
+use openraft_engine::{ClusterVersion, LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, Vote};
 
+use crate::system::unix_micros;
 use crate::{
-    Entry, EntryPayload, EntryRange, LogIdOf, LogState, RaftLogStorage, RaftTypeConfig, ReplicaOf,
-    SnapshotMetaOf, StorageError, StoredMembershipOf, flushed,
+    Entry, EntryPayload, EntryRange, LogIdOf, LogState, MembershipOf, RaftLogStorage, RaftTypeConfig,
+    ReplicaOf, SnapshotMetaOf, StorageError, StoredMembershipOf, cut, flushed,
 };
 
 /// `covered`, the last entry of the snapshot, if the log does not lead to it. Then a crash came between the
@@ -41,7 +42,7 @@ pub fn last_membership<C: RaftTypeConfig>(
 }
 
 /// Ends `log` with a membership of `me` alone, which has a new store id. All entries before it count as committed
-/// from then on. This may be repeated.
+/// from then on. Its term comes from the wall clock, see [`HistoryCut`](crate::HistoryCut). This may be repeated.
 ///
 /// # Errors
 /// If the log cannot be read or written.
@@ -64,14 +65,48 @@ pub async fn leave_others<C: RaftTypeConfig>(
         }
         flushed(|io| log.purge(covered, io)).await?;
     }
-    let term = state.vote.vote.term.max(last.map_or(0, |last| last.leader_id.term)) + 1;
-    let leader_id = LeaderId { term, node_id: me.node_id };
-    let log_id = LogId { leader_id, index: last.next_index() };
+    let known = state.vote.vote.term.max(last.map_or(0, |last| last.leader_id.term));
+    append_alone(log, (known, last.next_index()), me, node, &old).await
+}
+
+/// Begins the empty `log` of a group that may have had an earlier history, with a membership of `me` alone. Its term
+/// comes from the wall clock too.
+///
+/// # Errors
+/// If the log cannot be written.
+pub async fn begin_after_cut<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    me: ReplicaOf<C>,
+    node: C::Node,
+    version: ClusterVersion,
+) -> Result<(), StorageError> {
+    let settings = Membership::new_initial([(me.node_id, me.store_id, node.clone())]).with_version(version);
+    append_alone(log, (0, 0), me, node, &settings).await
+}
+
+/// Appends a committed membership of `me` alone at `index`, in a term above `known`.
+async fn append_alone<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    (known, index): (u64, u64),
+    me: ReplicaOf<C>,
+    node: C::Node,
+    settings: &MembershipOf<C>,
+) -> Result<(), StorageError> {
+    let now = unix_micros();
+    if now <= known.max(cut::LEAST_TERM_AFTER_CUT) {
+        tracing::warn!(
+            unix_micros = now,
+            term = known,
+            "this machine's clock is behind: fencing tokens that were given out after the end of the data may be given again"
+        );
+    }
+    let term = cut::term_after(known, now);
+    let log_id = LogId { leader_id: LeaderId { term, node_id: me.node_id }, index };
     let member = Member { store_id: me.store_id, admitted: log_id, node, promote: false };
     let alone = [me.node_id];
     let membership = Membership::try_new(vec![alone.into()], [(me.node_id, member)].into(), alone.into())
         .expect("one node that votes is a membership")
-        .with_settings_of(&old);
+        .with_settings_of(settings);
     let entry = Entry::new(log_id, EntryPayload::Membership(Box::new(membership)));
     // The hint counts only once the log holds its entry, and is durable with it.
     log.save_committed(log_id);

@@ -5,6 +5,7 @@
 //! waits for the last one. So a state machine needs to keep only the last number and the last reply of each
 //! session.
 
+mod cuts;
 mod rows;
 #[cfg(test)]
 mod tests;

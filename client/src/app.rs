@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 use std::io::{self, Read, Write};
 
+use openraft_adapters::HistoryCut;
 use openraft_engine::LogId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -59,6 +60,14 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// as the reply. A panic stops the node, or in another group than the group 0 only the replica. It does
     /// so again at every start, until you start a program that does not panic.
     fn apply(&mut self, log_id: LogId<u64>, command: &Self::Command) -> Self::Reply;
+
+    /// Tells the state that a restore or a recovery has cut its history here. If the state counts something that
+    /// clients keep, such as the numbers of events, let that go on from [`HistoryCut::resumed_at`]. Default: nothing.
+    ///
+    /// This is called on the only member, before it serves. The others get the result in a snapshot.
+    fn history_was_cut(&mut self, cut: HistoryCut) {
+        let _ = cut;
+    }
 
     /// Answers a query. Commands wait until this returns.
     fn query(&self, query: Self::Query) -> Self::Answer;

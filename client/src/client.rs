@@ -361,7 +361,8 @@ impl<A: Protocol> Client<A> {
     /// This may take any time. It goes on with another node if one is cut off or shuts down.
     ///
     /// # Errors
-    /// If no node with a leader answers for as long as [a call may take](Self::within).
+    /// If no node with a leader answers for as long as [a call may take](Self::within). It is
+    /// [`ReadError::Refused`] if a restore or a recovery has [lost](crate::HistoryCut) the entry at `index`.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.

@@ -65,6 +65,7 @@ mod values;
 pub use app::{App, Consistency, Protocol};
 pub use client::Client;
 pub use error::{ReadError, WriteError};
+pub use openraft_adapters::HistoryCut;
 pub use openraft_engine::LogId;
 pub use openraft_network_http::{Dns, Resolver, Role, Tls, TlsError, TlsFiles, TlsMode, TokenHolder};
 pub use slots::{SLOTS, SlotMap, slot_of};

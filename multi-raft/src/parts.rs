@@ -86,6 +86,9 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// Says whether the group with this number and this id may admit a new replica. After an error, that waits and
     /// asks again. It must not block. Default: all may join.
     pub admits: Admits<C>,
+    /// Says whether a group that this node creates may have had an earlier history, which a restore or a recovery has
+    /// lost. Then it begins after a [cut](openraft_adapters::HistoryCut). It must not block. Default: no group has.
+    pub may_have_history: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     /// The clock, and the way to start tasks. Default: tokio's.
     pub env: Env,
     /// With this, a leader checks that a node answers at its address before it writes the address into the
@@ -126,6 +129,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             members: Arc::new(|| Some(BTreeMap::new())),
             on_start: None,
             admits: Arc::new(|_, _, _| Ok(())),
+            may_have_history: Arc::new(|_| false),
             env: Env::tokio(),
             probe: None,
         }

@@ -112,9 +112,14 @@ impl StatePlace {
     /// Makes everything in `part` durable, and then makes it the state with this number.
     pub fn complete(&self, part: &Path, number: u64) -> io::Result<()> {
         visit(part, &mut |path| File::open(path)?.sync_all())?;
-        File::private(&self.dir().join(UNDESCRIBED), Open::Any)?.sync_all()?;
-        sync_dir(&self.dir())?;
+        self.note_lack_of_checkpoint()?;
         fs::rename(part, &self.state(number))?;
+        sync_dir(&self.dir())
+    }
+
+    /// Notes durably that the newest state is about to get further than the log and the checkpoint.
+    pub fn note_lack_of_checkpoint(&self) -> io::Result<()> {
+        File::private(&self.dir().join(UNDESCRIBED), Open::Any)?.sync_all()?;
         sync_dir(&self.dir())
     }
 

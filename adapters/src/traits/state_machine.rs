@@ -6,7 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::{
-    EntryRange, LogIdOf, RaftTypeConfig, SessionResult, SnapshotMetaOf, SnapshotStore, StorageError,
+    EntryRange, HistoryCut, LogIdOf, RaftTypeConfig, SessionResult, SnapshotMetaOf, SnapshotStore,
+    StorageError,
 };
 
 /// A snapshot and its description.
@@ -221,6 +222,24 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// default: then the node proposes no change of it. The core calls this once, when the node starts.
     fn keeps_plan(&self) -> bool {
         false
+    }
+
+    /// Whether the state machine implements [`pass_cut`](Self::pass_cut). `false`, the default: then a restore or a
+    /// recovery raises only the term, and the log indexes go on from those of the data.
+    fn passes_cuts(&self) -> bool {
+        false
+    }
+
+    /// Moves the state over a gap in the log indexes. The core calls this in the first start after a restore or a
+    /// recovery, on the only member, when the whole log is applied. When this returns, the state is durable as the
+    /// current snapshot, with the description `meta`, and its last applied entry is that of `meta`. After a crash
+    /// during this call, the state machine must restore either that or an earlier state.
+    ///
+    /// # Errors
+    /// Any error ends the start, and the next one tries again. The default always returns an error.
+    async fn pass_cut(&mut self, cut: HistoryCut, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
+        let action = format!("making snapshot {:?}, because {cut}", meta.snapshot_id);
+        Err(StorageError::message(action, "this state machine has `passes_cuts`, but no `pass_cut`"))
     }
 
     /// Like [`apply`](Self::apply), for entries of which at least one has a

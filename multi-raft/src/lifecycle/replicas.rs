@@ -189,6 +189,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let parts = &self.parts;
         let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
         let identity = Arc::new(GroupIdentity::new(group, parts.node_id, name, store, record));
+        crate::running::start::begin_after_cut(parts, group, identity.replica(), start).await?;
         let core_parts = core_parts(parts, group, identity.replica())?;
         let started = Raft::try_start_group(core_parts, &parts.budget, &self.sleepers).await;
         match &started {

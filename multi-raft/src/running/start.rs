@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use openraft_adapters::{GroupStage, RaftNetworkFactory, RaftTypeConfig, ReplicaOf};
+use openraft_adapters::{GroupStage, RaftNetworkFactory, RaftTypeConfig, ReplicaOf, recovery};
 use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts};
 use openraft_engine::ClusterVersion;
@@ -56,6 +56,21 @@ pub(crate) fn core_parts<C: RaftTypeConfig>(
     })
 }
 
+/// Writes the first membership before the core starts, if the terms of a new group must be above those of a lost one.
+pub(crate) async fn begin_after_cut<C: RaftTypeConfig>(
+    parts: &MultiParts<C>,
+    group: u64,
+    replica: ReplicaOf<C>,
+    start: Start,
+) -> Result<(), GroupError> {
+    if start != Start::Founding || !(parts.may_have_history)(group) {
+        return Ok(());
+    }
+    let log = parts.store.log(group);
+    let begun = recovery::begin_after_cut(&*log, replica, parts.address.clone(), (parts.version)());
+    begun.await.map_err(|error| GroupError::failed(group, error))
+}
+
 /// Makes a running replica of the core `raft`, which has just started. If it is no member yet, it begins to
 /// ask for admission. Otherwise it shares `arrived` with the other members.
 pub(crate) async fn finish_start<C: RaftTypeConfig>(
@@ -72,7 +87,9 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     let joins = matches!(&stage, GroupStage::Joined { members, .. } if !members.is_empty());
     if start == Start::Founding {
         let alone = BTreeMap::from([(replica.node_id, (replica.store_id, parts.address.clone()))]);
-        raft.initialize(alone).await.map_err(|error| failed(error.to_string()))?;
+        if !raft.is_initialized() {
+            raft.initialize(alone).await.map_err(|error| failed(error.to_string()))?;
+        }
         identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
         begin_with((parts.version)(), &raft).await.map_err(failed)?;
     } else if !joins && !raft.is_initialized() {

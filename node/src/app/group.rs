@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use openraft_adapters::ClientSession;
+use openraft_adapters::{ClientSession, HistoryCut};
 use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
 use openraft_core::{Fatal, Raft, WriteReply};
 
@@ -129,12 +129,19 @@ impl<A: Protocol> Group<A> {
     ///
     /// # Errors
     /// If the node shuts down, or finds no leader in the time of a read. Send the watcher to another node then.
+    /// It is [`ReadError::HistoryCut`] if a restore or a recovery has lost the entry at `index`.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
         self.state.check()?;
         self.node.replica.await_applied(self.state.gauges(), index.saturating_add(1)).await
+    }
+
+    /// Where restores and recoveries have cut the history of this group, the oldest first, as far as this replica has
+    /// applied it. Empty in a cluster whose version is too old for client sessions.
+    pub fn history_cuts(&self) -> Vec<HistoryCut> {
+        self.state.gauges().cuts()
     }
 
     /// Opens a client session of this group; see [`RaftNode::open_session`]. A group has sessions if its

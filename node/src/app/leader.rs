@@ -57,8 +57,11 @@ impl<A: Protocol> Leader<A> {
     /// The fencing token: the term. No other job of this group has it, and each later one has a greater one.
     ///
     /// A leader that is cut off or paused does not know yet that another one leads. So send the token with each
-    /// request to another system, and let that refuse one that is smaller than one it has seen. A cluster that
-    /// is restored or recovered goes on from the term of its data, which may be older.
+    /// request to another system, and let that refuse one that is smaller than one it has seen.
+    ///
+    /// After a restore or a recovery, the term goes on from the wall clock in microseconds, or from the data if that
+    /// is further. So it rises then too, unless that clock is behind the one of an earlier restore or recovery. It
+    /// needs 53 bits.
     pub fn token(&self) -> u64 {
         self.term
     }

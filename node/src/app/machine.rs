@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    ClientSessions, Entry, EntryPayload, EntryRange, LogIdOf, RaftStateMachine, SessionResult, Snapshot,
-    SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
-    StoredMembershipOf, panic_text,
+    ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, RaftTypeConfig,
+    SessionResult, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink, SnapshotStore,
+    StorageError, StoredMembershipOf, panic_text,
 };
 use openraft_client::App;
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt};
@@ -99,6 +99,7 @@ impl<A: App> AppMachine<A> {
         self.state.replace(restored).await;
         (self.sessions, self.last_applied) = (sessions, last);
         self.state.gauges().note_plan(self.sessions.plan());
+        self.state.gauges().note_cuts(self.sessions.cuts());
         self.state.gauges().note(last.next_index(), size);
     }
 
@@ -124,6 +125,20 @@ impl<A: App> AppMachine<A> {
         self.state.gauges().note_plan(self.sessions.plan());
         self.state.gauges().note(self.last_applied.next_index(), size);
         results
+    }
+}
+
+/// Keeps `cut` with the sessions, if snapshots of the version in `meta` have any. Otherwise other replicas would not
+/// know it.
+pub(crate) fn note_cut<C: RaftTypeConfig>(
+    sessions: &mut ClientSessions<C>,
+    cut: HistoryCut,
+    meta: &SnapshotMetaOf<C>,
+) {
+    if let Some(last) = meta.last_log_id
+        && meta.membership.membership.version() >= ClusterVersion::SESSIONS
+    {
+        sessions.note_cut(cut, last.leader_id.node_id);
     }
 }
 
@@ -223,6 +238,29 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
 
     fn keeps_plan(&self) -> bool {
         true
+    }
+
+    fn passes_cuts(&self) -> bool {
+        self.of_node.as_ref().is_none_or(|(context, _)| context.settings.passes_cuts)
+    }
+
+    async fn pass_cut(
+        &mut self,
+        cut: HistoryCut,
+        meta: &SnapshotMetaOf<NodeTypes<A>>,
+    ) -> Result<(), StorageError> {
+        let size = self.size();
+        let telling = self.state.change(move |state| {
+            state.history_was_cut(cut);
+            size.map(|size| size(state))
+        });
+        let size = telling.await;
+        note_cut(&mut self.sessions, cut, meta);
+        self.last_applied = meta.last_log_id;
+        self.snapshot_builder(meta.membership.clone()).await?.build().await?;
+        self.state.gauges().note_cuts(self.sessions.cuts());
+        self.state.gauges().note(self.last_applied.next_index(), size);
+        Ok(())
     }
 
     async fn apply_in_sessions(

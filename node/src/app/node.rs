@@ -141,6 +141,11 @@ impl<A: Protocol> Node<A> {
         self.own.applied_beyond(index).await
     }
 
+    /// Where restores and recoveries have cut the history; see [`Group::history_cuts`].
+    pub fn history_cuts(&self) -> Vec<crate::HistoryCut> {
+        self.own.history_cuts()
+    }
+
     /// Opens a client session, in which a write takes effect once even if it is repeated; see
     /// [`RaftNode::open_session`].
     ///

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use openraft_adapters::{PlanTable, RaftStateMachine, SnapshotStore};
+use openraft_adapters::{HistoryCut, PlanTable, RaftStateMachine, SnapshotStore};
 use openraft_client::{Protocol, ReadError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -47,6 +47,7 @@ pub(crate) struct Gauges {
     plan: Mutex<PlanTable>,
     /// Is told when `plan` gets its first row.
     has_plan: Notify,
+    cuts: Mutex<Box<[HistoryCut]>>,
 }
 
 impl Gauges {
@@ -66,6 +67,15 @@ impl Gauges {
         {
             self.has_plan.notify_waiters();
         }
+    }
+
+    /// Call this before [`note`](Self::note).
+    pub(crate) fn note_cuts(&self, cuts: Vec<HistoryCut>) {
+        *self.cuts.lock() = cuts.into();
+    }
+
+    pub(crate) fn cuts(&self) -> Vec<HistoryCut> {
+        self.cuts.lock().to_vec()
     }
 
     pub(crate) fn plan(&self) -> PlanTable {
@@ -138,10 +148,12 @@ pub(crate) struct StateSettings<A: Protocol> {
     pub(crate) attach: Option<Box<dyn Fn(&mut A, u64) + Send + Sync>>,
     pub(crate) size: Option<fn(&A) -> u64>,
     pub(crate) limit: Option<StateLimit<A>>,
+    /// False only in tests that stand for an earlier release.
+    pub(crate) passes_cuts: bool,
 }
 
 impl<A: Protocol> Default for StateSettings<A> {
     fn default() -> Self {
-        Self { attach: None, size: None, limit: None }
+        Self { attach: None, size: None, limit: None, passes_cuts: true }
     }
 }

@@ -7,11 +7,15 @@ use crate::host::replica::Replica;
 
 impl Replica {
     /// Waits until the state with these gauges has the entry at `index`, and returns the last one that it has.
-    /// Fails if this node should no longer be waited for: another one may have the entry long before.
+    /// Fails if this node should no longer be waited for: another one may have the entry long before. Also fails
+    /// if the entry before `index`, which the caller has seen, is lost.
     pub(crate) async fn await_applied(&self, gauges: &Gauges, index: u64) -> Result<u64, ReadError> {
         tokio::select! {
             biased;
-            applied = gauges.reaches(index) => Ok(applied),
+            applied = gauges.reaches(index) => {
+                let cut = gauges.cuts().into_iter().find(|cut| cut.has_lost(index.saturating_sub(1)));
+                cut.map_or(Ok(applied), |cut| Err(ReadError::HistoryCut(cut)))
+            }
             () = self.closing() => Err(ReadError::Unavailable { reason: "the node is shutting down".to_owned() }),
             error = self.until_cut_off() => Err(error),
         }

@@ -193,6 +193,14 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
+    /// Lets the log indexes go on without a gap after a restore or a recovery, as release 0.3.0 does.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub fn keep_indexes_at_cuts(mut self) -> Self {
+        self.machine.settings.passes_cuts = false;
+        self
+    }
+
     /// Refuses commands that add data while the state of their group has `bytes` or more, with
     /// [`WriteError::Refused`](crate::WriteError::Refused). `adds_data` must be false for those that delete, or the
     /// state could never shrink. Give all nodes the same limit. Default: none.

@@ -161,6 +161,8 @@ async fn start_groups<C: NodeTypeConfig>(
     parts.probe = Some((network.strict.clone(), |node| node.addr.clone()));
     parts.version = Arc::new(move || versions.for_groups());
     if let Some(planning) = starting.settings.planning.clone() {
+        let (own, of_history) = (AnyRaft::metrics_reader(raft), planning.clone());
+        parts.may_have_history = Arc::new(move |group| of_history.may_have_history(own().vote.term, group));
         let own = AnyRaft::metrics_reader(raft);
         parts.admits = Arc::new(move |group, group_id, new| planning.admits(&own(), group, group_id, new));
     }

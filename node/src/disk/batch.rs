@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use openraft_adapters::{ClientSessions, EntryPayload, EntryRange, SessionResult};
+use openraft_adapters::{ClientSessions, EntryPayload, EntryRange, HistoryCut, SessionResult};
 use openraft_client::Protocol;
 use openraft_engine::{LogId, StoredMembership};
 
 use super::app::DiskApp;
 use super::error::StateError;
-use super::records::{Position, Record};
-use crate::app::machine::execute_with;
+use super::records::{Meta, Position, Record};
+use crate::app::machine::{execute_with, note_cut};
 use crate::app::types::NodeTypes;
 
 /// The commands that [`DiskApp::apply`] gets. There may be none.
@@ -25,7 +25,7 @@ enum Content<'a, A: Protocol> {
         results: &'a mut Results<A>,
         probe: Probe<'a>,
     },
-    Records(Vec<Record>),
+    Records(Vec<Record>, Option<HistoryCut>),
 }
 
 /// Is called after each entry. The conformance suite looks at the database then, or lets the batch fail.
@@ -43,12 +43,24 @@ impl<A: Protocol> fmt::Debug for Batch<'_, A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.content {
             Content::Entries { entries, .. } => write!(f, "Batch({entries:?})"),
-            Content::Records(_) => f.write_str("Batch()"),
+            Content::Records(..) => f.write_str("Batch()"),
         }
     }
 }
 
 impl<A: Protocol> Batch<'_, A> {
+    /// `Some` if a restore or a recovery has cut the history here. Such a batch has no commands. If the state counts
+    /// something that clients keep, such as the numbers of events, let that go on from [`HistoryCut::resumed_at`] in
+    /// this transaction.
+    ///
+    /// Only the first member gets this batch, before it serves. The others get the result in a snapshot.
+    pub fn history_cut(&self) -> Option<HistoryCut> {
+        match self.content {
+            Content::Records(_, cut) => cut,
+            Content::Entries { .. } => None,
+        }
+    }
+
     /// Calls `execute` for each command, in order, with the id of its entry. A command that a client has repeated
     /// is left out. Returns the records that must be stored in the same transaction: each has a key, and a value
     /// or `None` if it must be deleted.
@@ -61,7 +73,7 @@ impl<A: Protocol> Batch<'_, A> {
         mut execute: impl FnMut(LogId<u64>, &A::Command) -> Result<A::Reply, StateError>,
     ) -> Result<Vec<(Vec<u8>, Option<Vec<u8>>)>, StateError> {
         let records = match self.content {
-            Content::Records(records) => records,
+            Content::Records(records, _) => records,
             Content::Entries { entries, ledger: Ledger { position, sessions }, results, probe } => {
                 let stated = position.membership.log_id;
                 for entry in entries.iter() {
@@ -104,12 +116,23 @@ impl<A: DiskApp> Ledger<A> {
         app.apply(Batch { content, has_run: &mut has_run })?;
         check_has_run(has_run).map(|()| results)
     }
+
+    /// Moves `app` over `cut`, to the position of `meta`. After an error, this value must not be used again.
+    pub(super) fn pass_cut(&mut self, app: &A, cut: HistoryCut, meta: &Meta) -> Result<(), StateError> {
+        note_cut(&mut self.sessions, cut, meta);
+        self.position.applied = meta.last_log_id;
+        store_at(app, self.position.records(&mut self.sessions, false), Some(cut))
+    }
 }
 
 /// Stores records without any command.
 pub(crate) fn store<A: DiskApp>(app: &A, records: Vec<Record>) -> Result<(), StateError> {
+    store_at(app, records, None)
+}
+
+fn store_at<A: DiskApp>(app: &A, records: Vec<Record>, cut: Option<HistoryCut>) -> Result<(), StateError> {
     let mut has_run = false;
-    app.apply(Batch { content: Content::Records(records), has_run: &mut has_run })?;
+    app.apply(Batch { content: Content::Records(records, cut), has_run: &mut has_run })?;
     check_has_run(has_run)
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use openraft_adapters::system::{scaled, timed};
 use openraft_adapters::{
-    DurableState, EntryRange, LogIdOf, RaftStateMachine, SessionResult, Snapshot, SnapshotAccess,
+    DurableState, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, SessionResult, Snapshot, SnapshotAccess,
     SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StorageError, StoredMembershipOf,
 };
 use openraft_engine::LogIdOptionExt;
@@ -183,6 +183,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let had_one = self.state.replace(opened.clone());
         opened.database().typed::<A>().enter_service();
         self.state.gauges.note_plan(sessions.plan());
+        self.state.gauges.note_cuts(sessions.cuts());
         self.ledger = Some(Ledger { position: stored.position.clone(), sessions });
         self.unsynced = Unsynced::default();
         self.state.gauges.note(stored.position.applied.next_index(), size);
@@ -235,6 +236,27 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     fn keeps_plan(&self) -> bool {
         true
+    }
+
+    fn passes_cuts(&self) -> bool {
+        self.context.settings.passes_cuts
+    }
+
+    async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
+        self.state.current()?;
+        let (mut ledger, meta) =
+            (self.ledger.take().expect("a state without a fault has its ledger"), meta.clone());
+        let passing = self.change("noting a cut of the history in", move |opened| {
+            // Otherwise a start after a crash would take the log for an older copy.
+            opened.site.place.note_lack_of_checkpoint()?;
+            ledger.pass_cut(opened.database().typed(), cut, &meta).map(|()| ledger)
+        });
+        let ledger = passing.await?;
+        self.state.gauges.note_cuts(ledger.sessions.cuts());
+        (self.ledger, self.hash) = (Some(ledger), None);
+        self.make_checkpoint().await?;
+        self.note_checkpoint().await;
+        Ok(())
     }
 
     async fn apply_in_sessions(

@@ -8,11 +8,13 @@
 //! - `keeper` runs on every node, and changes that node's replicas and the groups that it leads. `steps` decides
 //!   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
 //! - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
+//!   `earlier_history`: which new groups must begin above the terms of a lost one.
 //! - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
 
 pub(crate) mod beginning;
 pub(crate) mod drain;
 mod driver;
+mod earlier_history;
 mod guards;
 mod keeper;
 mod pace;

@@ -1,6 +1,8 @@
 //! Starts a node, as its `options` say. `recover` reads and checks its stores, and `restore` gets the state
-//! from another member if the own snapshot is damaged. Then the core and its handle are put together.
+//! from another member if the own snapshot is damaged. `cut` follows a restore or a recovery. Then the
+//! core and its handle are put together.
 
+mod cut;
 pub(crate) mod options;
 mod recover;
 mod restore;
@@ -123,7 +125,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms } = options;
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
-        let found = match recover(&*log, &mut *state_machine).await {
+        let mut found = match recover(&*log, &mut *state_machine).await {
             Err(error) if lacks_its_state(&error) && (durable.is_none() || loss().is_some()) => {
                 let config = &config.replication;
                 Restoring { me, env: &env, network: &*network, config, ask }
@@ -133,6 +135,9 @@ impl<C: RaftTypeConfig> Raft<C> {
             }
             found => found?,
         };
+        if loss().is_none() {
+            Box::pin(cut::pass(me, &mut found, &*log, &mut *state_machine, config.max_apply_bytes)).await?;
+        }
         let applied_membership = membership_at::<C>(&found, &*log).await?;
         let applied = found.applied;
         let pending = PendingWrites::new();

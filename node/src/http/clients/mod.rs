@@ -369,6 +369,7 @@ fn consistency(uri: &Uri) -> Result<(Named, Consistency), AdminError> {
 fn read_failed(node: &Replica, error: &ReadError) -> AdminError {
     let code = match error {
         ReadError::LeasesOff => AdminErrorCode::BadQuery,
+        ReadError::HistoryCut(_) => AdminErrorCode::Refused,
         ReadError::Stopped(_) => AdminErrorCode::Stopped,
         _ => AdminErrorCode::NotReady,
     };

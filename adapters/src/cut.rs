@@ -1,0 +1,82 @@
+//! `HistoryCut`: the place where a restore or a recovery has cut the history of a group, and the numbers with which
+//! the group goes on.
+//!
+//! Applications give terms and log indexes to other systems as fencing tokens. Nobody knows how far the lost part of
+//! a history had counted, so both go on from the wall clock, in microseconds. The command writes the term. The first
+//! start lets the index follow, because only the application can apply the entries before the cut.
+
+use std::fmt;
+
+/// The terms after a cut are at least this, the first moment of 2025, also if the clock was never set. Elections alone
+/// never get so far.
+pub const LEAST_TERM_AFTER_CUT: u64 = 1_735_689_600_000_000;
+/// A clock counts up to here, the year 2184. That leaves 2^51 numbers below 2^53, up to which JSON's numbers and
+/// Prometheus are exact.
+const LATEST_CLOCK: u64 = 3 << 51;
+
+/// A gap in the log indexes of a group, where a restore or a recovery has begun a new history. What the old history had
+/// after [`last_kept`](Self::last_kept) is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryCut {
+    /// The index of the last entry that was kept. 0 if the group has begun empty.
+    pub last_kept: u64,
+    /// The index at which the new history begins. It is greater than all earlier ones, lost or kept, unless the clock
+    /// of the machine that has made the cut was behind.
+    pub resumed_at: u64,
+}
+
+impl HistoryCut {
+    /// A gap between these two indexes.
+    pub fn new(last_kept: u64, resumed_at: u64) -> Self {
+        Self { last_kept, resumed_at }
+    }
+
+    /// Whether an entry with this index can only be one of those that are lost.
+    pub fn has_lost(&self, index: u64) -> bool {
+        self.last_kept < index && index < self.resumed_at
+    }
+}
+
+impl fmt::Display for HistoryCut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { last_kept, resumed_at } = self;
+        write!(
+            f,
+            "a restore or a recovery has cut the history after index {last_kept}, and it goes on at {resumed_at}"
+        )
+    }
+}
+
+/// The first term after a cut, if the data has terms up to `known`.
+pub(crate) fn term_after(known: u64, unix_micros: u64) -> u64 {
+    (known + 1).max(unix_micros.clamp(LEAST_TERM_AFTER_CUT, LATEST_CLOCK))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000_000_000;
+
+    #[test]
+    fn the_term_is_above_the_data_and_follows_a_clock_that_can_be_right() {
+        for (known, clock, term) in [
+            (7, NOW, NOW),
+            (NOW + 3, NOW + 1_000, NOW + 1_000),
+            (NOW + 3, NOW - 1_000, NOW + 4),
+            (7, 0, LEAST_TERM_AFTER_CUT),
+            (7, u64::MAX, LATEST_CLOCK),
+            (LATEST_CLOCK + 3, u64::MAX, LATEST_CLOCK + 4),
+        ] {
+            assert_eq!(term_after(known, clock), term);
+            assert!(term < 1 << 53);
+        }
+    }
+
+    #[test]
+    fn only_the_indexes_inside_the_gap_are_lost() {
+        let lost = [0, 5, 6, 8, 9].map(|index| HistoryCut::new(5, 9).has_lost(index));
+        assert_eq!(lost, [false, false, true, true, false]);
+    }
+}

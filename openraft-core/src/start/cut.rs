@@ -1,0 +1,97 @@
+//! The first start after a restore or a recovery: the log index follows the term that the command has taken from the
+//! wall clock.
+//!
+//! A log has no gaps. So the only member applies all that it has, and makes a snapshot of it with the later index. To
+//! the engine that is an installed snapshot, for which it purges the log. Every other member begins with that snapshot,
+//! whatever release it runs. No clock is read here: a start that is repeated comes to the same index.
+
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt;
+use openraft_adapters::{
+    Fatal, HistoryCut, RaftLogStorage, RaftStateMachine, RaftTypeConfig, ReplicaOf, SnapshotMetaOf,
+    StorageError, StoredMembershipOf, panic_text,
+};
+use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, RestartState, SavedVote, Vote};
+
+use crate::StartError;
+
+type Found<C> = RestartState<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
+
+/// Lets `machine` pass the cut at the end of `log`, if there is one, and notes in `found` how far it is then.
+pub(super) async fn pass<C: RaftTypeConfig>(
+    me: ReplicaOf<C>,
+    found: &mut Found<C>,
+    log: &dyn RaftLogStorage<C>,
+    machine: &mut dyn RaftStateMachine<C>,
+    max_apply_bytes: u64,
+) -> Result<(), StartError<C>> {
+    let Some((last, membership)) = founding::<C>(me, found) else { return Ok(()) };
+    if !machine.passes_cuts() || log.is_set_back() {
+        return Ok(());
+    }
+    // A program that is too old must not go on either: its first election would hide the cut from the right one.
+    let (cluster, known) = (membership.membership.app_version(), machine.known_app_version());
+    if cluster > known {
+        return Err(StorageError::message("applying the log", Fatal::NewerApp { cluster, known }).into());
+    }
+    if membership.membership.version() > ClusterVersion::NEWEST {
+        return Err(StartError::NewerVersion { cluster: membership.membership.version() });
+    }
+    let cut = HistoryCut::new(last.index.saturating_sub(1), last.leader_id.term.max(last.index + 1));
+    let resumed = LogId { index: cut.resumed_at, ..last };
+    let meta =
+        SnapshotMetaOf::<C> { last_log_id: Some(resumed), membership, snapshot_id: resumed.to_string() };
+    let passing = async {
+        apply(found.applied.next_index(), last.index + 1, log, machine, max_apply_bytes).await?;
+        machine.pass_cut(cut, &meta).await
+    };
+    let panicked = |panic: Box<_>| Err(StorageError::message("applying the log", panic_text(&*panic)));
+    AssertUnwindSafe(passing).catch_unwind().await.unwrap_or_else(panicked)?;
+    tracing::info!(id = %me.node_id, "{cut}");
+    (found.applied, found.snapshot) = (Some(resumed), Some(meta));
+    Ok(())
+}
+
+/// The last entry, if a restore or a recovery has written it for this replica and nothing has happened since. Only such
+/// an entry admits its own leader.
+fn founding<C: RaftTypeConfig>(
+    me: ReplicaOf<C>,
+    found: &Found<C>,
+) -> Option<(LogId<C::NodeId>, StoredMembershipOf<C>)> {
+    let (last, stored) = (found.last_log_id?, found.memberships.last()?);
+    let members = stored.membership.nodes();
+    let is_founding = stored.log_id == Some(last)
+        && last.leader_id.term > 0
+        && last.leader_id.node_id == me.node_id
+        && members.len() == 1
+        && members.get(&me.node_id).is_some_and(|own| (own.store_id, own.admitted) == (me.store_id, last));
+    // After any other vote the node may have led, and have lost the end of its log.
+    let vote = SavedVote { vote: found.vote, promise_cap: found.promise_cap };
+    let is_untouched = vote.vote == Vote::new_committed(last.leader_id.term, me.node_id)
+        && !(vote.is_lost() || vote.is_set_back() || vote.is_contradicted());
+    let is_passed = found.applied.next_index() > last.index + 1;
+    (is_founding && is_untouched && !is_passed).then(|| (last, stored.clone()))
+}
+
+async fn apply<C: RaftTypeConfig>(
+    mut next: u64,
+    end: u64,
+    log: &dyn RaftLogStorage<C>,
+    machine: &mut dyn RaftStateMachine<C>,
+    max_bytes: u64,
+) -> Result<(), StorageError> {
+    let reader = log.reader();
+    while next < end {
+        let action = format!("reading entries {next}..{end} to apply them");
+        let entries =
+            reader.read(next..end, max_bytes).await.map_err(|error| StorageError::new(&action, &error))?;
+        let read = entries.end_index().filter(|read| *read > next);
+        next = read.ok_or_else(|| StorageError::message(action, "the log store returned none"))?;
+        match machine.keeps_sessions() {
+            true => drop(machine.apply_in_sessions(entries).await?),
+            false => drop(machine.apply(entries).await?),
+        }
+    }
+    Ok(())
+}
