@@ -213,9 +213,11 @@ async fn a_store_that_has_lost_its_log_is_recovered_from_its_snapshot() {
     drop(store);
     let store = open(dir.path());
     let state = store.log(0).log_state().await.unwrap();
+    let term = state.vote.vote.term;
+    assert!(term >= openraft_adapters::LEAST_TERM_AFTER_CUT, "{term}");
     assert_eq!(
         (store.is_set_back(), state.purged, state.last_log_id),
-        (false, Some(id(1, 5)), Some(id(2, 6)))
+        (false, Some(id(1, 5)), Some(id(term, 6)))
     );
 }
 

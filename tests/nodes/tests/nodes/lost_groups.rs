@@ -7,7 +7,13 @@ use openraft_node_simulation::{Ledger, Write};
 use crate::plans::{check, fill, health, settled, start, until};
 use crate::{Cluster, SECOND};
 
-async fn order(cluster: &Cluster, id: u64, group: u64, accepts_loss: bool, may_be_empty: bool) -> LostGroup {
+pub(crate) async fn order(
+    cluster: &Cluster,
+    id: u64,
+    group: u64,
+    accepts_loss: bool,
+    may_be_empty: bool,
+) -> LostGroup {
     let mut order = GroupRecovery::of([group]);
     (order.accepts_loss, order.may_be_empty) = (accepts_loss, may_be_empty);
     cluster
@@ -22,7 +28,7 @@ async fn look(cluster: &Cluster, id: u64, group: u64) -> LostGroup {
     order(cluster, id, group, false, false).await
 }
 
-async fn until_recovered(cluster: &Cluster, id: u64, group: u64) {
+pub(crate) async fn until_recovered(cluster: &Cluster, id: u64, group: u64) {
     for _ in 0..60 {
         sleep(SECOND).await;
         if look(cluster, id, group).await.state == LostState::HasMajority {
@@ -32,7 +38,7 @@ async fn until_recovered(cluster: &Cluster, id: u64, group: u64) {
     panic!("{:?}", look(cluster, id, group).await);
 }
 
-async fn remove(cluster: &Cluster, asked: u64, id: u64, despite_groups: bool) {
+pub(crate) async fn remove(cluster: &Cluster, asked: u64, id: u64, despite_groups: bool) {
     let mut how = Removal::of(id);
     how.despite_groups = despite_groups;
     cluster.on(asked, async move |node| node.raft_node().remove(how).await).await.unwrap().unwrap();
@@ -52,8 +58,11 @@ fn has_set_aside(cluster: &Cluster, id: u64) -> bool {
 }
 
 /// Five nodes with one group. Returns its voters, and then the other nodes.
-async fn one_group(replicas: u8, is_on_disk: bool) -> (Cluster, [u64; 5]) {
-    let cluster = start(5, GroupPlan::new(1, replicas), is_on_disk).await;
+pub(crate) async fn one_group(replicas: u8, is_on_disk: bool) -> (Cluster, [u64; 5]) {
+    filled(start(5, GroupPlan::new(1, replicas), is_on_disk).await, replicas).await
+}
+
+async fn filled(cluster: Cluster, replicas: u8) -> (Cluster, [u64; 5]) {
     let voters = settled(&cluster, 1, |plan| plan.groups[0].voters.len() == usize::from(replicas))
         .await
         .groups
@@ -216,7 +225,11 @@ async fn if_the_heir_dies_as_the_only_copy_the_group_goes_on_from_the_other_surv
 
 #[tokio::test(start_paused = true)]
 async fn if_the_heir_dies_while_a_learner_catches_up_the_group_goes_on_from_the_other_survivor() {
-    let (cluster, [heir, second, lost, gone, other]) = one_group(4, false).await;
+    // Only an heir of release 0.3.0 sends its log in parts. A later one sends a snapshot.
+    let cluster = Cluster::start_with(5, 1, |_, builder| {
+        builder.serve_clients().plan(GroupPlan::new(1, 4)).keep_indexes_at_cuts()
+    });
+    let (cluster, [heir, second, lost, gone, other]) = filled(cluster.await, 4).await;
     for name in 2..=40 {
         cluster.client().group(1).write(Write::filling(name, 0, 200_000)).await.unwrap();
     }
