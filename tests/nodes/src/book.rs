@@ -44,6 +44,7 @@ pub(crate) struct Book {
     /// A group and a node that may have a second group with this number.
     pub(crate) twin: Option<(u64, u64)>,
     pub(crate) last_name: u64,
+    pub(crate) tokens: crate::fencing::Highest,
     pub(crate) history: Vec<Operation>,
     /// The time of the last call or return of a client, in nanoseconds.
     pub(crate) instant: u64,

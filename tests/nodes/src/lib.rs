@@ -14,7 +14,8 @@
 //! - `planned`: another operator, for runs in which the library places the groups.
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
-//! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear.
+//! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear. `fencing`: checks that
+//!   tokens rise over restores and recoveries.
 //! - `meetings`: counts which features and faults have met.
 //! - `run`: a whole run.
 
@@ -27,6 +28,7 @@ mod clients;
 mod damage;
 mod doctor;
 mod faults;
+mod fencing;
 mod groups;
 mod journal;
 mod ledger;

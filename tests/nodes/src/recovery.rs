@@ -8,6 +8,7 @@ use openraft_adapters::simulation::Machine;
 use openraft_node::{Combination, Comparison, RecoveryError, Survivor};
 
 use crate::ask::{ask, confirmed_state, peek};
+use crate::fencing;
 use crate::journal::opener;
 use crate::meetings::Event;
 use crate::scene::{Admits, Cluster, Scene, cluster_in, directory};
@@ -33,6 +34,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     let spoilt = scene.pick(survivors.iter().copied().filter(|id| *id != sound && scene.chance.one_in(2)));
     scene.book().damaged.extend(spoilt);
     let applied: BTreeMap<_, _> = survivors.iter().map(|id| (*id, applied_on(scene, *id))).collect();
+    let earlier = fencing::highest(scene, &scene.cluster);
     scene.tell(format_args!("all nodes lose power, and only the disks of {survivors:?} are left"));
     scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
     if let Some(target) = spoilt.map(|id| Target::of(scene, id)) {
@@ -64,7 +66,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
         cluster_in(scene.cluster.world(), vec![id], &scene.settings, &scene.chance, Admits::Anybody);
     let is_combined = matches!(sources, Sources::Combine(_));
     carry_out(scene, &workshop, id, sources, recovered.address(id).to_string()).await?;
-    move_in(&workshop, &recovered, id).await?;
+    move_in(scene, &workshop, &recovered, id).await?;
     for group in scene.groups() {
         // A combination that names a loss may have replaced a replica of its node.
         let kept = applied
@@ -77,6 +79,9 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
                 .until(format!("reading the group {group}"), || confirmed_state(&recovered, id, group))
                 .await;
             check(scene, id, group, &state, &due)?;
+            scene
+                .until("reading the tokens", || fencing::check(scene, &recovered, (id, group), &earlier))
+                .await;
         }
     }
     scene.count(Event::Recovery, 0);
@@ -103,6 +108,7 @@ async fn recover_again(
 ) -> Result<bool, String> {
     let id = target.id;
     let before = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
+    let earlier = fencing::highest(scene, recovered);
     recovered.shutdown(id).await;
     target.spoil(Files::Segments, &[Harm::LostBlock]);
     workshop.disk().heal();
@@ -110,22 +116,40 @@ async fn recover_again(
     let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into(), false).await? else {
         return Ok(false);
     };
+    let look =
+        workshop.start().run(async move { survivor(place(id)).await.map(|it| it.needs_no_recovery()) }).await;
     carry_out(scene, workshop, id, Sources::FillFrom(Vec::new()), recovered.address(id).to_string()).await?;
     scene.count(Event::RecoveryOfOnlyVoter, 0);
-    move_in(workshop, recovered, id).await?;
+    move_in(scene, workshop, recovered, id).await?;
     let state = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
+    // The block may have had nothing that counts.
+    if let Some(Ok(false)) = look {
+        scene.until("reading the tokens", || fencing::check(scene, recovered, (id, 0), &earlier)).await;
+    }
     // It must have said so if it loses something.
     check(scene, id, 0, &state, &if changes_nothing { before.names } else { BTreeSet::new() })?;
     Ok(true)
 }
 
 /// Starts node `id` on the directory that was recovered in the `workshop`.
-async fn move_in(workshop: &Machine, recovered: &Cluster, id: u64) -> Result<(), String> {
+async fn move_in(scene: &Scene, workshop: &Machine, recovered: &Cluster, id: u64) -> Result<(), String> {
     // What the tool has reported is durable.
     workshop.cut_power();
     let copy = workshop.disk().copy(&place(id)).ok_or("the directory is gone")?;
     recovered.machine(id).disk().put(directory(), &copy);
-    recovered.restart(id).await.map_err(|down| down.to_string())
+    first_start(scene, recovered, id).await
+}
+
+/// Starts the only node of a restored or recovered cluster. The power may fail while it raises its log indexes.
+pub(crate) async fn first_start(scene: &Scene, cluster: &Cluster, id: u64) -> Result<(), String> {
+    if scene.chance.one_in(2) {
+        let disk = cluster.machine(id).disk().clone();
+        disk.cut_power_after(scene.below(60) as u32);
+        cluster.restart(id).await.ok();
+        cluster.crash(id);
+        disk.heal();
+    }
+    cluster.restart(id).await.map_err(|down| down.to_string())
 }
 
 /// The recovery makes entries count that were never committed, so the state is not compared with others,

@@ -11,8 +11,10 @@ use openraft_node::{Backup, BackupError, Consistency, Node};
 
 use crate::ask::{ask, ask_group, confirmed_state, state_of};
 use crate::faults::victim;
+use crate::fencing::{self, Highest};
 use crate::ledger::Ledger;
 use crate::meetings::Event;
+use crate::recovery::first_start;
 use crate::scene::{Admits, Cluster, SECOND, Scene, cluster_in, directory};
 
 #[derive(Clone, Copy, Debug)]
@@ -109,12 +111,13 @@ async fn back_up(scene: &Scene, id: u64, restores: bool) {
     }
     // A group may have been destroyed meanwhile.
     due.retain(|group, names| scene.groups().contains(group) && (*group == 0 || !names.is_empty()));
+    let earlier = fencing::highest(scene, &scene.cluster);
     let restored = match restore(scene, bytes).await {
         Ok(restored) => restored,
         Err(cause) => return scene.fail(format!("the backup of node {id} cannot be restored: {cause}")),
     };
     for (group, due) in due {
-        match state_after_start(&restored, group).await {
+        match state_after_start(scene, &restored, group, &earlier).await {
             Ok(state) => scene.check(format_args!("the backup of node {id}"), group, &state, &due),
             Err(cause) => scene.fail(format!("the backup of node {id} lacks the group {group}: {cause}")),
         }
@@ -122,13 +125,19 @@ async fn back_up(scene: &Scene, id: u64, restores: bool) {
 }
 
 /// A group may need a moment to elect its only member.
-async fn state_after_start(restored: &Cluster, group: u64) -> Result<Ledger, String> {
+async fn state_after_start(
+    scene: &Scene,
+    restored: &Cluster,
+    group: u64,
+    earlier: &Highest,
+) -> Result<Ledger, String> {
     for _ in 0..10 {
-        match confirmed_state(restored, 1, group).await {
+        match fencing::check(scene, restored, (1, group), earlier).await {
             Err(_) => sleep(SECOND / 2).await,
-            state => return state,
+            Ok(()) => return confirmed_state(restored, 1, group).await,
         }
     }
+    fencing::check(scene, restored, (1, group), earlier).await?;
     confirmed_state(restored, 1, group).await
 }
 
@@ -163,7 +172,7 @@ async fn restore(scene: &Scene, bytes: Vec<u8>) -> Result<Cluster, String> {
     }
     // What the tool has reported is durable.
     machine.cut_power();
-    restored.restart(1).await.map_err(|down| down.to_string())?;
+    first_start(scene, &restored, 1).await?;
     ask(&restored, 1, async |node| node.ready().await).await?;
     Ok(restored)
 }

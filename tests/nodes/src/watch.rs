@@ -42,6 +42,7 @@ pub(crate) async fn watch(scene: Scene) {
             let is_twin = scene.book().twin == Some((group, id));
             let Some(metrics) = scene.metrics(id, group).filter(|_| !is_twin) else { continue };
             check_state(&scene, id, group);
+            crate::fencing::note(&scene, group, &metrics);
             let seen = replicas.entry((id, group)).or_default();
             check_reach(&scene, group, &metrics, seen);
             notice(&scene, group, &metrics, seen);

@@ -11,6 +11,7 @@ use super::tasks::{grow, leave_out, remove, switch_off};
 use super::until_plan;
 use crate::ask::ask;
 use crate::book::Group;
+use crate::fencing;
 use crate::ledger::Ledger;
 use crate::machines::LAST_NODE;
 use crate::meetings::Event;
@@ -101,6 +102,7 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>) -> BTreeSet<u64> {
         *known = Group::default();
         known.acknowledged = kept;
     }
+    let earlier = fencing::highest(scene, &scene.cluster);
     let mut recovery = GroupRecovery::of(found.iter().map(|group| group.group));
     recovery.accepts_loss = true;
     let is_done = async || {
@@ -115,6 +117,10 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>) -> BTreeSet<u64> {
         scene.until("recovering the groups", is_done).await;
         scene.members().into_iter().for_each(|id| scene.cluster.machine(id).disk().heal());
         scene.count(Event::GroupRecovery, 0);
+        for group in &recovery.groups {
+            let check = || fencing::check(scene, &scene.cluster, (scene.any_present(0), *group), &earlier);
+            scene.until("reading the tokens", check).await;
+        }
     }
     recovery.groups
 }

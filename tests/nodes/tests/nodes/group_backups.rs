@@ -24,6 +24,13 @@ pub(crate) async fn backup(
 
 /// Ends the cluster, and starts node 1 as the first one of a restored cluster.
 pub(crate) async fn restore(cluster: &Cluster, bytes: &[u8]) -> Result<Backup, BackupError> {
+    let backup = restore_files(cluster, bytes).await?;
+    cluster.restart(1).await.unwrap();
+    Ok(backup)
+}
+
+/// The same, without the start.
+pub(crate) async fn restore_files(cluster: &Cluster, bytes: &[u8]) -> Result<Backup, BackupError> {
     for id in cluster.ids() {
         cluster.crash(id);
         cluster.machine(id).disk().remove(Cluster::DIRECTORY.as_ref());
@@ -34,9 +41,7 @@ pub(crate) async fn restore(cluster: &Cluster, bytes: &[u8]) -> Result<Backup, B
         let backup = Backup::open("/backup").await?;
         backup.restore(Cluster::DIRECTORY, 1, &address, None).await.map(|()| backup)
     };
-    let backup = program.run(restore).await.unwrap()?;
-    cluster.restart(1).await.unwrap();
-    Ok(backup)
+    program.run(restore).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
