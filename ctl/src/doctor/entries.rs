@@ -62,14 +62,19 @@ pub(crate) async fn list(options: DoctorOptions, Wanted { group, indexes }: Want
             "the log of the group {group} has no such entries; without --entries, doctor says what it has"
         )));
     }
+    // After a restore or a recovery, both have sixteen digits.
+    let digits = |number: Option<u64>| number.unwrap_or(0).to_string().len();
+    let of_index = digits(entries.iter().map(|entry| entry.index).max()).max(10);
+    let of_term = digits(entries.iter().filter_map(|entry| entry.term).max()).max(6);
     if !options.output.json {
-        say(format!("{:>10} {:>6} {:>9}  kind\n", "index", "term", "bytes"))?;
+        say(format!("{:>of_index$} {:>of_term$} {:>9}  kind\n", "index", "term", "bytes"))?;
     }
     for entry @ ListedEntry { index, term, kind, bytes, detail, .. } in &entries {
         let term = term.map_or("-".to_owned(), |term| term.to_string());
         options.output.show(
             entry,
-            format!("{index:>10} {term:>6} {bytes:>9}  {kind} {detail}").trim_end().to_owned() + "\n",
+            format!("{index:>of_index$} {term:>of_term$} {bytes:>9}  {kind} {detail}").trim_end().to_owned()
+                + "\n",
         )?;
     }
     // A log that has lost its end looks whole in the list.

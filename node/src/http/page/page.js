@@ -106,7 +106,7 @@ function nodeCard({ id, address, status, error }, committed) {
   const lag = committed - (status?.applied_index ?? 0);
   if (status) {
     const resident = seen.histories.findLast(history => history.id === id)?.resident_bytes;
-    facts.push(["applied", amount(status.applied_index ?? 0) + (lag > LAG_WORTH_TELLING ? `, ${amount(lag)} behind` : "")]);
+    facts.push(["applied", amount(status.applied_index ?? 0) + (lag > LAG_WORTH_TELLING && status.applied_index ? `, ${amount(lag)} behind` : "")]);
     if (resident) facts.push(["memory", size(resident)]);
     if (status.disk) facts.push(["free disk", size(status.disk.free_bytes)], ["longest sync", `${whole(status.disk.longest_sync_us / 1000)} ms`]);
     facts.push(["uptime", duration(status.uptime_s)], ["release", status.version]);
