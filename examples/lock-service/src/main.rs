@@ -93,14 +93,19 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
         Cli::Watch { mut after } => {
             let mut index = 0;
             while let Answer::Events(events) = read(Query::Events { after }).await? {
-                match events.first() {
-                    None => index = client.applied_beyond(index).await.map_err(error)?,
-                    Some((first, _)) if *first > after + 1 => {
-                        return Err(error(format!("the oldest change is {first}")));
-                    }
-                    Some(_) => after += events.len() as u64,
+                if events.is_empty() {
+                    index = client.applied_beyond(index).await.map_err(error)?;
                 }
-                events.iter().try_for_each(|(number, event)| say(format!("{number} {event:?}\n")))?;
+                for (number, event) in events {
+                    if number > after + 1 {
+                        return Err(error(format!(
+                            "the oldest change after {after} is {number}: those between are no longer kept, or a restore or \
+                             a recovery has cut the history"
+                        )));
+                    }
+                    say(format!("{number} {event:?}\n"))?;
+                    after = number;
+                }
             }
             return Err(error("the nodes run another program"));
         }

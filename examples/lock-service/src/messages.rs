@@ -43,11 +43,12 @@ pub enum Query {
 pub enum Answer {
     Value(Option<String>),
     Locks(Vec<(String, Lock)>),
-    /// Events are numbered from 1 on. If the first one here is not the next, older ones are no longer kept.
+    /// Events are numbered from 1 on. Where a number is not the next, the events before it are no longer kept, or a
+    /// restore or a recovery has cut the history.
     Events(Vec<(u64, Event)>),
 }
 
-/// Token and renewal are indexes of the log, so they only rise.
+/// Token and renewal are indexes of the log, so they only rise, also over a restore or a recovery.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Lock {
     pub holder: String,

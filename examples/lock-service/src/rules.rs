@@ -1,6 +1,6 @@
 //! What commands and queries do. The first byte of a key says what it is for.
 
-use openraft_node::StateError;
+use openraft_node::{HistoryCut, StateError};
 use redb::ReadableTable;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,6 +48,21 @@ pub(crate) fn execute(data: &mut Table, index: u64, command: &Command) -> Result
     Ok(reply)
 }
 
+/// After a restore or a recovery, watchers may know the numbers of events that are lost. So the numbers go on above
+/// them, and each watcher notices the gap.
+pub(crate) fn pass_cut(data: &mut Table, cut: HistoryCut) -> Result<(), StateError> {
+    // New events push out only those after the gap.
+    let kept: Vec<(u64, Event)> = list(data, EVENT, &[], usize::MAX, event_number)?;
+    for (number, _) in kept.iter().rev().skip(KEPT_EVENTS as usize) {
+        put(data, EVENT, number.to_be_bytes(), None::<&Event>)?;
+    }
+    put(data, COUNT, [], Some(&cut.resumed_at))
+}
+
+fn event_number(key: &[u8]) -> Result<u64, StateError> {
+    Ok(u64::from_be_bytes(key.try_into()?))
+}
+
 fn unlock(data: &mut Table, name: &str) -> Result<(Reply, Event), StateError> {
     put(data, LOCK, name, None::<&Lock>).map(|()| (Reply::Done, Event::Unlocked(name.to_owned())))
 }
@@ -59,9 +74,8 @@ pub(crate) fn answer(data: &impl Data, query: Query) -> Result<Answer, StateErro
             Answer::Locks(list(data, LOCK, &[], usize::MAX, |key| Ok(String::from_utf8(key.to_vec())?))?)
         }
         Query::Events { after } => {
-            let (first, number) =
-                (after.saturating_add(1).to_be_bytes(), |key: &[u8]| Ok(u64::from_be_bytes(key.try_into()?)));
-            Answer::Events(list(data, EVENT, &first, EVENTS_IN_AN_ANSWER, number)?)
+            let first = after.saturating_add(1).to_be_bytes();
+            Answer::Events(list(data, EVENT, &first, EVENTS_IN_AN_ANSWER, event_number)?)
         }
     })
 }

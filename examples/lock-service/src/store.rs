@@ -69,6 +69,7 @@ impl DiskApp for Locks {
 
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
         self.change(|data, records| {
+            batch.history_cut().map_or(Ok(()), |cut| rules::pass_cut(data, cut))?;
             for (key, value) in batch.run(|log_id, command| rules::execute(data, log_id.index, command))? {
                 match value {
                     Some(value) => records.insert(&key[..], &value[..]).map_err(failed)?,

@@ -84,10 +84,21 @@ fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered()
     service.ok("recover --new-cluster 2");
     service.serve(2, "2", &[2]);
     assert_eq!(service.value_on(2), VALUE);
+    let number = |printed: &str| printed.trim().parse::<u64>().unwrap();
+    let after_recovery = number(&service.ok("lock b anna 600000"));
     service.nodes.kill(&[2]);
 
     service.ok(&format!("restore saved --data restored --id 3 --address {}", service.addresses[2].1));
     service.serve(3, "restored", &[3]);
     assert_eq!(service.value_on(3), VALUE);
     assert_eq!(service.ok("lock a me 600000"), token);
+    let after_restore = number(&service.ok("lock b bert 600000"));
+    assert!([number(&token), after_recovery, after_restore, 1 << 53].is_sorted_by(|a, b| a < b));
+
+    // A watcher gets the changes that are kept, and never takes a new one for the successor of a lost one.
+    for (after, printed) in [(0, "1 Locked(\"a\")\n2 Set(\"a\")\n"), (3, "")] {
+        let watch = service.run(&format!("watch {after}"));
+        assert_eq!(String::from_utf8_lossy(&watch.stdout), printed);
+        assert!(String::from_utf8_lossy(&watch.stderr).contains("has cut the history"), "{watch:?}");
+    }
 }
