@@ -67,7 +67,7 @@ impl Commands {
             ParsedCommand::Discard(options) => discard::discard(options).await,
             ParsedCommand::Drain(options) => drain::drain(options).await,
             ParsedCommand::RecoverGroups(options) => recover_groups::recover_groups(options).await,
-            ParsedCommand::Combine(options) => recover::combine(options, None).await,
+            ParsedCommand::Combine(options) => recover::new_cluster(options, true, None, &|_| Ok(())).await,
             ParsedCommand::RequireToken(options) => require_token::require_token(options).await,
             ParsedCommand::Other(command) => command.run(program).await,
         }
@@ -84,7 +84,9 @@ impl Commands {
             ParsedCommand::Other(Command::Recover(options)) => {
                 recover::run(program.name, options, Some(opener)).await
             }
-            ParsedCommand::Combine(options) => recover::combine(options, Some(opener)).await,
+            ParsedCommand::Combine(options) => {
+                recover::new_cluster(options, true, Some(opener), &|_| Ok(())).await
+            }
             other => Self(other).run(program).await,
         }
     }

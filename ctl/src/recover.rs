@@ -29,20 +29,39 @@ pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failu
     run(program, options, None).await
 }
 
-/// The same. With `opener`, it also reads states on disk.
+/// Is called when a recovery is possible, before it changes anything.
+pub type Before<'a> = &'a (dyn Fn(&Recovery) -> Result<(), Failure> + Sync);
+
+/// Does what `recover --new-cluster` does, with or without `--combine`, for a program that adds a step of its own.
+///
+/// # Errors
+/// Those of the command, and of `before`.
+pub async fn new_cluster(
+    options: RecoverOptions,
+    combines: bool,
+    opener: Option<&StateOpener>,
+    before: Before<'_>,
+) -> Result<(), Failure> {
+    match &options.dirs[..] {
+        _ if combines => combine(&options, opener, before).await,
+        [dir] => make_new_cluster(dir, &options, opener, before).await,
+        _ => Err(Failure::Usage(
+            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it. \
+             --combine takes each group from its best directory"
+                .to_owned(),
+        )),
+    }
+}
+
+/// Like [`recover`]. With `opener`, it also reads states on disk.
 pub(crate) async fn run(
     program: &str,
     options: RecoverOptions,
     opener: Option<&StateOpener>,
 ) -> Result<(), Failure> {
-    match (options.new_cluster, &options.dirs[..]) {
-        (false, _) => look(program, &options, opener).await,
-        (true, [dir]) => make_new_cluster(dir, &options, opener).await,
-        (true, _) => Err(Failure::Usage(
-            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it. \
-             --combine takes each group from its best directory"
-                .to_owned(),
-        )),
+    match options.new_cluster {
+        false => look(program, &options, opener).await,
+        true => new_cluster(options, false, opener, &|_| Ok(())).await,
     }
 }
 
@@ -133,6 +152,7 @@ async fn make_new_cluster(
     dir: &Path,
     options: &RecoverOptions,
     opener: Option<&StateOpener>,
+    before: Before<'_>,
 ) -> Result<(), Failure> {
     let (survivor, mut sources) = (open(dir, options, opener).await?, Vec::new());
     for source in &options.fill_from {
@@ -143,19 +163,25 @@ async fn make_new_cluster(
     let survivor = if assumed { survivor.with_own_snapshots() } else { survivor };
     let has_groups = survivor.examination.groups.len() > 1;
     let recovery = survivor.prepare(options.address.as_deref(), sources).await.map_err(failure)?;
+    before(&recovery)?;
     carry_out(recovery, if assumed { OWN_SNAPSHOTS } else { "" }, has_groups, None, options).await
 }
 
 /// Makes a new cluster from all directories, with each group from the one that has most of it.
-pub(crate) async fn combine(options: RecoverOptions, opener: Option<&StateOpener>) -> Result<(), Failure> {
+async fn combine(
+    options: &RecoverOptions,
+    opener: Option<&StateOpener>,
+    before: Before<'_>,
+) -> Result<(), Failure> {
     let mut survivors = Vec::new();
     for dir in &options.dirs {
-        survivors.push(open(dir, &options, opener).await?);
+        survivors.push(open(dir, options, opener).await?);
     }
     let combination = Combination::of(&survivors).map_err(failure)?;
     let recovery = Survivor::combine(survivors, options.address.as_deref()).await.map_err(failure)?;
     let (first, has_groups) = (advice::combined(&combination), !combination.groups.is_empty());
-    carry_out(recovery, &first, has_groups, Some(&combination), &options).await
+    before(&recovery)?;
+    carry_out(recovery, &first, has_groups, Some(&combination), options).await
 }
 
 /// Says `first` and what will be changed, and then changes it.

@@ -5,13 +5,14 @@
 //! - `flags`: etcd's flags and variables, and which of them are used, ignored or refused.
 //! - `options`: what the used ones mean.
 //! - `member`: the process of a member. `demo`: three of them.
-//! - `restore`: a new cluster from a backup, or from a snapshot of etcd.
+//! - `restore`: a new cluster from a backup, or from a snapshot of etcd. `recover`: one from what is left of the old one.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
 mod demo;
 mod flags;
 mod member;
 mod options;
+mod recover;
 mod restore;
 
 use std::ffi::OsString;
@@ -86,12 +87,16 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     if let Some((name @ ("restore" | "import"), matches)) = matches.subcommand() {
         return restore::run(name == "import", matches).await;
     }
+    let opener =
+        StateOpener::new(|opening: &Opening| Store::open(opening, Settings::default().cache_bytes, None));
+    if let Some(("recover", matches)) = matches.subcommand()
+        && matches.get_flag("new_cluster")
+    {
+        return recover::run(matches, &opener).await;
+    }
     match service.options() {
         Tool::Demo(options) => demo::run(options).await,
-        Tool::Operator(command) => {
-            let open = |opening: &Opening| Store::open(opening, Settings::default().cache_bytes, None);
-            command.run_with(&PROGRAM, &StateOpener::new(open)).await
-        }
+        Tool::Operator(command) => command.run_with(&PROGRAM, &opener).await,
     }
 }
 

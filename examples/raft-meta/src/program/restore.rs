@@ -12,6 +12,7 @@ use openraft_ctl::Restored;
 use openraft_ctl::backup::{restore, restore_converted};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::options::RestoreOptions;
+use openraft_ctl::output::say;
 use openraft_ctl::progress::Progress;
 use openraft_node::{Backup, StateError};
 use tempfile::NamedTempFile;
@@ -21,13 +22,14 @@ use super::options::USUAL_TOKEN;
 use crate::server::{BLOCK_BYTES, sealed_bytes};
 use crate::store::{Import, Imported, raise_revision};
 
-const BUMP: &str = "bump-revision";
+pub(super) const BUMP: &str = "bump-revision";
+const GONE_BACK: &str = "Revisions have gone back: restart every client that watches or keeps a cache, or restore with --bump-revision.\n";
 
 /// Adds `import`, and the flag that raises the revision.
 pub(super) fn declare(program: Command) -> Command {
     let bump = Arg::new(BUMP).long(BUMP).value_name("REVISIONS").value_parser(clap::value_parser!(i64).range(1..)).help(
         "Raise the revision by so many, and mark all earlier ones as compacted. Clients that keep a cache then list again. \
-         Give more than were written since the file was saved, such as 1000000000",
+         Give more than the writes that are lost, such as 1000000000",
     );
     let import = RestoreOptions::augment_args(Command::new("import"))
         .about("Make the first member of a new cluster from a snapshot of etcd, with its revisions, leases and users")
@@ -35,8 +37,23 @@ pub(super) fn declare(program: Command) -> Command {
         .mut_arg("name", |name| name.help("The --initial-cluster-token of the new cluster [default: etcd-cluster]"));
     program.subcommand(import).mut_subcommands(|command| match command.get_name() {
         "restore" | "import" => command.arg(bump.clone()).mut_arg("data", |data| data.alias("data-dir")),
+        // Only the first start knows the revision, and must not find the sum too great.
+        "recover" => command.arg(
+            bump.clone()
+                .requires("new_cluster")
+                .value_parser(clap::value_parser!(i64).range(1..=i64::MAX / 8)),
+        ),
         _ => command,
     })
+}
+
+/// Adds `text` to what a command has said: on standard error, if standard output is JSON.
+pub(super) fn say_beside(matches: &ArgMatches, text: &str) -> Result<(), Failure> {
+    if !matches.get_flag("json") {
+        return say(text);
+    }
+    eprint!("{text}");
+    Ok(())
 }
 
 /// How to start a member that is alone in a new cluster.
@@ -55,13 +72,7 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
     let (bump, file) = (matches.get_one::<i64>(BUMP).copied(), options.file().to_owned());
     let verb = if is_import { "imported" } else { "restored" };
     let refused = |error: StateError| Failure::error(format!("{} cannot be {verb}: {error}", file.display()));
-    let start = |node: &Restored| match is_import || bump.is_some() {
-        true => how_to_start(node),
-        false => {
-            how_to_start(node)
-                + "Revisions have gone back: restart every client that watches or keeps a cache, or restore with --bump-revision.\n"
-        }
-    };
+    let goes_back = !is_import && bump.is_none() && options.data().is_some();
     let progress = Progress::begin(format_args!("reading {}", file.display()));
     let converted = block_in_place(|| if is_import { import(&options).map(Some) } else { unseal(&options) });
     let mut converted = converted.map_err(refused)?;
@@ -76,9 +87,10 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
     }
     drop(progress);
     match converted {
-        Some(_) => restore_converted(options, open(&converted).await?, start).await,
-        None => restore(options, start).await,
+        Some(_) => restore_converted(options, open(&converted).await?, how_to_start).await?,
+        None => restore(options, how_to_start).await?,
     }
+    if goes_back { say_beside(matches, GONE_BACK) } else { Ok(()) }
 }
 
 /// It lies beside the new directory if it can: the usual place for temporary files may be small.

@@ -19,7 +19,7 @@ use super::sessions::Sessions;
 use super::tokens::Uses;
 use super::{Settings, jobs};
 use crate::api::Error;
-use crate::store::{Action, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
+use crate::store::{Action, Bump, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
 
 /// The bytes of clients' writes that a member holds, and of those that it has passed to the library. Seven members
 /// together stay below `UNCOMMITTED_BYTES`, and the rest of that is for renewals.
@@ -139,9 +139,12 @@ impl Shared {
         directory: impl Into<PathBuf>,
     ) -> NodeBuilder<NodeTypes<Store>, OfApp<Store>> {
         let (of_store, of_job) = (self.clone(), self.clone());
+        let directory = directory.into();
+        let bump = Bump::of(&directory);
         let open = move |opening: &Opening| {
             let observer = (opening.group == 0).then(|| of_store.clone() as Arc<dyn Observer>);
             Store::open(opening, of_store.settings.cache_bytes, observer)
+                .map(|store| store.with_bump(bump.clone()))
         };
         let builder = Node::builder_on_disk(id, directory, open)
             .while_leader(move |leader| jobs::lead(of_job.clone(), leader));

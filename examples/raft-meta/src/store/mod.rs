@@ -13,9 +13,11 @@
 //! - `accounts`: users and roles. `rights`: what they allow.
 //! - `view`: reads. `list`: long answers. `history`: the events for a watcher.
 //! - `snapshot`: the whole state as a stream. `import`: such a stream from a snapshot of etcd, whose file `bolt` reads.
+//! - `bump`: the order to raise the revision after a recovery.
 
 mod accounts;
 mod bolt;
+mod bump;
 mod command;
 mod history;
 mod import;
@@ -32,6 +34,7 @@ mod writer;
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -42,6 +45,7 @@ use redb::{CompactionError, CompactionMode, Database, Durability, ReadableDataba
 pub use self::accounts::{AccountChange, AccountCommand, Role, User};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::bolt::fnv;
+pub use self::bump::Bump;
 pub use self::command::{Action, Command, Expiry, Renewal};
 pub use self::history::{Page, Selection};
 pub use self::import::{Import, Imported};
@@ -75,6 +79,9 @@ pub struct Store {
     observer: OnceLock<Arc<dyn Observer>>,
     /// Views wait for this, so that no client reads a revision before the observer knows it.
     publishing: RwLock<()>,
+    bump: Option<Bump>,
+    /// Whether the order of `bump` was carried out since the last sync.
+    is_bumped: AtomicBool,
 }
 
 /// The observer, and what it is told first.
@@ -166,6 +173,13 @@ impl Store {
         panic_is_damage(|| Self::open_file(opening, cache_bytes, observer))
     }
 
+    /// The same store, which follows the order in `bump` when a recovery has cut its history.
+    #[must_use]
+    pub fn with_bump(mut self, bump: Bump) -> Self {
+        self.bump = Some(bump);
+        self
+    }
+
     fn open_file(
         opening: &Opening,
         cache_bytes: usize,
@@ -180,6 +194,8 @@ impl Store {
             waiting: Mutex::new(None),
             observer: OnceLock::new(),
             publishing: RwLock::new(()),
+            bump: None,
+            is_bumped: AtomicBool::new(false),
         };
         // A view can open only tables that exist.
         store.change(|_| Ok(()))?;
@@ -241,6 +257,12 @@ impl DiskApp for Store {
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
         self.guarded(|| {
             self.change(|writer| {
+                if let Some(bump) = self.bump.as_ref().filter(|_| batch.history_cut().is_some())
+                    && let Some(by) = bump.ordered()?
+                {
+                    writer.raise_revision(by)?;
+                    self.is_bumped.store(true, Ordering::Relaxed);
+                }
                 let records = batch.run(|log_id, command| writer.execute(log_id.index, command))?;
                 records.iter().try_for_each(|(key, value)| writer.set_record(key, value.as_deref()))
             })
@@ -253,7 +275,9 @@ impl DiskApp for Store {
             // Otherwise the start after a crash reads the whole file.
             transaction.set_quick_repair(true);
             transaction.commit().map_err(failed)
-        })
+        })?;
+        let done = self.bump.as_ref().filter(|_| self.is_bumped.swap(false, Ordering::Relaxed));
+        Ok(done.map_or(Ok(()), |bump| bump.order(None))?)
     }
 
     fn view(&self) -> Result<View, StateError> {

@@ -107,6 +107,17 @@ impl Head {
         self.compacted = revision;
     }
 
+    /// Adds `by` to the revision, and marks all earlier ones as compacted.
+    pub(super) fn raise_revision(&mut self, by: i64) -> Result<(), StateError> {
+        let raised = self.revision.saturating_add(by);
+        if raised > i64::MAX / 2 {
+            return Err(StateError::new(format!("the revision {} cannot be raised so far", self.revision)));
+        }
+        self.revision = raised;
+        self.compact(raised);
+        Ok(())
+    }
+
     /// Whether all is deleted that a compaction at `revision` has given up.
     pub fn is_swept_to(&self, revision: i64) -> bool {
         self.sweep_revision > revision

@@ -127,15 +127,8 @@ pub fn raise_revision(input: &mut dyn Read, out: &mut dyn Write, by: i64) -> Res
     let mut rows = read_rows(input)?.map(|row| {
         let mut row = row?;
         if let Content::Head(head) = row.content.as_mut().ok_or_else(later)? {
-            raised = head.revision.saturating_add(by);
-            if raised > i64::MAX / 2 {
-                return Err(StateError::new(format!(
-                    "the revision {} cannot be raised so far",
-                    head.revision
-                )));
-            }
-            head.revision = raised;
-            head.compact(raised);
+            head.raise_revision(by)?;
+            raised = head.revision;
         }
         Ok(row)
     });

@@ -83,6 +83,13 @@ impl<'t> Writer<'t> {
         }
     }
 
+    /// See [`Head::raise_revision`].
+    pub(super) fn raise_revision(&mut self, by: i64) -> Result<(), StateError> {
+        // The observer must skip the revisions between.
+        self.changes.events = None;
+        self.head.raise_revision(by)
+    }
+
     /// `index` is that of the command in the log.
     pub(super) fn execute(&mut self, index: u64, command: &Command) -> Result<(), StateError> {
         let is_awaited = self.process == Some(command.process);

@@ -137,3 +137,31 @@ async fn a_saved_snapshot_is_restored_above_every_revision_that_clients_know() {
     assert_eq!(ended["compact_revision"], 1_003);
     assert_eq!(root.put("a", "new").await, 1_004);
 }
+
+#[tokio::test]
+async fn a_recovery_raises_the_revision_once_if_it_is_told_to_and_warns_otherwise() {
+    let mut processes = Processes::start(RAFT_META, 3, &[]);
+    let client = processes.client(0, Form::Grpc);
+    let kept = client.put("a", "kept").await;
+    processes.ok("backup saved");
+    processes.nodes.kill(&[0]);
+    let lost = processes.client(1, Form::Grpc).put("a", "lost").await;
+    processes.nodes.kill(&[1, 2]);
+    assert_eq!(processes.run("recover m0.etcd --bump-revision 1000").status.code(), Some(2));
+    let said = processes.ok("recover m0.etcd --new-cluster --bump-revision 1000");
+    assert!(said.contains("raises the revision by 1000") && !said.contains("gone back"), "{said}");
+    for _ in 0..2 {
+        processes.launch(0, &[]);
+        processes.wait_for(0);
+        let client = processes.client(0, Form::Grpc);
+        let found = client.ok("kv/range", json!({"key": "a"})).await;
+        assert_eq!((revision(&found), &found["kvs"][0]["value"]), (kept + 1_000, &json!("kept")));
+        let ended = client.watch(json!({"key": "a", "start_revision": lost + 1})).await.next().await.unwrap();
+        assert_eq!(ended["compact_revision"], kept + 1_000);
+        assert!(!processes.nodes.dir().join("m0.etcd/bump-revision").exists());
+        processes.nodes.kill(&[0]);
+    }
+    assert!(processes.ok("recover m1.etcd m2.etcd --new-cluster --combine").contains("may have gone back"));
+    let restored = processes.run("restore saved --data new --id 1 --address 127.0.0.1:1 --json");
+    assert!(String::from_utf8_lossy(&restored.stderr).contains("Revisions have gone back"), "{restored:?}");
+}

@@ -1,0 +1,28 @@
+//! `recover --new-cluster`: the library's command, with a flag that raises the revision.
+
+use clap::{ArgMatches, FromArgMatches};
+use openraft_ctl::exit::Failure;
+use openraft_ctl::options::RecoverOptions;
+use openraft_ctl::recover::new_cluster;
+use openraft_node::{Recovery, StateOpener};
+
+use super::restore::{BUMP, say_beside};
+use crate::store::Bump;
+
+pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<(), Failure> {
+    let options =
+        RecoverOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
+    let by = matches.get_one::<i64>(BUMP).copied();
+    let order = |Recovery { dir, .. }: &Recovery| {
+        let failed = |error| Failure::error(format!("{} cannot be written: {error}", dir.display()));
+        Bump::of(dir).order(by).map_err(failed)
+    };
+    new_cluster(options, matches.get_flag("combine"), Some(opener), &order).await?;
+    let said = match by {
+        Some(by) => format!("Its first start raises the revision by {by}, and marks all earlier ones as compacted.\n"),
+        None => "Revisions may have gone back, because --bump-revision was not given: restart every client that watches or \
+                 keeps a cache.\n"
+            .to_owned(),
+    };
+    say_beside(matches, &said)
+}
