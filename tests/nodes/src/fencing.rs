@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use openraft_adapters::system::unix_micros;
 use openraft_node::ReadError;
 
 use crate::ask::ask_group;
@@ -24,7 +25,8 @@ pub(crate) fn note(scene: &Scene, group: u64, metrics: &Metrics) {
         (metrics.vote.term.max(*term), metrics.last_log.map_or(0, |last| last.index).max(*index));
 }
 
-/// All that was seen so far, and that the running nodes of `cluster` have now.
+/// All that was seen so far, and that the running nodes of `cluster` have now. At least the time of the wall clock: a
+/// command cannot know that nothing is lost.
 pub(crate) fn highest(scene: &Scene, cluster: &Cluster) -> Highest {
     for (id, group) in
         cluster.ids().into_iter().flat_map(|id| scene.groups().into_iter().map(move |group| (id, group)))
@@ -32,7 +34,9 @@ pub(crate) fn highest(scene: &Scene, cluster: &Cluster) -> Highest {
         let metrics = cluster.look(id, |node| Some(node.group(group)?.raft().metrics().borrow().clone()));
         metrics.ok().flatten().inspect(|metrics| note(scene, group, metrics));
     }
-    scene.book().tokens.clone()
+    let (now, seen) = (cluster.as_client(unix_micros), scene.book().tokens.clone());
+    let at_least_now = |Tokens { term, index }| Tokens { term: term.max(now), index: index.max(now) };
+    seen.into_iter().map(|(group, tokens)| (group, at_least_now(tokens))).collect()
 }
 
 /// Checks the tokens that a replica gives out from now on. Fails if it confirms no read.
