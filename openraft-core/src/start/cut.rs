@@ -16,6 +16,10 @@ use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, RestartState, Saved
 
 use crate::StartError;
 
+/// What has failed. An operator must not take it for damage: this replica may be the only copy.
+const PASSING: &str = "saving the state after a restore or a recovery (the log is whole, so do not discard it: if the disk \
+                       is full, make room and restart the node)";
+
 type Found<C> = RestartState<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 
 /// Lets `machine` pass the cut at the end of `log`, if there is one, and notes in `found` how far it is then.
@@ -44,7 +48,7 @@ pub(super) async fn pass<C: RaftTypeConfig>(
         SnapshotMetaOf::<C> { last_log_id: Some(resumed), membership, snapshot_id: resumed.to_string() };
     let passing = async {
         apply(found.applied.next_index(), last.index + 1, log, machine, max_apply_bytes).await?;
-        machine.pass_cut(cut, &meta).await
+        machine.pass_cut(cut, &meta).await.map_err(|error| StorageError::new(PASSING, &error))
     };
     let panicked = |panic: Box<_>| Err(StorageError::message("applying the log", panic_text(&*panic)));
     AssertUnwindSafe(passing).catch_unwind().await.unwrap_or_else(panicked)?;
