@@ -21,7 +21,8 @@ pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<()
     let said = match by {
         Some(by) => format!("Its first start raises the revision by {by}, and marks all earlier ones as compacted.\n"),
         None => "Revisions may have gone back, because --bump-revision was not given: restart every client that watches or \
-                 keeps a cache.\n"
+                 keeps a cache. Or, before the member's first start, write a number such as 1000000000 into the file \
+                 `bump-revision` of its directory.\n"
             .to_owned(),
     };
     say_beside(matches, &said)
