@@ -51,6 +51,11 @@ pub(crate) fn execute(data: &mut Table, index: u64, command: &Command) -> Result
 /// After a restore or a recovery, watchers may know the numbers of events that are lost. So the numbers go on above
 /// them, and each watcher notices the gap.
 pub(crate) fn pass_cut(data: &mut Table, cut: HistoryCut) -> Result<(), StateError> {
+    // A lock that is kept may have had later holders. Its holder learns the new token when it renews the lock.
+    let locks: Vec<(Vec<u8>, Lock)> = list(data, LOCK, &[], usize::MAX, |name| Ok(name.to_vec()))?;
+    for (name, lock) in locks {
+        put(data, LOCK, name, Some(&Lock { token: cut.resumed_at, ..lock }))?;
+    }
     // New events push out only those after the gap.
     let kept: Vec<(u64, Event)> = list(data, EVENT, &[], usize::MAX, event_number)?;
     for (number, _) in kept.iter().rev().skip(KEPT_EVENTS as usize) {

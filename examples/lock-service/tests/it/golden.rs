@@ -30,6 +30,9 @@ async fn opens_whole(archive: &str) {
             assert_eq!(answer, Ok(Answer::Value(value.map(str::to_owned))));
         }
         let renewal = Command::Acquire { name: "a".into(), holder: "me".into(), ttl_ms: 1 };
+        // A restore raises the tokens of the locks that it keeps.
+        let token = node.history_cuts().last().map_or(token, |cut| cut.resumed_at);
+        assert_eq!(node.history_cuts().len(), usize::from(name == "restored"));
         assert_eq!(node.write(renewal).await, Ok(Reply::Granted { token }));
         node.shutdown().await.unwrap();
     }

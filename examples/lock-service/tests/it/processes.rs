@@ -91,9 +91,11 @@ fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered()
     service.ok(&format!("restore saved --data restored --id 3 --address {}", service.addresses[2].1));
     service.serve(3, "restored", &[3]);
     assert_eq!(service.value_on(3), VALUE);
-    assert_eq!(service.ok("lock a me 600000"), token);
+    assert_eq!(service.run("lock a other 600000").status.code(), Some(4), "the lock is kept");
+    assert_eq!(service.run(&format!("set a stale --token {}", token.trim())).status.code(), Some(4));
+    let renewed = number(&service.ok("lock a me 600000"));
     let after_restore = number(&service.ok("lock b bert 600000"));
-    assert!([number(&token), after_recovery, after_restore, 1 << 53].is_sorted_by(|a, b| a < b));
+    assert!([number(&token), after_recovery, renewed, after_restore, 1 << 53].is_sorted_by(|a, b| a < b));
 
     // A watcher gets the changes that are kept, and never takes a new one for the successor of a lost one.
     for (after, printed) in [(0, "1 Locked(\"a\")\n2 Set(\"a\")\n"), (3, "")] {
