@@ -65,6 +65,22 @@ pub enum Fatal {
         /// The newest one that this program knows.
         known: u16,
     },
+    /// The node had lost its stores, and has formed a second cluster on new ones. A node that can note this
+    /// in a directory of its own ends with [`Replaced`](Self::Replaced) instead.
+    #[error(
+        "the node has stopped because it has formed a second cluster, while the first one knows it under another store: keep its \
+         stores, run `raftctl member replace` in the first cluster, and let it join on new stores"
+    )]
+    SecondCluster,
+    /// A restore or a recovery has replaced the node's cluster. Its files are kept, and it does not start on them.
+    #[error(
+        "the node has stopped because a restore or a recovery has replaced its cluster with {by}: move its directory aside, and let \
+         it join that cluster. If the old one is to go on instead, run `raftctl resume-old-cluster DIR`"
+    )]
+    ClusterReplaced {
+        /// The id of the new cluster.
+        by: openraft_engine::ClusterId,
+    },
 }
 
 /// Without the name of its Rust type, which says nothing to an operator.

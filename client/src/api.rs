@@ -49,6 +49,11 @@ pub const GROUP_HEADER: &str = "openraft-group";
 /// The id of the planned group that has answered. A client sends the last one that it has got, so that no replica
 /// serves it whose id a recovery has replaced.
 pub const GROUP_ID_HEADER: &str = "openraft-group-id";
+/// The id of the cluster, in the answers of the application's routes. A client sends the first one that it has got,
+/// and a node of another cluster does not serve it.
+pub const CLUSTER_ID_HEADER: &str = "openraft-cluster-id";
+/// In such a refusal: the id that the client has sent, if the node's cluster was restored or recovered from that one.
+pub const REPLACES_HEADER: &str = "openraft-replaces";
 /// How many milliseconds the client still waits. A node that finds no leader says so before that.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
 /// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status

@@ -14,8 +14,11 @@ use openraft_network_http::{Dialer, Tls};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::{Code, Effect, ErrorBody, GROUP_ID_HEADER, LEADER_HEADER, POSTCARD, WITHIN_HEADER};
+use crate::api::{
+    CLUSTER_ID_HEADER, Code, Effect, ErrorBody, GROUP_ID_HEADER, LEADER_HEADER, POSTCARD, WITHIN_HEADER,
+};
 use crate::attempts::{self, Attempts, Next, Sent};
+use crate::cluster::{Epoch, Known};
 use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
 use crate::routes::{Route, Routes};
 use crate::sessions::SessionInUse;
@@ -58,6 +61,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// It finds the leader by itself, and goes on with another node if one does not answer. It is cheap to clone,
 /// and all clones share their connections.
+///
+/// It stays with the cluster that has served it first, and passes over the nodes of any other. If that cluster
+/// is restored or recovered, the client logs a warning and follows to the new one. A write that may have taken
+/// effect before then ends with [`WriteError::OutcomeUnknown`].
 pub struct Client<A: Protocol> {
     exchange: Exchange,
     connect: Arc<dyn Connect>,
@@ -265,7 +272,7 @@ impl<A: Protocol> Client<A> {
         let mut path = session.next_write();
         let (mut attempts, mut tries) = (Attempts::new(self.within), Tries::default());
         loop {
-            tries.may_repeat = session.is_open();
+            (tries.may_repeat, tries.session_epoch) = (session.is_open(), session.epoch());
             match self.ask(&path, body.clone(), end, &mut tries).await.map_err(WriteError::from) {
                 Ok(reply) => return Ok(reply),
                 // Nothing was written. Another session will do, or none if the cluster has none any more.
@@ -290,12 +297,13 @@ impl<A: Protocol> Client<A> {
     async fn session(&self, end: Timestamp) -> Result<SessionInUse<'_>, WriteError> {
         let (mut attempts, mut tries) = (Attempts::new(self.within), Tries::default());
         loop {
-            if let Some(lent) = self.route.sessions.lend(self.requires_sessions) {
+            let epoch = self.routes.cluster.known().epoch;
+            if let Some(lent) = self.route.sessions.lend(self.requires_sessions, epoch) {
                 return Ok(lent);
             }
             let reason = match self.ask("session", Bytes::new(), end, &mut tries).await {
                 Ok(id) => match values::decode(&id) {
-                    Ok(id) => return Ok(self.route.sessions.opened(id)),
+                    Ok(id) => return Ok(self.route.sessions.opened(id, epoch)),
                     Err(cause) => return Err(WriteError::Refused { reason: cause }),
                 },
                 Err(ErrorBody { code: Code::NoSessions | Code::UnknownRoute, message, .. }) => {
@@ -438,11 +446,19 @@ impl<A: Protocol> Client<A> {
         let Some(target) = self.target() else {
             return Err(ErrorBody::new(Code::NotProposed, "the client was given no address"));
         };
+        let Known { id: cluster_id, epoch } = self.routes.cluster.known();
+        // The new cluster may have the session, and lack the write that an earlier attempt has made in it.
+        if tries.session_epoch.is_some_and(|opened_in| opened_in != epoch) {
+            let message = "the cluster was restored or recovered since the session was opened";
+            return Err(ErrorBody::new(Code::SessionOver, message));
+        }
         let left = end.since(self.env().now());
         let request = Request::new(Method::POST, self.route.path(path, self.slot))
             .header("content-type", HeaderValue::from_static(POSTCARD))
             .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
             .body(body);
+        let request =
+            cluster_id.into_iter().fold(request, |request, id| request.header(CLUSTER_ID_HEADER, id));
         let id = self.route.id.lock().clone();
         let request = id.iter().fold(request, |request, id| request.header(GROUP_ID_HEADER, id.clone()));
         let has_others = self.route.targets.addresses().iter().any(|other| *other != target);
@@ -450,6 +466,11 @@ impl<A: Protocol> Client<A> {
         let answer = self.routes.suspects.ask(&self.exchange, &target, request, left, is_short).await;
         tries.unanswered += u32::from(answer.is_err());
         let (effect, what) = match answer {
+            Ok(answer)
+                if answer.status.is_success() && !self.routes.cluster.served(epoch, &answer.headers) =>
+            {
+                (Effect::Unknown, "is in another cluster than the one that this client uses".to_owned())
+            }
             Ok(answer) => {
                 let leader = answer.headers.get(LEADER_HEADER).and_then(|leader| leader.to_str().ok());
                 if let Some(leader) = leader {
@@ -463,7 +484,11 @@ impl<A: Protocol> Client<A> {
                     if (path, error.code) == ("slots", Code::UnknownRoute) {
                         error.message += ". Or it runs an earlier release, which knows no keys";
                     }
-                    self.route.targets.failed(&target);
+                    self.routes.cluster.refused(&answer.headers);
+                    // A node that has made the client follow serves it now.
+                    if self.routes.cluster.known().epoch == epoch {
+                        self.route.targets.failed(&target);
+                    }
                     if error.code == Code::Moved {
                         *self.routes.slots.lock() = None;
                     }
@@ -522,6 +547,8 @@ impl<A: Protocol> Client<A> {
 struct Tries {
     /// Whether the request may be sent again if it gets no answer.
     may_repeat: bool,
+    /// For a write in a session: when that was opened.
+    session_epoch: Option<Epoch>,
     unanswered: u32,
     /// The last refusal of a node. If the next node does not answer, the error repeats it, because it usually names
     /// the cause.
@@ -530,7 +557,7 @@ struct Tries {
 
 impl Default for Tries {
     fn default() -> Self {
-        Self { may_repeat: true, unanswered: 0, refusal: None }
+        Self { may_repeat: true, session_epoch: None, unanswered: 0, refusal: None }
     }
 }
 

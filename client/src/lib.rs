@@ -39,7 +39,7 @@
 //! - [`App`]: the application; [`Protocol`]: its messages alone; [`Consistency`]: how new its state must be
 //!   for a query.
 //! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, `attempts`
-//!   decides what may be sent again, and `targets` and `suspects` to which node.
+//!   decides what may be sent again, `targets` and `suspects` to which node, and `cluster` whose answers count.
 //! - [`slot_of`], [`SlotMap`]: the group of a key.
 //! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
 //! - [`Token`], [`Tls`]: how a client shows that it may ask.
@@ -52,6 +52,7 @@ pub mod api;
 mod app;
 mod attempts;
 mod client;
+mod cluster;
 mod error;
 pub mod exchange;
 mod routes;

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use crate::SlotMap;
 use crate::api::APP_PATH;
+use crate::cluster::Cluster;
 use crate::sessions::Sessions;
 use crate::suspects::Suspects;
 use crate::targets::Targets;
@@ -18,6 +19,7 @@ pub(crate) struct Routes {
     /// Once a node has told it.
     pub(crate) slots: Mutex<Option<SlotMap>>,
     pub(crate) suspects: Suspects,
+    pub(crate) cluster: Cluster,
 }
 
 /// Each group has a leader and sessions of its own.
@@ -31,7 +33,13 @@ pub(crate) struct Route {
 
 impl Routes {
     pub(crate) fn new(addresses: Vec<String>) -> Self {
-        Self { addresses, groups: Mutex::default(), slots: Mutex::default(), suspects: Suspects::default() }
+        Self {
+            addresses,
+            groups: Mutex::default(),
+            slots: Mutex::default(),
+            suspects: Suspects::default(),
+            cluster: Cluster::default(),
+        }
     }
 
     pub(crate) fn group_of(&self, slot: u16) -> Option<u64> {

@@ -8,6 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::cluster::Epoch;
+
 /// After this time without a write, a session is not used again, because it may have expired on the nodes.
 const UNUSED: Duration = Duration::from_secs(30 * 60);
 /// If the cluster has no sessions, the client asks again after this time.
@@ -26,6 +28,7 @@ struct SessionPool {
 
 struct Session {
     id: String,
+    epoch: Epoch,
     /// The number of its last write.
     last: u64,
     used: Instant,
@@ -40,15 +43,16 @@ pub(crate) struct SessionInUse<'a> {
 
 impl Sessions {
     /// `None` if a session must be opened first. Unless one `is_required`, the write goes without if the
-    /// cluster has lately had none.
-    pub(crate) fn lend(&self, is_required: bool) -> Option<SessionInUse<'_>> {
+    /// cluster has lately had none. Sessions from before this `epoch` are of a cluster that was replaced.
+    pub(crate) fn lend(&self, is_required: bool, epoch: Epoch) -> Option<SessionInUse<'_>> {
         let mut known = self.0.lock();
         let now = Instant::now();
         if !is_required && known.none_until.is_some_and(|until| now < until) {
             return Some(SessionInUse { session: None, sessions: self });
         }
         // The last one was used last. If that was long ago, none of them may be used.
-        let session = known.free.pop().filter(|session| now < session.used + UNUSED);
+        let session =
+            known.free.pop().filter(|session| now < session.used + UNUSED && session.epoch >= epoch);
         if session.is_none() {
             known.free.clear();
         }
@@ -56,8 +60,8 @@ impl Sessions {
     }
 
     /// The nodes have opened the session `id`.
-    pub(crate) fn opened(&self, id: String) -> SessionInUse<'_> {
-        SessionInUse { session: Some(Session { id, last: 0, used: Instant::now() }), sessions: self }
+    pub(crate) fn opened(&self, id: String, epoch: Epoch) -> SessionInUse<'_> {
+        SessionInUse { session: Some(Session { id, epoch, last: 0, used: Instant::now() }), sessions: self }
     }
 
     /// The cluster has no sessions, for this reason.
@@ -78,11 +82,15 @@ impl SessionInUse<'_> {
         self.session.is_some()
     }
 
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
+        self.session.as_ref().map(|session| session.epoch)
+    }
+
     /// The path for the next write. If an earlier write is still on its way, it takes effect before this one
     /// or never.
     pub(crate) fn next_write(&mut self) -> String {
         match &mut self.session {
-            Some(Session { id, last, used }) => {
+            Some(Session { id, last, used, .. }) => {
                 (*last, *used) = (*last + 1, Instant::now());
                 format!("write?session={id}&number={last}")
             }

@@ -96,7 +96,7 @@ impl Command {
             Self::Backup(options) => backup::backup(options).await,
             Self::Restore(options) => backup::restore(options, program.start).await,
             Self::GoBack(options) => go_back::go_back(options).await,
-            Self::Recover(options) => recover::recover(program.name, options).await,
+            Self::Recover(options) => recover::recover(program.name, options.of(program)).await,
         }
     }
 

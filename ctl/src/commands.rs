@@ -18,6 +18,7 @@ use crate::recover_groups::{self, RecoverGroupsOptions};
 use crate::replace::{self, ReplaceOptions};
 use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
+use crate::resume::{self, ResumeOptions};
 use crate::{Command, Program, doctor, members, orders, recover};
 
 const WHOLE_CLUSTER: &str = "whole_cluster";
@@ -28,7 +29,7 @@ const OF_APP: &str = "of_app";
 const DESPITE_GROUPS: &str = "despite_groups";
 
 /// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
-/// `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
+/// `resume-old-cluster`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
 /// `health --cluster` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(ParsedCommand);
@@ -46,6 +47,7 @@ enum ParsedCommand {
     RecoverGroups(RecoverGroupsOptions),
     Combine(RecoverOptions),
     RequireToken(RequireTokenOptions),
+    Resume(ResumeOptions),
     Other(Command),
 }
 
@@ -67,8 +69,9 @@ impl Commands {
             ParsedCommand::Discard(options) => discard::discard(options).await,
             ParsedCommand::Drain(options) => drain::drain(options).await,
             ParsedCommand::RecoverGroups(options) => recover_groups::recover_groups(options).await,
-            ParsedCommand::Combine(options) => recover::combine(options, None).await,
+            ParsedCommand::Combine(options) => recover::combine(options.of(program), None).await,
             ParsedCommand::RequireToken(options) => require_token::require_token(options).await,
+            ParsedCommand::Resume(options) => resume::resume(options),
             ParsedCommand::Other(command) => command.run(program).await,
         }
     }
@@ -82,9 +85,9 @@ impl Commands {
         match self.0 {
             ParsedCommand::Other(Command::Doctor(options)) => doctor::examine(options, Some(opener)).await,
             ParsedCommand::Other(Command::Recover(options)) => {
-                recover::run(program.name, options, Some(opener)).await
+                recover::run(program.name, options.of(program), Some(opener)).await
             }
-            ParsedCommand::Combine(options) => recover::combine(options, Some(opener)).await,
+            ParsedCommand::Combine(options) => recover::combine(options.of(program), Some(opener)).await,
             other => Self(other).run(program).await,
         }
     }
@@ -106,6 +109,7 @@ fn change(parent: clap::Command, name: &str, change: fn(clap::Command) -> clap::
 
 fn with_additions(program: clap::Command) -> clap::Command {
     let program = program.subcommand(require_token::command()).subcommand(drain::command());
+    let program = program.subcommand(resume::command());
     let program =
         change(program.subcommand(report::command()), "doctor", |doctor| doctor.args(entries::arguments()));
     let program = change(program.subcommand(recover_groups::command()), "recover", |recover| {
@@ -159,7 +163,8 @@ impl Subcommand for Commands {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        ["discard", drain::NAME, recover_groups::NAME, report::NAME, require_token::NAME].contains(&name)
+        ["discard", drain::NAME, recover_groups::NAME, report::NAME, require_token::NAME, resume::NAME]
+            .contains(&name)
             || Command::has_subcommand(name)
     }
 }
@@ -184,6 +189,9 @@ impl FromArgMatches for Commands {
         if let Some(require) = matches_of(matches, &[require_token::NAME]) {
             return RequireTokenOptions::from_arg_matches(require)
                 .map(|options| Self(ParsedCommand::RequireToken(options)));
+        }
+        if let Some(resume) = matches_of(matches, &[resume::NAME]) {
+            return ResumeOptions::from_arg_matches(resume).map(|it| Self(ParsedCommand::Resume(it)));
         }
         if let Some(report) = matches_of(matches, &[report::NAME]) {
             return ReportOptions::from_arg_matches(report)

@@ -100,6 +100,7 @@ mod recover_groups;
 mod replace;
 mod report;
 mod require_token;
+mod resume;
 pub mod serve;
 #[doc(hidden)]
 pub mod spoken;

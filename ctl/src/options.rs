@@ -10,6 +10,7 @@ use crate::address::{parse_address, parse_endpoint_or_https, parse_node_address}
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::output::OutputOptions;
+use crate::{Program, Restored};
 
 /// How a client reaches the cluster.
 #[derive(Args, Clone, Debug)]
@@ -110,6 +111,16 @@ pub struct RecoverOptions {
     /// By default, --new-cluster assumes this of a single directory without any snapshot.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) own_snapshots: Option<bool>,
+    /// Says how to start the node.
+    #[arg(skip)]
+    pub(crate) start: Option<fn(&Restored) -> String>,
+}
+
+impl RecoverOptions {
+    /// The same, for this `program`.
+    pub(crate) fn of(self, program: &Program) -> Self {
+        Self { start: Some(program.start), ..self }
+    }
 }
 
 /// The options of `groups`.

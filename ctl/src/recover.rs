@@ -192,14 +192,26 @@ async fn carry_out(
     };
     let text = format!(
         "Node {id} is the only member of a new cluster now. It keeps all entries up to {last}.\n{of_groups}\
-         Start it as before. Let each further node join it at {address}, with an empty\n\
-         directory. Move the old ones aside, and delete them only when the new cluster\n\
-         serves all your data.\n"
+         {}Give them their other options as before, such as those for TLS and the token.\n\
+         Move the old directories aside, and delete them only when the new cluster\n\
+         serves all your data.\n",
+        how_to_start(&recovery, options)
     );
     let progress = Progress::begin(format_args!("making a new cluster from {}", dir.display()));
     recovery.carry_out().await.map_err(failure)?;
     drop(progress);
     options.output.show(&result, text)
+}
+
+fn how_to_start(Recovery { id, dir, address, .. }: &Recovery, options: &RecoverOptions) -> String {
+    match options.start.zip(openraft_node::storage_sled::owner_of(dir).ok().flatten()) {
+        Some((start, (_, cluster))) => {
+            start(&crate::Restored { id: *id, data: dir.clone(), address: address.clone(), cluster })
+        }
+        None => format!(
+            "Start it as before. Let each further node join it at {address}, with an empty\ndirectory.\n"
+        ),
+    }
 }
 
 /// Whether the directory looks like that of a program which keeps its snapshots outside the store.

@@ -140,6 +140,7 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
     if clusters.len() < 2 {
         return check_no_twins(found);
     }
+    check_none_formed_again(found)?;
     let each: Vec<String> =
         clusters.iter().map(|(id, endpoints)| format!("{} in {id}", endpoints.join(", "))).collect();
     Err(Failure::error(format!(
@@ -150,8 +151,34 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
     )))
 }
 
-/// Fails if two leaders do not have each other's stores as members. A list of one node forms a cluster with
-/// the same id each time.
+/// Fails if an endpoint is in another cluster than a node that has it as a member, under another store.
+fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
+    let answered = || found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
+    for ((first, one), (second, twin)) in answered().flat_map(|one| answered().map(move |other| (one, other)))
+    {
+        let is_named = one.members.iter().any(|member| {
+            (member.id, &member.address) == (twin.id, &twin.address)
+                && member.store_id.as_ref().is_some_and(|store| *store != twin.store_id)
+        });
+        let is_apart =
+            one.cluster_id.is_some() && twin.cluster_id.is_some() && one.cluster_id != twin.cluster_id;
+        // A cluster that was restored or recovered is meant to have new stores.
+        let is_new = [one, twin].iter().all(|status| !status.details.contains_key("replaces"));
+        if is_named && is_apart && is_new && one.cluster == twin.cluster {
+            return Err(Failure::error(format!(
+                "the endpoints belong to 2 different clusters, each with data of its own: {first} knows node {0} under another store \
+                 than the one on which it runs at {second}. If node {0} has lost its directory, it has formed a second cluster: stop \
+                 the nodes of that one, keep their directories for the writes that they have taken, run `member replace {0}` in the \
+                 first, and start them on new directories with --join",
+                twin.id
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if two leaders do not have each other's stores as members. Up to release 0.3.0, a list of one node formed
+/// a cluster with the same id each time.
 fn check_no_twins(found: &[Found]) -> Result<(), Failure> {
     let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
     let leaders: Vec<_> = answered.filter(|(_, status)| status.role == "leader").collect();

@@ -88,14 +88,33 @@ impl fmt::Display for BasicNode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDerive, Deserialize)]
 pub struct StoreId(pub u128);
 
+impl StoreId {
+    /// The bits that a [marked](Self::marked) id has, and where it has them.
+    const MARK: u128 = 0x7374_6f72 << 64;
+    const MARK_MASK: u128 = 0xffff_ffff << 64;
+
+    /// The id for a new store, from a `random` number. It has a mark that says that its node makes the id of a
+    /// new cluster from the ids of the stores. Release 0.3.0 does not, and the nodes that form a cluster must
+    /// agree on its id. So they do this only if all their stores have the mark.
+    pub fn marked(random: u128) -> Self {
+        Self(random & !Self::MARK_MASK | Self::MARK)
+    }
+
+    /// Whether this id was made by [`marked`](Self::marked).
+    pub fn is_marked(self) -> bool {
+        self.0 & Self::MARK_MASK == Self::MARK
+    }
+}
+
 impl fmt::Display for StoreId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
 
-/// The id of a cluster: a hash of its name and of the list of nodes that formed it, computed once when the
-/// cluster forms. A cluster that was recovered from one directory has a random one.
+/// The id of a cluster, computed once when the cluster forms: a hash of its name, of the list of nodes that
+/// formed it, and of the ids of their stores. So a cluster that forms again on new directories has another id.
+/// A cluster that was restored or recovered has a random one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDerive, Deserialize)]
 pub struct ClusterId(pub u128);
 

@@ -1,5 +1,5 @@
-//! The identity of a directory: its node and its cluster, and the stores that it has recorded for other
-//! nodes.
+//! The identity of a directory: its node and its cluster, the clusters that this one replaces, and the stores
+//! that it has recorded for other nodes.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -15,6 +15,9 @@ use crate::db::tree::Tree;
 use crate::directory::error::OpenError;
 use crate::directory::marker::{Marker, Stage};
 
+/// How many ids of replaced clusters are kept: the latest ones.
+const REPLACED_KEPT: usize = 32;
+
 /// A value that is recorded once and never changes. It counts from the moment when it is submitted, so that a
 /// second caller cannot record another value, even if the first caller did not wait until its value was
 /// durable. But callers get the value only when it is durable.
@@ -28,6 +31,7 @@ pub(crate) struct IdentityState<C: RaftTypeConfig> {
     base: Identity<C::NodeId>,
     cluster_id: Mutex<Option<Recorded<ClusterId>>>,
     peers: Mutex<LiteMap<C::NodeId, Recorded<ReplicaOf<C>>>>,
+    replaced: Mutex<Vec<ClusterId>>,
 }
 
 impl<C: RaftTypeConfig> IdentityState<C> {
@@ -40,7 +44,12 @@ impl<C: RaftTypeConfig> IdentityState<C> {
 
     /// An identity for which neither a cluster nor a peer is recorded.
     pub(crate) fn unrecorded(base: Identity<C::NodeId>) -> Self {
-        Self { base, cluster_id: Mutex::new(None), peers: Mutex::new(LiteMap::new()) }
+        Self {
+            base,
+            cluster_id: Mutex::new(None),
+            peers: Mutex::new(LiteMap::new()),
+            replaced: Mutex::default(),
+        }
     }
 
     pub(crate) fn replica(&self) -> ReplicaOf<C> {
@@ -73,7 +82,10 @@ impl<C: RaftTypeConfig> IdentityState<C> {
             peers.insert(peer.node_id, Recorded { value: peer, durable: true });
         }
         let cluster_id = found.cluster_id.map(|value| Recorded { value, durable: true });
+        let replaced = db.get(format::REPLACED).map_err(|e| damaged(&e))?;
+        let replaced = replaced.map(|value| format::unseal_value(format::REPLACED, &value));
         Ok(Self {
+            replaced: Mutex::new(replaced.transpose().map_err(|e| damaged(&e))?.unwrap_or_default()),
             base: Identity { cluster_id: None, ..found },
             cluster_id: Mutex::new(cluster_id),
             peers: Mutex::new(peers),
@@ -83,6 +95,24 @@ impl<C: RaftTypeConfig> IdentityState<C> {
     pub(crate) fn identity(&self) -> Identity<C::NodeId> {
         let cluster_id = self.cluster_id.lock().as_ref().filter(|r| r.durable).map(|r| r.value);
         Identity { cluster_id, ..self.base.clone() }
+    }
+
+    pub(crate) fn replaced(&self) -> Vec<ClusterId> {
+        self.replaced.lock().clone()
+    }
+
+    pub(crate) async fn record_replaced(
+        &self,
+        shared: &SharedStore,
+        mut ids: Vec<ClusterId>,
+    ) -> Result<(), StorageError> {
+        ids.drain(..ids.len().saturating_sub(REPLACED_KEPT));
+        if ids != self.replaced() {
+            let value = format::seal_value(format::REPLACED, &ids);
+            shared.queue.write(vec![(format::REPLACED.to_vec(), Some(value))]).await?;
+            *self.replaced.lock() = ids;
+        }
+        Ok(())
     }
 
     pub(crate) async fn record_peer(

@@ -57,8 +57,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// The whole log counts as committed from then on, also entries that the old cluster had not committed.
     /// The directory gets a new store id and a new cluster id, so that the members of the old cluster and
     /// this node refuse each other. They could still serve clients among themselves: stop them permanently
-    /// first. `node` is what the others will know of this node, as its address. Drop the store afterwards and
-    /// open it again.
+    /// first. The old id is [listed as replaced](IdentityStore::replaced_clusters). `node` is what the others
+    /// will know of this node, as its address. Drop the store afterwards and open it again.
     ///
     /// The store may be [set back](Self::is_set_back), have lost votes, or have been contradicted: the new
     /// cluster begins with what is there, and these marks are cleared.
@@ -101,6 +101,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
         // Only now, so that a recovery which is cut short still knows that the records may be behind.
         if self.has_lost_votes() {
             self.handle.forget_losses().await?;
+        }
+        let mut replaced = self.replaced_clusters();
+        // A recovery that was cut short may have listed the old id, or have written the new one.
+        if let Some(id) = old.cluster_id.filter(|id| *id != next.cluster_id && !replaced.contains(id)) {
+            replaced.push(id);
+            self.record_replaced_clusters(replaced).await?;
         }
         let identity =
             Identity { replica: me, cluster_name: old.cluster_name, cluster_id: Some(next.cluster_id) };

@@ -152,4 +152,12 @@ impl<C: RaftTypeConfig> IdentityStore<C> for SledStore<C> {
     async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError> {
         self.identity.record_cluster(&self.handle.shared, cluster_id).await
     }
+
+    fn replaced_clusters(&self) -> Vec<ClusterId> {
+        self.identity.replaced()
+    }
+
+    async fn record_replaced_clusters(&self, ids: Vec<ClusterId>) -> Result<(), StorageError> {
+        self.identity.record_replaced(&self.handle.shared, ids).await
+    }
 }

@@ -39,6 +39,21 @@ pub trait IdentityStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// # Errors
     /// If the id could not be made durable, or if another cluster is recorded.
     async fn record_cluster(&self, cluster_id: ClusterId) -> Result<(), StorageError>;
+
+    /// The ids of the clusters from which this one was restored or recovered, the oldest first. A client of one
+    /// of them follows to this cluster. The default knows none.
+    fn replaced_clusters(&self) -> Vec<ClusterId> {
+        Vec::new()
+    }
+
+    /// Records these ids in place of the earlier ones. They are durable when this returns. The default forgets
+    /// them.
+    ///
+    /// # Errors
+    /// If they could not be made durable.
+    async fn record_replaced_clusters(&self, _ids: Vec<ClusterId>) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 /// An empty node asks another node of its list to record its store.

@@ -20,8 +20,8 @@ const RAFTCTL: Program = Program {
     },
     start: |node| {
         format!(
-            "Start your program as node {} on this directory, at {}. Let further nodes join\nit there, each with a new \
-             directory.\n",
+            "Start your program as node {} on this directory, at {}, and tell it that the cluster\nexists (`existing()`, \
+             or --existing), so that it refuses an empty directory.\nLet further nodes join it there, each with a new directory.\n",
             node.id, node.address
         )
     },

@@ -47,6 +47,9 @@ enum Task {
         /// The address of a node whose database this one joins
         #[arg(long, conflicts_with = "cluster", requires = "listen", value_delimiter = ',')]
         join: Vec<String>,
+        /// Does not start unless the directory belongs to a database already
+        #[arg(long)]
+        existing: bool,
         /// Where to listen, if it joins
         #[arg(long)]
         listen: Option<String>,
@@ -260,6 +263,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             zone,
             repair_after,
             snapshots,
+            existing,
             stop_with_stdin,
             access,
         } => {
@@ -271,6 +275,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
             let node = builder(id, &data, cluster, join, listen).config(|config| snapshots.apply(config));
             let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
+            let node = if existing { node.existing() } else { node };
             let node = zone.into_iter().fold(node, |node, zone| node.zone(zone));
             let node =
                 serve_guarded(node, size, &access).await.map_err(|error| start_failure(error).to_string())?;

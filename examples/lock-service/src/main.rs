@@ -22,7 +22,10 @@ const PROGRAM: Program = Program {
         token_file: "LOCKS_TOKEN_FILE",
     },
     start: |node| {
-        format!("Start it with\n  lock-service serve {0} DIRECTORY {0}={1}\n", node.id, node.address)
+        format!(
+            "Start it with\n  lock-service serve {0} DIRECTORY {0}={1} --existing\n",
+            node.id, node.address
+        )
     },
 };
 
@@ -36,6 +39,9 @@ enum Cli {
         cluster: ClusterList,
         #[arg(long)]
         join: Option<String>,
+        /// Do not start unless DATA belongs to a cluster already.
+        #[arg(long)]
+        existing: bool,
     },
     /// Set a name, or delete it if no value is given.
     Set {
@@ -72,7 +78,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
         Client::<Locks>::connect(std::env::var("LOCKS_ENDPOINTS").as_deref().unwrap_or(ENDPOINTS).split(','));
     let read = async |query| client.read(query, Consistency::Linearizable).await.map_err(error);
     let command = match cli {
-        Cli::Serve { id, data, cluster, join } => {
+        Cli::Serve { id, data, cluster, join, existing } => {
             let mut stop = Stop::listen()?;
             service.reload_on_hangup(&mut stop);
             let builder =
@@ -81,6 +87,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 (Some(member), Some((_, own))) => builder.listen(own).join([member]),
                 _ => builder.cluster(cluster.iter()),
             };
+            let builder = if existing { builder.existing() } else { builder };
             let node = builder.start().await.map_err(start_failure)?;
             tokio::select! { _ = stop.wanted() => {}, _ = node.stopped() => {} }
             return node.shutdown().await.map_err(error);

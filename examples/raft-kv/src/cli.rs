@@ -266,6 +266,10 @@ pub(crate) struct ServeOptions {
     /// With --join: stay a learner, which has the data but no vote, until `member promote`.
     #[arg(long, requires = "join")]
     pub(crate) learner: bool,
+    /// Do not start unless --data belongs to a cluster already. With it, a node that is alone in --cluster
+    /// forms no second cluster if its volume is not mounted.
+    #[arg(long)]
+    pub(crate) existing: bool,
     /// The name of the cluster. Nodes of a cluster with another name are refused.
     #[arg(long, default_value = DEFAULT_NAME)]
     pub(crate) name: String,

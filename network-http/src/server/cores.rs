@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use litemap::LiteMap;
 use openraft_adapters::{GroupServer, MailboxMap, RaftServer, RaftTypeConfig};
-use openraft_engine::ClusterVersion;
+use openraft_engine::{ClusterId, ClusterVersion};
 use parking_lot::RwLock;
+use tokio::sync::watch;
 
 use super::guard::Guard;
 use super::intake::Intake;
@@ -34,6 +35,8 @@ struct Cores<C: RaftTypeConfig> {
     groups: OnceLock<Arc<dyn GroupServer<C>>>,
     /// Keeps peers without the token away from the cores.
     guard: Arc<Guard>,
+    /// See [`RaftSlot::called_as_member`].
+    caller: watch::Sender<Option<(C::NodeId, ClusterId)>>,
 }
 
 impl<C: RaftTypeConfig> RaftSlot<C> {
@@ -51,6 +54,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
             snapshots,
             groups: OnceLock::new(),
             guard: Arc::default(),
+            caller: watch::Sender::new(None),
         }))
     }
 
@@ -123,6 +127,25 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
     /// block. If there is one already, changes nothing and returns `false`.
     pub fn demand_token_for_data(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> bool {
         self.0.guard.guards_data.set(Box::new(condition)).is_ok()
+    }
+
+    /// Completes when a member of a cluster with this node's name has called this node by its id, although this
+    /// node is in no cluster. Returns that member and its cluster. Unless this node has asked to form or to join
+    /// a cluster, the member knows it under another store.
+    ///
+    /// Only a caller counts that has the certificate and the token of a node, if this node has such.
+    pub fn called_as_member(&self) -> impl Future<Output = (C::NodeId, ClusterId)> + Send + use<C> {
+        let mut caller = self.0.caller.subscribe();
+        async move {
+            match caller.wait_for(Option::is_some).await.map(|caller| *caller) {
+                Ok(Some(caller)) => caller,
+                _ => std::future::pending().await,
+            }
+        }
+    }
+
+    pub(super) fn note_call_as_member(&self, by: C::NodeId, of: ClusterId) {
+        self.0.caller.send_replace(Some((by, of)));
     }
 
     pub(super) fn guard(&self) -> &Arc<Guard> {

@@ -73,6 +73,13 @@ impl Guard {
         }
     }
 
+    /// Whether these headers have the token of a node, or this node has no tokens.
+    pub(super) fn is_of_a_node(&self, headers: &HeaderMap) -> bool {
+        self.tokens
+            .get()
+            .is_none_or(|tokens| tokens.holder(headers).is_some_and(|it| it.role() == Role::Node))
+    }
+
     /// Decides whether this node sends the token that these headers have.
     ///
     /// # Errors

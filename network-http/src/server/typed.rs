@@ -66,6 +66,15 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         Ok((reply, Box::new(TypedStream { cores: self.raft.clone(), peer, refusals: refusals.clone() })))
     }
 
+    fn note_refused(&self, hello: &Frame, origin: &Origin) {
+        let me = self.identity.identity();
+        if let Some((peer, cluster_id)) = handshake::call_as_member(&me, hello)
+            && origin.judge_certificate(peer, &me.cluster_name).is_ok()
+        {
+            self.raft.note_call_as_member(peer, cluster_id);
+        }
+    }
+
     async fn form(&self, body: &[u8], origin: &Origin) -> Result<Vec<u8>, String> {
         let request: FormRequest<C::NodeId> = codec::decode_value(body)?;
         let reply = match origin.judge_certificate(request.from.node_id, &request.cluster_name) {

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use openraft_adapters::Identity;
-use openraft_engine::{ClusterVersion, NodeId, Replica};
+use openraft_engine::{ClusterId, ClusterVersion, NodeId, Replica};
 
 use super::frame::{Frame, Kind};
 use super::{FIRST_GROUP, Hello, HelloReply, PayloadError, WIRE_VERSION};
@@ -108,12 +108,20 @@ pub(crate) fn judge_peer<NID: NodeId>(
         (None, _) => for_now("it is not in a cluster yet"),
         (_, None) => for_now("you are not in a cluster yet"),
         (Some(mine), Some(theirs)) if mine != theirs => lasting(format!(
-            "it is in the cluster {mine}, and you in {theirs}: two clusters of one name, formed with different lists, or one \
-             recovered from the other"
+            "it is in the cluster {mine}, and you in {theirs}: two clusters of one name, formed with different lists or on \
+             different directories, or one recovered from the other"
         )),
         _ if !running => for_now("it is starting"),
         _ => Ok(hello.from),
     }
+}
+
+/// The sender of a hello and its cluster, if this node is in none, and would accept the hello as a member of that one.
+pub(crate) fn call_as_member<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> Option<(NID, ClusterId)> {
+    let (_, rest) = wire::split_version(frame).ok().filter(|_| me.cluster_id.is_none())?;
+    let cluster_id = wire::from_versioned::<Hello<NID>>(frame.kind, rest).ok()?.cluster_id?;
+    let peer = judge_hello(&Identity { cluster_id: Some(cluster_id), ..me.clone() }, true, frame).ok()?;
+    Some((peer.node_id, cluster_id))
 }
 
 /// The reason to refuse a node whose cluster has another name.
@@ -159,7 +167,7 @@ pub(crate) fn judge_reply<NID: NodeId>(
 
 #[cfg(test)]
 mod tests {
-    use openraft_engine::{ClusterId, StoreId};
+    use openraft_engine::StoreId;
     use serde::Serialize;
 
     use super::*;
@@ -216,6 +224,20 @@ mod tests {
         let unformed = Identity { cluster_id: None, ..me() };
         assert!(!judge_hello(&unformed, true, &frame).unwrap_err().lasting);
         assert!(!judge_hello(&me(), false, &frame).unwrap_err().lasting);
+    }
+
+    #[test]
+    fn a_node_in_no_cluster_is_called_as_a_member_only_by_its_own_id_and_name() {
+        let call = |me: &Identity<u64>, hello| call_as_member(me, &frame(Kind::Hello, WIRE_VERSION, &hello));
+        let unformed = Identity { cluster_id: None, ..me() };
+        assert_eq!((call(&unformed, hello()), call(&me(), hello())), (Some((1, ClusterId(5))), None));
+        for other in [
+            Hello { to: 3, ..hello() },
+            Hello { cluster_id: None, ..hello() },
+            Hello { cluster_name: "bank".to_owned(), ..hello() },
+        ] {
+            assert_eq!(call(&unformed, other), None);
+        }
     }
 
     #[test]

@@ -11,16 +11,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft_adapters::system::fs::{self, File};
 use openraft_adapters::system::thread::{SlowMutex, spawn_blocking};
-use openraft_engine::{BasicNode, StoreId};
+use openraft_engine::{BasicNode, ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::alone::Alone;
+use super::task::Arrival;
 use super::waiting::Waiting;
-use crate::erased::bootstrap::{AnyBootstrap, AnyJoining};
+use crate::erased::bootstrap::AnyBootstrap;
 
-/// The file of the note, and its name until it is complete. The store leaves both alone.
+/// The file of the note. The store leaves it alone.
 const NOTE_FILE: &str = "rejoin";
-const NEW_NOTE_FILE: &str = "rejoin.new";
 
 /// What a node must remember until it has joined again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,12 @@ pub(crate) struct RejoinNote {
     pub(crate) members: Vec<String>,
     /// Whether the node becomes a voter.
     pub(crate) promote: bool,
+    /// The only cluster that it joins. Release 0.3.0 does not say.
+    #[serde(default)]
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// Whether its cluster has not removed it yet, so that it waits for an operator before it joins.
+    #[serde(default)]
+    pub(crate) waits: bool,
 }
 
 impl RejoinNote {
@@ -55,17 +62,24 @@ impl RejoinNote {
     }
 
     /// How the node at `me` follows this note.
-    pub(crate) fn joining(self, bootstrap: &dyn AnyBootstrap, me: BasicNode) -> Box<dyn AnyJoining> {
-        bootstrap.joining(me, self.members.into_iter().map(BasicNode::new).collect(), self.promote)
+    pub(crate) fn arrival(self, bootstrap: &dyn AnyBootstrap, me: BasicNode) -> Arrival {
+        let members = self.members.into_iter().map(BasicNode::new).collect();
+        Arrival::Joining(bootstrap.joining(me, members, self.promote), self.cluster_id)
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
-        let mut file = File::create(dir.join(NEW_NOTE_FILE))?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(&dir.join(NEW_NOTE_FILE), &dir.join(NOTE_FILE))?;
-        fs::sync_dir(dir)
+        write_note(dir, NOTE_FILE, self)
     }
+}
+
+/// Puts `note` durably in the place of the file `name` in `dir`.
+pub(super) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
+    let unfinished = dir.join(format!("{name}.new"));
+    let mut file = File::create(&unfinished)?;
+    file.write_all(&serde_json::to_vec(note)?)?;
+    file.sync_all()?;
+    fs::rename(&unfinished, &dir.join(name))?;
+    fs::sync_dir(dir)
 }
 
 /// What a node needs to join again.
@@ -82,6 +96,8 @@ pub(crate) struct Rejoining {
     pub(crate) waiting: watch::Sender<Option<Waiting>>,
     /// Whether the node has stopped so that its next start moves its store aside.
     pub(crate) stopped: AtomicBool,
+    /// Keeps a node that is listed alone from forming a second cluster.
+    pub(crate) alone: Alone,
 }
 
 impl Rejoining {
@@ -94,6 +110,7 @@ impl Rejoining {
             told,
             waiting,
             stopped: AtomicBool::new(false),
+            alone: Alone::default(),
         })
     }
 
@@ -122,7 +139,7 @@ impl Rejoining {
         }
     }
 
-    async fn in_directory(
+    pub(super) async fn in_directory(
         self: &Arc<Self>,
         work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
@@ -144,7 +161,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let rejoining = Rejoining::new(Some(dir.path().to_owned()), true);
         let old = StoreId(u128::MAX);
-        let note = RejoinNote { old_store: Some(old), members: vec!["host:1".to_owned()], promote: true };
+        let note = RejoinNote {
+            old_store: Some(old),
+            members: vec!["host:1".to_owned()],
+            promote: true,
+            cluster_id: Some(ClusterId(u128::MAX)),
+            waits: false,
+        };
         rejoining.remember(note.clone()).await.unwrap();
         rejoining.forget(old).await;
         assert_eq!(RejoinNote::read(dir.path()), Ok(Some(note)));

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::Shared;
 use openraft_adapters::{Env, Identity};
 use openraft_core::formation;
 use openraft_core::join::JoinError;
@@ -13,6 +15,8 @@ use openraft_multi::Standing;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::alone::{Call, FirstStart};
+use super::joining::OneCluster;
 use super::rejoining::{RejoinNote, Rejoining};
 use super::versions::Versions;
 use super::versions::forming::AskVersions;
@@ -38,8 +42,18 @@ const REMOVED_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) enum Arrival {
     /// It forms a cluster with the other listed nodes.
     Forming,
-    /// It joins a cluster that exists.
-    Joining(Box<dyn AnyJoining>),
+    /// It joins a cluster that exists: the one with this id, if that is known.
+    Joining(Box<dyn AnyJoining>, Option<ClusterId>),
+}
+
+impl Arrival {
+    /// What the node waits for, if it joins.
+    pub(crate) fn waiting(&self) -> Option<Waiting> {
+        match self {
+            Self::Forming => None,
+            Self::Joining(joining, _) => Some(Waiting::Joining(joining.waiting())),
+        }
+    }
 }
 
 /// What the task needs.
@@ -59,6 +73,9 @@ pub(crate) struct ArrivalContext {
     pub(crate) over_http: bool,
     /// The network that sends this node's token to its peers, if there is one.
     pub(crate) token_network: Option<Arc<dyn AnyTokenNetwork>>,
+    /// What a node that is listed alone listens for, and for how long.
+    pub(crate) call: Shared<Call>,
+    pub(crate) listens_for: Duration,
 }
 
 impl ArrivalContext {
@@ -112,10 +129,10 @@ impl ArrivalContext {
                 note = self.until_removed(), if matches!(arrival, Arrival::Forming) => Some(note),
             };
             if let Some(note) = note {
-                let joining = note.joining(&*self.bootstrap, self.me.clone());
-                self.rejoining.waiting.send_replace(Some(Waiting::Joining(joining.waiting())));
+                arrival = note.arrival(&*self.bootstrap, self.me.clone());
+                self.rejoining.waiting.send_replace(arrival.waiting());
+                self.rejoining.alone.begin(FirstStart::Over);
                 standing.send_replace(Standing::Arriving);
-                arrival = Arrival::Joining(joining);
             }
         }
     }
@@ -124,7 +141,7 @@ impl ArrivalContext {
     async fn arrive_by(&self, arrival: &Arrival, standing: &watch::Sender<Standing>) {
         let arrived = match arrival {
             Arrival::Forming => self.form().await,
-            Arrival::Joining(joining) => self.join(&**joining).await,
+            Arrival::Joining(joining, wanted) => self.join(&**joining, *wanted).await,
         };
         if let Err(reason) = arrived {
             tracing::error!(%reason, "the node cannot become a member of its cluster");
@@ -141,15 +158,17 @@ impl ArrivalContext {
             return std::future::pending().await;
         }
         let id = self.raft.replica().node_id;
-        let ours =
-            formation::cluster_id(&self.bootstrap.identity().cluster_name, self.bootstrap.list()).to_string();
+        let list = formation::cluster_id(&self.bootstrap.identity().cluster_name, self.bootstrap.list());
         loop {
             self.env.sleep(REMOVED_PAUSE).await;
             for listed in &self.given {
                 let Found::Node(status) = self.forwarder.whois(&listed.addr).await else {
                     continue;
                 };
-                let is_formed = status.cluster_id.as_ref() == Some(&ours) && status.leader.is_some();
+                let cluster_id =
+                    status.cluster_id.and_then(|id| u128::from_str_radix(&id, 16).ok()).map(ClusterId);
+                let is_formed = cluster_id.is_some_and(|id| formation::is_formed_from(id, list))
+                    && status.leader.is_some();
                 if !is_formed
                     || status.members.is_empty()
                     || status.members.iter().any(|member| member.id == id)
@@ -157,7 +176,13 @@ impl ArrivalContext {
                     continue;
                 }
                 let members = status.members.into_iter().map(|member| member.address).collect();
-                let note = RejoinNote { old_store: None, members, promote: self.rejoining.promote };
+                let note = RejoinNote {
+                    old_store: None,
+                    members,
+                    promote: self.rejoining.promote,
+                    cluster_id,
+                    waits: false,
+                };
                 match self.rejoining.remember(note.clone()).await {
                     Ok(()) => {
                         tracing::info!(
@@ -237,7 +262,17 @@ impl ArrivalContext {
             return std::future::pending().await;
         }
         let joining = self.bootstrap.joining(self.me.clone(), others, promote);
-        joining.join(&self.env).await
+        joining.join(self.network_to_join(None), &self.env).await
+    }
+
+    fn network_to_join(&self, wanted: Option<ClusterId>) -> Arc<OneCluster> {
+        Arc::new(OneCluster {
+            bootstrap: self.bootstrap.clone(),
+            forwarder: self.over_http.then(|| self.forwarder.clone()),
+            env: self.env.clone(),
+            wanted,
+            given: self.given.clone(),
+        })
     }
 
     /// Waits until this node leads, and then writes its own address into the membership.
@@ -265,6 +300,8 @@ impl ArrivalContext {
 
     async fn form(&self) -> Result<(), String> {
         let Identity { replica, cluster_name, .. } = self.bootstrap.identity();
+        let call = self.call.clone().boxed();
+        self.rejoining.alone.listen(replica.node_id, call, &self.env, self.listens_for).await;
         let network = Arc::new(AskVersions {
             bootstrap: self.bootstrap.clone(),
             forwarder: self.over_http.then(|| self.forwarder.clone()),
@@ -284,8 +321,8 @@ impl ArrivalContext {
         initialized.map_err(|error| format!("the cluster cannot be initialised: {error}"))
     }
 
-    async fn join(&self, joining: &dyn AnyJoining) -> Result<(), String> {
-        joining.join(&self.env).await.map_err(|error| error.to_string())?;
+    async fn join(&self, joining: &dyn AnyJoining, wanted: Option<ClusterId>) -> Result<(), String> {
+        joining.join(self.network_to_join(wanted), &self.env).await.map_err(|error| error.to_string())?;
         // Wait for the membership, which comes with the leader's log. This also returns if the node ends.
         self.raft.wait_for(|m| !m.membership.membership.is_empty()).await;
         Ok(())

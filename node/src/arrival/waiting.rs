@@ -6,11 +6,15 @@ use openraft_core::formation::{FormationStatus, PeerFormation};
 use openraft_engine::BasicNode;
 use tokio::sync::watch;
 
+use super::alone::FirstStart;
+
 /// What a node that arrives waits for, in words for an operator.
 #[derive(Clone)]
 pub(crate) enum Waiting {
     /// It waits for the other listed nodes.
     Forming(watch::Receiver<FormationStatus<u64>>, BTreeMap<u64, BasicNode>),
+    /// The node with this id is listed alone, and may have been a member of a cluster before.
+    Alone(u64, watch::Receiver<FirstStart>),
     /// It waits for a member to answer.
     Joining(watch::Receiver<String>),
 }
@@ -20,6 +24,7 @@ impl Waiting {
     pub(crate) fn sentences(&self) -> Vec<String> {
         match self {
             Self::Joining(waiting) => vec![format!("to join the cluster: {}", *waiting.borrow())],
+            Self::Alone(id, first_start) => first_start.borrow().sentence(*id).into_iter().collect(),
             Self::Forming(status, list) => {
                 let status = status.borrow();
                 let address = |id| list.get(id).map_or("", |node| node.addr.as_str());
@@ -46,6 +51,7 @@ impl Waiting {
             return "the node is starting".to_owned();
         }
         let (what, remedy) = match self {
+            Self::Alone(..) => return format!("the node waits {}", sentences.concat()),
             Self::Forming(..) => (
                 "the cluster is not formed yet: every listed node must run; the node waits",
                 "Start the nodes that do not answer, or correct the list on all nodes",

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use openraft_adapters::{SnapshotSource, StorageError, UNKNOWN_LENGTH};
-use openraft_engine::{ClusterVersion, LogId};
+use openraft_engine::{ClusterId, ClusterVersion, LogId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -33,6 +33,9 @@ pub(super) const MAX_HEAD_BYTES: u64 = 16 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) cluster: String,
+    /// In the group 0: the ids that the cluster has replaced, and then its own. Up to release 0.3.0, there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cluster_ids: Vec<ClusterId>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) group: u64,
     pub(crate) cluster_version: u16,

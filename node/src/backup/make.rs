@@ -28,6 +28,7 @@ impl Backup {
     ) -> Result<(), StateError> {
         let head = Head {
             cluster: cluster.to_owned(),
+            cluster_ids: Vec::new(),
             group: GROUP,
             cluster_version: ClusterVersion::NEWEST.0,
             requires_token: false,

@@ -67,6 +67,7 @@ impl Backup {
         let dir = dir.to_owned();
         let store = on_disk(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
         self.copy_to(&store, &node).await?;
+        store.record_replaced_clusters(self.heads[0].cluster_ids.clone()).await?;
         store.found_new_cluster(node).await?;
         Ok(())
     }

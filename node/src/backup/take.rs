@@ -40,6 +40,7 @@ impl Replica {
             };
             let head = Head {
                 cluster: self.host.cluster_name.clone(),
+                cluster_ids: if self.group().is_none() { self.host.cluster_ids() } else { Vec::new() },
                 group: self.group().unwrap_or(GROUP),
                 // The content has the form of this version.
                 cluster_version: snapshot.meta.membership.membership.version().0,

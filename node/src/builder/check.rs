@@ -170,6 +170,19 @@ fn refused<T>(words: String) -> Result<T, StartError> {
     Err(StartError::Incomplete(words))
 }
 
+/// The error of the node `id`, which must be in a cluster already, and whose store in `dir` is in none.
+pub(super) fn not_existing(id: u64, dir: Option<&std::path::Path>) -> StartError {
+    let place = dir.map_or("its store".to_owned(), |dir| dir.display().to_string());
+    let reason = format!(
+        "node {id} was started as a member of an existing cluster, but {place} belongs to none: is the volume mounted? If the \
+         directory is lost, run `raftctl member replace {id}` in its cluster, and let the node join"
+    );
+    match dir {
+        Some(dir) => StartError::Directory { dir: dir.to_owned(), reason },
+        None => StartError::Incomplete(reason),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

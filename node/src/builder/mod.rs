@@ -45,7 +45,8 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     }
 
     /// The nodes that form the cluster, `(id, "host:port")`, this one among them: the same list on every
-    /// node. It is used once; a directory that belongs to a cluster knows its members.
+    /// node. It is used once; a directory that belongs to a cluster knows its members. A node that is listed
+    /// alone [listens](Self::listen_before_forming) for a moment at its very first start.
     pub fn cluster<S: Into<String>>(mut self, nodes: impl IntoIterator<Item = (u64, S)>) -> Self {
         self.settings.cluster =
             nodes.into_iter().map(|(id, address)| (id, BasicNode::new(address))).collect();
@@ -58,6 +59,23 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// [`advertise`](Self::advertise), where that differs.
     pub fn join<S: Into<String>>(mut self, members: impl IntoIterator<Item = S>) -> Self {
         self.settings.join = members.into_iter().map(BasicNode::new).collect();
+        self
+    }
+
+    /// The start fails unless the node's directory belongs to a cluster already. Set this after a restore or a
+    /// recovery, and for the first node of a cluster that has grown. A node that is listed alone could otherwise
+    /// form a second cluster if its volume is not mounted.
+    pub fn existing(mut self) -> Self {
+        self.settings.is_existing = true;
+        self
+    }
+
+    /// Sets how long the very first start of a node that is listed alone takes. Default: 1.2 s. The node may have
+    /// lost its directory. If a member of its cluster calls it in this time, it forms no second cluster, and waits
+    /// for [`replace_member`](crate::RaftNode::replace_member). Give it more time if members pause longer between
+    /// their calls, or find a new process only after a while. A test may give it none.
+    pub fn listen_before_forming(mut self, time: std::time::Duration) -> Self {
+        self.settings.listens_for = time;
         self
     }
 

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::FutureExt;
+use futures::future::Shared;
 use openraft_adapters::{IdentityStore, RaftNetworkFactory};
 use openraft_engine::BasicNode;
 use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, TokenSet, Traffic, Troubles};
 
 use super::settings::Settings;
+use crate::arrival::alone::Call;
 use crate::parts::{NodeNetwork, NodeTypeConfig};
 use crate::token::requirement::TokenNetwork;
 
@@ -34,6 +37,7 @@ pub(super) struct AnyNetwork {
     pub(super) troubles: Option<Troubles<u64>>,
     pub(super) traffic: Traffic<u64>,
     pub(super) with_token: TokenNetwork,
+    pub(super) call: Shared<Call>,
 }
 
 impl<C: NodeTypeConfig> Network<C> {
@@ -77,6 +81,7 @@ impl<C: NodeTypeConfig> Network<C> {
             troubles: http.map(HttpNetwork::troubles),
             traffic: http.map(HttpNetwork::traffic).unwrap_or_default(),
             with_token,
+            call: self.slot.called_as_member().boxed().shared(),
         }
     }
 }

@@ -294,9 +294,10 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             Storage::Directory { options, .. } => options.node_id,
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
+        let is_existing = self.settings.is_existing;
         let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>| {
             let OfApp { kind, state, states, settings, jobs, place } = app;
-            let store = place.open().await?;
+            let store = place.open(is_existing).await?;
             let context = Arc::new(Context {
                 settings,
                 known_app_version: app_version.known(),

@@ -1,6 +1,7 @@
 //! The settings of a node that do not depend on the application's types.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft_adapters::Env;
 use openraft_client::Token;
@@ -12,6 +13,7 @@ use tokio::net::TcpListener;
 
 use crate::app::limit::StateSizes;
 use crate::app_version::AppVersion;
+use crate::arrival::alone::LISTENS_FOR;
 use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
@@ -31,6 +33,8 @@ pub(super) struct Settings {
     pub(super) cluster: Vec<(u64, BasicNode)>,
     pub(super) join: Vec<BasicNode>,
     pub(super) promote: bool,
+    pub(super) is_existing: bool,
+    pub(super) listens_for: Duration,
     pub(super) first_version: ClusterVersion,
     pub(super) condition: Option<Condition>,
     pub(super) config: Config,
@@ -63,6 +67,8 @@ impl Settings {
             cluster: Vec::new(),
             join: Vec::new(),
             promote: true,
+            is_existing: false,
+            listens_for: LISTENS_FOR,
             first_version: ClusterVersion::NEWEST,
             condition: None,
             config: Config::default(),

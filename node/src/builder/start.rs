@@ -42,6 +42,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     let (listeners, addresses) = settings.bind(id).await?;
     let OfParts { identity, log, state_machine, groups, on_start, disk, dir } = open(machine).await?;
     let mut starting = Starting::new(id, settings, addresses, identity.identity().cluster_name, dir)?;
+    starting.check_store(&identity.identity())?;
     let network = Network::new(&starting.settings, network, &identity, &starting.addresses.list);
     let parts = RaftParts {
         config: starting.settings.config.clone(),
@@ -82,7 +83,11 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         token,
     };
     let node = starting.assemble(running);
+    let listens_for = starting.settings.listens_for;
     serve(starting, &node, listeners, &bootstrap, network.slot);
+    drop(bootstrap);
+    // So the time of the program's first call is not spent on this.
+    let _ = node.host.env.timeout(listens_for, node.host.rejoining.alone.has_listened()).await;
     Ok(RaftNode::of(node))
 }
 

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft_adapters::{Env, Identity, TaskHandle, panic_text};
 use openraft_core::Fatal;
-use openraft_engine::BasicNode;
+use openraft_engine::{BasicNode, ClusterId};
 use openraft_multi::Standing;
 #[cfg(feature = "routes")]
 use openraft_network_http::Role;
@@ -24,7 +24,9 @@ use super::network::AnyNetwork;
 use super::port::Port;
 use super::settings::Settings;
 use crate::app_version::stop_when_too_old;
+use crate::arrival::alone::FirstStart;
 use crate::arrival::rejoining::{RejoinNote, Rejoining};
+use crate::arrival::succession;
 use crate::arrival::task::{Arrival, ArrivalContext};
 use crate::arrival::versions::Versions;
 use crate::arrival::waiting::Waiting;
@@ -58,6 +60,8 @@ pub(super) struct Starting {
     cluster_name: String,
     /// If there is one, the node joins again.
     note: Option<RejoinNote>,
+    /// The cluster that has replaced this one, if an operator has told the node to go on anyway.
+    resumed_beside: Option<ClusterId>,
     rejoining: Arc<Rejoining>,
     gate: Arc<Gate>,
 }
@@ -106,9 +110,24 @@ impl Starting {
             dials: Dials::default(),
             cluster_name,
             note,
+            resumed_beside: None,
             rejoining,
             gate,
         })
+    }
+
+    /// Refuses a store whose cluster was replaced, and one that is in no cluster if the program has said that it is.
+    pub(super) fn check_store(&mut self, identity: &Identity<u64>) -> Result<(), StartError> {
+        let dir = self.rejoining.dir.as_deref();
+        if self.settings.is_existing && identity.cluster_id.is_none() && self.note.is_none() {
+            return Err(check::not_existing(self.id, dir));
+        }
+        if let Some(dir) = dir {
+            let checked = succession::check(dir, identity.replica.store_id);
+            self.resumed_beside =
+                checked.map_err(|reason| StartError::Directory { dir: dir.to_owned(), reason })?;
+        }
+        Ok(())
     }
 
     /// This node, as the others reach it.
@@ -178,6 +197,8 @@ impl Starting {
             config: self.settings.config.clone(),
             address: self.addresses.advertised.clone(),
             cluster_name: self.cluster_name.clone(),
+            #[cfg(feature = "routes")]
+            cluster_header: Default::default(),
             started: self.env.now(),
             troubles: network.troubles,
             traffic: network.traffic,
@@ -195,6 +216,7 @@ impl Starting {
             room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
             versions,
             rejoining: self.rejoining.clone(),
+            wrong_cluster: Default::default(),
             removing: tokio::sync::Mutex::new(()),
             token,
             phase: watch::Sender::new(Phase::Running),
@@ -205,6 +227,8 @@ impl Starting {
         // On a network of the program's own, an address need not be one that this node can dial.
         if network.is_http {
             node.start_dialling();
+            node.start_looking_for_twins();
+            node.start_looking_for_successor(self.resumed_beside);
         }
         node.start_planning();
         node
@@ -221,15 +245,28 @@ impl Starting {
                 tracing::info!(id, "{reason}");
             }
         }
-        let arrival = match note {
-            Some(note) => Arrival::Joining(note.joining(&**bootstrap, self.me())),
+        let is_new = !raft.is_initialized() && bootstrap.identity().cluster_id.is_none();
+        let first_start = match &note {
+            _ if raft.is_initialized() || !join.is_empty() => FirstStart::Over,
+            Some(RejoinNote { waits: true, cluster_id, .. }) => {
+                FirstStart::Waits { cluster_id: cluster_id.unwrap_or_default(), is_confirmed: true }
+            }
+            None if is_new && list.len() == 1 && network.is_http => FirstStart::Listens,
+            _ => FirstStart::Over,
+        };
+        let wanted = note.as_ref().and_then(|note| note.cluster_id);
+        let arrival = match note.filter(|note| !note.waits) {
+            Some(note) => note.arrival(&**bootstrap, self.me()),
             None if join.is_empty() => Arrival::Forming,
-            None => Arrival::Joining(bootstrap.joining(self.me(), join.clone(), self.settings.promote)),
+            None => {
+                Arrival::Joining(bootstrap.joining(self.me(), join.clone(), self.settings.promote), wanted)
+            }
         };
-        let waiting = match &arrival {
-            Arrival::Forming => Waiting::Forming(bootstrap.status(), list.clone()),
-            Arrival::Joining(joining) => Waiting::Joining(joining.waiting()),
-        };
+        let waiting = arrival.waiting().unwrap_or_else(|| match first_start {
+            FirstStart::Over => Waiting::Forming(bootstrap.status(), list.clone()),
+            _ => Waiting::Alone(id, self.rejoining.alone.watch()),
+        });
+        self.rejoining.alone.begin(first_start);
         let others = list.iter().filter(|(listed, _)| **listed != id).map(|(_, node)| node);
         let context = ArrivalContext {
             raft: raft.clone(),
@@ -243,6 +280,8 @@ impl Starting {
             versions: running.versions.clone(),
             over_http: network.is_http,
             token_network: network.with_token.clone().ok(),
+            call: network.call.clone(),
+            listens_for: self.settings.listens_for,
         };
         let (report, standing) = watch::channel(context.standing());
         let arriving =

@@ -45,13 +45,25 @@ pub(super) struct Store<A: Protocol> {
 }
 
 impl<A: Protocol> Storage<A> {
-    pub(super) async fn open(self) -> Result<Store<A>, StartError> {
+    /// With `is_existing`, it creates no store in an empty directory.
+    #[cfg_attr(not(feature = "sled"), allow(unused_variables))]
+    pub(super) async fn open(self, is_existing: bool) -> Result<Store<A>, StartError> {
         match self {
+            #[cfg(feature = "sled")]
+            Self::Directory { dir, options } if is_existing && is_empty(&dir) => {
+                Err(super::check::not_existing(options.node_id, Some(&dir)))
+            }
             #[cfg(feature = "sled")]
             Self::Directory { dir, options } => open(dir, options).await,
             Self::Store(store) => Ok(store),
         }
     }
+}
+
+/// A node that is being replaced may have moved its old store aside, and have no new one yet.
+#[cfg(feature = "sled")]
+fn is_empty(dir: &Path) -> bool {
+    matches!((openraft_storage_sled::owner_of(dir), RejoinNote::read(dir)), (Ok(None), Ok(None)))
 }
 
 #[cfg(feature = "sled")]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_engine::Timestamp;
+use openraft_engine::{ClusterId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +53,10 @@ pub(crate) struct DialResults {
     pub(super) heard: BTreeMap<u64, ReportedDials>,
     /// Why this node still leads, although others cannot dial it.
     pub(super) stays: Vec<String>,
+    /// The nodes at whose addresses the last question has found a node that is alone, and so may be a twin.
+    pub(crate) alone: BTreeSet<u64>,
+    /// Those at whose addresses it has found a second cluster: one of this name, or one that replaces this.
+    pub(super) in_second_cluster: BTreeMap<u64, ClusterId>,
 }
 
 impl DialResults {
@@ -72,6 +76,8 @@ impl DialResults {
         let due: BTreeSet<u64> = due.copied().collect();
         self.own.retain(|id, _| due.contains(id));
         self.heard.retain(|id, _| known.contains(id));
+        self.alone.retain(|id| known.contains(id));
+        self.in_second_cluster.retain(|id, _| known.contains(id));
         due
     }
 
@@ -91,6 +97,21 @@ impl DialResults {
         own.chain(reported.filter(|(_, dial)| !dial.connected).map(|(id, _)| *id)).collect()
     }
 
+    /// What the verdict on the cluster must name, in sentences.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        self.lost_leaders().into_values().chain(self.second_clusters()).collect()
+    }
+
+    /// One sentence for each member that is in a second cluster.
+    fn second_clusters(&self) -> Vec<String> {
+        self.in_second_cluster.iter().map(|(id, cluster_id)| second_cluster(*id, *cluster_id)).collect()
+    }
+
+    /// How many members are in a second cluster.
+    pub(crate) fn members_in_second_cluster(&self) -> usize {
+        self.in_second_cluster.len()
+    }
+
     /// The leaders that this node has failed to dial more than once in a row, each with a sentence that says
     /// why.
     pub(crate) fn lost_leaders(&self) -> BTreeMap<u64, String> {
@@ -108,8 +129,17 @@ impl DialResults {
     /// Sentences for [`NodeStatus::waiting_for`](crate::NodeStatus::waiting_for).
     pub(crate) fn waiting_for(&self) -> Vec<String> {
         let lost = self.lost_leaders().into_values().map(|why| format!("for a connection: {why}"));
-        lost.chain(self.stays.iter().map(|why| format!("for connections: {why}"))).collect()
+        let apart = self.second_clusters().into_iter().map(|why| format!("for an operator: {why}"));
+        lost.chain(self.stays.iter().map(|why| format!("for connections: {why}"))).chain(apart).collect()
     }
+}
+
+/// What an operator is told if the cluster with this id has a node at the address of the member `id`.
+pub(super) fn second_cluster(id: u64, cluster_id: ClusterId) -> String {
+    format!(
+        "a second cluster, {cluster_id}, has a node at the address of node {id}: it was formed again, restored or recovered, and may \
+         serve other data. Stop the nodes of the wrong cluster, keep their directories, and let them join the right one on new ones"
+    )
 }
 
 /// What a node knows of dials. All clones are the same.

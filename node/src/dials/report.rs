@@ -1,4 +1,4 @@
-//! What a node tells the others of its dials.
+//! What a node tells the others of itself and of its dials.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,15 +7,25 @@ use openraft_engine::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::knowledge::Dial;
+use crate::arrival::twins::Place;
 
 /// Where a node tells its [`Report`]. A dial asks for it too, and so learns who listens.
 pub(crate) const DIALS_PATH: &str = "/node/v1/dials";
 
-/// What a node says of its last dials.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What a node says of itself and of its last dials.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(super) id: u64,
-    pub(super) cluster_id: Option<ClusterId>,
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// Release 0.3.0 does not tell this and the next two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_name: Option<String>,
+    /// The clusters from which that one was restored or recovered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaces: Vec<ClusterId>,
+    /// The node, if it would give way to a leader that knows it under another store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) alone: Option<Place>,
     /// By the node that was dialled.
     pub(super) dials: BTreeMap<u64, Dial>,
     /// How long its last round of dials took.

@@ -13,11 +13,11 @@ use openraft_client::exchange::{Answer, NoAnswer};
 use openraft_engine::ClusterId;
 
 use super::judge::{Complaints, Transfers, WhyStillLeads};
-use super::knowledge::{Dial, Dials, ReportedDials};
+use super::knowledge::{Dial, Dials, ReportedDials, second_cluster};
 use super::peers::{Led, Peers};
 use super::report::Report;
-use crate::host::Phase;
 use crate::host::replica::Replica;
+use crate::host::{Host, Phase};
 use crate::members::sets::named;
 use crate::order::forward::Forwarder;
 
@@ -41,8 +41,10 @@ impl Replica {
 
     pub(crate) fn dial_report(&self) -> Report {
         let (id, cluster_id) = (self.raft.replica().node_id, self.cluster_id());
-        let known = self.host.dials.lock();
-        Report { id, cluster_id, dials: known.dials(self.host.env.now()), round: known.round }
+        let (cluster_name, replaces) = (Some(self.host.cluster_name.clone()), self.host.replaced_clusters());
+        let (alone, known) = (self.place_if_alone(), self.host.dials.lock());
+        let (dials, round) = (known.dials(self.host.env.now()), known.round);
+        Report { id, cluster_id, cluster_name, replaces, alone, dials, round }
     }
 
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
@@ -53,6 +55,7 @@ impl Replica {
         self.raft.avoid_as_leaders(Arc::new(move || dials.lock().undialled()));
         let rounds = Rounds {
             me: self.raft.replica().node_id,
+            host: Arc::downgrade(&self.host),
             env: host.env.clone(),
             forwarder: host.forwarder.clone(),
             dials: host.dials.clone(),
@@ -92,6 +95,7 @@ impl Replica {
 
 struct Rounds {
     me: u64,
+    host: Weak<Host>,
     env: Env,
     forwarder: Forwarder,
     dials: Dials,
@@ -164,11 +168,36 @@ impl Rounds {
 
     async fn ask(&self, cluster_id: ClusterId, id: u64, address: &str) {
         let answer = self.forwarder.ask_for_dials(address, self.within).await;
-        let mut known = self.dials.lock();
+        let report = answer.as_ref().ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
         match dials_of(id, cluster_id, answer) {
-            Ok((dials, round)) => known.heard.insert(id, ReportedDials { at: self.env.now(), dials, round }),
-            Err(_) => known.heard.remove(&id),
+            Ok((dials, round)) => {
+                self.dials.lock().heard.insert(id, ReportedDials { at: self.env.now(), dials, round })
+            }
+            Err(_) => self.dials.lock().heard.remove(&id),
         };
+        self.note_cluster(cluster_id, id, report.unwrap_or_default()).await;
+    }
+
+    /// Notes what the node at the address of the node `id` has said of its cluster. This node's is `ours`.
+    async fn note_cluster(&self, ours: ClusterId, id: u64, report: Report) {
+        let Some(host) = self.host.upgrade() else { return };
+        let is_namesake = report.id == id && report.cluster_name.as_ref() == Some(&host.cluster_name);
+        {
+            let mut known = self.dials.lock();
+            known.alone.remove(&id);
+            known.alone.extend(report.alone.map(|_| id));
+            let before = known.in_second_cluster.remove(&id);
+            let is_related = is_namesake || report.replaces.contains(&ours);
+            if let Some(theirs) = report.cluster_id.filter(|theirs| is_related && *theirs != ours) {
+                known.in_second_cluster.insert(id, theirs);
+                if before != Some(theirs) {
+                    tracing::error!(id = self.me, "{}", second_cluster(id, theirs));
+                }
+            }
+        }
+        if report.cluster_id == Some(ours) {
+            host.learn_replaced_clusters(report.replaces).await;
+        }
     }
 
     /// Returns the groups to hand over, each with its target. Notes why the node keeps others of which voters
@@ -286,12 +315,7 @@ mod tests {
     #[tokio::test]
     async fn a_dial_succeeds_if_the_node_that_is_meant_answers_or_one_of_an_earlier_release() {
         let node = |id, cluster| {
-            let report = Json(Report {
-                id,
-                cluster_id: Some(ClusterId(cluster)),
-                dials: BTreeMap::new(),
-                round: Duration::ZERO,
-            });
+            let report = Json(Report { id, cluster_id: Some(ClusterId(cluster)), ..Report::default() });
             Router::new().fallback(async move || report)
         };
         let other = |status, body: &'static str| Router::new().fallback(async move || (status, body));

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    Env, FormReply, FormRequest, FormationNetwork, Identity, IdentityStore, NetworkError,
+    Env, FormReply, FormRequest, FormationNetwork, Identity, IdentityStore, JoinNetwork, JoinReply,
+    JoinRequest, NetworkError, StorageError,
 };
 use openraft_core::Raft;
 use openraft_core::formation::{Formation, FormationStatus};
@@ -30,6 +31,9 @@ pub(crate) struct Bootstrap<C: NodeTypeConfig> {
 #[async_trait]
 pub(crate) trait AnyBootstrap: Any + Send + Sync {
     fn identity(&self) -> Identity<u64>;
+    /// See [`IdentityStore::replaced_clusters`].
+    fn replaced_clusters(&self) -> Vec<ClusterId>;
+    async fn record_replaced_clusters(&self, ids: Vec<ClusterId>) -> Result<(), StorageError>;
     fn list(&self) -> &BTreeMap<u64, BasicNode>;
     fn status(&self) -> watch::Receiver<FormationStatus<u64>>;
     fn set_formed(&self);
@@ -49,6 +53,13 @@ pub(crate) trait AnyBootstrap: Any + Send + Sync {
         request: FormRequest<u64>,
     ) -> Result<FormReply<u64>, NetworkError>;
 
+    /// Sends one request over the node's network.
+    async fn ask_to_join(
+        &self,
+        member: &BasicNode,
+        request: JoinRequest<u64, BasicNode>,
+    ) -> Result<JoinReply<BasicNode>, NetworkError>;
+
     /// See [`Joining::new`].
     fn joining(&self, me: BasicNode, members: Vec<BasicNode>, promote: bool) -> Box<dyn AnyJoining>;
 }
@@ -57,6 +68,14 @@ pub(crate) trait AnyBootstrap: Any + Send + Sync {
 impl<C: NodeTypeConfig> AnyBootstrap for Bootstrap<C> {
     fn identity(&self) -> Identity<u64> {
         self.identity.identity()
+    }
+
+    fn replaced_clusters(&self) -> Vec<ClusterId> {
+        self.identity.replaced_clusters()
+    }
+
+    async fn record_replaced_clusters(&self, ids: Vec<ClusterId>) -> Result<(), StorageError> {
+        self.identity.record_replaced_clusters(ids).await
     }
 
     fn list(&self) -> &BTreeMap<u64, BasicNode> {
@@ -96,9 +115,16 @@ impl<C: NodeTypeConfig> AnyBootstrap for Bootstrap<C> {
         self.network.form(target, node, request).await
     }
 
+    async fn ask_to_join(
+        &self,
+        member: &BasicNode,
+        request: JoinRequest<u64, BasicNode>,
+    ) -> Result<JoinReply<BasicNode>, NetworkError> {
+        self.network.join(member, request).await
+    }
+
     fn joining(&self, me: BasicNode, members: Vec<BasicNode>, promote: bool) -> Box<dyn AnyJoining> {
-        let joining = Joining::new(self.identity.clone(), me, members, promote);
-        Box::new(JoiningOver { joining, network: self.network.clone() })
+        Box::new(Joining::new(self.identity.clone(), me, members, promote))
     }
 }
 
@@ -113,10 +139,20 @@ pub(crate) trait AnyFormationNetwork: Send + Sync {
     ) -> Result<FormReply<u64>, NetworkError>;
 }
 
-struct ForAnyTypes(Arc<dyn AnyFormationNetwork>);
+/// A [`JoinNetwork`].
+#[async_trait]
+pub(crate) trait AnyJoinNetwork: Send + Sync {
+    async fn join(
+        &self,
+        member: &BasicNode,
+        request: JoinRequest<u64, BasicNode>,
+    ) -> Result<JoinReply<BasicNode>, NetworkError>;
+}
+
+struct ForAnyTypes<N: ?Sized>(Arc<N>);
 
 #[async_trait]
-impl<C: NodeTypeConfig> FormationNetwork<C> for ForAnyTypes {
+impl<C: NodeTypeConfig> FormationNetwork<C> for ForAnyTypes<dyn AnyFormationNetwork> {
     async fn form(
         &self,
         target: u64,
@@ -127,26 +163,32 @@ impl<C: NodeTypeConfig> FormationNetwork<C> for ForAnyTypes {
     }
 }
 
-struct JoiningOver<C: NodeTypeConfig> {
-    joining: Joining<C>,
-    network: Arc<dyn NodeNetwork<C>>,
+#[async_trait]
+impl<C: NodeTypeConfig> JoinNetwork<C> for ForAnyTypes<dyn AnyJoinNetwork> {
+    async fn join(
+        &self,
+        member: &BasicNode,
+        request: JoinRequest<u64, BasicNode>,
+    ) -> Result<JoinReply<BasicNode>, NetworkError> {
+        self.0.join(member, request).await
+    }
 }
 
-/// A [`Joining`] with its network.
+/// A [`Joining`].
 #[async_trait]
 pub(crate) trait AnyJoining: Send + Sync {
     fn waiting(&self) -> watch::Receiver<String>;
-    async fn join(&self, env: &Env) -> Result<ClusterId, JoinError>;
+    async fn join(&self, network: Arc<dyn AnyJoinNetwork>, env: &Env) -> Result<ClusterId, JoinError>;
 }
 
 #[async_trait]
-impl<C: NodeTypeConfig> AnyJoining for JoiningOver<C> {
+impl<C: NodeTypeConfig> AnyJoining for Joining<C> {
     fn waiting(&self) -> watch::Receiver<String> {
-        self.joining.waiting()
+        Joining::waiting(self)
     }
 
-    async fn join(&self, env: &Env) -> Result<ClusterId, JoinError> {
-        self.joining.join(&*self.network, env).await
+    async fn join(&self, network: Arc<dyn AnyJoinNetwork>, env: &Env) -> Result<ClusterId, JoinError> {
+        Joining::join(self, &ForAnyTypes(network), env).await
     }
 }
 

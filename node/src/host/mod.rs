@@ -4,13 +4,14 @@
 //! A `replica` is a node's part in one group. The calls of [`RaftNode`](crate::RaftNode) are its methods,
 //! each in the file of its subject.
 
+mod cluster_ids;
 #[cfg(feature = "sled")]
 pub(crate) mod discard;
 mod reads;
 pub(crate) mod replica;
 mod shutdown;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use openraft_adapters::{Env, TaskHandle};
 use openraft_core::{Config, Fatal};
@@ -44,6 +45,9 @@ pub(crate) struct Host {
     /// The address at which the other nodes reach this one.
     pub(crate) address: String,
     pub(crate) cluster_name: String,
+    /// The id of the cluster for the answers to clients, once one has needed it.
+    #[cfg(feature = "routes")]
+    pub(crate) cluster_header: OnceLock<hyper::header::HeaderValue>,
     pub(crate) started: Timestamp,
     /// The peers that cannot be reached or refuse messages. `None` if the network does not report them.
     pub(crate) troubles: Option<Troubles<u64>>,
@@ -71,6 +75,8 @@ pub(crate) struct Host {
     /// The memory for the bodies of requests that are arriving.
     pub(crate) room_for_bodies: BodyMemory,
     pub(crate) rejoining: Arc<Rejoining>,
+    /// Set if the node has stopped because its cluster is a second one, or was replaced.
+    pub(crate) wrong_cluster: OnceLock<Fatal>,
     pub(crate) versions: Arc<Versions>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on
     /// the other's node.
@@ -191,6 +197,7 @@ impl Host {
     /// Why the node has stopped itself, if it has.
     pub(crate) fn own_cause(&self) -> Option<Fatal> {
         let replaced = self.rejoining.has_stopped_the_node().then_some(Fatal::Replaced);
+        let replaced = replaced.or_else(|| self.wrong_cluster.get().cloned());
         let stopped = replaced.or_else(|| self.token.has_stopped_the_node().then_some(Fatal::NoToken));
         stopped.or_else(|| self.app_version.cause_of_stop())
     }

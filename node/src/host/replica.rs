@@ -105,7 +105,7 @@ impl Replica {
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         match self.group() {
             Some(group) => self.host.groups()?.replica(group)?.group_id,
-            None => self.host.open().as_ref()?.bootstrap.identity().cluster_id,
+            None => self.host.cluster_id(),
         }
     }
 }

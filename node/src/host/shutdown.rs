@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt, stream};
 use openraft_core::{Fatal, ReadPolicy};
 
 use super::replica::Replica;
-use super::{Phase, ServerTask};
+use super::{Host, Phase, ServerTask};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 
@@ -50,6 +50,17 @@ impl Replica {
             host.close();
             host.own_cause().map_or(ended, Err)
         })
+    }
+
+    /// Stops the replicas at once, without handing over. `note_cause` tells the host why. The groups stop first: the
+    /// program may start the node again as soon as the core has ended.
+    pub(crate) async fn stop_all_replicas(&self, note_cause: impl FnOnce(&Host)) {
+        if let Some(groups) = self.host.groups() {
+            groups.shutdown().await;
+        }
+        note_cause(&self.host);
+        // It may have ended already.
+        let _ = self.raft.shutdown().await;
     }
 
     /// See [`RaftNode::closing`](crate::RaftNode::closing).

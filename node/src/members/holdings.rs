@@ -29,7 +29,7 @@ pub(crate) struct Holdings {
     /// Whether it can move its files aside and join again by itself.
     pub(crate) can_rejoin: bool,
     pub(crate) groups: Vec<HeldReplica>,
-    /// The leaders that it cannot dial, in sentences.
+    /// The leaders that it cannot dial, and the members that it finds in a second cluster, in sentences.
     #[serde(default)]
     pub(crate) lost_leaders: Vec<String>,
     /// Whether it runs release 0.1.0 or 0.2.0.
@@ -170,7 +170,7 @@ impl Replica {
             unfit: Unfit::of(&metrics),
             can_rejoin: self.host.rejoining.is_possible(),
             groups,
-            lost_leaders: self.host.dials.lock().lost_leaders().into_values().collect(),
+            lost_leaders: self.host.dials.lock().faults(),
             of_an_earlier_release: false,
         }
     }

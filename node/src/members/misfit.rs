@@ -70,16 +70,6 @@ pub(crate) fn advice(metrics: &Metrics, group: Option<u64>) -> Option<String> {
     Some(unfit.advice(metrics.id, &place, metrics.votes_alone()))
 }
 
-/// Why a node that votes alone takes no writes, if another leader knows it on another store: it has formed
-/// its cluster a second time.
-pub(crate) fn of_a_twin(metrics: &Metrics) -> Option<String> {
-    (metrics.misfit == Some(Misfit::OtherStore) && metrics.votes_alone()).then(|| {
-        "it has formed a cluster of its own on a new directory, and the first one still runs. Stop it, keep this directory, and \
-         let it join on a new one"
-            .to_owned()
-    })
-}
-
 /// One sentence for all groups of the node `id` that have the same fault. Each item is a group, its fault,
 /// and whether the node is its only voter.
 pub(crate) fn advice_for_groups(id: u64, misfits: impl Iterator<Item = (u64, Unfit, bool)>) -> Vec<String> {

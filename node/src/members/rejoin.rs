@@ -78,6 +78,8 @@ impl Replica {
             old_store: (!is_new).then_some(own.store_id),
             members: order.members.into_values().collect(),
             promote: self.is_meant_to_vote(),
+            cluster_id: Some(order.cluster_id),
+            waits: false,
         };
         rejoining.remember(note.clone()).await?;
         if is_new {

@@ -110,6 +110,8 @@ impl Replica {
         shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
         let help = "The nodes that lead groups of this one, and to which it cannot connect";
         shown.gauge("leaders_undialled", help, self.host.dials.lock().lost_leaders().len());
+        let help = "Members at whose addresses this node finds a second cluster, which was formed again, restored or recovered.";
+        shown.gauge("members_in_second_cluster", help, self.host.dials.lock().members_in_second_cluster());
         let counters = &self.host.counters;
         let changes = counters.leader_changes.clone();
         shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);

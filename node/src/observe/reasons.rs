@@ -31,7 +31,7 @@ impl Replica {
     }
 
     /// If this replica knows a leader and has no connection to it: the reason.
-    pub(super) fn why_cut_off(&self, metrics: &Metrics) -> Option<String> {
+    pub(crate) fn why_cut_off(&self, metrics: &Metrics) -> Option<String> {
         self.host.dials.lock().why_cut_off(metrics.current_leader?)
     }
 

@@ -87,6 +87,9 @@ impl Replica {
             ..NodeStatus::default()
         };
         host.app_version.add_to_status(&mut status.details);
+        if let replaced @ [_, ..] = &*host.replaced_clusters() {
+            status.details.insert("replaces".to_owned(), replaced.iter().map(ToString::to_string).collect());
+        }
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
         status.waiting_for.extend(self.waits_for_snapshots());
         status.waiting_for.extend(waits_for_state(&*self.raft));
@@ -157,7 +160,7 @@ fn role(metrics: &Metrics, standing: &Standing, waiting: &Waiting) -> &'static s
         Standing::Excluded(_) => "excluded",
         Standing::Arriving if waiting.sentences().is_empty() => "starting",
         Standing::Arriving => match waiting {
-            Waiting::Forming(..) => "forming",
+            Waiting::Forming(..) | Waiting::Alone(..) => "forming",
             Waiting::Joining(_) => "joining",
         },
         Standing::Member => role_of(metrics),

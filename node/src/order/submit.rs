@@ -15,7 +15,6 @@ use serde::de::DeserializeOwned;
 use super::message::{Address, ORDER_OVERHEAD_BYTES, Order, Outcome, Proposal};
 use crate::host::replica::Replica;
 use crate::http::deadline;
-use crate::members::misfit;
 use crate::order::carry_out::carry_out;
 use crate::parts::NodeTypeConfig;
 
@@ -113,9 +112,6 @@ impl Replica {
             return Err(WriteError::NoMember { reason });
         }
         if metrics.leads() {
-            if let Some(reason) = misfit::of_a_twin(&metrics) {
-                return Err(WriteError::NoMember { reason });
-            }
             let order = match order.take() {
                 Some(order) => order,
                 None => self.raft.decode_order(encoded).map_err(|cause| WriteError::Refused {
@@ -127,7 +123,10 @@ impl Replica {
         let (Some(to), Some(target), Some(cluster_id)) =
             (metrics.current_leader, metrics.leader_address(), self.cluster_id())
         else {
-            return Ok(Outcome::NotTaken(self.why_no_leader()));
+            return match self.host.rejoining.alone.why_lost(metrics.id) {
+                Some(reason) => Err(WriteError::NoMember { reason }),
+                None => Ok(Outcome::NotTaken(self.why_no_leader())),
+            };
         };
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let address = Address { to, cluster_id, within_ms };

@@ -62,6 +62,7 @@ fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
 fn backup_seeds() -> Vec<Vec<u8>> {
     let sample = |cluster: &str, content: &[u8]| {
         let head = Head {
+            cluster_ids: Vec::new(),
             cluster: cluster.to_owned(),
             group: 0,
             cluster_version: ClusterVersion::NEWEST.0,

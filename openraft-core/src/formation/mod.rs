@@ -26,32 +26,21 @@ use openraft_adapters::{
     ReplicaOf, StorageError,
 };
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, watch};
 
+mod id;
 mod members;
 mod status;
 #[cfg(test)]
 mod tests;
 
+pub use id::{cluster_id, is_formed_alone, is_formed_from};
 pub use status::{FormationStatus, PeerFormation};
 
 /// The pauses before peers that have not agreed are asked again.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// How long a peer may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-
-/// Hashed before the name and the list, so that a hash made for another purpose never equals a cluster id.
-const CLUSTER_ID_DOMAIN: &[u8] = b"openraft cluster id, version 1";
-
-/// The id of the cluster with this name that is formed from this list. It is the same on every node, and
-/// different for every other name or list.
-pub fn cluster_id<NID: NodeId, N: serde::Serialize>(name: &str, list: &BTreeMap<NID, N>) -> ClusterId {
-    let named = postcard::to_stdvec(&(name, list)).expect("serde can write a name and a list of nodes");
-    let hash = Sha256::new().chain_update(CLUSTER_ID_DOMAIN).chain_update(named).finalize();
-    let (first, _) = hash.split_first_chunk::<16>().expect("SHA-256 has 32 bytes");
-    ClusterId(u128::from_be_bytes(*first))
-}
 
 /// Why a node cannot take part in forming. These errors do not go away by themselves; what a node only waits
 /// for is in [`FormationStatus`].
@@ -90,7 +79,7 @@ pub enum FormError {
 pub struct Formation<C: RaftTypeConfig> {
     identity: Arc<dyn IdentityStore<C>>,
     list: BTreeMap<C::NodeId, C::Node>,
-    /// The cluster id that results from name and list.
+    /// The hash of name and list.
     cluster_id: ClusterId,
     state: Mutex<FormationProgress<C::NodeId>>,
     /// Notified when the store of another node becomes known.
@@ -203,7 +192,7 @@ impl<C: RaftTypeConfig> Formation<C> {
             return Err(FormError::NotListed { node_id: me.node_id.to_string() });
         }
         match cluster_id {
-            Some(found) if found != self.cluster_id => {
+            Some(found) if !is_formed_from(found, self.cluster_id) => {
                 Err(FormError::OtherCluster { name: cluster_name, found, wanted: self.cluster_id })
             }
             _ => Ok(me),
@@ -285,15 +274,18 @@ impl<C: RaftTypeConfig> Formation<C> {
 
     /// All nodes agree: records the cluster and returns its initial membership.
     async fn finish(&self) -> Result<InitialNodes<C::NodeId, C::Node>, FormError> {
-        self.identity.record_cluster(self.cluster_id).await?;
         let known = self.state.lock().known.clone();
         let (mut nodes, mut members) = (InitialNodes::<C::NodeId, C::Node>::new(), BTreeMap::new());
         for (id, node) in &self.list {
             nodes.insert(*id, (known[id], node.clone()));
             members.insert(*id, known[id]);
         }
+        // Before a crash, an earlier release may have recorded the id that it computes.
+        let recorded = self.identity.identity().cluster_id;
+        let cluster_id = recorded.unwrap_or_else(|| id::of_stores(self.cluster_id, &members));
+        self.identity.record_cluster(cluster_id).await?;
         self.set_formed(members);
-        tracing::info!(cluster_id = %self.cluster_id, nodes = nodes.len(), "the cluster is formed");
+        tracing::info!(%cluster_id, nodes = nodes.len(), "the cluster is formed");
         Ok(nodes)
     }
 
@@ -342,14 +334,15 @@ impl<C: RaftTypeConfig> Formation<C> {
                 format!("two nodes say that they are node {node_id}: give each its own id")
             });
         }
-        if *cluster_id != wanted && me.cluster_id.is_some() {
+        let is_same_list = is_formed_from(wanted, *cluster_id);
+        if !is_same_list && me.cluster_id.is_some() {
             return Some(format!(
                 "this node is in a cluster already ({wanted}), which was formed with another list than yours (that makes \
                  {cluster_id}): a node that comes later must join it instead of forming one; a node that was there from \
                  the start needs its old directory or the old list"
             ));
         }
-        if *cluster_id != wanted {
+        if !is_same_list {
             return Some(format!(
                 "the lists of nodes differ: yours makes the cluster {cluster_id}, this node belongs to {wanted}. Start \
                  every node with the same list"

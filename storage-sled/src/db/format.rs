@@ -22,6 +22,8 @@ pub(crate) const IDENTITY: &[u8] = &[0x01];
 const PEER: u8 = 0x02;
 const APP: u8 = 0x03;
 const GROUP: u8 = 0x04;
+/// The ids of the clusters that this one replaces. Release 0.3.0 leaves the value as it is.
+pub(crate) const REPLACED: &[u8] = &[0x05];
 /// The tally of all values with smaller keys.
 pub(crate) const TALLY: &[u8] = &[0x0f];
 const HEAD: u8 = 0x10;

@@ -225,7 +225,7 @@ fn begin_creation(
     options: SledOptions<String>,
 ) -> Result<(Marker, StoreId), OpenError> {
     let (node, cluster) = owner_as_text(&options);
-    let store_id = StoreId(draw_id(dir)?);
+    let store_id = StoreId::marked(draw_id(dir)?);
     let (store, segment_size) = (store_id.to_string(), options.segment_size_bytes);
     let marker =
         Marker { format: SNAPSHOT_FILES, stage: Stage::Creating, node, cluster, store, segment_size };

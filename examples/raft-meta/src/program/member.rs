@@ -163,6 +163,10 @@ async fn start(
         }
         Ok(Arrival::Forms) => builder.cluster(others.chain([(id, &options.peer_address)])),
         Err(_) if is_in_a_cluster(&options.data) => builder.cluster([(id, &options.peer_address)]),
+        // The node says why it cannot start, for example on a damaged directory.
+        Err(_) if options.others.is_empty() && matches!(owner_of(&options.data), Ok(Some(_))) => {
+            builder.cluster([(id, &options.peer_address)]).existing()
+        }
         Err(wrong) => return Err(Failure::Usage(wrong.clone())),
     };
     let node = builder.start().await.map_err(start_failure)?;

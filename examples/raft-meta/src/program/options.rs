@@ -96,7 +96,8 @@ impl Options {
             }
             _ if !joins => Ok(Arrival::Forms),
             (Some(others), _) if !others.is_empty() => Ok(Arrival::Joins),
-            _ => Err("to join an existing cluster, --initial-cluster must name a member of it".to_owned()),
+            _ => Err("to join an existing cluster, --initial-cluster must name a member of it. If this member has been in one, \
+                 check that its volume is mounted: without --initial-cluster-state existing, it could form a second cluster".to_owned()),
         };
         Ok(Self {
             settings: Settings { peers_use_tls: listen_peers.is_tls, ..settings(flags, name, &client_urls)? },

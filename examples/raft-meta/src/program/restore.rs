@@ -43,7 +43,7 @@ pub(super) fn declare(program: Command) -> Command {
 pub(super) fn how_to_start(node: &Restored) -> String {
     let (data, address) = (node.data.display(), &node.address);
     format!(
-        "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address}\n\
+        "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address} --initial-cluster-state existing\n\
          and give it its --name and its URLs for clients too. Add each other member with `etcdctl member add`, and start\n\
          that on an empty directory with --initial-cluster-state existing.\n"
     )

@@ -88,8 +88,11 @@ async fn serve(
 ) {
     let known = wire::known_version(request.headers());
     let resumes = request.headers().contains_key(RESUME_HEADER);
+    let has_token = server.guard.is_of_a_node(request.headers());
     let mut reader = FrameReader::new(request.into_body(), MAX_SMALL_FRAME_BYTES);
-    let Some(service) = shake_hands(&mut reader, known, &outbound, server, origin).await else { return };
+    let Some(service) = shake_hands(&mut reader, known, has_token, &outbound, server, origin).await else {
+        return;
+    };
     origin.belongs_to_peer();
     reader.set_limit(match kind {
         StreamKind::Control => MAX_SMALL_FRAME_BYTES,
@@ -118,6 +121,7 @@ async fn serve(
 async fn shake_hands(
     reader: &mut FrameReader,
     known: ClusterVersion,
+    has_token: bool,
     outbound: &mpsc::Sender<Piece>,
     server: &SharedServer,
     origin: &Origin,
@@ -126,6 +130,9 @@ async fn shake_hands(
         Ok(hello) => match server.peers.greet(&hello, known, origin, &server.refusals) {
             Ok((accepted, service)) => return outbound.send(accepted.into()).await.ok().map(|()| service),
             Err(refusal) => {
+                if has_token {
+                    server.peers.note_refused(&hello, origin);
+                }
                 outbound.send(refusal.to_frame().into()).await.ok()?;
                 refusal.reason
             }

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use openraft_adapters::Identity;
 use openraft_adapters::system::fs::{self, File};
+use openraft_core::formation::is_formed_from;
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,7 @@ const MAX_BYTES: u64 = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionRecord {
     pub(super) store_id: StoreId,
+    /// The hash of the name and the list. The id of the cluster is not known yet when this is written.
     pub(super) cluster_id: ClusterId,
     pub(super) version: ClusterVersion,
     /// Whether all its nodes have shown the token.
@@ -35,7 +37,8 @@ impl VersionRecord {
     /// Whether it was written for this store in this cluster. A recovery or a replacement may leave one
     /// behind.
     pub(super) fn is_of(&self, identity: &Identity<u64>) -> bool {
-        self.store_id == identity.replica.store_id && Some(self.cluster_id) == identity.cluster_id
+        self.store_id == identity.replica.store_id
+            && identity.cluster_id.is_some_and(|id| is_formed_from(id, self.cluster_id))
     }
 
     /// A later release may have written it.

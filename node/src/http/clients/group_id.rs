@@ -11,7 +11,7 @@ use crate::plan::generation;
 
 /// Generations can be compared only within one cluster, so the header has its id too.
 fn cluster_of(replica: &Replica) -> Option<ClusterId> {
-    replica.host.open().as_ref()?.bootstrap.identity().cluster_id
+    replica.host.cluster_id()
 }
 
 /// The id of the group of `replica`, if the plan has it.

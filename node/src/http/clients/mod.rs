@@ -1,6 +1,7 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
 //! other side, and `docs/clients.md` describes them for other languages.
 
+mod cluster_id;
 mod group_id;
 mod routing;
 
@@ -23,6 +24,7 @@ use openraft_engine::ClusterId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::cluster_id::OfThisCluster;
 use self::routing::{Forwarded, Named};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
@@ -251,6 +253,7 @@ impl Encoding {
         if let Some(id) = group_id::header(node) {
             answer.headers_mut().insert(GROUP_ID_HEADER, id);
         }
+        cluster_id::name(&node.host, &mut answer);
         answer
     }
 }
@@ -273,6 +276,7 @@ struct SessionQuery {}
 
 async fn open_session(
     State((weak, _)): Serving,
+    _: OfThisCluster,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
@@ -327,6 +331,7 @@ fn write_failed(node: &Replica, error: WriteError) -> AdminError {
 
 async fn write(
     State((weak, app)): Serving,
+    _: OfThisCluster,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -377,6 +382,7 @@ fn read_failed(node: &Replica, error: &ReadError) -> AdminError {
 
 async fn read(
     State((weak, app)): Serving,
+    _: OfThisCluster,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -402,7 +408,12 @@ struct AppliedQuery {
     beyond: u64,
 }
 
-async fn applied(State((weak, app)): Serving, uri: Uri, headers: HeaderMap) -> Result<Response, AdminError> {
+async fn applied(
+    State((weak, app)): Serving,
+    _: OfThisCluster,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, AdminError> {
     let (named, AppliedQuery { beyond }) = query(&uri, "?beyond=INDEX")?;
     let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
         Place::Here(alive, replica) => (alive, replica),
@@ -415,7 +426,11 @@ async fn applied(State((weak, app)): Serving, uri: Uri, headers: HeaderMap) -> R
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
-async fn slots(State((weak, _)): Serving, headers: HeaderMap) -> Result<Response, AdminError> {
+async fn slots(
+    State((weak, _)): Serving,
+    _: OfThisCluster,
+    headers: HeaderMap,
+) -> Result<Response, AdminError> {
     let (node, form) = (weak.node()?, Encoding::of(&headers));
     let slots = node.slot_map().map_err(|error| AdminError::new(error.code.into(), error.message))?;
     Ok(form

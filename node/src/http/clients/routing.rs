@@ -7,14 +7,15 @@ use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use openraft_client::api::{
-    APP_PATH, Effect, ErrorBody, GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER, WITHIN_HEADER,
+    APP_PATH, CLUSTER_ID_HEADER, Effect, ErrorBody, GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER,
+    WITHIN_HEADER,
 };
 use openraft_client::exchange::{Answer, Request};
 use openraft_client::shared::SHORT_TRIES;
 use openraft_client::shared::attempts::{self, Next, Sent};
 use openraft_client::{SLOTS, slot_of};
 
-use super::no_replica;
+use super::{cluster_id, no_replica};
 use crate::host::replica::Replica;
 use crate::http::access::may_name_peers;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
@@ -130,7 +131,11 @@ impl Forwarded<'_> {
                 .pass_on(target, self.request(left), body.clone(), left, is_short, is_long_poll)
                 .await
             {
-                Ok(answer) if answer.status.is_success() => return Ok(passed_back(target, answer)),
+                Ok(answer) if answer.status.is_success() => {
+                    let mut answer = passed_back(target, answer);
+                    cluster_id::name(&self.node.host, &mut answer);
+                    return Ok(answer);
+                }
                 Ok(answer) => refusal(target, &answer),
                 Err((effect, reason)) => (effect, failed(effect, reason)),
             };
@@ -157,7 +162,7 @@ impl Forwarded<'_> {
             Request::new(Method::POST, format!("{APP_PATH}{call}?{}", self.uri.query().unwrap_or_default()))
                 .header(FORWARDED_HEADER, cluster.parse().expect("hexadecimal digits are a valid header"))
                 .header(WITHIN_HEADER, HeaderValue::from(within.as_millis() as u64));
-        let passed = ["content-type", GROUP_ID_HEADER]
+        let passed = ["content-type", CLUSTER_ID_HEADER, GROUP_ID_HEADER]
             .into_iter()
             .filter_map(|name| Some((name, self.headers.get(name)?)));
         passed.fold(request, |request, (name, value)| request.header(name, value.clone()))

@@ -60,7 +60,8 @@ pub struct GroupsHealth {
     pub misfits: Vec<String>,
     /// The members that did not answer. A group that only they have is not known.
     pub silent: Vec<u64>,
-    /// The leaders to which a member cannot connect, in sentences. Here the group 0 counts too.
+    /// The leaders to which a member cannot connect, and the members at whose addresses it finds a second cluster, in
+    /// sentences. Here the group 0 counts too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub undialled: Vec<String>,
 }

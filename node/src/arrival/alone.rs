@@ -1,0 +1,105 @@
+//! The first start of a node that is listed alone.
+//!
+//! It needs nobody to form a cluster. But it may be the first node of a cluster that has grown since, and have
+//! lost its directory. It knows no address to ask. So it listens first: the members of that cluster still call
+//! it. If one does, it waits until an operator replaces it. `twins` is for the case that none gets through in time.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use openraft_adapters::Env;
+use openraft_engine::ClusterId;
+use tokio::sync::watch;
+
+/// How long a node listens, unless its program says otherwise. With the default settings, a leader and a
+/// candidate both call a member that does not answer at least once a second.
+pub(crate) const LISTENS_FOR: Duration = Duration::from_millis(1_200);
+
+/// Completes when a member calls this node. Returns the id of that member and of its cluster.
+pub(crate) type Call = BoxFuture<'static, (u64, ClusterId)>;
+
+/// Whether the node may form a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum FirstStart {
+    /// Nothing holds it back.
+    #[default]
+    Over,
+    Listens,
+    /// The cluster with this id knows it under another store.
+    Waits {
+        cluster_id: ClusterId,
+        /// Whether a leader has confirmed that. Then the node also waits after a restart.
+        is_confirmed: bool,
+    },
+}
+
+impl FirstStart {
+    /// What the node `id` waits for. It continues "the node waits".
+    pub(super) fn sentence(&self, id: u64) -> Option<String> {
+        let (cluster_id, afresh) = match self {
+            Self::Over => return None,
+            Self::Listens => {
+                return Some(
+                    "for a moment before it forms a cluster, in case one knows it already".to_owned(),
+                );
+            }
+            Self::Waits { cluster_id, is_confirmed: false } => (cluster_id, "start this one again"),
+            Self::Waits { cluster_id, is_confirmed: true } => {
+                (cluster_id, "start this one on a new directory")
+            }
+        };
+        Some(format!(
+            "to be replaced, because the cluster {cluster_id} knows node {id} under another store: its directory was lost, or is not \
+             mounted. Bring the old directory back, or run `raftctl member replace {id}` with this node among the endpoints. To \
+             form a new cluster instead, stop the nodes of that one, and {afresh}"
+        ))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Alone {
+    pub(super) first_start: watch::Sender<FirstStart>,
+}
+
+impl Alone {
+    pub(crate) fn begin(&self, first_start: FirstStart) {
+        self.first_start.send_replace(first_start);
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<FirstStart> {
+        self.first_start.subscribe()
+    }
+
+    /// If the node `id` waits: why it serves nothing. Its empty state is not that of its cluster.
+    pub(crate) fn why_lost(&self, id: u64) -> Option<String> {
+        let first_start = self.first_start.borrow();
+        let waits = matches!(*first_start, FirstStart::Waits { .. });
+        Some(format!("the node waits {}", waits.then(|| first_start.sentence(id))??))
+    }
+
+    /// Completes when the node no longer listens.
+    pub(crate) async fn has_listened(&self) {
+        // The channel cannot close: `self` holds its sender.
+        let _ = self.watch().wait_for(|now| *now != FirstStart::Listens).await;
+    }
+
+    /// Listens for `call` for the given `time`, if the node is to listen. Returns only if it may form a cluster.
+    pub(super) async fn listen(&self, id: u64, call: Call, env: &Env, time: Duration) {
+        if *self.first_start.borrow() == FirstStart::Listens {
+            let found = match env.timeout(time, call).await {
+                Ok((member, cluster_id)) => {
+                    tracing::info!(id, member, "a member of a cluster calls this node");
+                    FirstStart::Waits { cluster_id, is_confirmed: false }
+                }
+                Err(_) => FirstStart::Over,
+            };
+            // A leader or an operator may have decided meanwhile.
+            self.first_start
+                .send_if_modified(|now| (*now == FirstStart::Listens).then(|| *now = found).is_some());
+        }
+        if let Some(reason) = self.why_lost(id) {
+            tracing::error!(id, "{reason}");
+            std::future::pending::<()>().await;
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Stops a node of a cluster that a restore or a recovery has replaced. Its group 0 may have no majority, but other
+//! groups can still have one, and would serve another history.
+//!
+//! The new cluster never dials old nodes, so trying a backup cannot harm the cluster that it was taken from. The old
+//! node asks instead, and only at the addresses of its own members. It stays as it is while its group 0 has a leader:
+//! then the old cluster lives, and an operator must choose. The `dials` make the verdict say so.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openraft_adapters::system::fs;
+use openraft_core::{Fatal, ReadPolicy};
+use openraft_engine::{ClusterId, StoreId};
+use serde::{Deserialize, Serialize};
+
+use super::rejoining::write_note;
+use crate::dials::report::{DIALS_PATH, Report};
+use crate::host::Phase;
+use crate::host::replica::Replica;
+use crate::order::whois::Found;
+
+/// The store leaves this file alone.
+const FILE: &str = "replaced-by";
+/// The pause before a node looks again whether it lacks a leader.
+const PAUSE: Duration = Duration::from_secs(2);
+/// How long no leader must have confirmed itself before a node stops, unless five elections take longer.
+const WITHOUT_LEADER: Duration = Duration::from_secs(10);
+
+/// Says that the node has stopped, until an operator undoes that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct StopNote {
+    /// The note says nothing of another store in the directory.
+    store_id: StoreId,
+    /// The new cluster.
+    by: ClusterId,
+    is_undone: bool,
+}
+
+impl StopNote {
+    fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let path = dir.join(FILE);
+        let note = match fs::read(&path) {
+            Err(_) if !fs::exists(&path) => return Ok(None),
+            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+        };
+        note.map(Some).map_err(|cause| {
+            io::Error::other(format!(
+                "{} says whether another cluster has replaced that of this node, and cannot be read ({cause}): if none has, move \
+                 that file aside",
+                path.display()
+            ))
+        })
+    }
+}
+
+/// Checks that a node may start on the store with this id in `dir`. Returns the cluster beside which an operator has
+/// told it to go on, if there is one. An error is a sentence for the operator.
+pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, String> {
+    match StopNote::read(dir).map_err(|error| error.to_string())?.filter(|note| note.store_id == store_id) {
+        Some(StopNote { by, is_undone: false, .. }) => Err(Fatal::ClusterReplaced { by }.to_string()),
+        note => Ok(note.map(|note| note.by)),
+    }
+}
+
+/// Lets a node start again that has stopped with [`Fatal::ClusterReplaced`]. It then goes on in its old cluster, and
+/// no longer stops for the new one. Returns the id of the new one, or `None` if the node in `dir` has never stopped so.
+/// This call blocks.
+///
+/// Both clusters may serve after this, each with data of its own. So stop the new one first.
+///
+/// # Errors
+/// If the note in the directory cannot be read or written.
+pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>> {
+    let Some(note) = StopNote::read(dir.as_ref())? else { return Ok(None) };
+    write_note(dir.as_ref(), FILE, &StopNote { is_undone: true, ..note }).map(|()| Some(note.by))
+}
+
+impl Replica {
+    /// Starts the task. It ends when the node begins to close. The node does not stop for the cluster `ignored`.
+    pub(crate) fn start_looking_for_successor(&self, ignored: Option<ClusterId>) {
+        let (node, closing) = (self.borrowed(), self.host.reached(Phase::Closing));
+        self.host.env.spawn("succession", async move {
+            tokio::select! {
+                biased;
+                () = closing => {}
+                _ = node.raft.wait_for_event(|_| false) => {}
+                by = node.until_replaced(ignored).boxed() => node.stop_for(by).boxed().await,
+            }
+        });
+    }
+
+    /// Returns the id of the new cluster.
+    async fn until_replaced(&self, ignored: Option<ClusterId>) -> ClusterId {
+        loop {
+            self.host.env.sleep(PAUSE).await;
+            // A learner does not notice that its leader is silent, but it dials it.
+            let may_lack_leader =
+                self.raft.metrics().current_leader.is_none() || !self.undialled_nodes().is_empty();
+            if may_lack_leader
+                && let Some(by) = self.successor(ignored).await
+                && self.has_no_leader().await
+                // An operator may have seen the mistake meanwhile, and have stopped the new cluster.
+                && self.successor(ignored).await == Some(by)
+            {
+                return by;
+            }
+        }
+    }
+
+    /// The cluster at a member's address that lists this one as replaced.
+    async fn successor(&self, ignored: Option<ClusterId>) -> Option<ClusterId> {
+        let (ours, metrics) = (self.cluster_id()?, self.raft.metrics());
+        let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
+        let asked = others
+            .map(|(_, member)| self.host.forwarder.ask::<Report>(&member.node.addr, DIALS_PATH).boxed());
+        join_all(asked.collect::<Vec<_>>()).await.into_iter().find_map(|found| match found {
+            Found::Node(report) if report.replaces.contains(&ours) => {
+                report.cluster_id.filter(|id| Some(*id) != ignored)
+            }
+            _ => None,
+        })
+    }
+
+    /// Whether no leader of the group 0 confirms itself for much longer than an election takes.
+    async fn has_no_leader(&self) -> bool {
+        let (env, election) =
+            (&self.host.env, Duration::from_millis(self.host.config.election_timeout_max_ms));
+        let confirmed = async {
+            while self.raft.ensure_linearizable(ReadPolicy::Follower).await.is_err() {
+                env.sleep(election / 4).await;
+            }
+        };
+        // A read also fails if this node is far behind. It hears from its leader then.
+        let hears_leader = || {
+            let metrics = self.raft.metrics();
+            metrics.follows() && self.why_cut_off(&metrics).is_none()
+        };
+        env.timeout(WITHOUT_LEADER.max(5 * election), confirmed).await.is_err() && !hears_leader()
+    }
+
+    async fn stop_for(&self, by: ClusterId) {
+        let (me, cause) = (self.raft.replica(), Fatal::ClusterReplaced { by });
+        tracing::error!(id = me.node_id, "{cause}");
+        let note = StopNote { store_id: me.store_id, by, is_undone: false };
+        if let Err(error) = self.host.rejoining.in_directory(move |dir| write_note(dir, FILE, &note)).await {
+            tracing::warn!(id = me.node_id, %error, "the node cannot note this, so it would serve again after a start");
+        }
+        self.stop_all_replicas(|host| _ = host.wrong_cluster.set(cause)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_stops_only_its_own_store_until_it_is_undone_and_a_part_of_one_stops_all() {
+        let (dir, store_id, by) = (tempfile::tempdir().unwrap(), StoreId(u128::MAX), ClusterId(u128::MAX));
+        let dir = dir.path();
+        assert_eq!((check(dir, store_id), resume_old_cluster(dir).unwrap()), (Ok(None), None));
+        write_note(dir, FILE, &StopNote { store_id, by, is_undone: false }).unwrap();
+        assert!(check(dir, store_id).unwrap_err().contains("resume-old-cluster"));
+        assert_eq!(check(dir, StoreId(1)), Ok(None));
+        assert_eq!(resume_old_cluster(dir).unwrap(), Some(by));
+        assert_eq!(check(dir, store_id), Ok(Some(by)));
+        let whole = std::fs::read(dir.join(FILE)).unwrap();
+        for length in 0..whole.len() {
+            std::fs::write(dir.join(FILE), &whole[..length]).unwrap();
+            assert!(check(dir, StoreId(1)).unwrap_err().contains("move that file aside"), "{length}");
+        }
+    }
+}
