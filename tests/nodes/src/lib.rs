@@ -15,6 +15,7 @@
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
 //! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear.
+//! - `first_node`: after an ending in order, the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
 //! - `run`: a whole run.
 
@@ -27,6 +28,7 @@ mod clients;
 mod damage;
 mod doctor;
 mod faults;
+mod first_node;
 mod groups;
 mod journal;
 mod ledger;

@@ -27,6 +27,10 @@ pub(crate) enum Event {
     Leave,
     Destruction,
     Twin,
+    /// The first node of a cluster has lost its directory, and has formed no second cluster.
+    WaitingFirstNode,
+    /// It has formed one, and was stopped.
+    StoppedTwin,
     Backup,
     RefusedBackup,
     Examination,
@@ -111,6 +115,8 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::GatewayTimeout, During::Anything),
     (Event::Snapshot, During::Repair),
     (Event::Twin, During::Anything),
+    (Event::WaitingFirstNode, During::Anything),
+    (Event::StoppedTwin, During::Anything),
     (Event::Join, During::Absence),
     (Event::Destruction, During::Absence),
     (Event::Failover, During::Rest),

@@ -215,4 +215,15 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         scene.book().is_quiet = false;
         in_time(scene, "serving after a blackout", blackout::blackout(scene)).await;
     }
+    if scene.settings.ending == Ending::Order {
+        drop(supervisor);
+        scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
+        let losing = crate::first_node::lose_directory(scene).boxed();
+        in_time(
+            scene,
+            "the loss of a first node",
+            losing.map(|done| done.unwrap_or_else(|what| scene.fail(what))),
+        )
+        .await;
+    }
 }

@@ -1,7 +1,7 @@
 //! A node of another cluster that has got the address of a member. It has the same id, the same name for its
 //! cluster, and groups with the same numbers.
 //!
-//! It admits nobody, because a node with an empty directory cannot tell two clusters of one name apart.
+//! It admits nobody, because a new node that reaches only this one cannot tell two clusters of one name apart.
 
 use std::time::Duration;
 

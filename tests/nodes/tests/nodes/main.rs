@@ -2,6 +2,7 @@
 
 mod adopted_groups;
 mod group_backups;
+mod identity;
 mod lost_groups;
 mod lost_states;
 mod older_programs;

@@ -1,0 +1,164 @@
+//! A cluster grows from one node. Later that node starts without its directory, and with its old list, which names
+//! only itself. Clients that have used the cluster live through this, and keep its address.
+//!
+//! If the others reach the node, it must form no cluster. If they do not, it forms a twin, which must serve none of these
+//! clients, and must stop for good when the lines are repaired.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use openraft_adapters::simulation::sleep;
+use openraft_node::api::Effect;
+use openraft_node::{Client, Consistency, Node, NodeStatus, ReplacedNode};
+use parking_lot::Mutex;
+
+use crate::ask::{ask, confirmed_state};
+use crate::book::Group;
+use crate::ledger::{Ledger, Write};
+use crate::meetings::Event;
+use crate::scene::{Admits, Cluster, SECOND, Scene, cluster_in, directory};
+
+const FIRST: u64 = 1;
+const NODES: u64 = 3;
+
+/// The run's own cluster is not used, and should be switched off.
+pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
+    scene.tell("another cluster grows from one node");
+    let cluster =
+        cluster_in(scene.cluster.world(), vec![FIRST], &scene.settings, &scene.chance, Admits::Anybody);
+    cluster.restart(FIRST).await.map_err(|down| down.to_string())?;
+    for id in 2..=NODES {
+        cluster.join(id).await.map_err(|down| down.to_string())?;
+    }
+    let is_whole = |status: &NodeStatus| status.members.iter().filter(|it| it.voter).count() as u64 == NODES;
+    until_status(scene, &cluster, NODES, "all nodes vote", is_whole).await;
+    let connect = |_| {
+        let client = cluster.client();
+        cluster.as_client(|| scene.settings.credentials.give_to_client(client))
+    };
+    let clients: Vec<_> = (0..scene.settings.clients).map(connect).collect();
+    for client in &clients {
+        let read =
+            async || client.read(0, Consistency::Linearizable).await.map_err(|error| error.to_string());
+        scene.until("a first read", read).await;
+    }
+    let acknowledged = Mutex::default();
+    let work = (0..).zip(&clients).map(|(key, client)| use_key(scene, client, key, &acknowledged));
+    let done = tokio::select! {
+        biased;
+        done = Box::pin(lose_and_replace(scene, &cluster)) => done,
+        _ = join_all(work) => unreachable!("clients work for ever"),
+    };
+    cluster.as_client(|| drop(clients));
+    done?;
+    let state = scene.until("reading on the first node", || confirmed_state(&cluster, FIRST, 0)).await;
+    let checked = Group::default().check(&state, &acknowledged.into_inner());
+    checked.map_err(|what| format!("after its replacement, the first node has {what}"))
+}
+
+/// Writes and reads a key that no other client uses. A read must find the last acknowledged write, or one whose
+/// outcome is unknown.
+async fn use_key(scene: &Scene, client: &Client<Ledger>, key: u8, acknowledged: &Mutex<BTreeSet<u64>>) {
+    let (mut last, mut in_doubt) = (None, BTreeSet::new());
+    loop {
+        sleep(scene.millis(50, 800)).await;
+        let write = Write { key, ..scene.new_write() };
+        let name = write.name;
+        match client.write(write).await.map_err(|error| error.code().effect()) {
+            Ok(_) | Err(Effect::Done) => {
+                acknowledged.lock().insert(name);
+                last = Some(name);
+            }
+            Err(Effect::Unknown) => _ = in_doubt.insert(name),
+            Err(_) => {}
+        }
+        if let Ok(found) = client.read(key, Consistency::Linearizable).await
+            && found != last
+            && found.is_none_or(|found| !in_doubt.contains(&found))
+        {
+            scene.fail(format!("a client of the grown cluster has written {last:?}, and reads {found:?}"));
+        }
+    }
+}
+
+async fn lose_and_replace(scene: &Scene, cluster: &Cluster) -> Result<(), String> {
+    sleep(scene.millis(0, 2_000)).await;
+    let (is_cut_off, pause) = (scene.chance.one_in(2), scene.millis(0, 5_000));
+    scene.tell(format_args!("its first node loses its directory for {pause:?}; it is cut off: {is_cut_off}"));
+    cluster.crash(FIRST);
+    cluster.machine(FIRST).disk().remove(directory());
+    sleep(pause).await;
+    if is_cut_off {
+        cluster.partition(&[FIRST]);
+    }
+    let start = async || cluster.restart(FIRST).await.map_err(|down| down.to_string());
+    let waits = |status: &NodeStatus| status.waiting_for.concat().contains("member replace 1");
+    let status = || cluster.look(FIRST, Node::status).map_err(|down| down.to_string());
+    start().await?;
+    // During an election, or while packets are lost, the calls of the others may come too late.
+    let is_called = !is_cut_off && pause > 3 * SECOND && scene.settings.conditions.lose_one_in == 0;
+    if is_called && !waits(&status()?) {
+        return Err(format!("the others call the first node, and it does not wait: {:?}", status()?));
+    }
+    if is_cut_off {
+        let write = scene.new_write();
+        scene
+            .until("writing to the twin", || {
+                ask(cluster, FIRST, {
+                    let write = write.clone();
+                    async |node| node.write(write).await
+                })
+            })
+            .await;
+        sleep(scene.millis(0, 6_000)).await;
+        cluster.heal();
+        if scene.chance.one_in(2) {
+            sleep(scene.millis(0, 2_000)).await;
+            cluster.crash(FIRST);
+            start().await?;
+        }
+    }
+    let is_confirmed =
+        |status: &NodeStatus| waits(status) && status.waiting_for.concat().contains("on a new directory");
+    until_status(scene, cluster, FIRST, "a leader has told the first node to wait", is_confirmed).await;
+    scene.count(if is_cut_off { Event::StoppedTwin } else { Event::WaitingFirstNode }, 0);
+
+    scene.tell("the first node loses power, and starts where nobody reaches it");
+    cluster.crash(FIRST);
+    cluster.partition(&[FIRST]);
+    start().await?;
+    sleep(3 * SECOND).await;
+    if !waits(&status()?) || status()?.cluster_id.is_some() {
+        return Err(format!("the first node no longer waits after a restart: {:?}", status()?));
+    }
+    cluster.heal();
+    let replace = async || {
+        let address = cluster.address(FIRST).to_string();
+        let replace =
+            async move |node: Node<Ledger>| node.raft_node().replace_member(FIRST, Some(&address)).await;
+        match ask(cluster, 2, replace).await?.node {
+            ReplacedNode::TakesPart => Ok(()),
+            other => Err(format!("the answer was {other:?}")),
+        }
+    };
+    scene.until("replacing the first node", replace).await;
+    Ok(())
+}
+
+async fn until_status(
+    scene: &Scene,
+    cluster: &Cluster,
+    id: u64,
+    what: &str,
+    is_right: impl Fn(&NodeStatus) -> bool,
+) {
+    let look = async || {
+        let status = cluster.look(id, Node::status).map_err(|down| down.to_string())?;
+        if is_right(&status) {
+            Ok(())
+        } else {
+            Err(format!("it is {} and waits {:?}", status.role, status.waiting_for))
+        }
+    };
+    scene.until(format!("waiting until {what}"), look).await;
+}

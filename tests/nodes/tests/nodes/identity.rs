@@ -1,0 +1,308 @@
+//! One cluster, one history: when a first node loses its directory, and after a restore or a recovery.
+
+use std::io::Write as _;
+use std::path::Path;
+
+use futures::TryStreamExt;
+use openraft_adapters::simulation::{Conditions, World, sleep};
+use openraft_adapters::system::fs::File;
+use openraft_node::{
+    Backup, Client, Consistency, Node, NodeStatus, ReplacedNode, Survivor, WriteError, resume_old_cluster,
+};
+use openraft_node_simulation::{Ledger, Write};
+
+use crate::{Cluster, SECOND, file, value_on};
+
+fn status(cluster: &Cluster, id: u64) -> NodeStatus {
+    cluster.look(id, Node::status).unwrap()
+}
+
+fn says(cluster: &Cluster, id: u64, words: &str) -> bool {
+    cluster.look(id, Node::status).is_ok_and(|status| status.waiting_for.concat().contains(words))
+}
+
+fn wipe(cluster: &Cluster, id: u64) {
+    cluster.crash(id);
+    cluster.machine(id).disk().remove(Path::new(Cluster::DIRECTORY));
+}
+
+async fn read(client: &Client<Ledger>) -> Result<Option<u64>, String> {
+    client.read(0, Consistency::Linearizable).await.map_err(|error| error.to_string())
+}
+
+/// A cluster with the value 7 that has grown from node 1 to so many `nodes`.
+async fn grown(nodes: u64) -> Cluster {
+    let cluster = Cluster::start(1, nodes).await;
+    cluster.client().write(Write::named(7)).await.unwrap();
+    for id in 2..=nodes {
+        cluster.join(id).await.unwrap();
+    }
+    sleep(5 * SECOND).await;
+    cluster
+}
+
+/// Lets node 1 form a second cluster with the value 8, while the others do not reach it.
+async fn form_twin(cluster: &Cluster) {
+    wipe(cluster, 1);
+    cluster.partition(&[1]);
+    cluster.restart(1).await.unwrap();
+    cluster.client_of([1]).write(Write::named(8)).await.unwrap();
+}
+
+async fn replace_first(cluster: &Cluster) {
+    let replaced = cluster.on(2, async |node| node.raft_node().replace_member(1, None).await).await;
+    assert_eq!(replaced.unwrap().unwrap().node, ReplacedNode::Joins);
+    sleep(5 * SECOND).await;
+}
+
+async fn backup_of(cluster: &Cluster, id: u64) -> Vec<u8> {
+    let take = async |node: Node<Ledger>| {
+        let pieces = node.raft_node().backup(Consistency::Linearizable).await.unwrap();
+        pieces.try_collect::<Vec<_>>().await.unwrap().concat()
+    };
+    cluster.on(id, take).await.unwrap()
+}
+
+/// Starts node `id` as the only member of a new cluster.
+async fn restore(cluster: &Cluster, id: u64, backup: Vec<u8>) {
+    wipe(cluster, id);
+    let address = cluster.address(id).to_string();
+    let restore = async move {
+        File::create("/backup").unwrap().write_all(&backup).unwrap();
+        Backup::open("/backup").await?.restore(Cluster::DIRECTORY, id, &address, None).await
+    };
+    cluster.machine(id).start().run(restore).await.unwrap().unwrap();
+    cluster.restart(id).await.unwrap();
+}
+
+/// The same from what the node has. No node may run.
+async fn recover(cluster: &Cluster, id: u64) {
+    let recover = async { Survivor::open(Cluster::DIRECTORY).await?.found_new_cluster(None).await };
+    cluster.machine(id).start().run(recover).await.unwrap().unwrap();
+    cluster.restart(id).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_forms_again_has_another_id_and_serves_no_client_of_the_first() {
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(nodes, 1).await;
+        let (client, first) = (cluster.client(), status(&cluster, 1).cluster_id);
+        client.write(Write::named(7)).await.unwrap();
+        (1..=nodes).for_each(|id| wipe(&cluster, id));
+        (1..=nodes).for_each(|id| cluster.launch(id));
+        sleep(10 * SECOND).await;
+        assert_eq!(read(&cluster.client()).await, Ok(None));
+        assert_ne!(status(&cluster, 1).cluster_id, first);
+        assert!(read(&client).await.unwrap_err().contains("which has other data"));
+        let refused = client.write(Write::named(8)).await;
+        assert!(matches!(refused, Err(WriteError::NotWritten { .. })), "{refused:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_node_without_its_directory_waits_on_the_call_of_one_member() {
+    // With two nodes, no leader is left.
+    for nodes in [2, 3] {
+        let cluster = grown(nodes).await;
+        wipe(&cluster, 1);
+        sleep(5 * SECOND).await;
+        cluster.restart(1).await.unwrap();
+        for _ in 0..100 {
+            assert!(says(&cluster, 1, "member replace 1") && status(&cluster, 1).cluster_id.is_none());
+            sleep(SECOND / 10).await;
+        }
+        let stale = cluster.on(1, async |node| node.read(0, Consistency::Stale).await).await.unwrap();
+        assert!(stale.unwrap_err().to_string().contains("member replace 1"));
+        if nodes == 3 {
+            assert_eq!(read(&cluster.client()).await, Ok(Some(7)));
+            replace_first(&cluster).await;
+            assert_eq!(value_on(&cluster, 1).await, Some(7));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_twin_is_stopped_for_good_in_all_its_groups_and_keeps_its_files() {
+    let cluster = grown(3).await;
+    let client = cluster.client();
+    assert_eq!(read(&client).await, Ok(Some(7)));
+    form_twin(&cluster).await;
+    cluster.on(1, async |node| node.groups().lead(5).await.map(drop)).await.unwrap().unwrap();
+    assert_eq!(read(&client).await, Ok(Some(7)));
+    cluster.heal();
+    sleep(10 * SECOND).await;
+    for _ in 0..2 {
+        assert!(says(&cluster, 1, "member replace 1"));
+        assert_eq!(cluster.look(1, |node| node.group(5).is_none()), Ok(true));
+        assert!(read(&cluster.client_of([1])).await.unwrap_err().contains("member replace 1"));
+        assert!(cluster.client_of([1]).write(Write::named(9)).await.is_err());
+        cluster.crash(1);
+        cluster.partition(&[1]);
+        cluster.restart(1).await.unwrap();
+        sleep(5 * SECOND).await;
+    }
+    cluster.heal();
+    replace_first(&cluster).await;
+    assert_eq!(value_on(&cluster, 1).await, Some(7));
+
+    let elsewhere = Cluster::new(cluster.world().clone(), [1], |_, node| node);
+    let kept = cluster.machine(1).disk().copy(&file("set-aside-1")).unwrap();
+    elsewhere.machine(1).disk().put(Path::new(Cluster::DIRECTORY), &kept);
+    elsewhere.restart(1).await.unwrap();
+    assert_eq!(value_on(&elsewhere, 1).await, Some(8));
+}
+
+async fn verdict_names_a_second_cluster(cluster: &Cluster, id: u64) -> bool {
+    let health = cluster.on(id, async |node| node.raft_node().groups_health(SECOND).await).await.unwrap();
+    health.faults().concat().contains("a second cluster")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_twin_that_has_grown_or_has_no_leader_against_it_goes_on_and_the_verdict_names_it() {
+    for nodes in [2, 3] {
+        let cluster = grown(nodes).await;
+        form_twin(&cluster).await;
+        let first = [cluster.address(1).to_string()];
+        let joiner = Cluster::new(cluster.world().clone(), [], move |_, node| node.join(first.clone()));
+        if nodes == 3 {
+            joiner.join(9).await.unwrap();
+            sleep(5 * SECOND).await;
+        }
+        cluster.heal();
+        sleep(20 * SECOND).await;
+        assert_eq!(value_on(&cluster, 1).await, Some(8));
+        assert!(verdict_names_a_second_cluster(&cluster, 2).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_is_tried_at_a_members_address_stops_nobody_and_is_not_stopped() {
+    let cluster = grown(3).await;
+    let backup = backup_of(&cluster, 1).await;
+    cluster.client().write(Write::named(8)).await.unwrap();
+    restore(&cluster, 1, backup).await;
+    sleep(60 * SECOND).await;
+    assert_eq!([value_on(&cluster, 1).await, value_on(&cluster, 2).await], [Some(7), Some(8)]);
+    assert_eq!(value_on(&cluster, 3).await, Some(8));
+    assert!(verdict_names_a_second_cluster(&cluster, 2).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_follows_a_restore_and_a_recovery_through_any_member_and_never_goes_back() {
+    let cluster = Cluster::start(3, 1).await;
+    let (client, sleeper) = (cluster.client(), cluster.client_of([2]));
+    client.write(Write::named(7)).await.unwrap();
+    assert_eq!(read(&sleeper).await, Ok(Some(7)));
+    let backup = backup_of(&cluster, 1).await;
+    client.write(Write::named(8)).await.unwrap();
+    (1..=3).for_each(|id| cluster.crash(id));
+    restore(&cluster, 1, backup).await;
+    assert_eq!(read(&client).await, Ok(Some(7)));
+    client.write(Write::named(9)).await.unwrap();
+
+    cluster.crash(1);
+    for id in [2, 3] {
+        cluster.restart(id).await.unwrap();
+    }
+    assert_eq!(value_on(&cluster, 2).await, Some(8));
+    assert!(read(&client).await.is_err() && client.write(Write::named(10)).await.is_err());
+
+    [2, 3].into_iter().for_each(|id| wipe(&cluster, id));
+    cluster.restart(1).await.unwrap();
+    cluster.join(2).await.unwrap();
+    sleep(2 * SECOND).await;
+    (1..=2).for_each(|id| cluster.crash(id));
+    recover(&cluster, 2).await;
+    assert_eq!(status(&cluster, 2).details["replaces"].as_array().unwrap().len(), 2);
+    assert_eq!([read(&client).await, read(&sleeper).await], [Ok(Some(9)), Ok(Some(9))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_in_doubt_is_not_repeated_in_the_cluster_that_replaces_its_own() {
+    let cluster = Cluster::start(3, 1).await;
+    let (client, leader) = (cluster.client().within(120 * SECOND), cluster.leader().await);
+    client.write(Write::named(7)).await.unwrap();
+    // It has the session of the client.
+    let backup = backup_of(&cluster, leader).await;
+    (1..=3).filter(|id| *id != leader).for_each(|id| cluster.crash(id));
+    let restoring = async {
+        sleep(SECOND / 4).await;
+        restore(&cluster, leader, backup).await;
+    };
+    let (written, ()) = futures::join!(client.write(Write::named(8)), restoring);
+    assert!(
+        matches!(&written, Err(WriteError::OutcomeUnknown { reason }) if reason.contains("restored")),
+        "{written:?}"
+    );
+    assert_eq!(read(&client).await, Ok(Some(7)));
+    client.write(Write::named(9)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_nodes_without_a_leader_stop_all_their_groups_until_an_operator_resumes_them() {
+    let cluster = Cluster::start(5, 1).await;
+    cluster.on(2, async |node| node.groups().lead(1).await.map(drop)).await.unwrap().unwrap();
+    let members = [cluster.address(2).to_string()];
+    cluster.on(3, async |node| node.groups().join(1, members).await.map(drop)).await.unwrap().unwrap();
+    cluster.client().write(Write::named(7)).await.unwrap();
+    sleep(3 * SECOND).await;
+    (1..=5).for_each(|id| cluster.crash(id));
+    recover(&cluster, 1).await;
+    cluster.partition(&[2, 3]);
+    [2, 3].into_iter().for_each(|id| cluster.launch(id));
+    sleep(30 * SECOND).await;
+    cluster.client_of([2]).group(1).write(Write::named(8)).await.unwrap();
+
+    cluster.heal();
+    sleep(30 * SECOND).await;
+    for id in [2, 3] {
+        for down in [cluster.look(id, |_| ()).unwrap_err(), cluster.restart(id).await.unwrap_err()] {
+            assert!(down.to_string().contains("has replaced its cluster"), "{down}");
+        }
+    }
+    for id in [2, 3] {
+        let by = cluster.machine(id).start().call(|| resume_old_cluster(Cluster::DIRECTORY)).unwrap();
+        assert_eq!(by.map(|by| by.to_string()), status(&cluster, 1).cluster_id);
+        cluster.restart(id).await.unwrap();
+    }
+    sleep(60 * SECOND).await;
+    assert_eq!(read(&cluster.client_of([3]).group(1)).await, Ok(Some(8)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_replaced_joins_no_other_cluster_at_a_members_address() {
+    let cluster = Cluster::start(5, 1).await;
+    cluster.client().write(Write::named(7)).await.unwrap();
+    let backup = backup_of(&cluster, 1).await;
+    cluster.client().write(Write::named(8)).await.unwrap();
+    // It is the first member that node 5 asks.
+    restore(&cluster, 1, backup).await;
+    wipe(&cluster, 5);
+    cluster.restart(5).await.unwrap();
+    sleep(5 * SECOND).await;
+    cluster.on(2, async |node| node.raft_node().replace_member(5, None).await).await.unwrap().unwrap();
+    sleep(10 * SECOND).await;
+    assert_eq!(value_on(&cluster, 5).await, Some(8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_waits_while_its_addresses_are_in_different_clusters() {
+    let cluster = grown(2).await;
+    form_twin(&cluster).await;
+    cluster.join(3).await.unwrap();
+    sleep(10 * SECOND).await;
+    assert!(says(&cluster, 3, "give only addresses of the cluster to join"), "{:?}", status(&cluster, 3));
+    assert_eq!(status(&cluster, 1).members.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_of_an_existing_cluster_refuses_an_empty_directory_and_leaves_it_empty() {
+    let backup = backup_of(&grown(1).await, 1).await;
+    let cluster = Cluster::new(World::new(2, Conditions::default()), [1], |_, node| node.existing());
+    restore(&cluster, 1, backup).await;
+    assert_eq!(value_on(&cluster, 1).await, Some(7));
+    wipe(&cluster, 1);
+    let down = cluster.restart(1).await.unwrap_err();
+    assert!(down.to_string().contains("is the volume mounted?"), "{down}");
+    assert!(cluster.machine(1).disk().copy(Path::new(Cluster::DIRECTORY)).is_none());
+}
