@@ -56,6 +56,13 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} have failed"
+      - alert: RaftSecondCluster
+        expr: raft_members_in_second_cluster > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} finds a second cluster at the address of a member"
       - alert: RaftLeaderUndialled
         expr: raft_leaders_undialled > 0
         for: 1m

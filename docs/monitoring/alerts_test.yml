@@ -73,6 +73,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftLeaderUndialled", job="stays"}', value: 1 }
 
+  - name: a second cluster is critical, unless the leader stops it
+    interval: 15s
+    input_series:
+      - { series: 'raft_members_in_second_cluster{job="stays"}', values: 0+0x8 1+0x12 }
+      - { series: 'raft_members_in_second_cluster{job="stopped"}', values: 0+0x19 1 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftSecondCluster", job="stays"}', value: 1 }
+
   - name: snapshots that keep failing are a warning
     interval: 1m
     input_series:
