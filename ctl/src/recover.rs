@@ -37,19 +37,16 @@ pub type Before<'a> = &'a (dyn Fn(&Recovery) -> Result<(), Failure> + Sync);
 /// # Errors
 /// Those of the command, and of `before`.
 pub async fn new_cluster(
+    program: &crate::Program,
     options: RecoverOptions,
     combines: bool,
     opener: Option<&StateOpener>,
     before: Before<'_>,
 ) -> Result<(), Failure> {
-    match &options.dirs[..] {
-        _ if combines => combine(&options, opener, before).await,
-        [dir] => make_new_cluster(dir, &options, opener, before).await,
-        _ => Err(Failure::Usage(
-            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it. \
-             --combine takes each group from its best directory"
-                .to_owned(),
-        )),
+    let options = options.of(program);
+    match combines {
+        true => combine(&options, opener, before).await,
+        false => make_new_cluster(&options, opener, before).await,
     }
 }
 
@@ -61,7 +58,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     match options.new_cluster {
         false => look(program, &options, opener).await,
-        true => new_cluster(options, false, opener, &|_| Ok(())).await,
+        true => make_new_cluster(&options, opener, &|_| Ok(())).await,
     }
 }
 
@@ -149,11 +146,17 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
 }
 
 async fn make_new_cluster(
-    dir: &Path,
     options: &RecoverOptions,
     opener: Option<&StateOpener>,
     before: Before<'_>,
 ) -> Result<(), Failure> {
+    let [dir] = &options.dirs[..] else {
+        return Err(Failure::Usage(
+            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it. \
+             --combine takes each group from its best directory"
+                .to_owned(),
+        ));
+    };
     let (survivor, mut sources) = (open(dir, options, opener).await?, Vec::new());
     for source in &options.fill_from {
         sources.push(open(source, options, opener).await?);
@@ -218,14 +221,26 @@ async fn carry_out(
     };
     let text = format!(
         "Node {id} is the only member of a new cluster now. It keeps all entries up to {last}.\n{of_groups}\
-         Start it as before. Let each further node join it at {address}, with an empty\n\
-         directory. Move the old ones aside, and delete them only when the new cluster\n\
-         serves all your data.\n"
+         {}Give them their other options as before, such as those for TLS and the token.\n\
+         Move the old directories aside, and delete them only when the new cluster\n\
+         serves all your data.\n",
+        how_to_start(&recovery, options)
     );
     let progress = Progress::begin(format_args!("making a new cluster from {}", dir.display()));
     recovery.carry_out().await.map_err(failure)?;
     drop(progress);
     options.output.show(&result, text)
+}
+
+fn how_to_start(Recovery { id, dir, address, .. }: &Recovery, options: &RecoverOptions) -> String {
+    match options.start.zip(openraft_node::storage_sled::owner_of(dir).ok().flatten()) {
+        Some((start, (_, cluster))) => {
+            start(&crate::Restored { id: *id, data: dir.clone(), address: address.clone(), cluster })
+        }
+        None => format!(
+            "Start it as before. Let each further node join it at {address}, with an empty\ndirectory.\n"
+        ),
+    }
 }
 
 /// Whether the directory looks like that of a program which keeps its snapshots outside the store.

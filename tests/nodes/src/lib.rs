@@ -17,6 +17,7 @@
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
 //! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear. `fencing`: checks that
 //!   tokens rise over restores and recoveries.
+//! - `first_node`: after an ending in order, the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
 //! - `run`: a whole run.
 
@@ -31,6 +32,7 @@ mod doctor;
 mod doubt;
 mod faults;
 mod fencing;
+mod first_node;
 mod groups;
 mod journal;
 mod ledger;

@@ -17,7 +17,7 @@ pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<()
         let failed = |error| Failure::error(format!("{} cannot be written: {error}", dir.display()));
         Bump::of(dir).order(by).map_err(failed)
     };
-    new_cluster(options, matches.get_flag("combine"), Some(opener), &order).await?;
+    new_cluster(&super::PROGRAM, options, matches.get_flag("combine"), Some(opener), &order).await?;
     let said = match by {
         Some(by) => format!("Its first start raises the revision by {by}, and marks all earlier ones as compacted.\n"),
         None => "Revisions may have gone back, because --bump-revision was not given: restart every client that watches or \

@@ -3,6 +3,7 @@
 mod adopted_groups;
 mod fencing_tokens;
 mod group_backups;
+mod identity;
 mod lost_groups;
 mod lost_states;
 mod older_programs;
