@@ -14,13 +14,15 @@ use openraft_node::adapters::{Identity, IdentityStore};
 use openraft_node::axum::http::{Method, StatusCode};
 use openraft_node::storage_sled::{SledStore, set_aside};
 use openraft_node::{MemberStatus, NodeTypes};
+use serde_json::Value;
 
 use super::Options;
 use crate::server::{EXPECTED_PATH, Expected};
 use crate::store::Store;
 
 const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// `member replace` leaves this file in the directory until the member has joined again.
+/// `member replace` leaves this file in the directory until the member has joined again. It says `waits` if no
+/// operator has written it, but the member itself, when its cluster knew it under another store.
 const REJOIN_FILE: &str = "rejoin";
 
 /// What the cluster has for this member's address.
@@ -40,13 +42,14 @@ pub(super) async fn place_to_take(
     options: &Options,
     owner: Option<u64>,
 ) -> Result<Option<Place>, Failure> {
+    let note = std::fs::read(options.data.join(REJOIN_FILE)).ok();
+    let waits = |note: &[u8]| serde_json::from_slice::<Value>(note).is_ok_and(|note| note["waits"] == true);
     let own_store = match owner {
         None => None,
+        Some(_) if note.as_deref().is_some_and(waits) => None,
         Some(_) => match store_without_members(&options.data).await {
             // Once it has been admitted, a removal counts for more than the earlier `member replace`.
-            Some(own) if own.cluster_id.is_some() || !options.data.join(REJOIN_FILE).exists() => {
-                Some(own.replica.store_id.to_string())
-            }
+            Some(own) if own.cluster_id.is_some() || note.is_none() => Some(own.replica.store_id.to_string()),
             _ => return Ok(None),
         },
     };
