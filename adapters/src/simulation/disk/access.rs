@@ -238,7 +238,8 @@ impl SimulatedFile for OpenFile {
         let stall =
             stalled_until.map(|until| until.saturating_duration_since(virtual_now())).unwrap_or_default();
         let usual = disk.chance.micros(0, disk.sync.as_micros() as u64 + 1_000).as_millis() as u64;
-        access.program.delay_thread(stall + Duration::from_millis(usual));
+        let slow = access.state()?.sync_time;
+        access.program.delay_thread(stall + slow + Duration::from_millis(usual));
         let (mut state, fails) = access.meet_faults(access.state()?)?;
         disk.record.step(self.node.number);
         match (&self.node.file, fails) {

@@ -50,6 +50,8 @@ struct State {
     stalled_until: Option<Instant>,
     /// How long each read takes.
     read_time: Duration,
+    /// How much longer than usual each sync takes.
+    sync_time: Duration,
     /// How many more changes and syncs succeed before one fails, and before the power does.
     failure_after: Option<u32>,
     power_failure_after: Option<u32>,
@@ -117,6 +119,11 @@ impl Disk {
         self.0.state.lock().read_time = duration;
     }
 
+    /// Each sync takes `duration` longer.
+    pub fn slow_down_syncs(&self, duration: Duration) {
+        self.0.state.lock().sync_time = duration;
+    }
+
     /// After `calls` more changes and syncs, one fails with `EIO`. A sync that fails loses any part of its
     /// writes, and the page cache goes on showing them.
     pub fn fail_after(&self, calls: u32) {
@@ -128,11 +135,11 @@ impl Disk {
         self.0.state.lock().power_failure_after = Some(calls);
     }
 
-    /// Ends the five faults above. Damage stays.
+    /// Ends the six faults above. Damage stays.
     pub fn heal(&self) {
         let state = &mut *self.0.state.lock();
         (state.is_full, state.stalled_until, state.read_time) = (false, None, Duration::ZERO);
-        (state.failure_after, state.power_failure_after) = (None, None);
+        (state.sync_time, state.failure_after, state.power_failure_after) = (Duration::ZERO, None, None);
     }
 
     /// The device writes all that waits in the page cache, as the system lets it do after some seconds.
@@ -169,6 +176,18 @@ impl Disk {
             let (at, bit) = ((pick / 8 % (last as u64 + 1)) as usize, 1 << (pick % 8));
             content.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= bit)));
         });
+    }
+
+    /// Changes one bit in the first place where a block of `file` has `text`. Returns whether there is one.
+    pub fn flip_bit_in(&self, file: &Path, text: &[u8]) -> bool {
+        let found = self.with_content(file, |content| {
+            let (block, at) = content.cached.blocks.iter().find_map(|(number, block)| {
+                Some((*number, block.windows(text.len()).position(|bytes| bytes == text)?))
+            })?;
+            content.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= 1)));
+            Some(())
+        });
+        found.flatten().is_some()
     }
 
     /// From now on, a block reads as zeros.
