@@ -18,6 +18,7 @@ use crate::lifecycle::destroying::{destroy_led, note_destroyed};
 use crate::lifecycle::replicas::Replicas;
 use crate::peers::{is_inquiry, not_now, redirect, refused};
 use crate::running::replica::Running;
+use crate::table::Life;
 use crate::upkeep::survey::SurveyCache;
 
 /// Answers the requests of other nodes. It does not keep the groups running.
@@ -101,17 +102,18 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
         request: &GroupRequest<C::NodeId, C::Node>,
     ) -> Result<Arc<Running<C>>, GroupReply<C::Node>> {
         let (group, me, groups) = (request.group, replicas.parts.node_id, replicas.lock());
-        if let Some(running) = groups.running.get(&group) {
+        if let Some(running) = groups.running(group) {
             return Ok(running.clone());
         }
-        let ended = groups.destroyed.get(&group).map(|record| record.group_id);
-        let failed = groups.failed.contains_key(&group);
+        let ended = groups.destroyed(group).map(|record| record.group_id);
+        let is_changing = matches!(groups.life(group), Some(Life::Changing { .. }));
+        let failed = groups.has_failed(group);
         Err(match ended.filter(|ended| request.group_id.is_none() || request.group_id == *ended) {
             Some(Some(group_id)) => GroupReply::Ended { group_id },
             Some(None) => GroupReply::Destroyed,
             None if groups.founding.contains(&group) => GroupReply::Creating,
             None if failed && is_inquiry(request) => GroupReply::Failed,
-            None if failed || replicas.changes.is_under_way(group) => {
+            None if failed || is_changing || replicas.changes.is_under_way(group) => {
                 not_now(format!("the replica of node {me} does not run"))
             }
             None => {

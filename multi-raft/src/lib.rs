@@ -92,7 +92,7 @@
 //!   - `identity`: what is stored of it. `join_requests`, `arrival`: how it becomes a member.
 //!   - `replica`: what is known of it. `start`: how it starts. `address`: how it tells a new address.
 //!     `status`: what callers see.
-//! - `table`: what the node has of each group.
+//! - `table`: what the node has of each group, in one enum.
 //! - `lifecycle`: what the node does on request.
 //!   - `changes`: one change of a group at a time.
 //!   - `replicas`: creates, starts and removes replicas, and keeps their records in step with their data.

@@ -40,7 +40,7 @@ impl<C: RaftTypeConfig> Clone for MultiRaft<C> {
 
 impl<C: RaftTypeConfig> fmt::Debug for MultiRaft<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let groups = self.inner.lock().running.len();
+        let groups = self.inner.lock().all_running().count();
         write!(f, "MultiRaft(node {}, {groups} groups)", self.inner.parts.node_id)
     }
 }
@@ -275,7 +275,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     /// This node's replica of a group, if it is halted.
     pub fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
-        self.inner.lock().halted.get(&group).copied()
+        self.inner.lock().halted(group)
     }
 
     /// Makes the halted replica of the group with the id `old` the only member of a new group with the same number.
@@ -299,15 +299,16 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     /// This node's replica of a group, if it runs.
     pub fn group(&self, group: u64) -> Option<Raft<C>> {
-        self.inner.lock().running.get(&group).map(|running| running.raft.clone())
+        self.inner.lock().running(group).map(|running| running.raft.clone())
     }
 
     /// This node's replica of a group, with its [`Standing`](crate::Standing).
     pub fn replica(&self, group: u64) -> Option<GroupReplica<C>> {
-        self.inner.lock().running.get(&group).map(|running| GroupReplica::of(running))
+        self.inner.lock().running(group).map(|running| GroupReplica::of(running))
     }
 
-    /// All groups of which this node has a replica or had one when the group was destroyed.
+    /// All groups of which this node has a replica or had one when the group was destroyed. A replica is listed from
+    /// before its first record is written until its data is gone.
     pub fn groups(&self) -> BTreeMap<u64, GroupStatus<C>> {
         self.inner.lock().statuses()
     }
@@ -333,7 +334,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// Tells all groups the present address of this node, if they know another one. Call this after a start
     /// at a new address, once other nodes reach this one there.
     pub async fn tell_address(&self) {
-        let running: Vec<_> = self.inner.lock().running.values().cloned().collect();
+        let running: Vec<_> = self.inner.lock().all_running().cloned().collect();
         for_each(running, |running| {
             let inner = self.inner.clone();
             async move { tell_address(&inner.parts, &running).await }
@@ -351,7 +352,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     }
 
     async fn stop_all(&self) {
-        let running: Vec<_> = self.inner.lock().running.values().cloned().collect();
+        let running: Vec<_> = self.inner.lock().all_running().cloned().collect();
         for_each(running, |running| {
             let inner = self.inner.clone();
             async move { inner.stop(&running).await }

@@ -13,103 +13,184 @@ use crate::parts::OWN_GROUP;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::status::{GroupReplica, GroupStatus};
 
+/// Where this node's replica of a group is in its life. A group that has no `Life` has no data on this node.
+///
+/// The rare variants are boxed, because a node may have thousands of groups.
+pub(crate) enum Life<C: RaftTypeConfig> {
+    Running(Arc<Running<C>>),
+    /// It does not run, and the change that is under way has not yet started it, halted it or removed its data.
+    Changing {
+        /// Whether it was listed as failed before.
+        had_failed: bool,
+    },
+    /// It starts when another member has sent a snapshot.
+    Restoring {
+        record: Box<GroupRecord<C::Node>>,
+        reason: String,
+    },
+    /// It was stopped for a recovery.
+    Halted {
+        replica: Box<HaltedReplica<LogIdOf<C>>>,
+        reason: String,
+    },
+    /// It could not be started or removed.
+    Failed {
+        reason: String,
+    },
+    /// The node has left the group, or the group was destroyed. The stage in the record says which.
+    Ended {
+        record: Box<GroupRecord<C::Node>>,
+        data: Remains,
+    },
+}
+
+/// What is left of the data of a replica that has ended.
+pub(crate) enum Remains {
+    Nothing,
+    /// A crash may have interrupted its removal.
+    Unknown,
+    /// It could not be removed, for this reason.
+    Stuck(String),
+}
+
+impl<C: RaftTypeConfig> Life<C> {
+    pub(crate) fn halted(record: &GroupRecord<C::Node>) -> Self {
+        let replica = Box::new(HaltedReplica::unread(record.group_id.unwrap_or_default(), record.store_id));
+        let reason = "it was stopped for the recovery of its group, and keeps its files".to_owned();
+        Self::Halted { replica, reason }
+    }
+
+    /// Why the replica is listed as failed, if it is.
+    fn failure(&self) -> Option<&str> {
+        match self {
+            Self::Restoring { reason, .. }
+            | Self::Halted { reason, .. }
+            | Self::Failed { reason }
+            | Self::Ended { data: Remains::Stuck(reason), .. } => Some(reason),
+            Self::Running(_) | Self::Changing { .. } | Self::Ended { .. } => None,
+        }
+    }
+
+    fn destroyed(&self) -> Option<&GroupRecord<C::Node>> {
+        match self {
+            Self::Ended { record, .. } if matches!(record.stage, GroupStage::Destroyed { .. }) => {
+                Some(record)
+            }
+            _ => None,
+        }
+    }
+
+    fn status(&self) -> Option<GroupStatus<C>> {
+        match (self, self.failure()) {
+            (_, Some(reason)) => Some(GroupStatus::Failed { reason: reason.to_owned() }),
+            (Self::Running(running), _) => Some(GroupStatus::Running(GroupReplica::of(running))),
+            (Self::Changing { .. }, _) => Some(GroupStatus::Changing),
+            _ => self.destroyed().map(|_| GroupStatus::Destroyed),
+        }
+    }
+}
+
 pub(crate) struct GroupTable<C: RaftTypeConfig> {
-    pub(crate) running: LiteMap<u64, Arc<Running<C>>>,
-    /// The replicas that could not be started or removed, each with the cause.
-    pub(crate) failed: LiteMap<u64, String>,
-    /// The records of the failed replicas that wait for the snapshot of another member.
-    pub(crate) restoring: BTreeMap<u64, GroupRecord<C::Node>>,
-    /// The failed replicas that were stopped for a recovery.
-    pub(crate) halted: BTreeMap<u64, HaltedReplica<LogIdOf<C>>>,
-    /// The records of groups that were destroyed.
-    pub(crate) destroyed: BTreeMap<u64, GroupRecord<C::Node>>,
-    /// The records that the start has found of replicas whose data must go. It may not be gone yet.
-    pub(crate) leftovers: BTreeMap<u64, GroupRecord<C::Node>>,
-    /// The ids of the groups of which this node was a member, and is none now.
-    pub(crate) former: LiteMap<u64, ClusterId>,
-    /// The groups that this node is about to create.
+    lives: LiteMap<u64, Life<C>>,
+    /// How often `lives` has changed.
+    revision: u64,
+    /// The groups that a call is about to create. It still asks the other nodes whether they have one.
     pub(crate) founding: BTreeSet<u64>,
-    /// Replicas that have left lately.
+    /// The requests to leave that are still repeated.
     pub(crate) left: Vec<LeftReplica<C>>,
-    /// How often `running` has changed.
-    pub(crate) starts_and_stops: u64,
 }
 
 impl<C: RaftTypeConfig> GroupTable<C> {
     pub(crate) fn new() -> Self {
-        Self {
-            running: LiteMap::new(),
-            failed: LiteMap::new(),
-            restoring: BTreeMap::new(),
-            halted: BTreeMap::new(),
-            destroyed: BTreeMap::new(),
-            leftovers: BTreeMap::new(),
-            former: LiteMap::new(),
-            founding: BTreeSet::new(),
-            left: Vec::new(),
-            starts_and_stops: 0,
+        Self { lives: LiteMap::new(), revision: 0, founding: BTreeSet::new(), left: Vec::new() }
+    }
+
+    /// Only `Replicas::advance` calls this.
+    pub(crate) fn advance(&mut self, group: u64, next: impl FnOnce(Option<Life<C>>) -> Option<Life<C>>) {
+        if let Some(life) = next(self.lives.remove(&group)) {
+            self.lives.insert(group, life);
         }
+        self.revision += 1;
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(crate) fn life(&self, group: u64) -> Option<&Life<C>> {
+        self.lives.get(&group)
+    }
+
+    pub(crate) fn running(&self, group: u64) -> Option<&Arc<Running<C>>> {
+        if let Life::Running(running) = self.life(group)? { Some(running) } else { None }
+    }
+
+    pub(crate) fn all_running(&self) -> impl Iterator<Item = &Arc<Running<C>>> {
+        self.lives.values().filter_map(|life| if let Life::Running(it) = life { Some(it) } else { None })
+    }
+
+    pub(crate) fn has_failed(&self, group: u64) -> bool {
+        self.life(group).and_then(Life::failure).is_some()
+    }
+
+    pub(crate) fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
+        if let Life::Halted { replica, .. } = self.life(group)? { Some(**replica) } else { None }
+    }
+
+    pub(crate) fn restoring(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
+        if let Life::Restoring { record, .. } = self.life(group)? { Some(record) } else { None }
+    }
+
+    pub(crate) fn all_restoring(&self) -> Vec<(u64, GroupRecord<C::Node>)> {
+        let record = |(group, life): (&u64, &Life<C>)| match life {
+            Life::Restoring { record, .. } => Some((*group, (**record).clone())),
+            _ => None,
+        };
+        self.lives.iter().filter_map(record).collect()
+    }
+
+    pub(crate) fn destroyed(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
+        self.life(group)?.destroyed()
+    }
+
+    pub(crate) fn all_destroyed(&self) -> Vec<(u64, GroupRecord<C::Node>)> {
+        self.lives.iter().filter_map(|(group, life)| Some((*group, life.destroyed()?.clone()))).collect()
+    }
+
+    /// The id of the group, if this node was a member of it and has left.
+    pub(crate) fn former(&self, group: u64) -> Option<ClusterId> {
+        match self.life(group)? {
+            Life::Ended { record, .. } if record.stage == GroupStage::Removed => record.group_id,
+            _ => None,
+        }
+    }
+
+    /// The record of a replica that has ended, if some of its data may still have to be removed.
+    pub(crate) fn leftover(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
+        if let Life::Ended { record, data: Remains::Unknown } = self.life(group)? {
+            Some(record)
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn all_leftovers(&self) -> Vec<u64> {
+        let is_left = |life: &Life<C>| matches!(life, Life::Ended { data: Remains::Unknown, .. });
+        self.lives.iter().filter(|(_, life)| is_left(life)).map(|(group, _)| *group).collect()
     }
 
     /// Fails if this number can have no running replica here.
     pub(crate) fn may_have(&self, group: u64) -> Result<(), GroupError> {
-        match group {
-            OWN_GROUP => Err(GroupError::Reserved),
-            _ if self.destroyed.contains_key(&group) => Err(GroupError::Destroyed { group }),
-            _ => match self.failed.get(&group) {
-                Some(reason) => Err(GroupError::Failed { group, reason: reason.clone() }),
-                None => Ok(()),
-            },
+        match self.life(group).and_then(Life::failure) {
+            _ if group == OWN_GROUP => Err(GroupError::Reserved),
+            _ if self.destroyed(group).is_some() => Err(GroupError::Destroyed { group }),
+            Some(reason) => Err(GroupError::failed(group, reason)),
+            None => Ok(()),
         }
-    }
-
-    pub(crate) fn note_started(&mut self, running: Arc<Running<C>>) {
-        self.failed.remove(&running.group);
-        self.restoring.remove(&running.group);
-        self.running.insert(running.group, running);
-        self.starts_and_stops += 1;
-    }
-
-    pub(crate) fn note_stopped(&mut self, group: u64) {
-        self.running.remove(&group);
-        self.starts_and_stops += 1;
-    }
-
-    pub(crate) fn note_halted(&mut self, group: u64, record: &GroupRecord<C::Node>) {
-        self.failed
-            .insert(group, "it was stopped for the recovery of its group, and keeps its files".to_owned());
-        self.halted
-            .insert(group, HaltedReplica::unread(record.group_id.unwrap_or_default(), record.store_id));
-    }
-
-    /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must
-    /// stay for this: a replica that was never admitted leaves no trace.
-    pub(crate) fn remember(&mut self, group: u64, record: GroupRecord<C::Node>) -> bool {
-        self.failed.remove(&group);
-        self.halted.remove(&group);
-        match (&record.stage, record.group_id) {
-            (GroupStage::Destroyed { .. }, _) => {
-                self.former.remove(&group);
-                self.destroyed.insert(group, record);
-            }
-            (_, Some(group_id)) => drop(self.former.insert(group, group_id)),
-            (_, None) => return false,
-        }
-        true
     }
 
     /// All groups of which this node has a replica, or had one when the group was destroyed.
     pub(crate) fn statuses(&self) -> BTreeMap<u64, GroupStatus<C>> {
-        let mut all = BTreeMap::new();
-        for group in self.destroyed.keys() {
-            all.insert(*group, GroupStatus::Destroyed);
-        }
-        for (group, reason) in &self.failed {
-            all.insert(*group, GroupStatus::Failed { reason: reason.clone() });
-        }
-        for (group, running) in self.running.iter() {
-            all.insert(*group, GroupStatus::Running(GroupReplica::of(running)));
-        }
-        all
+        self.lives.iter().filter_map(|(group, life)| Some((*group, life.status()?))).collect()
     }
 }

@@ -42,7 +42,7 @@ pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
     ended: ClusterId,
     last_leader: Option<ReplicaOf<C>>,
 ) -> Result<(), GroupError> {
-    if replicas.lock().destroyed.contains_key(&group) {
+    if replicas.lock().destroyed(group).is_some() {
         return Ok(());
     }
     let owned = replicas.clone();
@@ -50,7 +50,7 @@ pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
         let running = owned.running(group);
         let (former, has_failed) = {
             let groups = owned.lock();
-            (groups.former.get(&group).copied(), groups.failed.contains_key(&group))
+            (groups.former(group), groups.has_failed(group))
         };
         let own = match &running {
             // If it lacks the id, its log may show that it is of that group.

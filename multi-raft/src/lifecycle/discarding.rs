@@ -29,7 +29,7 @@ where
         let running = owned.running(group);
         if let Some(running) = &running {
             owned.stop(running).await;
-        } else if !owned.lock().failed.contains_key(&group) {
+        } else if !owned.lock().has_failed(group) {
             return Err(GroupError::NoReplica { group });
         }
         let store = &owned.parts.store;

@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> Founder<C> {
         };
         others.remove(&replicas.parts.node_id);
         // A node that is alone in its cluster, as after a recovery, has nobody whom it could join.
-        if !others.is_empty() && replicas.lock().former.contains_key(&group) {
+        if !others.is_empty() && replicas.lock().former(group).is_some() {
             return Err(GroupError::Exists { group, reason: "this node has left it".to_owned() });
         }
         let asked = others.into_iter().map(|(id, node)| self.check_with(replicas, group, id, node).boxed());

@@ -8,6 +8,7 @@ use openraft_engine::{ClusterId, LogIdOptionExt, Replica, StoreId};
 
 use crate::error::GroupError;
 use crate::lifecycle::replicas::Replicas;
+use crate::table::Life;
 
 /// How much is read at once, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -56,7 +57,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                 owned.run(group, before).await?;
                 return Err(GroupError::failed(group, error));
             }
-            owned.lock().note_halted(group, &halted);
+            owned.advance(group, |_| Some(Life::halted(&halted)));
             tracing::warn!(
                 group,
                 "the replica has stopped for the recovery of its group, and keeps its files"
@@ -65,7 +66,11 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
         let halted = find(&owned, group, group_id)?;
         match read_all(&owned, group).await {
             Ok(last_log_id) => {
-                owned.lock().halted.insert(group, HaltedReplica { is_read: true, last_log_id, ..halted });
+                let replica = Box::new(HaltedReplica { is_read: true, last_log_id, ..halted });
+owned.advance(group, |life| match life {
+Some(Life::Halted { reason, .. }) => Some(Life::Halted { replica, reason }),
+other => other,
+});
                 Ok(())
             }
             Err(error) => Err(owned.note_failure(
@@ -82,7 +87,7 @@ fn find<C: RaftTypeConfig>(
     group: u64,
     group_id: ClusterId,
 ) -> Result<HaltedReplica<LogIdOf<C>>, GroupError> {
-    let halted = replicas.lock().halted.get(&group).copied();
+    let halted = replicas.lock().halted(group);
     halted.filter(|halted| halted.group_id == group_id).ok_or(GroupError::NoReplica { group })
 }
 
@@ -135,7 +140,6 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
         let stage = GroupStage::Joined { members: Vec::new(), promote: true };
         let record = GroupRecord { store_id, group_id: Some(group_id), stage };
         parts.store.record(group, Some(record.clone())).await.map_err(failed)?;
-        owned.lock().halted.remove(&group);
         owned.run(group, record).await.map(drop)
     };
     replicas.carry_out(group, Box::pin(work)).await

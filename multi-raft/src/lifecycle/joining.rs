@@ -73,7 +73,7 @@ async fn check_that_twin_ended<C: RaftTypeConfig>(
     group: u64,
     members: &[C::Node],
 ) -> Result<(), GroupError> {
-    let record = replicas.lock().destroyed.get(&group).cloned();
+    let record = replicas.lock().destroyed(group).cloned();
     let Some(GroupRecord { group_id: Some(ended), stage: GroupStage::Destroyed { untold }, .. }) = record
     else {
         return Err(GroupError::Destroyed { group });

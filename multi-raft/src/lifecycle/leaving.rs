@@ -52,7 +52,7 @@ pub(crate) async fn destroy<C: RaftTypeConfig>(
     let (owned, replica) = (replicas.clone(), Arc::downgrade(&running));
     let work = async move {
         ask_leader(&owned, &running, GroupQuestion::Destroy).await?;
-        if owned.lock().destroyed.contains_key(&group) {
+        if owned.lock().destroyed(group).is_some() {
             return Ok(());
         }
         // Another node led.

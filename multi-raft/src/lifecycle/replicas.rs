@@ -3,6 +3,9 @@
 //! A record is written before the data that it describes, and says that the data must go before that is
 //! removed. So after a crash the record tells a start what to do. Data without a record means that the store
 //! has lost the record: it is never touched.
+//!
+//! Only the task that holds the change of a group moves its replica from one `Life` to the next. So a replica that
+//! this task has stopped stays listed until the task has decided what becomes of it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -24,7 +27,7 @@ use crate::running::arrival::Arriving;
 use crate::running::identity::GroupIdentity;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::start::{Start, core_parts, finish_start};
-use crate::table::GroupTable;
+use crate::table::{GroupTable, Life, Remains};
 
 const NO_RECORD: &str = "this node has a log of the group and no record of it, so its store is damaged. The log is kept. If other \
                          nodes have the group, give this one a new store with `raftctl member replace`";
@@ -47,8 +50,8 @@ pub(crate) struct Replicas<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Drop for Replicas<C> {
     fn drop(&mut self) {
         // The network's server has a handle of each replica.
-        for group in self.groups.get_mut().running.keys() {
-            self.parts.mailboxes.close(*group);
+        for running in self.groups.get_mut().all_running() {
+            self.parts.mailboxes.close(running.group);
         }
     }
 }
@@ -65,24 +68,39 @@ impl<C: RaftTypeConfig> Replicas<C> {
         self.groups.lock()
     }
 
+    /// Gives the replica of `group` its next life. The caller holds the change of the group, or shuts the node down.
+    pub(crate) fn advance(&self, group: u64, next: impl FnOnce(Option<Life<C>>) -> Option<Life<C>>) {
+        assert!(
+            self.changes.is_under_way(group) || self.changes.are_stopped(),
+            "the replica of the group {group} is changed outside a change"
+        );
+        self.lock().advance(group, next);
+    }
+
+    /// Lists a replica that does not run as being changed.
+    fn note_changing(&self, group: u64) {
+        let had_failed = self.lock().has_failed(group);
+        self.advance(group, |_| Some(Life::Changing { had_failed }));
+    }
+
     pub(crate) fn peers(&self) -> Peers<'_, C> {
         Peers { parts: &self.parts }
     }
 
     /// See [`MultiRaft::revision`](crate::MultiRaft::revision).
     pub(crate) fn revision(&self, groups: &GroupTable<C>) -> u64 {
-        self.sleepers.revision() + groups.starts_and_stops
+        self.sleepers.revision() + groups.revision()
     }
 
     /// The replica of this group, if it runs.
     pub(crate) fn running(&self, group: u64) -> Option<Arc<Running<C>>> {
-        self.lock().running.get(&group).cloned()
+        self.lock().running(group).cloned()
     }
 
     /// The replicas of these groups that still run.
     pub(crate) fn running_of(&self, numbers: &[u64]) -> Vec<Arc<Running<C>>> {
         let groups = self.lock();
-        numbers.iter().filter_map(|group| groups.running.get(group).cloned()).collect()
+        numbers.iter().filter_map(|group| groups.running(*group).cloned()).collect()
     }
 
     /// Fails if this number can have no running replica here.
@@ -101,7 +119,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let is_undecided = || {
             let is_changed = self.changes.is_under_way(group);
             let groups = self.lock();
-            groups.restoring.contains_key(&group) || (is_changed && groups.failed.contains_key(&group))
+            matches!(groups.life(group), Some(Life::Restoring { .. } | Life::Changing { had_failed: true }))
+                || (is_changed && groups.has_failed(group))
         };
         while is_undecided() {
             self.changes.until_stopped(self.parts.env.sleep(CHECK_EVERY)).await?;
@@ -138,7 +157,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     ) -> Result<T, GroupError> {
         let owned = self.clone();
         let work = async move {
-            let present = owned.lock().running.get(&group).map(Arc::downgrade);
+            let present = owned.lock().running(group).map(Arc::downgrade);
             match present {
                 Some(present) if present.ptr_eq(&replica) => work.await,
                 _ => Err(GroupError::NoReplica { group }),
@@ -165,39 +184,44 @@ impl<C: RaftTypeConfig> Replicas<C> {
         if self.changes.are_stopped() {
             return Err(GroupError::Stopped);
         }
-        let started = self.start_replica(group, record, start).await;
-        match &started {
-            Ok(running) => self.lock().note_started(running.clone()),
+        // One that waits for its snapshot is listed so during each attempt.
+        if self.lock().restoring(group).is_none() {
+            self.note_changing(group);
+        }
+        let mut lacks_snapshot = false;
+        let started = self.start_replica(group, record.clone(), start, &mut lacks_snapshot).await;
+        let life = match &started {
+            Ok(running) => Life::Running(running.clone()),
             Err(error) => {
                 self.parts.mailboxes.close(group);
-                match error {
-                    GroupError::Failed { reason, .. } => self.note_failure(group, reason),
-                    other => self.note_failure(group, other),
+                let reason = match error {
+                    GroupError::Failed { reason, .. } => log_failure(group, reason),
+                    other => log_failure(group, other),
                 };
+                match lacks_snapshot {
+                    true => Life::Restoring { record: Box::new(record), reason },
+                    false => Life::Failed { reason },
+                }
             }
-        }
+        };
+        self.advance(group, |_| Some(life));
         started
     }
 
-    /// Starts the replica that `record` describes, and notes whether it waits for a snapshot.
+    /// Starts the replica that `record` describes, and says in `lacks_snapshot` whether it must wait for one.
     async fn start_replica(
         &self,
         group: u64,
         record: GroupRecord<C::Node>,
         start: Start,
+        lacks_snapshot: &mut bool,
     ) -> Result<Arc<Running<C>>, GroupError> {
         let parts = &self.parts;
         let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
         let identity = Arc::new(GroupIdentity::new(group, parts.node_id, name, store, record));
         let core_parts = core_parts(parts, group, identity.replica())?;
         let started = Raft::try_start_group(core_parts, &parts.budget, &self.sleepers).await;
-        match &started {
-            Ok(_) => {}
-            Err(StartError::NoSnapshotYet { .. }) => {
-                drop(self.lock().restoring.insert(group, identity.record()))
-            }
-            Err(_) => drop(self.lock().restoring.remove(&group)),
-        }
+        *lacks_snapshot = matches!(started, Err(StartError::NoSnapshotYet { .. }));
         let raft = started.map_err(|error| GroupError::failed(group, error))?;
         finish_start(parts, group, raft, identity, start, &self.arrived).await
     }
@@ -209,8 +233,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         group_id: Option<ClusterId>,
         stage: GroupStage<C::Node>,
     ) -> Result<Arc<Running<C>>, GroupError> {
-        if let Some(running) = self.lock().running.get(&group) {
-            return Ok(running.clone());
+        if let Some(running) = self.running(group) {
+            return Ok(running);
         }
         let (store, failed) = (&self.parts.store, |error: StorageError| GroupError::failed(group, error));
         let store_id = StoreId(store.draw().map_err(failed)?);
@@ -230,11 +254,14 @@ impl<C: RaftTypeConfig> Replicas<C> {
         }
         self.may_change(group)?;
         let start = if record.stage == GroupStage::Led { Start::Founding } else { Start::Existing };
-        self.parts.store.record(group, Some(record.clone())).await.map_err(failed)?;
-        {
-            let mut groups = self.lock();
-            groups.former.remove(&group);
-            groups.destroyed.remove(&group);
+        let mut before = None;
+        self.advance(group, |life| {
+            before = life;
+            Some(Life::Changing { had_failed: false })
+        });
+        if let Err(error) = self.parts.store.record(group, Some(record.clone())).await {
+            self.advance(group, |_| before);
+            return Err(failed(error));
         }
         self.run_as(group, record, start).await
     }
@@ -253,7 +280,13 @@ impl<C: RaftTypeConfig> Replicas<C> {
         }
         running.joining_has_ended().await;
         self.parts.mailboxes.close(running.group);
-        self.lock().note_stopped(running.group);
+        self.advance(running.group, |life| match life {
+            Some(Life::Running(it)) if std::ptr::eq(&*it, running) => {
+                Some(Life::Changing { had_failed: false })
+            }
+            // A shutdown and a change may both stop it.
+            other => other,
+        });
     }
 
     /// Like [`remove`](Self::remove), but if the group has admitted the replica after the entry `admitted`,
@@ -292,9 +325,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     pub(crate) async fn clear(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
         // The store may have been set back since the change began.
         self.may_change(group).inspect_err(|error| drop(self.note_failure(group, error)))?;
-        self.lock().restoring.remove(&group);
-        self.lock().halted.remove(&group);
-        self.lock().leftovers.remove(&group);
+        self.note_changing(group);
         // A crash may come at any time. With this record, the next start removes what is left.
         match self.parts.store.record(group, Some(record.clone())).await {
             Ok(()) => self.clear_recorded(group, record).await,
@@ -312,17 +343,28 @@ impl<C: RaftTypeConfig> Replicas<C> {
         cleared.map_err(|error| self.note_failure(group, error))
     }
 
-    /// See [`GroupTable::remember`].
+    /// Remembers that the group was destroyed, or that this node has left it. Returns whether the record must
+    /// stay for this: a replica that was never admitted leaves no trace.
     fn remember(&self, group: u64, record: GroupRecord<C::Node>) -> bool {
-        self.lock().remember(group, record)
+        let stays = matches!(record.stage, GroupStage::Destroyed { .. }) || record.group_id.is_some();
+        self.advance(group, |_| {
+            stays.then(|| Life::Ended { record: Box::new(record), data: Remains::Nothing })
+        });
+        stays
     }
 
-    /// Lists the replica as failed.
+    /// Lists a replica that does not run as failed.
     pub(crate) fn note_failure(&self, group: u64, cause: impl ToString) -> GroupError {
-        let reason = cause.to_string();
-        tracing::error!(group, reason, "a replica has failed; the other replicas are not affected");
-        self.lock().failed.insert(group, reason.clone());
-        GroupError::Failed { group, reason }
+        let reason = log_failure(group, cause);
+        let error = GroupError::failed(group, &reason);
+        self.advance(group, |life| {
+            Some(match life {
+                Some(Life::Halted { replica, .. }) => Life::Halted { replica, reason },
+                Some(Life::Ended { record, .. }) => Life::Ended { record, data: Remains::Stuck(reason) },
+                _ => Life::Failed { reason },
+            })
+        });
+        error
     }
 
     /// What a start does with the `records` of the store, and with the groups of which it has a log.
@@ -333,6 +375,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
     ) {
         logged.retain(|group| *group != OWN_GROUP && !records.contains_key(group));
         for group in logged {
+            let _change = self.changes.begin(group);
             // A log that cannot be read may have entries.
             if self.has_data(group).await.unwrap_or(true) {
                 self.note_failure(group, NO_RECORD);
@@ -343,8 +386,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
 
     /// Writes no record, because the node must start on a full disk too.
     async fn restart(&self, group: u64, mut record: GroupRecord<C::Node>) {
+        let _change = self.changes.begin(group);
         match record.stage {
-            GroupStage::Halted => return self.lock().note_halted(group, &record),
+            GroupStage::Halted => return self.advance(group, |_| Some(Life::halted(&record))),
             // The store may have lost the later record that the node has left the group.
             _ if record.stage.has_replica()
                 && self.parts.store.is_set_back()
@@ -363,13 +407,12 @@ impl<C: RaftTypeConfig> Replicas<C> {
             _ if record.stage.has_replica() => return drop(self.run(group, record).await),
             _ => {}
         }
-        self.remember(group, record.clone());
-        self.lock().leftovers.insert(group, record);
+        self.advance(group, |_| Some(Life::Ended { record: Box::new(record), data: Remains::Unknown }));
     }
 
     /// Removes what a crash may have left of replicas that were being removed.
     pub(crate) async fn clear_leftovers(self: &Arc<Self>) {
-        let groups: Vec<u64> = self.lock().leftovers.keys().copied().collect();
+        let groups = self.lock().all_leftovers();
         for_each(groups, |group| async move {
             let owned = self.clone();
             // A failure stays in the list of groups. If the group is busy, the next round does this.
@@ -379,7 +422,14 @@ impl<C: RaftTypeConfig> Replicas<C> {
     }
 
     async fn clear_leftover(&self, group: u64) -> Result<(), GroupError> {
-        let Some(record) = self.lock().leftovers.remove(&group) else { return Ok(()) };
+        let Some(record) = self.lock().leftover(group).cloned() else { return Ok(()) };
         self.clear_recorded(group, record).await
     }
+}
+
+/// Returns the cause as a text.
+fn log_failure(group: u64, cause: impl ToString) -> String {
+    let reason = cause.to_string();
+    tracing::error!(group, reason, "a replica has failed; the other replicas are not affected");
+    reason
 }

@@ -68,6 +68,9 @@ pub enum GroupStatus<C: RaftTypeConfig> {
     },
     /// Nothing: the group was destroyed.
     Destroyed,
+    /// A replica that does not run at this moment, because it is being created, started, halted or removed, or the
+    /// node shuts down. It may have data.
+    Changing,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for GroupStatus<C> {
@@ -76,6 +79,7 @@ impl<C: RaftTypeConfig> fmt::Debug for GroupStatus<C> {
             Self::Running(replica) => f.debug_tuple("Running").field(replica).finish(),
             Self::Failed { reason } => f.debug_tuple("Failed").field(reason).finish(),
             Self::Destroyed => f.write_str("Destroyed"),
+            Self::Changing => f.write_str("Changing"),
         }
     }
 }

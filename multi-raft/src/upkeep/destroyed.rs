@@ -5,12 +5,12 @@ use openraft_engine::Replica;
 
 use crate::lifecycle::replicas::Replicas;
 use crate::peers::ANSWER_WITHIN;
+use crate::table::Life;
 
 /// Tells the nodes that may still have a replica of a destroyed group. A node that does not answer is asked
 /// once in a call, and not again if it has left the cluster.
 pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>) {
-    let destroyed: Vec<_> =
-        replicas.lock().destroyed.iter().map(|(group, record)| (*group, record.clone())).collect();
+    let destroyed = replicas.lock().all_destroyed();
     let cluster = (replicas.parts.members)().unwrap_or_default();
     let has_left = |node: &C::Node| !cluster.is_empty() && cluster.values().all(|member| member != node);
     let mut silent: Vec<C::Node> = Vec::new();
@@ -36,11 +36,19 @@ pub(super) async fn tell_of_destroyed<C: RaftTypeConfig>(replicas: &Replicas<C>)
         if left.len() == untold.len() {
             continue;
         }
+        // If the group is busy, they are told once more.
+        let Ok(_change) = replicas.changes.begin(group) else { continue };
+        if replicas.lock().destroyed(group) != Some(&record) {
+            continue;
+        }
         let record = GroupRecord { stage: GroupStage::Destroyed { untold: left }, ..record };
         // If this fails, they are told once more after a restart.
         if let Err(error) = replicas.parts.store.record(group, Some(record.clone())).await {
             tracing::warn!(group, %error, "could not record which nodes know that the group was destroyed");
         }
-        replicas.lock().destroyed.insert(group, record);
+        replicas.advance(group, |life| match life {
+            Some(Life::Ended { data, .. }) => Some(Life::Ended { record: Box::new(record), data }),
+            other => other,
+        });
     }
 }

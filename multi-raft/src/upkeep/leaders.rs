@@ -52,8 +52,8 @@ type Misplaced<C> = (u64, Raft<C>, <C as RaftTypeConfig>::NodeId);
 fn find_misplaced<C: RaftTypeConfig>(replicas: &Replicas<C>) -> Vec<Misplaced<C>> {
     let undialled = (replicas.parts.undialled)();
     let groups = replicas.lock();
-    let found = groups.running.iter().filter_map(|(group, running)| {
-        let metrics = running.raft.metrics();
+    let found = groups.all_running().filter_map(|running| {
+        let (group, metrics) = (&running.group, running.raft.metrics());
         let metrics = metrics.borrow();
         let membership = &metrics.membership.membership;
         let ([voters], true) = (membership.voters(), metrics.current_leader == Some(metrics.id)) else {

@@ -94,8 +94,7 @@ async fn repeat_leave_requests<C: RaftTypeConfig>(replicas: &Replicas<C>) {
 
 /// Removes the replicas that wait for a snapshot in vain, because they are no members any more.
 async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
-    let mut restoring: Vec<_> =
-        replicas.lock().restoring.iter().map(|(group, record)| (*group, record.clone())).collect();
+    let mut restoring = replicas.lock().all_restoring();
     restoring.retain(|(_, record)| record.group_id.is_some());
     for_each(restoring, |(group, record)| async move {
         let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
@@ -108,7 +107,7 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
             Some(GroupReply::NoMember) => {
                 let owned = replicas.clone();
                 let work = async move {
-                    if owned.lock().restoring.get(&group) != Some(&record) {
+                    if owned.lock().restoring(group) != Some(&record) {
                         return Ok(());
                     }
                     // Like a running replica that has lost its vote, it may be the last copy.

@@ -26,9 +26,10 @@ pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while let Some(round) = UpkeepRound::next(&weak, &env).await {
             let replicas = &round.replicas;
-            let groups: Vec<u64> = replicas.lock().restoring.keys().copied().collect();
+            let groups = replicas.lock().all_restoring();
             // After a shutdown there is no next round.
-            let _ = replicas.changes.until_stopped(for_each(groups, |group| restore(replicas, group))).await;
+            let _ =
+                replicas.changes.until_stopped(for_each(groups, |(group, _)| restore(replicas, group))).await;
             drop(round);
             env.sleep(backoff.next_pause()).await;
         }
@@ -38,7 +39,7 @@ pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
 /// Tries once more to start the replica, unless its group was destroyed meanwhile.
 async fn restore<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64) {
     let Ok(change) = replicas.changes.begin(group) else { return };
-    let Some(record) = replicas.lock().restoring.get(&group).cloned() else { return };
+    let Some(record) = replicas.lock().restoring(group).cloned() else { return };
     // An error is logged, and stays in the list of groups.
     let Ok(running) = replicas.run(group, record).await else { return };
     drop(change);

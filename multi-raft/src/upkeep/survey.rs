@@ -97,7 +97,7 @@ impl<C: RaftTypeConfig> SurveyCache<C> {
         self.at(revision).unwrap_or_else(|| {
             let (neighbours, led, arriving, removed, leaderless) = Default::default();
             let mut survey = Survey { revision, neighbours, led, arriving, removed, leaderless };
-            for running in groups.running.values() {
+            for running in groups.all_running() {
                 running.end_arrival(&replicas.arrived);
                 survey.add(running);
             }
@@ -112,7 +112,7 @@ impl<C: RaftTypeConfig> SurveyCache<C> {
         let survey = self.at(replicas.revision(&groups));
         named.retain(|group| match &survey {
             Some(survey) => survey.led.binary_search_by_key(group, |(led, _)| *led).is_err(),
-            None => groups.running.get(group).is_none_or(|running| !running.leads()),
+            None => groups.running(*group).is_none_or(|running| !running.leads()),
         });
         named
     }

@@ -206,3 +206,36 @@ async fn a_replica_that_is_removed_while_it_joins_writes_no_record_afterwards() 
     pass(10).await;
     assert!(cluster.stage(2).is_none_or(|stage| !stage.has_replica()), "{:?}", cluster.stage(2));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_is_listed_until_its_data_is_gone() {
+    for is_discarded in [false, true] {
+        let mut cluster = Cluster::default();
+        let nodes = cluster.start_three().await;
+        let [first, ..] = seven(&nodes).await;
+        write(&first, 5).await;
+        let removing = async {
+            if is_discarded {
+                nodes[2]
+                    .discard(7, async |_, _| {
+                        pass(1).await;
+                        Ok(())
+                    })
+                    .await
+                    .unwrap();
+            } else {
+                first.change_membership(MembershipChange::RemoveNodes(btreeset! { 3 })).await.unwrap();
+            }
+        };
+        let watching = async {
+            while cluster.has_log(3) {
+                assert!(nodes[2].groups().contains_key(&7), "discarded: {is_discarded}");
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), async { tokio::join!(removing, watching) })
+            .await
+            .unwrap();
+        assert!(nodes[2].groups().is_empty());
+    }
+}

@@ -19,6 +19,8 @@ use crate::parts::NodeTypeConfig;
 /// A [`GroupStatus`].
 pub(crate) enum AnyGroupStatus {
     Running(AnyGroupReplica),
+    Changing,
+    Halted { replica: HaltedReplica<LogId<u64>>, reason: String },
     Failed { reason: String },
     Destroyed,
 }
@@ -59,7 +61,6 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
     async fn drop_if_removed(&self, group: u64);
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
-    fn halted(&self, group: u64) -> Option<HaltedReplica<LogId<u64>>>;
     async fn refound(
         &self,
         group: u64,
@@ -79,12 +80,16 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
     }
 
     fn groups(&self) -> Vec<(u64, AnyGroupStatus)> {
-        let erased = |status| match status {
+        let erased = |group, status| match status {
             GroupStatus::Running(replica) => AnyGroupStatus::Running(AnyGroupReplica::of::<C>(replica)),
-            GroupStatus::Failed { reason } => AnyGroupStatus::Failed { reason },
-            _ => AnyGroupStatus::Destroyed,
+            GroupStatus::Failed { reason } => match self.halted(group) {
+                Some(replica) => AnyGroupStatus::Halted { replica, reason },
+                None => AnyGroupStatus::Failed { reason },
+            },
+            GroupStatus::Destroyed => AnyGroupStatus::Destroyed,
+            _ => AnyGroupStatus::Changing,
         };
-        MultiRaft::groups(self).into_iter().map(|(group, status)| (group, erased(status))).collect()
+        MultiRaft::groups(self).into_iter().map(|(group, status)| (group, erased(group, status))).collect()
     }
 
     fn revision(&self) -> u64 {
@@ -119,10 +124,6 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
 
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {
         MultiRaft::halt(self, group, id).await
-    }
-
-    fn halted(&self, group: u64) -> Option<HaltedReplica<LogId<u64>>> {
-        MultiRaft::halted(self, group)
     }
 
     async fn refound(

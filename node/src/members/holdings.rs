@@ -10,6 +10,7 @@ use super::misfit::Unfit;
 use crate::erased::groups::AnyGroupStatus;
 use crate::host::replica::Replica;
 use crate::observe::group_info::{self, GroupInfo};
+use crate::observe::role::ReplicaRole;
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
 
@@ -70,19 +71,25 @@ impl HeldReplica {
             held.voter_sets = membership.voters().to_vec();
             held.last_log = metrics.last_log;
             held.unfit = Unfit::of(&metrics);
+        } else if let AnyGroupStatus::Halted { replica, .. } = &status {
+            (held.group_id, held.store_id) = (Some(replica.group_id), Some(replica.store_id));
+            held.last_log = replica.last_log_id;
         }
         Self { info: group_info::info(group, status), ..held }
     }
 
+    pub(crate) fn role(&self) -> ReplicaRole {
+        ReplicaRole::named(&self.info.role)
+    }
+
     /// Whether it runs as a member of its group.
     pub(crate) fn takes_part(&self) -> bool {
-        let roles = ["leader", "follower", "candidate", "pre-candidate", "learner"];
-        self.unfit.is_none() && roles.contains(&self.info.role.as_str())
+        self.unfit.is_none() && self.role().is_member()
     }
 
     /// Whether it may have data of its group.
     pub(crate) fn has_data(&self) -> bool {
-        !["joining", "excluded", "removed", "destroyed"].contains(&self.info.role.as_str())
+        self.role().may_have_data()
     }
 }
 
@@ -98,8 +105,9 @@ impl Holdings {
 
     async fn of_an_earlier_release(forwarder: &Forwarder, address: &str) -> Option<Self> {
         let Found::Node(status) = forwarder.whois(address).await else { return None };
+        let role = ReplicaRole::named(&status.role);
         let groups: Vec<GroupInfo> = match forwarder.ask(address, GROUPS_PATH).await {
-            _ if status.role == "starting" => return None,
+            _ if role == ReplicaRole::Starting => return None,
             Found::Node(groups) => *groups,
             // Release 0.1.0 has no groups.
             Found::Other => Vec::new(),
@@ -110,7 +118,7 @@ impl Holdings {
             id: status.id,
             cluster_id: status.cluster_id.as_deref().and_then(number).map(ClusterId),
             store_id: StoreId(number(&status.store_id)?),
-            stopped: status.role == "stopped",
+            stopped: role == ReplicaRole::Stopped,
             groups: groups.into_iter().map(|info| HeldReplica { info, ..HeldReplica::default() }).collect(),
             of_an_earlier_release: true,
             ..Self::default()
@@ -119,7 +127,8 @@ impl Holdings {
 
     /// Whether the node runs, and so does each of its replicas, and none is a misfit.
     pub(crate) fn is_whole(&self) -> bool {
-        let has_failed = |held: &HeldReplica| ["failed", "stopped"].contains(&held.info.role.as_str());
+        let has_failed =
+            |held: &HeldReplica| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped);
         !self.stopped && self.misfits().next().is_none() && !self.groups.iter().any(has_failed)
     }
 
@@ -142,22 +151,7 @@ impl Replica {
         let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
         let held = |(group, status)| {
             let plan_size = self.host.planning.as_ref().and_then(|planning| planning.size_known_by(group));
-            let held =
-                HeldReplica { is_planned: is_planned(group), plan_size, ..HeldReplica::of(group, status) };
-            match self
-                .host
-                .groups()
-                .filter(|_| held.store_id.is_none())
-                .and_then(|groups| groups.halted(group))
-            {
-                Some(it) => HeldReplica {
-                    group_id: Some(it.group_id),
-                    store_id: Some(it.store_id),
-                    last_log: it.last_log_id,
-                    ..held
-                },
-                None => held,
-            }
+            HeldReplica { is_planned: is_planned(group), plan_size, ..HeldReplica::of(group, status) }
         };
         let groups = groups.map(held).collect();
         let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());

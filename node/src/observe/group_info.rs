@@ -7,7 +7,7 @@ use crate::erased::groups::{AnyGroupReplica, AnyGroupStatus};
 use crate::host::replica::Replica;
 use crate::members::misfit;
 use crate::observe::reasons::waits_for_state;
-use crate::observe::status::role_of;
+use crate::observe::role::ReplicaRole;
 
 /// The status of a node's replica of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,8 @@ pub struct GroupInfo {
     /// The number of the group.
     pub group: u64,
     /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or
-    /// has stopped by itself, and `destroyed` if the group has ended.
+    /// has stopped by itself, `changing` while the node starts, halts or removes it, and `destroyed` if the group
+    /// has ended.
     pub role: String,
     /// The term of the replica's current vote.
     pub term: u64,
@@ -40,33 +41,36 @@ impl Replica {
 }
 
 pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
-    let of_role = |role: &str, waiting_for: String| GroupInfo {
+    let of_role = |role: ReplicaRole, waiting_for: String| GroupInfo {
         group,
-        role: role.to_owned(),
+        role: role.name().to_owned(),
         waiting_for,
         ..GroupInfo::default()
     };
     let replica = match status {
         AnyGroupStatus::Running(replica) => replica,
-        AnyGroupStatus::Failed { reason } => return of_role("failed", reason),
-        AnyGroupStatus::Destroyed => return of_role("destroyed", String::new()),
+        AnyGroupStatus::Changing => return of_role(ReplicaRole::Changing, String::new()),
+        AnyGroupStatus::Failed { reason } | AnyGroupStatus::Halted { reason, .. } => {
+            return of_role(ReplicaRole::Failed, reason);
+        }
+        AnyGroupStatus::Destroyed => return of_role(ReplicaRole::Destroyed, String::new()),
     };
     let AnyGroupReplica { raft, standing, waiting, failure, .. } = replica;
     let standing = standing.borrow().clone();
     match standing {
         _ if failure.is_some() => {}
-        Standing::Arriving => return of_role("joining", waiting.borrow().clone()),
-        Standing::Excluded(reason) => return of_role("excluded", reason),
+        Standing::Arriving => return of_role(ReplicaRole::Joining, waiting.borrow().clone()),
+        Standing::Excluded(reason) => return of_role(ReplicaRole::Excluded, reason),
         Standing::Member => {}
     }
     let metrics = raft.metrics();
     let membership = &metrics.membership.membership;
     let voters = membership.voter_ids();
     let (role, waiting_for) = match failure {
-        Some(cause) => ("failed", cause.to_string()),
+        Some(cause) => (ReplicaRole::Failed, cause.to_string()),
         None => {
             let awaited = misfit::advice(&metrics, Some(group)).or_else(|| waits_for_state(&*raft));
-            (role_of(&metrics), awaited.unwrap_or_default())
+            (ReplicaRole::of(&metrics), awaited.unwrap_or_default())
         }
     };
     GroupInfo {

@@ -8,6 +8,7 @@ pub(crate) mod metrics;
 mod readiness;
 mod reasons;
 pub(crate) mod report;
+pub(crate) mod role;
 pub(crate) mod status;
 pub(crate) mod verdicts;
 

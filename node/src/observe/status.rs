@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, join_all};
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_core::ServerState;
 use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
@@ -160,19 +159,6 @@ fn role(metrics: &Metrics, standing: &Standing, waiting: &Waiting) -> &'static s
             Waiting::Forming(..) => "forming",
             Waiting::Joining(_) => "joining",
         },
-        Standing::Member => role_of(metrics),
-    }
-}
-
-/// The role of a member.
-pub(crate) fn role_of(metrics: &Metrics) -> &'static str {
-    match metrics.state {
-        _ if metrics.fatal.is_some() => "stopped",
-        _ if metrics.removed => "removed",
-        ServerState::Learner => "learner",
-        ServerState::Follower => "follower",
-        ServerState::PreCandidate => "pre-candidate",
-        ServerState::Candidate => "candidate",
-        ServerState::Leader => "leader",
+        Standing::Member => super::role::ReplicaRole::of(metrics).name(),
     }
 }

@@ -1,7 +1,7 @@
 //! The keeper: makes this node have the replicas that the plan gives it, and the groups that it leads the members
 //! that the plan names.
 //!
-//! It looks at the groups only when one of them or the plan has changed, or a step is still open.
+//! It is the only task of the plan that creates, halts or removes replicas. It looks at the groups only when one of them or the plan has changed, or a step is still open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::PlanEdit;
+use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ClusterId, StoreId, Timestamp};
 
 use super::Planning;
@@ -38,6 +39,19 @@ const REACHED_WITHIN: Duration = Duration::from_secs(10);
 const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(node: &Replica, planning: &Planning) {
+    loop {
+        // A node that gets no plan any more waits in a round for nothing. Giving a round up is as safe as a crash.
+        let replaced = tokio::select! {
+            biased;
+            replaced = planning.heard.next() => replaced,
+            () = follow_plan(node, planning).boxed() => return,
+        };
+        let Some(groups) = node.host.groups() else { return };
+        recovery::replaced::halt_all(&*groups, &planning.heard, replaced).await;
+    }
+}
+
+async fn follow_plan(node: &Replica, planning: &Planning) {
     planning.until_begun(node).await;
     let mut keeper =
         Keeper { node, planning, pace: Pace::default(), waiting_since: BTreeMap::new(), last_group: 0 };
@@ -67,6 +81,8 @@ enum Local {
     /// It has failed, or takes no part. An operator must look at it.
     Useless,
     Halted(Halted),
+    /// It is being started, stopped or removed, and may have data.
+    Changing,
     /// It is about to be deleted.
     Removed,
 }
@@ -154,10 +170,16 @@ impl Keeper<'_> {
     fn look(&mut self, groups: &dyn AnyGroups) -> Locals {
         let (now, before) = (self.node.host.env.now(), std::mem::take(&mut self.waiting_since));
         let mut local = |group: u64, status| {
-            let AnyGroupStatus::Running(replica) = status else {
-                return groups.halted(group).map_or(Local::Useless, |halted| Local::Halted(halted.into()));
+            let replica = match status {
+                AnyGroupStatus::Running(replica) => replica,
+                AnyGroupStatus::Changing => return Local::Changing,
+                AnyGroupStatus::Halted { replica, .. } => return Local::Halted(replica.into()),
+                AnyGroupStatus::Failed { .. } | AnyGroupStatus::Destroyed => return Local::Useless,
             };
             let metrics = replica.raft.metrics();
+            if metrics.fatal == Some(Fatal::Stopped) {
+                return Local::Changing;
+            }
             if metrics.is_broken() {
                 return Local::Useless;
             }
@@ -208,6 +230,7 @@ impl Keeper<'_> {
                 Some(Local::Runs(held, _)) => steps::with_replica(view, &row, me, held),
                 Some(Local::Useless) => steps::with_useless_replica(view, &row, me),
                 Some(Local::Halted(halted)) => recovery::steps::of_halted(view, &row, me, halted),
+                Some(Local::Changing) => Some(Step::Wait),
                 Some(Local::Removed) => None,
             };
             let Some(step) = step else { continue };
@@ -226,7 +249,7 @@ impl Keeper<'_> {
     fn own_row(&self, view: &View, me: Me, locals: &Locals) -> Option<NodeRow> {
         let has_nothing = || {
             !view.members.membership.is_voter(&me.id)
-                && locals.values().all(|local| !matches!(local, Local::Runs(..)))
+                && locals.values().all(|local| !matches!(local, Local::Runs(..) | Local::Changing))
                 && view.groups_on(me.id).next().is_none()
         };
         let state = match view.state_of(me.id) {

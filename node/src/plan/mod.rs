@@ -139,6 +139,7 @@ pub(crate) struct Planning {
     /// Why this node has not begun the plan, as the leader or at the program's call.
     obstacle: Mutex<Option<String>>,
     replaced: Mutex<recovery::replaced::LastAnswer>,
+    heard: recovery::replaced::Heard,
 }
 
 impl Planning {
@@ -148,6 +149,7 @@ impl Planning {
             settings,
             obstacle: Mutex::default(),
             replaced: Mutex::default(),
+            heard: Default::default(),
         })
     }
 }
@@ -163,7 +165,11 @@ impl Replica {
                     planning.tables.until_filled(0).await;
                 }
                 let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
-                futures::join!(driver.boxed(), keeper.boxed(), recovery::replaced::watch(&node).boxed())
+                futures::join!(
+                    driver.boxed(),
+                    keeper.boxed(),
+                    recovery::replaced::watch(&node, &planning).boxed()
+                )
             };
             tokio::select! {
                 biased;

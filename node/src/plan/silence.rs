@@ -13,6 +13,7 @@ use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::members::sets::is_quorum;
+use crate::observe::role::ReplicaRole;
 use crate::order::message::{Address, Order};
 use crate::order::whois::{self, Found};
 
@@ -149,5 +150,6 @@ pub(crate) async fn hears(raft: &dyn AnyRaft, host: &Host, store: Store<u64>) ->
     let Some(member) = members.membership.nodes().get(&store.node_id) else { return false };
     let found = host.env.timeout(whois::WITHIN, host.forwarder.whois(&member.node.addr)).await;
     matches!(found, Ok(Found::Node(status))
-        if status.id == store.node_id && status.store_id == store.store_id.to_string() && status.role != "stopped")
+        if status.id == store.node_id && status.store_id == store.store_id.to_string()
+            && ReplicaRole::named(&status.role) != ReplicaRole::Stopped)
 }

@@ -16,6 +16,7 @@ use openraft_engine::{ClusterId, LogId, StoreId};
 use super::holdings::{HeldReplica, Holdings};
 use super::sets::is_quorum;
 use crate::host::replica::Replica;
+use crate::observe::role::ReplicaRole;
 
 /// How long a member may take to answer, unless the caller has less time.
 pub(crate) const CENSUS_WITHIN: Duration = Duration::from_secs(2);
@@ -60,7 +61,7 @@ impl<'a> FoundGroup<'a> {
     pub(crate) fn newest(&self, fits: impl Fn(u64, &HeldReplica) -> bool) -> Option<&'a HeldReplica> {
         let fitting = self.replicas.iter().filter(|(id, held)| fits(**id, held)).map(|(_, held)| *held);
         fitting.max_by_key(|held| {
-            (held.takes_part(), held.info.applied_index, held.info.term, held.info.role == "leader")
+            (held.takes_part(), held.info.applied_index, held.info.term, held.role() == ReplicaRole::Leader)
         })
     }
 
@@ -105,7 +106,7 @@ impl<'a> FoundGroup<'a> {
     /// its majority, so without one it does not count.
     pub(crate) fn leader(&self) -> Option<u64> {
         let leaders =
-            self.replicas.iter().filter(|(_, held)| held.takes_part() && held.info.role == "leader");
+            self.replicas.iter().filter(|(_, held)| held.takes_part() && held.role() == ReplicaRole::Leader);
         let (id, _) = leaders.max_by_key(|(_, held)| held.info.term)?;
         self.has_majority(|_| true).then_some(*id)
     }
@@ -127,7 +128,7 @@ impl Census {
         }
         let mut groups = Vec::new();
         for (number, all) in by_number {
-            let destroyed = all.values().any(|held| held.info.role == "destroyed");
+            let destroyed = all.values().any(|held| held.role() == ReplicaRole::Destroyed);
             if destroyed && !all.values().any(|held| held.takes_part()) {
                 continue;
             }

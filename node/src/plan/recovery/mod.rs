@@ -2,7 +2,7 @@
 //!
 //! `findings` judges an operator's `order`, which is then noted in the group's row. The keepers do the rest, by `steps`: all
 //! survivors halt their replicas, the best one founds the group again under a new id, and the others move their files
-//! aside. `replaced` stops the replicas on nodes that no longer get the plan.
+//! aside. `replaced` tells the keepers of nodes that no longer get the plan what to halt.
 
 mod findings;
 pub(crate) mod order;

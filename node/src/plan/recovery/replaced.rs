@@ -1,6 +1,7 @@
-//! Stops the replicas whose ids a recovery has replaced, on a node that gets no plan any more. The lost members of a
+//! Tells the keeper which ids a recovery has replaced, on a node that gets no plan any more. The lost members of a
 //! group may be a majority of it. If they came back, they would serve another history.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,10 +9,14 @@ use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::PlanTable;
 use openraft_engine::{Backoff, ClusterId};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
+use crate::erased::groups::AnyGroups;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::order::whois::Found;
+use crate::plan::Planning;
 
 /// Where a node tells the ids that its plan has replaced.
 pub(crate) const REPLACED_PATH: &str = "/node/v1/replaced";
@@ -28,6 +33,29 @@ type Replaced = Vec<(u64, ClusterId)>;
 /// The last answer of a node, and the table from which it was read.
 #[derive(Default)]
 pub(in crate::plan) struct LastAnswer(PlanTable, Arc<Replaced>);
+
+/// The replicas of this node that other members have called replaced, until the keeper has tried to halt them.
+#[derive(Default)]
+pub(in crate::plan) struct Heard {
+    ids: Mutex<BTreeSet<(u64, ClusterId)>>,
+    added: Notify,
+}
+
+impl Heard {
+    fn add(&self, ids: Replaced) {
+        if !ids.is_empty() {
+            self.ids.lock().extend(ids);
+            self.added.notify_one();
+        }
+    }
+
+    pub(in crate::plan) async fn next(&self) -> Replaced {
+        while self.ids.lock().is_empty() {
+            self.added.notified().await;
+        }
+        self.ids.lock().iter().copied().collect()
+    }
+}
 
 impl Replica {
     pub(crate) fn replaced_ids(&self) -> Arc<Replaced> {
@@ -54,7 +82,7 @@ fn may_get_no_plan(metrics: &Metrics) -> bool {
 }
 
 /// Asks the other members at the start of this node, and then whenever it may get no plan. Ends with the replica.
-pub(in crate::plan) async fn watch(node: &Replica) {
+pub(in crate::plan) async fn watch(node: &Replica, planning: &Planning) {
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     for round in 0.. {
         let metrics = node.raft.metrics();
@@ -65,7 +93,13 @@ pub(in crate::plan) async fn watch(node: &Replica) {
             others = vec![others[round % others.len()]];
         }
         if node.host.running_groups().next().is_some() {
-            join_all(others.into_iter().map(|address| ask(node, address).boxed()).collect::<Vec<_>>()).await;
+            join_all(
+                others
+                    .into_iter()
+                    .map(|address| ask(node, &planning.heard, address).boxed())
+                    .collect::<Vec<_>>(),
+            )
+            .await;
         }
         node.host.env.sleep(backoff.next_pause()).await;
         if !may_get_no_plan(&node.raft.metrics()) {
@@ -78,16 +112,22 @@ pub(in crate::plan) async fn watch(node: &Replica) {
 }
 
 /// A node tells only what it has applied, and the ids are random. So its word is enough.
-async fn ask(node: &Replica, address: &str) {
+async fn ask(node: &Replica, heard: &Heard, address: &str) {
     let Found::Node(replaced) = node.host.forwarder.ask::<Replaced>(address, REPLACED_PATH).await else {
         return;
     };
     let Some(groups) = node.host.groups() else { return };
     let runs =
         |(group, id): &(u64, ClusterId)| groups.replica(*group).is_some_and(|it| it.named_group == Some(*id));
-    let halts: Vec<_> = replaced.into_iter().filter(runs).map(|(group, id)| groups.halt(group, id)).collect();
+    heard.add(replaced.into_iter().filter(runs).collect());
+}
+
+/// What is not halted now is heard of again, after the keeper has had time for its other work.
+pub(in crate::plan) async fn halt_all(groups: &dyn AnyGroups, heard: &Heard, replaced: Replaced) {
+    let halts: Vec<_> = replaced.into_iter().map(|(group, id)| groups.halt(group, id)).collect();
     let mut halts = stream::iter(halts).buffer_unordered(AT_ONCE);
     while let Some(halted) = halts.next().await {
         halted.unwrap_or_else(|error| tracing::debug!(%error, "a replaced replica is not halted yet"));
     }
+    heard.ids.lock().clear();
 }
