@@ -272,10 +272,12 @@ async fn a_group_that_was_shown_with_a_survivor_does_not_begin_empty_when_that_i
 async fn a_survivor_that_cannot_move_its_files_aside_keeps_the_group_from_no_other_node() {
     let (cluster, [_, second, lost, gone, other]) = one_group(4, true).await;
     lose(&cluster, other, [lost, gone]).await;
+    order(&cluster, other, 1, true, false).await;
+    // While it runs, it would fetch the state of the other survivor.
+    until(SECOND / 100, || role(&cluster, second, 1).as_deref() == Some("failed")).await;
     let (machine, journal) = (cluster.machine(second), crate::file("app-states/1/1/journal"));
     machine.disk().write_back();
     machine.disk().spoil_block(&journal, machine.disk().used_blocks(&journal)[0]);
-    order(&cluster, other, 1, true, false).await;
     until_recovered(&cluster, other, 1).await;
     sleep(30 * SECOND).await;
     let plan = cluster.look(other, |node| node.raft_node().plan()).unwrap().unwrap();
