@@ -5,15 +5,16 @@ use std::time::Duration;
 use clap::Args;
 use http::Method;
 use openraft_client::api::RECOVER_GROUPS_PATH;
-use openraft_node::{LostGroup, LostState};
+use openraft_node::{LogId, LostGroup, LostState};
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use crate::client::{Answered, CallError, Client};
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::{OutputOptions, say};
 use crate::status::fitted;
+use crate::wire::{ErrorBody, ErrorCode};
 
 pub(crate) const NAME: &str = "recover-groups";
 const ABOUT: &str = "Recover groups that have lost their majority for good";
@@ -23,7 +24,7 @@ const DETAILS: &str = "\
     Without --accept-loss, it says what would be lost, and changes nothing.";
 
 /// How many groups one request names.
-const IN_A_REQUEST: usize = 500;
+const IN_A_REQUEST: usize = 200;
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The command ends if no further group is recovered for this time.
@@ -55,7 +56,7 @@ pub(crate) fn command() -> clap::Command {
 pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), Failure> {
     let RecoverGroupsOptions { cluster, output, groups, accept_loss, empty } = options;
     let client = cluster.client()?;
-    let found = ask(&client, Method::GET, &groups, "").await?;
+    let found = look(&client, &groups).await?;
     for group in &found {
         output.show(group, fitted(describe(group)))?;
     }
@@ -77,16 +78,15 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
         matches!(state, LostState::Recoverable | LostState::UnderWay)
             || (empty && state == LostState::NothingLeft)
     };
-    let recoverable = numbers(&found, |state| state == LostState::Recoverable);
-    let (ordered, mut left) =
-        (numbers(&found, |state| goes_on(state) && state != LostState::Recoverable), found);
-    left.retain(|group| lost.contains(&group.group) && !goes_on(group.state));
+    let (ordered, mut left): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| goes_on(group.state));
+    left.retain(|group| lost.contains(&group.group));
+    let (recoverable, others): (Vec<_>, Vec<_>) =
+        ordered.into_iter().partition(|group| group.state == LostState::Recoverable);
     let mut under_way = Vec::new();
-    for (groups, empty) in
-        [(ordered, empty), (recoverable, false)].iter().filter(|(groups, _)| !groups.is_empty())
-    {
-        under_way
-            .extend(ask(&client, Method::POST, groups, &format!("&accept_loss=true&empty={empty}")).await?);
+    for (groups, empty) in [(others, empty), (recoverable, false)] {
+        for shown in groups.chunks(IN_A_REQUEST) {
+            under_way.extend(order(&client, shown, empty).await?);
+        }
     }
     left.extend(follow(&client, under_way).await?);
     let done = lost.len() - left.len();
@@ -122,7 +122,7 @@ async fn follow(client: &Client, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
             )));
         }
         sleep(PAUSE).await;
-        let asked = ask(client, Method::GET, &numbers(&groups, |_| true), "").await;
+        let asked = look(client, &numbers(&groups, |_| true)).await;
         groups = asked.map_err(|failure| {
             Failure::OutcomeUnknown(format!(
                 "the recovery has begun, and its progress is not known: {failure}"
@@ -132,22 +132,43 @@ async fn follow(client: &Client, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
 }
 
 /// Without `groups`, this asks for all that have no majority.
-async fn ask(
-    client: &Client,
-    method: Method,
-    groups: &[u64],
-    flags: &str,
-) -> Result<Vec<LostGroup>, Failure> {
-    let list = |some: &[u64]| some.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
-    let queries = groups.chunks(IN_A_REQUEST).map(|some| format!("?groups={}{flags}", list(some)));
+async fn look(client: &Client, groups: &[u64]) -> Result<Vec<LostGroup>, Failure> {
+    let queries = groups.chunks(IN_A_REQUEST).map(|some| format!("?groups={}", list(some)));
     let mut found = Vec::new();
     for query in queries.chain(groups.is_empty().then(String::new)) {
-        let answered =
-            client.call_anyone(&Call::new(method.clone(), format!("{RECOVER_GROUPS_PATH}{query}"))).await;
-        let answered = answered.map_err(|error| error.of_an_earlier_release("recover groups"))?;
-        found.extend(answered.json::<Vec<LostGroup>>("the node has answered")?);
+        found.extend(read(ask(client, Method::GET, &query).await)?);
     }
     Ok(found)
+}
+
+/// Orders the recovery of groups, unless less is left of one than was `shown`.
+async fn order(client: &Client, shown: &[LostGroup], empty: bool) -> Result<Vec<LostGroup>, Failure> {
+    let query = format!("?groups={}&accept_loss=true&empty={empty}", list(&numbers(shown, |_| true)));
+    let at_least = |lost: &LostGroup| {
+        let LogId { leader_id, index } = lost.survivors.values().max()?;
+        Some(format!("%5B{}%5D", list(&[lost.group, leader_id.term, leader_id.node_id, *index])))
+    };
+    let at_least: Vec<String> = shown.iter().filter_map(at_least).collect();
+    read(match ask(client, Method::POST, &format!("{query}&at_least=%5B{}%5D", at_least.join(","))).await {
+        // Release 0.3.0 does not know that parameter.
+        Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {
+            ask(client, Method::POST, &query).await
+        }
+        answered => answered,
+    })
+}
+
+async fn ask(client: &Client, method: Method, query: &str) -> Result<Answered, CallError> {
+    client.call_anyone(&Call::new(method, format!("{RECOVER_GROUPS_PATH}{query}"))).await
+}
+
+fn read(answered: Result<Answered, CallError>) -> Result<Vec<LostGroup>, Failure> {
+    let answered = answered.map_err(|error| error.of_an_earlier_release("recover groups"))?;
+    answered.json("the node has answered")
+}
+
+fn list(numbers: &[u64]) -> String {
+    numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
 fn numbers(groups: &[LostGroup], fits: impl Fn(LostState) -> bool) -> Vec<u64> {

@@ -100,7 +100,8 @@
 //!   - `founding`: a new group, if no other node has it. `joining`: a new replica. `creation`: both, from a
 //!     list of nodes.
 //!   - `leaving`: gives up a replica with the leader's consent. `discarding`: without it.
-//!   - `assigned`: replicas whose ids a plan has recorded before. `halting`: the steps in the recovery of a group.
+//!   - `assigned`: replicas whose ids a plan has recorded before.
+//!   - `checking`: how much of a replica can be read. `halting`: the steps in the recovery of a group.
 //! - `upkeep`: what the node does by itself.
 //!   - `round`: one pass of a task. `survey`: which groups need which upkeep.
 //!   - `removed`: deletes replicas that were removed. `lost_groups`: finds those that were not told.
@@ -125,6 +126,7 @@ mod table;
 mod upkeep;
 
 pub use error::{GroupError, MultiError};
+pub use lifecycle::checking::ReplicaCheck;
 pub use lifecycle::halting::HaltedReplica;
 pub use multi::MultiRaft;
 pub use openraft_core::{Config, Raft, SharedBudget};

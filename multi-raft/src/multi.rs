@@ -13,8 +13,9 @@ use openraft_engine::{ClusterId, StoreId};
 use crate::concurrent::for_each;
 use crate::error::{GroupError, MultiError};
 use crate::handler::GroupRequestHandler;
+use crate::lifecycle::checking::ReplicaCheck;
 use crate::lifecycle::founding::Founder;
-use crate::lifecycle::halting::{self, HaltedReplica};
+use crate::lifecycle::halting::{self, Halted, HaltedReplica};
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
 use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
@@ -259,13 +260,27 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         }
     }
 
-    /// Stops this node's replica of the group with the id `group_id` **for good**, also over restarts, and reads its
-    /// log and its snapshot. It is listed as failed from then on. [`refound`](Self::refound) or [`discard`](Self::discard) it.
+    /// Reads the log, the snapshot and the state on disk of this node's replica, and says how much of it a recovery can
+    /// keep. The replica may run or be halted. One that runs repairs the damage that this finds, as after any read: from
+    /// other members, or with a snapshot of its state. This waits up to ten seconds for that.
+    ///
+    /// # Errors
+    /// [`GroupError::NoReplica`] if no replica runs or is halted. For the others, see [`GroupError`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, a repair goes on.
+    pub async fn check(&self, group: u64) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
+        halting::check(&self.inner, group).await
+    }
+
+    /// [Checks](Self::check) this node's replica of the group with the id `group_id`, and then stops it **for good**, also
+    /// over restarts. It is listed as failed from then on. [`refound`](Self::refound) or [`discard`](Self::discard) it.
     /// This is the first step in the recovery of a group, and may be repeated.
     ///
     /// # Errors
-    /// [`GroupError::NoReplica`] if no such replica runs or is halted. [`GroupError::Failed`] if the stop is not
-    /// durable, or the data cannot be read.
+    /// [`GroupError::NoReplica`] if no such replica runs or is halted. [`GroupError::Timeout`] if it goes on running,
+    /// because a stop would [lose entries](ReplicaCheck::is_unsaved). [`GroupError::Failed`] if the stop is not durable,
+    /// or the data cannot be read: [`halted`](Self::halted) then says how much of it can.
     ///
     /// # Cancellation
     /// If the future is dropped, the replica is halted anyway.
@@ -275,11 +290,12 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     /// This node's replica of a group, if it is halted.
     pub fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
-        self.inner.lock().halted(group)
+        self.inner.lock().halted(group).map(Halted::shown)
     }
 
     /// Makes the halted replica of the group with the id `old` the only member of a new group with the same number.
-    /// Its whole log counts as committed. **What only other replicas have is lost.** Draw both new ids at random,
+    /// Its whole log counts as committed. **What only other replicas have is lost**, and so is all that follows the
+    /// [last entry](HaltedReplica::last_log_id) that could be read. Draw both new ids at random,
     /// and record them elsewhere first: after a crash, repeat the call with the same ones.
     ///
     /// # Errors

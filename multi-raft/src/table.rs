@@ -8,7 +8,7 @@ use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig};
 use openraft_engine::ClusterId;
 
 use crate::error::GroupError;
-use crate::lifecycle::halting::HaltedReplica;
+use crate::lifecycle::halting::Halted;
 use crate::parts::OWN_GROUP;
 use crate::running::replica::{LeftReplica, Running};
 use crate::running::status::{GroupReplica, GroupStatus};
@@ -30,7 +30,7 @@ pub(crate) enum Life<C: RaftTypeConfig> {
     },
     /// It was stopped for a recovery.
     Halted {
-        replica: Box<HaltedReplica<LogIdOf<C>>>,
+        replica: Box<Halted<LogIdOf<C>>>,
         reason: String,
     },
     /// It could not be started or removed.
@@ -55,7 +55,11 @@ pub(crate) enum Remains {
 
 impl<C: RaftTypeConfig> Life<C> {
     pub(crate) fn halted(record: &GroupRecord<C::Node>) -> Self {
-        let replica = Box::new(HaltedReplica::unread(record.group_id.unwrap_or_default(), record.store_id));
+        let replica = Box::new(Halted {
+            group_id: record.group_id.unwrap_or_default(),
+            store_id: record.store_id,
+            check: None,
+        });
         let reason = "it was stopped for the recovery of its group, and keeps its files".to_owned();
         Self::Halted { replica, reason }
     }
@@ -133,8 +137,8 @@ impl<C: RaftTypeConfig> GroupTable<C> {
         self.life(group).and_then(Life::failure).is_some()
     }
 
-    pub(crate) fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
-        if let Life::Halted { replica, .. } = self.life(group)? { Some(**replica) } else { None }
+    pub(crate) fn halted(&self, group: u64) -> Option<&Halted<LogIdOf<C>>> {
+        if let Life::Halted { replica, .. } = self.life(group)? { Some(replica) } else { None }
     }
 
     pub(crate) fn restoring(&self, group: u64) -> Option<&GroupRecord<C::Node>> {

@@ -4,14 +4,12 @@
 use std::sync::Arc;
 
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError, flushed, recovery};
-use openraft_engine::{ClusterId, LogIdOptionExt, Replica, StoreId};
+use openraft_engine::{ClusterId, Replica, StoreId};
 
 use crate::error::GroupError;
+use crate::lifecycle::checking::{ReplicaCheck, check_running, checkpoint, read_stored};
 use crate::lifecycle::replicas::Replicas;
 use crate::table::Life;
-
-/// How much is read at once, in bytes.
-const READ_BYTES: usize = 1 << 20;
 
 /// A replica that was [halted](crate::MultiRaft::halt).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +21,50 @@ pub struct HaltedReplica<L> {
     pub store_id: StoreId,
     /// Whether `halt` has read its log and its snapshot since the node has started.
     pub is_read: bool,
-    /// Then its last entry, which is durable.
+    /// Then the last entry up to which all can be read. It is durable.
     pub last_log_id: Option<L>,
+    /// And its last entry, whether that can be read or not.
+    pub reaches: Option<L>,
 }
 
-impl<L> HaltedReplica<L> {
-    pub(crate) fn unread(group_id: ClusterId, store_id: StoreId) -> Self {
-        Self { group_id, store_id, is_read: false, last_log_id: None }
+/// What the node knows of a halted replica.
+#[derive(Clone)]
+pub(crate) struct Halted<L> {
+    pub(crate) group_id: ClusterId,
+    pub(crate) store_id: StoreId,
+    /// `None` until it is read.
+    pub(crate) check: Option<ReplicaCheck<L>>,
+}
+
+impl<L: Copy> Halted<L> {
+    pub(crate) fn shown(&self) -> HaltedReplica<L> {
+        let (&Self { group_id, store_id, .. }, check) = (self, self.check.as_ref());
+        let (last_log_id, reaches) = check.map_or((None, None), |check| (check.last_log_id, check.reaches));
+        HaltedReplica { group_id, store_id, is_read: check.is_some(), last_log_id, reaches }
+    }
+}
+
+/// See [`MultiRaft::check`](crate::MultiRaft::check).
+pub(crate) async fn check<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    group: u64,
+) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
+    let (running, halted, is_changing) = {
+        let groups = replicas.lock();
+        let is_changing = matches!(groups.life(group), Some(Life::Changing { .. }));
+        (groups.running(group).cloned(), groups.halted(group).cloned(), is_changing)
+    };
+    match (running, halted) {
+        (Some(running), _) => check_running(replicas, &running).await,
+        (_, Some(Halted { check: Some(check), .. })) => Ok(check),
+        (_, Some(Halted { group_id, .. })) => {
+            let owned = replicas.clone();
+            replicas
+                .carry_out(group, Box::pin(async move { read_halted(&owned, group, group_id, None).await }))
+                .await
+        }
+        (None, None) if is_changing => Err(GroupError::Busy { group }),
+        (None, None) => Err(GroupError::NoReplica { group }),
     }
 }
 
@@ -41,9 +76,23 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
+        let mut lost_state = None;
         if let Some(running) =
             owned.running(group).filter(|running| running.identity.group_id() == Some(group_id))
         {
+            // A replica that has failed has nothing in memory any more.
+            if running.raft.metrics().borrow().fatal.is_none() {
+                let check = check_running(&owned, &running).await?;
+                if let Some(damage) = check.damage.filter(|_| check.is_unsaved) {
+                    let reason = format!(
+                        "only its state has what follows the damage, and it writes no snapshot: {damage}"
+                    );
+                    tracing::warn!(group, reason, "the replica is not stopped for the recovery of its group");
+                    return Err(GroupError::Timeout { group, reason });
+                }
+                checkpoint(&running.raft, &owned.parts.env).await;
+                lost_state = running.raft.state_loss();
+            }
             owned.stop(&running).await;
             let before = running.identity.record();
             drop(running);
@@ -63,19 +112,11 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                 "the replica has stopped for the recovery of its group, and keeps its files"
             );
         }
-        let halted = find(&owned, group, group_id)?;
-        match read_all(&owned, group).await {
-            Ok(last_log_id) => {
-                let replica = Box::new(HaltedReplica { is_read: true, last_log_id, ..halted });
-owned.advance(group, |life| match life {
-Some(Life::Halted { reason, .. }) => Some(Life::Halted { replica, reason }),
-other => other,
-});
-                Ok(())
-            }
-            Err(error) => Err(owned.note_failure(
+        match read_halted(&owned, group, group_id, lost_state).await?.damage {
+            None => Ok(()),
+            Some(damage) => Err(owned.note_failure(
                 group,
-                format!("it was stopped for a recovery, and cannot be read ({error}): `discard --force` leaves it out"),
+                format!("it was stopped for the recovery of its group, and is damaged: {damage}"),
             )),
         }
     };
@@ -86,39 +127,47 @@ fn find<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     group_id: ClusterId,
-) -> Result<HaltedReplica<LogIdOf<C>>, GroupError> {
-    let halted = replicas.lock().halted(group);
+) -> Result<Halted<LogIdOf<C>>, GroupError> {
+    let halted = replicas.lock().halted(group).cloned();
     halted.filter(|halted| halted.group_id == group_id).ok_or(GroupError::NoReplica { group })
 }
 
-/// Returns the last entry. A new group has no other member that could repair damage.
-async fn read_all<C: RaftTypeConfig>(
+/// Reads a halted replica, unless that was done since the node has started. `lost_state` says why its state on disk
+/// is of no use.
+async fn read_halted<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
-) -> Result<Option<LogIdOf<C>>, StorageError> {
-    let (log, snapshot) = (replicas.parts.store.log(group), replicas.parts.store.snapshots(group).current());
-    let (state, missing) = (log.log_state().await?, |what: &str| StorageError::message("reading it", what));
-    // Completions are positions, so this makes all earlier entries durable.
-    flushed(|io| log.save_vote(state.vote, io)).await?;
-    let covered = snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
-    if covered < state.purged {
-        return Err(missing("its snapshot is damaged or missing"));
+    group_id: ClusterId,
+    lost_state: Option<StorageError>,
+) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
+    let Halted { store_id, check, .. } = find(replicas, group, group_id)?;
+    if let Some(check) = check {
+        return Ok(check);
     }
-    let mut offset = 0;
-    while let Some(snapshot) = snapshot.as_ref().filter(|snapshot| offset < snapshot.source.len()) {
-        match snapshot.source.read_at(offset, READ_BYTES).await?.len() {
-            0 => return Err(missing("its snapshot ends early")),
-            length => offset += length as u64,
+    let (store, me) = (&replicas.parts.store, Replica { node_id: replicas.parts.node_id, store_id });
+    let (log, snapshots) = (store.log(group), store.snapshots(group));
+    let read = async {
+        let vote = log.log_state().await?.vote;
+        // Completions are positions, so this makes all earlier entries durable.
+        flushed(|io| log.save_vote(vote, io)).await?;
+        read_stored(&*log, &*snapshots, me).await
+    };
+    let mut check = read.await.map_err(|error| {
+        let reason = format!(
+            "it was stopped for a recovery, and cannot be read ({error}): `discard --force` leaves it out"
+        );
+        replicas.note_failure(group, reason)
+    })?;
+    if let Some(loss) = lost_state {
+        (check.last_log_id, check.damage) = (None, Some(loss.to_string()));
+    }
+    replicas.advance(group, |mut life| {
+        if let Some(Life::Halted { replica, .. }) = &mut life {
+            replica.check = Some(check.clone());
         }
-    }
-    let (reader, last) = (log.reader(), recovery::last_entry(&state, covered));
-    let mut next = covered.next_index();
-    while next < last.next_index() {
-        let entries = reader.read(next..last.next_index(), READ_BYTES as u64).await;
-        let entries = entries.map_err(|error| StorageError::new("reading its log", &error))?;
-        next = entries.end_index().ok_or_else(|| missing("its log ends early"))?;
-    }
-    Ok(last)
+        life
+    });
+    Ok(check)
 }
 
 /// See [`MultiRaft::refound`](crate::MultiRaft::refound).
@@ -131,9 +180,21 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
-        find(&owned, group, old)?;
+        let check = find(&owned, group, old)?.check;
         let (parts, failed) = (&owned.parts, |error: StorageError| GroupError::failed(group, error));
         let (log, me) = (parts.store.log(group), Replica { node_id: parts.node_id, store_id });
+        if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = check {
+            let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
+            tracing::warn!(group, %last, damage, "the log is cut off at its damage");
+            flushed(|io| log.truncate(last.index + 1, io)).await.map_err(failed)?;
+            // If a later step fails, the next attempt must not cut off what this one appends.
+            owned.advance(group, |mut life| {
+                if let Some(Life::Halted { replica, .. }) = &mut life {
+                    replica.check = None;
+                }
+                life
+            });
+        }
         let snapshot = parts.store.snapshots(group).current().map(|snapshot| snapshot.meta);
         recovery::leave_others(&*log, snapshot, me, parts.address.clone()).await.map_err(failed)?;
         drop(log);

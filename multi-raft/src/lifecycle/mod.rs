@@ -5,6 +5,7 @@
 
 pub(crate) mod assigned;
 pub(crate) mod changes;
+pub(crate) mod checking;
 pub(crate) mod creation;
 pub(crate) mod destroying;
 pub(crate) mod discarding;

@@ -220,10 +220,11 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
         let identity = Arc::new(GroupIdentity::new(group, parts.node_id, name, store, record));
         let core_parts = core_parts(parts, group, identity.replica())?;
+        let log = Arc::downgrade(&core_parts.log);
         let started = Raft::try_start_group(core_parts, &parts.budget, &self.sleepers).await;
         *lacks_snapshot = matches!(started, Err(StartError::NoSnapshotYet { .. }));
         let raft = started.map_err(|error| GroupError::failed(group, error))?;
-        finish_start(parts, group, raft, identity, start, &self.arrived).await
+        finish_start(parts, group, raft, log, identity, start, &self.arrived).await
     }
 
     /// Creates a replica with an empty log. With the stage `Led`, it is the first member of a new group.

@@ -1,10 +1,12 @@
 //! `Running`: a replica that was started. `LeftReplica`: what is remembered of it after it has left its
 //! group.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 
-use openraft_adapters::{GroupReply, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, StoredMembershipOf};
+use openraft_adapters::{
+    GroupReply, GroupStage, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, StoredMembershipOf,
+};
 use openraft_core::join::Admission;
 use openraft_core::{ChangeMembershipError, Raft, ReadIndexError, ReadPolicy};
 use openraft_engine::{
@@ -20,6 +22,8 @@ use crate::running::join_requests::JoinAttempts;
 pub(crate) struct Running<C: RaftTypeConfig> {
     pub(crate) group: u64,
     pub(crate) raft: Raft<C>,
+    /// The log that its core has. A store need not open one twice.
+    pub(crate) log: Weak<dyn RaftLogStorage<C>>,
     pub(crate) identity: Arc<GroupIdentity<C>>,
     /// Admits other replicas while this one leads.
     pub(crate) admission: Admission<C>,

@@ -2,10 +2,10 @@
 //! admission.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 
-use openraft_adapters::{GroupStage, RaftNetworkFactory, RaftTypeConfig, ReplicaOf};
+use openraft_adapters::{GroupStage, RaftLogStorage, RaftNetworkFactory, RaftTypeConfig, ReplicaOf};
 use openraft_core::join::{Admission, Joining};
 use openraft_core::{Raft, RaftParts};
 use openraft_engine::ClusterVersion;
@@ -62,6 +62,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     parts: &MultiParts<C>,
     group: u64,
     raft: Raft<C>,
+    log: Weak<dyn RaftLogStorage<C>>,
     identity: Arc<GroupIdentity<C>>,
     start: Start,
     arrived: &Arc<Arriving>,
@@ -113,6 +114,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
         group,
         _attached: parts.on_start.as_ref().map(|on_start| on_start(group, identity.group_id(), &raft)),
         raft,
+        log,
         identity,
         admission,
         failure_is_logged: AtomicBool::new(false),

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ClusterId, LogId, StoreId};
-use openraft_multi::{GroupError, GroupReplica, GroupStatus, HaltedReplica, MultiRaft, Standing};
+use openraft_multi::{
+    GroupError, GroupReplica, GroupStatus, HaltedReplica, MultiRaft, ReplicaCheck, Standing,
+};
 use tokio::sync::watch;
 
 use super::raft::AnyRaft;
@@ -60,6 +62,7 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
     async fn drop_if_removed(&self, group: u64);
+    async fn check(&self, group: u64) -> Result<ReplicaCheck<LogId<u64>>, GroupError>;
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn refound(
         &self,
@@ -120,6 +123,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
 
     async fn drop_if_removed(&self, group: u64) {
         MultiRaft::drop_if_removed(self, group).await;
+    }
+
+    async fn check(&self, group: u64) -> Result<ReplicaCheck<LogId<u64>>, GroupError> {
+        MultiRaft::check(self, group).await
     }
 
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {

@@ -25,6 +25,7 @@ use crate::members::holdings::HOLDINGS_PATH;
 use crate::members::rejoin::REJOIN_PATH;
 use crate::order::message::{MAX_CHANGE_BYTES, ORDER_PATH};
 use crate::order::receive::take_order;
+use crate::plan::recovery::checks::groups_to_check;
 use crate::plan::recovery::replaced::REPLACED_PATH;
 
 /// The paths that only other nodes use. They need the role node.
@@ -142,6 +143,9 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     }
     if request.uri().path() == REPLACED_PATH {
         return json(&*node.replaced_ids());
+    }
+    if let Some(groups) = groups_to_check(request.uri().query()).filter(|_| !is_order) {
+        return json(&node.check_replicas(&groups).await);
     }
     if !is_order {
         return json(&node.holdings());

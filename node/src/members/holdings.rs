@@ -57,9 +57,48 @@ pub(crate) struct HeldReplica {
     #[serde(default)]
     pub(crate) last_log: Option<LogId<u64>>,
     pub(crate) unfit: Option<Unfit>,
+    /// Only a recovery asks for this.
+    #[serde(skip)]
+    pub(crate) checked: Checked,
+}
+
+/// What a node says when it is asked to read a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Checked {
+    /// It was not asked, runs release 0.3.0 or an earlier one, or cannot open the replica.
+    #[default]
+    Unknown,
+    NotYet,
+    Read(Readable),
+}
+
+/// A [`ReplicaCheck`](openraft_multi::ReplicaCheck), which explains the fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Readable {
+    pub(crate) store_id: StoreId,
+    pub(crate) last: Option<LogId<u64>>,
+    pub(crate) damage: Option<String>,
+    pub(crate) is_member: bool,
+    pub(crate) is_unsaved: bool,
 }
 
 impl HeldReplica {
+    /// From now on, the replica counts up to where it can be read.
+    pub(crate) fn note(&mut self, checked: Checked) {
+        self.checked = match checked {
+            Checked::Read(read) if Some(read.store_id) != self.store_id => Checked::NotYet,
+            checked => checked,
+        };
+        if let Checked::Read(read) = &self.checked {
+            self.last_log = read.last;
+        }
+    }
+
+    pub(crate) fn readable(&self) -> Option<&Readable> {
+        if let Checked::Read(read) = &self.checked { Some(read) } else { None }
+    }
+
     fn of(group: u64, status: AnyGroupStatus) -> Self {
         let mut held = Self::default();
         if let AnyGroupStatus::Running(replica) = &status {

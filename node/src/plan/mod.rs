@@ -140,6 +140,7 @@ pub(crate) struct Planning {
     obstacle: Mutex<Option<String>>,
     replaced: Mutex<recovery::replaced::LastAnswer>,
     heard: recovery::replaced::Heard,
+    checks: recovery::checks::Checks,
 }
 
 impl Planning {
@@ -150,6 +151,7 @@ impl Planning {
             obstacle: Mutex::default(),
             replaced: Mutex::default(),
             heard: Default::default(),
+            checks: Default::default(),
         })
     }
 }

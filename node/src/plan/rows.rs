@@ -125,9 +125,35 @@ pub(super) struct Recovering {
     /// It counts only in this cluster, and not in one that is restored or recovered from it.
     pub(super) ordered_by: ClusterId,
     pub(super) may_be_empty: bool,
-    /// The stores that have stopped durably, each with its last entry.
+    /// The stores that have stopped durably, each with the last entry that can be read. [`NAMED`] is among them.
     pub(super) halted: Vec<(StoreId, Option<LogId<u64>>)>,
     pub(super) heir: Option<Heir>,
+}
+
+/// No replica has this store. Its entry in [`Recovering::halted`] is the last one that the order has named. Release 0.3.0
+/// keeps that entry, and does not look at it.
+const NAMED: StoreId = StoreId(0);
+
+impl Recovering {
+    /// The last entry that a store has reported, if it has.
+    pub(super) fn report_of(&self, store: StoreId) -> Option<Option<LogId<u64>>> {
+        self.halted.iter().find(|(halted, _)| *halted == store).map(|(_, last)| *last)
+    }
+
+    pub(super) fn with_report(mut self, store: StoreId, last: Option<LogId<u64>>) -> Self {
+        self.halted.retain(|(halted, _)| *halted != store);
+        self.halted.push((store, last));
+        self
+    }
+
+    /// The group must keep all entries up to this one. The operator has accepted the loss of later ones only.
+    pub(super) fn named(&self) -> Option<LogId<u64>> {
+        self.report_of(NAMED).flatten()
+    }
+
+    pub(super) fn naming(self, last: Option<LogId<u64>>) -> Self {
+        self.with_report(NAMED, last)
+    }
 }
 
 /// The best survivor, with the ids under which it founds the group again.

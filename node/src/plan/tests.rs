@@ -420,7 +420,9 @@ fn in_recovery(halted: &[(u64, LogId<u64>)]) -> GroupRow {
 }
 
 fn step_of_halted(bench: &Bench, row: &GroupRow, id: u64) -> Option<Step> {
-    let halted = Halted { group_id: GROUP_ID, store: store(100 + id), is_read: true, last: None };
+    let store = store(100 + id);
+    let last = row.recovery.as_ref().and_then(|recovery| recovery.report_of(store)).flatten();
+    let halted = Halted { group_id: GROUP_ID, store, is_read: true, last, reaches: last };
     recovering::of_halted(&bench.view, row, me(id), &halted)
 }
 
@@ -461,4 +463,35 @@ fn a_recovery_that_another_cluster_has_ordered_stops_nothing() {
         (step(CLUSTER), step(ClusterId(2))),
         (Some(Step::Recover(RecoveryStep::Halt(GROUP_ID))), None)
     );
+}
+
+fn recorded(step: Option<Step>) -> GroupRow {
+    let Some(Step::Record(row)) = step else { panic!("{step:?}") };
+    row
+}
+
+#[test]
+fn a_halted_replica_that_has_lost_its_claim_claims_again() {
+    let (bench, mut row) = (Bench::new(1, 3, 0), in_recovery(&[]));
+    row.claims.retain(|claim| claim.node != 2);
+    assert_eq!(bench.view.claimed(&recorded(step_of_halted(&bench, &row, 2)), 2), Some(store(102)));
+}
+
+#[test]
+fn an_heir_that_finds_damage_steps_back_also_if_the_order_has_named_no_entry() {
+    let bench = Bench::new(1, 3, 0);
+    let [whole, cut, behind] = [90, 40, 30].map(|index| LogId::new(2, 1, index));
+    let row = recovering::inherited(in_recovery(&[(1, whole), (2, behind), (3, behind)]), me(1), 500, 1);
+    let damaged = Halted {
+        group_id: GROUP_ID,
+        store: store(101),
+        is_read: true,
+        last: Some(cut),
+        reaches: Some(whole),
+    };
+    let row = recorded(recovering::of_halted(&bench.view, &row, me(1), &damaged));
+    let recovery = row.recovery.clone().unwrap();
+    let less = recovering::Choice::Less { node: 1, last: cut, named: whole };
+    assert_eq!((recovery.heir, recovering::choice(&bench.view, &row, &recovery)), (None, less));
+    assert_eq!(recovering::of_halted(&bench.view, &row, me(1), &damaged), None);
 }

@@ -72,8 +72,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// Each goes on from the best replica that is left, under a new id. **Acknowledged writes that only the lost
     /// members had are gone.** The lost members must be switched off, and removed from the cluster.
     ///
-    /// This returns at once, with the state of each group. The nodes finish the recovery by themselves: call it again
-    /// to see the progress, on any node.
+    /// The survivors read their replicas first. This returns after that, or after some seconds, with the state of each group.
+    /// The nodes finish the recovery by themselves: look again to see the progress, on any node. If less turns out to be
+    /// left than the result names, they stop, and only another order accepts that loss.
     ///
     /// # Errors
     /// Like [`write`](Self::write). It is refused if there is no plan. The refusal for a group is a part of the result.

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use openraft_adapters::RaftTypeConfig;
+use openraft_adapters::{RaftTypeConfig, StorageError};
 use tokio::sync::oneshot;
 
-use crate::inbox::message::{RaftMsg, Triggered};
+use crate::inbox::message::{Notification, RaftMsg, Triggered};
 use crate::{Fatal, Raft};
 
 /// Asks a node to do something now that it otherwise does later; see [`Raft::trigger`]. Each call returns
@@ -86,6 +86,12 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
     /// If the node has stopped.
     pub async fn doubt_leader(&self) -> Result<bool, Fatal> {
         self.ask(Triggered::DoubtLeader).await
+    }
+
+    /// Tells the node that a read of its log has failed with `error`. It then repairs the entries that the log
+    /// [knows to be damaged](openraft_adapters::RaftLogStorage::damaged), as if it had read them itself.
+    pub fn repair(&self, error: StorageError) {
+        self.raft.shared.inbox.notify(Notification::EntriesDamaged { error });
     }
 
     async fn ask(&self, what: Triggered) -> Result<bool, Fatal> {

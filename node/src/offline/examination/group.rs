@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use openraft_engine::LogId;
+use openraft_engine::{ClusterId, LogId};
 use openraft_storage_sled::StateOwner;
 use serde::Serialize;
 
@@ -58,6 +58,9 @@ pub struct GroupExamination {
     /// [`snapshot`](Self::snapshot). Otherwise that is its last checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateExamination>,
+    /// What `group_id` shows.
+    #[serde(skip)]
+    pub(crate) id: Option<ClusterId>,
     /// The first entry of each leader in the log.
     #[serde(skip)]
     pub(crate) leader_starts: Vec<LogId<u64>>,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, StorageError};
+use openraft_engine::ClusterId;
 use openraft_storage_sled::{OpenError, SledStore};
 use serde::Serialize;
 
@@ -54,7 +55,7 @@ pub struct Examination {
     pub damage: Vec<String>,
     /// The groups of which the node knows that they have ended, with their ids.
     #[serde(skip)]
-    pub(crate) destroyed: BTreeMap<u64, Option<String>>,
+    pub(crate) destroyed: BTreeMap<u64, Option<ClusterId>>,
 }
 
 /// Why a directory was not examined.
@@ -118,8 +119,7 @@ impl Examination {
             groups.push(examine(store, group, records.get(&group), opener).await?);
         }
         let destroyed = |(group, record): (&u64, &GroupRecord<_>)| {
-            matches!(record.stage, GroupStage::Destroyed { .. })
-                .then(|| (*group, record.group_id.map(|id| id.to_string())))
+            matches!(record.stage, GroupStage::Destroyed { .. }).then_some((*group, record.group_id))
         };
         Ok(Self {
             dir: dir.to_owned(),

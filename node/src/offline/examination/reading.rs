@@ -32,9 +32,11 @@ pub(crate) async fn examine(
         let has_log = || store.groups().is_ok_and(|groups| groups.contains(&group));
         store.is_set_back() && record.stage == GroupStage::Removed && has_log()
     };
+    let id = record.and_then(GroupRecord::named_group);
     let mut found = GroupExamination {
         group,
-        group_id: record.and_then(GroupRecord::named_group).map(|id| id.to_string()),
+        id,
+        group_id: id.map(|id| id.to_string()),
         has_ended: record.is_some_and(|record| has_ended(record) && !is_in_doubt(record)),
         store_id: record.map(|record| record.store_id.to_string()),
         ..GroupExamination::default()

@@ -1,7 +1,6 @@
 //! A recovery from several directories: one becomes the node, and gets each group from the directory that has most of
 //! it. This only computes.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -17,6 +16,7 @@ use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
 use crate::parts::GROUP;
 use crate::plan::generation;
+use crate::plan::recovery::ranking::{self, Candidate};
 
 /// What [`Survivor::combine`] would keep and lose.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -51,8 +51,8 @@ pub(super) struct Taken {
     pub(super) kept: KeptState,
 }
 
-fn id_of(group: &GroupExamination) -> Option<ClusterId> {
-    u128::from_str_radix(group.group_id.as_ref()?, 16).ok().map(ClusterId)
+fn generation_of(replica: &GroupExamination) -> usize {
+    replica.id.map_or(0, generation).into()
 }
 
 fn refused(reason: String) -> RecoveryError {
@@ -104,11 +104,14 @@ impl Combination {
             return Err(refused(reason));
         }
         let without = |at: usize| [&found[..at], &found[at + 1..]].concat();
-        let plans = (0..found.len()).map(|at| (at, RecoveryPlan::of(found[at], &without(at))));
-        let best = plans.filter(|(_, plan)| plan.obstacle().is_none());
-        let best = best.max_by_key(|(at, plan)| (plan.last_kept(GROUP), Reverse(*at)));
-        let (target, own_plan) =
-            best.ok_or_else(|| refused("none has a group 0 that can be used".to_owned()))?;
+        let mut plans: Vec<_> =
+            (0..found.len()).map(|at| RecoveryPlan::of(found[at], &without(at))).collect();
+        let usable = plans.iter().enumerate().filter(|(_, plan)| plan.obstacle().is_none());
+        let best = ranking::best(
+            usable.filter_map(|(at, plan)| Some((at, Candidate::up_to(plan.last_kept(GROUP)?)))),
+        );
+        let (target, _) = best.ok_or_else(|| refused("none has a group 0 that can be used".to_owned()))?;
+        let own_plan = plans.swap_remove(target);
         let (own, others) = (found[target], without(target));
         let sources = [&others[..], &[own]].concat();
         let plans: Vec<_> = others.iter().map(|source| RecoveryPlan::of(source, &sources)).collect();
@@ -122,39 +125,25 @@ impl Combination {
             found.iter().copied().filter(|one| one.id == own.id || own.has_member(one)).collect();
         for group in found.iter().flat_map(|one| &one.groups).map(|it| it.group).collect::<BTreeSet<_>>() {
             let has_ended =
-                |id: &Option<String>| found.iter().any(|one| one.destroyed.get(&group) == Some(id));
-            let standing = |one: &Examination, plan: &RecoveryPlan| {
-                let replica = one.group(group).filter(|replica| !has_ended(&replica.group_id))?;
+                |id: &Option<ClusterId>| found.iter().any(|one| one.destroyed.get(&group) == Some(id));
+            let candidate = |one: &Examination, plan: &RecoveryPlan| {
+                let replica = one.group(group).filter(|replica| !has_ended(&replica.id))?;
                 let last = plan.last_kept(group)?;
                 let is_named = replica
                     .members
                     .iter()
                     .any(|member| member.id == one.id && member.store_id == replica.store_id);
-                Some((
-                    id_of(replica).map_or(0, generation),
-                    last,
-                    is_named && Some(last) >= replica.last_log_id,
-                ))
+                let has_caught_up = is_named && Some(last) >= replica.last_log_id;
+                Some(Candidate { generation: generation_of(replica), last, has_caught_up })
             };
-            // A later id comes first, because a group that was emptied has a shorter log. But not by a replica that has only the
-            // beginning of its log, as a learner or by damage: one with an earlier id may have all of that, and more.
-            let all = sources
-                .iter()
-                .zip(plans.iter().chain([&own_plan]))
-                .filter_map(|(one, plan)| standing(one, plan));
-            let latest =
-                all.filter_map(|(generation, _, is_whole)| is_whole.then_some(generation)).max().unwrap_or(0);
-            let rank = |one: &Examination, plan: &RecoveryPlan| {
-                standing(one, plan).map(|(generation, last, _)| (generation.min(latest), last, generation))
-            };
-            let others =
-                (0..plans.len()).filter_map(|at| Some((rank(sources[at], &plans[at])?, Reverse(at))));
-            let is_better = |(theirs, _): &(_, _)| group != GROUP && Some(*theirs) > rank(own, &own_plan);
-            let (from, plan) = match others.max().filter(is_better) {
-                Some((_, Reverse(at))) => {
-                    let is_other = |mine: &GroupExamination| {
-                        sources[at].group(group).is_some_and(|it| it.group_id != mine.group_id)
-                    };
+            // Of equal replicas, the one that is in place already comes first.
+            let others = (0..plans.len()).filter(|_| group != GROUP);
+            let others = others.filter_map(|at| Some((Some(at), candidate(sources[at], &plans[at])?)));
+            let best = ranking::best(others.chain(candidate(own, &own_plan).map(|own| (None, own))));
+            let (from, plan) = match best.and_then(|(at, _)| at) {
+                Some(at) => {
+                    let is_other =
+                        |mine: &GroupExamination| sources[at].group(group).is_some_and(|it| it.id != mine.id);
                     combination.replaces_other_id |=
                         own.group(group).is_some_and(|mine| !mine.has_ended && is_other(mine));
                     combination.taken.insert(group, Taken::of(group, at, &sources, &plans[at])?);
@@ -164,10 +153,9 @@ impl Combination {
             };
             let (replica, kept) = (from.group(group), plan.last_kept(group));
             let counts = |one: &&&Examination| {
-                let generation_of = |it: &GroupExamination| id_of(it).map_or(0, generation);
                 // The plan has given an earlier generation up.
                 one.group(group).is_some_and(|it| {
-                    !has_ended(&it.group_id) && Some(generation_of(it)) >= replica.map(generation_of)
+                    !has_ended(&it.id) && Some(generation_of(it)) >= replica.map(generation_of)
                 })
             };
             found.iter().filter(counts).for_each(|other| choice.compare(group, replica, kept, other));
@@ -263,6 +251,6 @@ impl Taken {
             SnapshotStep::Remove => None,
         };
         let snapshot = from.and_then(|from| Some((from, sources[from].group(group)?.snapshot?)));
-        Ok(Self { source, group_id: id_of(replica), snapshot, kept: kept.clone() })
+        Ok(Self { source, group_id: replica.id, snapshot, kept: kept.clone() })
     }
 }

@@ -153,9 +153,9 @@ impl Choice {
             |id: LogId<u64>| id.index > kept.index || own.log_id_at(id.index).is_some_and(|here| here != id);
         let committed = theirs.committed.filter(|id| theirs.holds(*id)).max(theirs.snapshot).min(Some(last));
         let contradicted = [own, theirs].iter().any(|one| one.fault == Some(LogFault::Contradicted));
-        let loss = if own.group_id.is_some() != theirs.group_id.is_some() {
+        let loss = if own.id.is_some() != theirs.id.is_some() {
             format!("perhaps all that {dir} has: one of the two has lost the id of the group")
-        } else if own.group_id != theirs.group_id {
+        } else if own.id != theirs.id {
             format!("all that {dir} has: that is another group with the same number")
         } else if !own.is_of_same_group(theirs) {
             format!(

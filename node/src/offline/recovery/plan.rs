@@ -386,8 +386,7 @@ impl GroupExamination {
     /// group.
     pub(super) fn is_of_same_group(&self, other: &Self) -> bool {
         let shares = |own: &MemberStatus| other.members.iter().any(|theirs| theirs.store_id == own.store_id);
-        self.group_id == other.group_id
-            && (self.group_id.is_some() || self.group == GROUP || self.members.iter().any(shares))
+        self.id == other.id && (self.id.is_some() || self.group == GROUP || self.members.iter().any(shares))
     }
 
     /// Whether the two replicas disagree about what is committed. They do if their committed ids cannot be in

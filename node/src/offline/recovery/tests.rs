@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use openraft_engine::LogId;
+use openraft_engine::{ClusterId, LogId};
 
 use super::comparison::Comparison;
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
@@ -53,7 +53,7 @@ impl GroupExamination {
     }
 
     fn named(self, group_id: &str) -> Self {
-        Self { group_id: Some(group_id.to_owned()), ..self }
+        Self { id: Some(ClusterId(u128::from_str_radix(group_id, 16).unwrap())), ..self }
     }
 }
 
@@ -115,7 +115,7 @@ fn a_cut_in_the_group_0_says_that_settings_of_the_cluster_may_be_lost() {
 fn damage_is_not_filled_from_another_term_group_or_cluster() {
     let own = || log(0, 20).damaged(5..6);
     assert_eq!(group_plan(own(), Some(log(0, 20).next_term(5))), GroupPlan::Kept(upto(4)));
-    assert_eq!(group_plan(own(), Some(log(0, 20).named("twin"))), GroupPlan::Kept(upto(4)));
+    assert_eq!(group_plan(own(), Some(log(0, 20).named("2"))), GroupPlan::Kept(upto(4)));
     let foreign = Examination { cluster_id: Some("two".to_owned()), ..dir("b", [log(0, 20)]) };
     assert_eq!(RecoveryPlan::of(&dir("a", [own()]), &[&foreign]).groups[&0], GroupPlan::Kept(upto(4)));
 }
@@ -172,8 +172,8 @@ fn nothing_is_recommended_if_each_directory_loses_something() {
     for (a, b, said) in [
         (vec![log(7, 9), log(8, 5)], vec![log(7, 5), log(8, 9)], "group 8: the entries 6 to 9 of b"),
         (vec![log(7, 9)], vec![log(8, 9)], "has no replica"),
-        (vec![log(7, 90).named("x")], vec![log(7, 9).named("y")], "another group with the same number"),
-        (vec![log(7, 90)], vec![log(7, 9).named("y")], "has lost the id"),
+        (vec![log(7, 90).named("a")], vec![log(7, 9).named("b")], "another group with the same number"),
+        (vec![log(7, 90)], vec![log(7, 9).named("b")], "has lost the id"),
         (vec![log(7, 20).next_term(6)], vec![committed], "contradict"),
         (vec![log(7, 20).next_term(6)], vec![contradicted], "contradict"),
         (
@@ -400,7 +400,7 @@ fn a_combination_takes_no_replaced_id_and_no_destroyed_group_and_names_a_twin() 
     let (old, new) = ("0001706c616e6e65", "0002706c616e6e65");
     let first = dir("a", [log(0, 5), log(7, 20).named(new), log(9, 4).named("9")]);
     let second = dir("b", [log(0, 5), log(7, 90).named(old), log(8, 5).named("8"), log(9, 3).named("99")]);
-    let first = Examination { destroyed: [(8, Some("8".to_owned()))].into(), ..first };
+    let first = Examination { destroyed: [(8, Some(ClusterId(8)))].into(), ..first };
     let (sources, losses) = combined(&[first, second]);
     assert_eq!(sources, "aaa");
     assert!(matches!(&losses[..], [loss] if loss.starts_with("group 9: all that b has")), "{losses:?}");

@@ -1,15 +1,17 @@
 //! Judges whether a group can be recovered, and what that would lose. It has no I/O and no clock.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_engine::{ClusterId, LogId};
 
 use super::order::{LostGroup, LostState};
+use super::ranking::{self, Candidate};
 use super::steps::{Choice, choice};
 use crate::members::census::{Census, FoundGroup};
-use crate::members::holdings::{HeldReplica, Holdings};
+use crate::members::holdings::{Checked, HeldReplica, Holdings};
+use crate::members::misfit::Unfit;
 use crate::members::sets::named;
+use crate::observe::role::ReplicaRole;
 use crate::plan::rows::{Claim, GroupRow, Recovering, Stage};
 use crate::plan::view::View;
 
@@ -18,13 +20,27 @@ pub(super) struct Findings<'a> {
     pub(super) cluster: ClusterId,
     pub(super) census: &'a Census,
     /// What answers at the addresses of removed nodes. `None` for a process that does not say what it has.
-    pub(super) removed: BTreeMap<u64, Option<Holdings>>,
+    pub(super) removed: &'a BTreeMap<u64, Option<Holdings>>,
 }
 
 impl Findings<'_> {
+    /// See [`judge`](Self::judge).
+    pub(super) fn judge_all(
+        &self,
+        groups: &BTreeSet<u64>,
+        may_be_empty: bool,
+    ) -> Vec<(LostGroup, Option<GroupRow>)> {
+        let found = self.census.groups();
+        let judge = |&group: &u64| {
+            let from = found.partition_point(|it| it.number < group);
+            self.judge(group, &found[from..found.partition_point(|it| it.number <= group)], may_be_empty)
+        };
+        groups.iter().map(judge).collect()
+    }
+
     /// `found` are the groups with this number that the members have. Also returns the row that notes the order, if one
     /// is possible and not noted yet.
-    pub(super) fn judge(
+    fn judge(
         &self,
         group: u64,
         found: &[FoundGroup<'_>],
@@ -35,44 +51,58 @@ impl Findings<'_> {
         let (state, detail) = if !self.view.layout.groups().contains(&group) {
             let advice = "`raftctl discard` keeps the data of a replica, and `raftctl recover` is for the whole cluster";
             (LostState::Refused, format!("the plan does not have it; {advice}"))
-        } else if let Some(recovery) = row.recovery_in(self.cluster) {
-            self.progress(group, &row, recovery)
+        } else if let Some(recovery) = stored.recovery_in(self.cluster) {
+            self.progress(group, &row, recovery, found)
+                .unwrap_or_else(|| self.what_is_left(group, &mut row, found))
         } else if !row.is_complete() && self.view.may_create(&row, self.cluster) {
             (LostState::UnderWay, "it is being created".to_owned())
         } else if with_id(found, row.id()).is_some_and(|own| own.has_data() && own.has_majority(|_| true)) {
             (LostState::HasMajority, "it has a majority".to_owned())
         } else if let Some(obstacle) = self.obstacle(group, &row, found) {
             (LostState::Refused, obstacle)
-        } else if let Some(older) = self.with_older_replicas(&row, found) {
-            row = older;
-            let (node, last) = best(&self.survivors(&row, found)).expect("each of them has an entry");
-            let lost = "All later writes are lost, which may be many";
-            let left = "only older replicas are left, or ones that had not caught up";
-            (
-                LostState::Recoverable,
-                format!("{left}. Node {node} has most, up to entry {}. {lost}", last.index),
-            )
-        } else if let Some((node, last)) = best(&self.survivors(&row, found)) {
-            let lost = "Later writes that only the lost nodes had are lost, also acknowledged ones";
-            (
-                LostState::Recoverable,
-                format!("node {node} has most of it, up to entry {}. {lost}", last.index),
-            )
         } else {
-            self.nothing_left(group, &row)
+            self.what_is_left(group, &mut row, found)
         };
         let survivors = self.survivors(&row, found);
+        let named = best(&survivors).map(|(_, last)| last);
         (
             LostGroup { group, state, detail, survivors },
-            self.ordered(row, state, may_be_empty).filter(|row| *row != stored),
+            self.ordered(row, state, may_be_empty, named).filter(|row| *row != stored),
         )
     }
 
+    /// Names the replica from which the group can go on. If the claims of `row` do not have it, they are changed.
+    fn what_is_left(&self, group: u64, row: &mut GroupRow, found: &[FoundGroup<'_>]) -> (LostState, String) {
+        if let Some(reason) = replicas(found).find_map(|(node, held)| not_ready(node, held)) {
+            return (LostState::Refused, reason);
+        }
+        let older = self.with_older_replicas(row, found);
+        let is_older = older.map(|older| *row = older).is_some();
+        let Some((node, last)) = best(&self.survivors(row, found)) else {
+            return self.nothing_left(group, row, found);
+        };
+        let detail = match is_older {
+            true => format!(
+                "only older replicas are left, or ones that had not caught up. Node {node} has most, up to entry {}. All later \
+                 writes are lost, which may be many",
+                last.index
+            ),
+            false => format!(
+                "node {node} has most of it, up to entry {}. Later writes that only the lost nodes had are lost, also \
+                 acknowledged ones",
+                last.index
+            ),
+        };
+        (LostState::Recoverable, detail + &damage(found))
+    }
+
+    /// The claimed replicas, each with the last entry that a recovery would keep of it.
     fn survivors(&self, row: &GroupRow, found: &[FoundGroup<'_>]) -> BTreeMap<u64, LogId<u64>> {
         let last = |(node, store)| {
+            let reported = row.recovery_in(self.cluster).and_then(|recovery| recovery.report_of(store));
             let held =
-                with_id(found, row.id())?.replicas.get(&node).filter(|held| held.store_id == Some(store))?;
-            Some((node, held.last_log?))
+                || with_id(found, row.id())?.replicas.get(&node).filter(|held| held.store_id == Some(store));
+            Some((node, reported.unwrap_or_else(|| held()?.last_log)?))
         };
         self.view.claimants(row).into_iter().filter_map(last).collect()
     }
@@ -96,20 +126,32 @@ impl Findings<'_> {
                 ..row.clone()
             })
         };
-        let last_in = |row: &GroupRow| best(&self.survivors(row, found)).map(|(_, last)| last);
-        // A group that was emptied has a shorter log than before. But a replica whose own log does not name it yet has only
-        // the beginning of its group's log, which a halted one may have all of.
-        let is_named = |(node, held): (&u64, &&HeldReplica)| {
-            held.store_id.is_some() && held.stores.get(node) == held.store_id.as_ref()
+        let is_named = |(node, held): (&u64, &&HeldReplica)| match held.readable() {
+            Some(read) => read.is_member && read.damage.is_none(),
+            None => held.store_id.is_some() && held.stores.get(node) == held.store_id.as_ref(),
         };
-        let has_caught_up = with_id(found, row.id()).is_some_and(|own| own.replicas.iter().any(is_named));
-        let ids = row.replaced.iter().copied().filter(|_| !has_caught_up).chain(row.id());
+        let candidate = |generation: usize, row: &GroupRow| {
+            let has_caught_up = with_id(found, row.id()).is_some_and(|own| own.replicas.iter().any(is_named));
+            best(&self.survivors(row, found)).map(|(_, last)| Candidate { generation, last, has_caught_up })
+        };
         // A replica of an incomplete group has no data.
-        let older = ids.filter(|_| row.is_complete()).filter_map(with_claims).max_by_key(last_in);
-        older.filter(|older| last_in(older) > last_in(row))
+        let ids = row.replaced.iter().copied().chain(row.id()).filter(|_| row.is_complete());
+        let mut rows: Vec<Option<GroupRow>> = ids.map(with_claims).collect();
+        let others =
+            rows.iter().enumerate().filter_map(|(at, row)| Some((Some(at), candidate(at, row.as_ref()?)?)));
+        let claimed = candidate(row.replaced.len(), row).map(|claimed| (None, claimed));
+        let (at, _) = ranking::best(others.chain(claimed))?;
+        rows.swap_remove(at?)
     }
 
-    fn progress(&self, group: u64, row: &GroupRow, recovery: &Recovering) -> (LostState, String) {
+    /// `None` if no replica that the order has counted is left.
+    fn progress(
+        &self,
+        group: u64,
+        row: &GroupRow,
+        recovery: &Recovering,
+        found: &[FoundGroup<'_>],
+    ) -> Option<(LostState, String)> {
         let heir = recovery.heir.map(|heir| heir.claim.node);
         let is_lost = heir.is_some_and(|heir| self.view.claimed(row, heir).is_none());
         let runs = recovery
@@ -117,34 +159,55 @@ impl Findings<'_> {
             .filter(|_| is_lost)
             .and_then(|heir| self.still_runs(heir.claim.node, group, Some(heir.group_id)));
         if let Some(obstacle) = runs {
-            return (LostState::Refused, obstacle);
+            return Some((LostState::Refused, obstacle));
         }
         let detail = match (heir, choice(self.view, row, recovery)) {
             (Some(heir), _) if !is_lost => format!(
                 "node {heir} founds it again. If `raftctl groups` shows that its replica fails, leave that out with `raftctl \
                  discard`, and repeat this. If it runs and this does not end, it has none of the data"
             ),
-            (_, Choice::WaitsFor(nodes)) => {
-                format!(
-                    "it waits for {}, whose replicas must stop first",
-                    named("node", &nodes.into_iter().collect())
-                )
-            }
+            (_, Choice::WaitsFor(nodes)) => format!(
+                "it waits for {}, whose replicas must stop first. For that, a node must run and have room on its disk",
+                named("node", &nodes.into_iter().collect())
+            ),
             (None, Choice::Best(node)) => format!("node {node} has most of it"),
-            (Some(heir), Choice::Best(node)) => {
+            (None, Choice::Less { node, last, named }) => {
+                let detail = format!(
+                    "its recovery has stopped, because less is left than the order has named: node {node} has most of it, up to \
+                     entry {} and not {}. Another order accepts that loss too{}",
+                    last.index,
+                    named.index,
+                    damage(found)
+                );
+                return Some((LostState::Recoverable, detail));
+            }
+            (Some(heir), Choice::Best(node) | Choice::Less { node, .. }) => {
                 let detail = format!(
                     "node {heir} is lost in its recovery, with what only it had. Node {node} has most of the rest"
                 );
-                return (LostState::Recoverable, detail);
+                return Some((LostState::Recoverable, detail));
             }
             (None, Choice::Nothing) if recovery.may_be_empty => "it begins empty".to_owned(),
-            (_, Choice::Nothing) => return self.nothing_left(group, row),
+            (_, Choice::Nothing) => return None,
         };
-        (LostState::UnderWay, detail)
+        Some((LostState::UnderWay, detail))
     }
 
     /// Any member may have an older replica, so all must answer.
-    fn nothing_left(&self, group: u64, row: &GroupRow) -> (LostState, String) {
+    fn nothing_left(&self, group: u64, row: &GroupRow, found: &[FoundGroup<'_>]) -> (LostState, String) {
+        let reports_data = |held: &HeldReplica| {
+            let may_have_some = held.readable().map_or(held.has_data(), |read| read.damage.is_some());
+            (may_have_some || held.last_log.is_some())
+                && !held.group_id.is_some_and(|id| row.abandoned.contains(&id))
+        };
+        if let Some((node, _)) = replicas(found).find(|(_, held)| reports_data(held)) {
+            let detail = format!(
+                "node {node} has a replica, but none can be used{}. Restart the node, or move the replica aside with \
+                 `raftctl discard {group} --node {node}`",
+                damage(found)
+            );
+            return (LostState::Refused, detail);
+        }
         let silent: BTreeSet<u64> = self.view.node_ids().filter(|node| !self.answers(*node)).collect();
         if !silent.is_empty() {
             let advice = "Start what can be started, and remove what is lost with `raftctl member remove`";
@@ -187,6 +250,16 @@ impl Findings<'_> {
         let is_over = |id: ClusterId| row.replaced.contains(&id) || row.abandoned.contains(&id);
         for (node, held) in found.iter().flat_map(|found| &found.replicas).filter(|(_, held)| held.has_data())
         {
+            if held.role() == ReplicaRole::Changing {
+                return not_ready(*node, held);
+            }
+            // Such a node neither halts nor discards a replica.
+            if held.unfit == Some(Unfit::SetBack) {
+                return Some(format!(
+                    "the directory of node {node} was set back, so its replica does not count. Switch the node off, keep its \
+                     directory, and remove it with `raftctl member remove {node} --despite-groups`"
+                ));
+            }
             let is_claimed = held.store_id.is_some() && self.view.claimed(row, *node) == held.store_id;
             let is_survivor = is_claimed && held.takes_part();
             // Its group has removed it. It is halted too.
@@ -215,7 +288,13 @@ impl Findings<'_> {
     }
 
     /// The permission to be empty is noted only for a group that was shown as such. A survivor may be lost later.
-    fn ordered(&self, mut row: GroupRow, state: LostState, may_be_empty: bool) -> Option<GroupRow> {
+    fn ordered(
+        &self,
+        mut row: GroupRow,
+        state: LostState,
+        may_be_empty: bool,
+        named: Option<LogId<u64>>,
+    ) -> Option<GroupRow> {
         let before = row.recovery_in(self.cluster).cloned();
         let may_be_empty = match (state, &before) {
             (LostState::Recoverable, _) => false,
@@ -227,8 +306,12 @@ impl Findings<'_> {
             _ => return None,
         };
         let new = Recovering { ordered_by: self.cluster, may_be_empty, halted: Vec::new(), heir: None };
-        row.recovery = Some(Recovering { may_be_empty, ..before.unwrap_or(new) });
-        Some(if state == LostState::UnderWay { row } else { row.without_heir() })
+        let recovery = Recovering { may_be_empty, ..before.unwrap_or(new) };
+        if state == LostState::UnderWay {
+            return Some(GroupRow { recovery: Some(recovery), ..row });
+        }
+        row.recovery = Some(recovery.naming(named));
+        Some(row.without_heir())
     }
 }
 
@@ -237,5 +320,40 @@ fn with_id<'a, 'b>(found: &'a [FoundGroup<'b>], id: Option<ClusterId>) -> Option
 }
 
 fn best(survivors: &BTreeMap<u64, LogId<u64>>) -> Option<(u64, LogId<u64>)> {
-    survivors.iter().map(|(node, last)| (*node, *last)).max_by_key(|(node, last)| (*last, Reverse(*node)))
+    ranking::best(survivors.iter().map(|(node, last)| (*node, Candidate::up_to(*last))))
+}
+
+/// The replicas of all groups in `found`, by their nodes.
+fn replicas<'a>(found: &[FoundGroup<'a>]) -> impl Iterator<Item = (u64, &'a HeldReplica)> + use<'a> {
+    let all = found.iter().flat_map(|found| &found.replicas).map(|(node, held)| (*node, *held));
+    all.collect::<BTreeMap<_, _>>().into_iter()
+}
+
+/// Why it is not known yet how much of a replica can be kept.
+fn not_ready(node: u64, held: &HeldReplica) -> Option<String> {
+    match &held.checked {
+        _ if held.role() == ReplicaRole::Changing => {
+            Some(format!("node {node} is starting or stopping its replica. Repeat this in a moment"))
+        }
+        Checked::NotYet => Some(format!(
+            "node {node} is still reading its replica, or writes a snapshot of it. Repeat this in a moment"
+        )),
+        Checked::Read(read) if read.is_unsaved => Some(format!(
+            "the log of node {node} is damaged, and it could not write a snapshot of its state yet. Do not restart it: make \
+             room on its disk, and repeat this"
+        )),
+        Checked::Read(_) | Checked::Unknown => None,
+    }
+}
+
+/// A further sentence for each damaged replica.
+fn damage(found: &[FoundGroup<'_>]) -> String {
+    let sentence = |(node, held): (u64, &HeldReplica)| {
+        let read = held.readable()?;
+        let counts = read
+            .last
+            .map_or("does not count".to_owned(), |last| format!("is cut off after entry {}", last.index));
+        Some(format!(". The replica of node {node} is damaged, and {counts}: {}", read.damage.as_ref()?))
+    };
+    replicas(found).filter_map(sentence).collect()
 }

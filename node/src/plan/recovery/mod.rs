@@ -1,11 +1,14 @@
 //! The recovery of one group that has lost its majority, while the rest of the cluster serves.
 //!
-//! `findings` judges an operator's `order`, which is then noted in the group's row. The keepers do the rest, by `steps`: all
-//! survivors halt their replicas, the best one founds the group again under a new id, and the others move their files
-//! aside. `replaced` tells the keepers of nodes that no longer get the plan what to halt.
+//! `findings` judges an operator's `order`, after `checks` has let the survivors read their replicas. The order is noted in
+//! the group's row. The keepers do the rest, by `steps`: all survivors halt their replicas, the best one by `ranking` founds
+//! the group again under a new id, and the others move their files aside. `replaced` tells the keepers of nodes that no
+//! longer get the plan what to halt.
 
+pub(crate) mod checks;
 mod findings;
 pub(crate) mod order;
+pub(crate) mod ranking;
 pub(crate) mod replaced;
 pub(super) mod steps;
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::findings::Findings;
 use crate::host::replica::Replica;
-use crate::members::census::CENSUS_WITHIN;
+use crate::members::census::{CENSUS_WITHIN, Census};
 use crate::members::holdings::{HOLDINGS_PATH, Holdings};
 use crate::order::whois::Found;
 use crate::plan::view::{View, submit};
@@ -28,12 +28,33 @@ pub struct GroupRecovery {
     pub accepts_loss: bool,
     /// Let a group of which nothing is left begin empty. Without this, it stays down.
     pub may_be_empty: bool,
+    /// For some of the groups, the highest of the [`survivors`](LostGroup::survivors) that a look has shown. If less is
+    /// left now, the group is not recovered.
+    pub at_least: BTreeMap<u64, LogId<u64>>,
 }
 
 impl GroupRecovery {
     /// An order that only looks at `groups`.
     pub fn of(groups: impl IntoIterator<Item = u64>) -> Self {
         Self { groups: groups.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Whether `lost` has all that this order has counted on. It counts on the same in its next attempt.
+    fn accepts(&mut self, lost: &mut LostGroup) -> bool {
+        let left = lost.survivors.values().max().copied();
+        match self.at_least.get(&lost.group) {
+            Some(shown) if left < Some(*shown) && lost.state != LostState::UnderWay => {
+                lost.detail = format!(
+                    "it was shown up to entry {}, and is not recovered with less: {}",
+                    shown.index, lost.detail
+                );
+                false
+            }
+            _ => {
+                self.at_least.extend(left.map(|left| (lost.group, left)));
+                true
+            }
+        }
     }
 }
 
@@ -47,7 +68,7 @@ pub struct LostGroup {
     pub state: LostState,
     /// What would be lost, why it is refused, or what it waits for, in a sentence.
     pub detail: String,
-    /// The members of the cluster from whose replicas it can go on, each with its last one.
+    /// The members of the cluster from whose replicas it can go on, each with the last entry that it would keep.
     pub survivors: BTreeMap<u64, LogId<u64>>,
 }
 
@@ -70,7 +91,10 @@ pub enum LostState {
 
 impl Replica {
     /// See [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
-    pub(crate) async fn recover_groups(&self, order: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
+    pub(crate) async fn recover_groups(
+        &self,
+        mut order: GroupRecovery,
+    ) -> Result<Vec<LostGroup>, WriteError> {
         let reason =
             "the cluster has no plan of groups: `raftctl recover` makes a new cluster from what is left";
         let no_plan = || WriteError::Refused { reason: reason.to_owned() };
@@ -81,24 +105,33 @@ impl Replica {
                 _ => WriteError::OutcomeUnknown { reason },
             };
             let view = planning.confirmed_view(self).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
-            let (census, removed) = futures::join!(self.census(None, CENSUS_WITHIN), self.ask_removed(&view));
-            let (findings, found) =
-                (Findings { view: &view, cluster, census: &census, removed }, census.groups());
-            let judge = |group: u64| {
-                let from = found.partition_point(|it| it.number < group);
-                findings.judge(
-                    group,
-                    &found[from..found.partition_point(|it| it.number <= group)],
-                    order.may_be_empty,
-                )
+            let (mut census, removed) =
+                futures::join!(self.census(None, CENSUS_WITHIN), self.ask_removed(&view));
+            let groups =
+                if order.groups.is_empty() { view.layout.groups().collect() } else { order.groups.clone() };
+            let judge = |census: &Census| {
+                Findings { view: &view, cluster, census, removed: &removed }
+                    .judge_all(&groups, order.may_be_empty)
             };
+            let mut judged = judge(&census);
+            let is_open = |it: &&LostGroup| !matches!(it.state, LostState::HasMajority | LostState::UnderWay);
+            let open: BTreeSet<u64> =
+                judged.iter().map(|(it, _)| it).filter(is_open).map(|it| it.group).collect();
+            if !open.is_empty() {
+                self.add_checks(&mut census, &open).await;
+                judged = judge(&census);
+            }
             if order.groups.is_empty() {
-                let all = view.layout.groups().map(|group| judge(group).0);
+                let all = judged.into_iter().map(|(it, _)| it);
                 return Ok(all.filter(|it| it.state != LostState::HasMajority).collect());
             }
-            let (judged, rows): (Vec<LostGroup>, Vec<_>) = order.groups.iter().copied().map(judge).unzip();
-            let rows = order.groups.iter().zip(rows).filter(|_| order.accepts_loss);
-            let edits: Vec<_> = rows.filter_map(|(group, row)| Some(view.set_group(*group, &row?))).collect();
+            let mut edits = Vec::new();
+            for (lost, row) in &mut judged {
+                if let Some(row) = row.take().filter(|_| order.accepts_loss && order.accepts(lost)) {
+                    edits.push(view.set_group(lost.group, &row));
+                }
+            }
+            let judged = judged.into_iter().map(|(it, _)| it).collect();
             if edits.is_empty() {
                 return Ok(judged);
             }

@@ -1,10 +1,9 @@
 //! Decides the steps in the recovery of a group. It has no I/O and no clock.
 
-use std::cmp::Reverse;
-
 use openraft_engine::{ClusterId, LogId, StoreId};
 use openraft_multi::HaltedReplica;
 
+use super::ranking::{self, Candidate};
 use crate::plan::rows::{GroupRow, Heir, NodeState, Recovering, Stage};
 use crate::plan::steps::{self, Held, Me, Step};
 use crate::plan::view::View;
@@ -14,16 +13,18 @@ use crate::plan::view::View;
 pub(in crate::plan) struct Halted {
     pub(in crate::plan) group_id: ClusterId,
     pub(in crate::plan) store: StoreId,
-    /// Whether its log and its snapshot were read. Only then `last` is known.
+    /// Whether its log and its snapshot were read. Only then the next two are known.
     pub(in crate::plan) is_read: bool,
+    /// The last entry up to which it can be read, and the last one that it has.
     pub(in crate::plan) last: Option<LogId<u64>>,
+    pub(in crate::plan) reaches: Option<LogId<u64>>,
 }
 
 impl From<HaltedReplica<LogId<u64>>> for Halted {
     fn from(
-        HaltedReplica { group_id, store_id, is_read, last_log_id, .. }: HaltedReplica<LogId<u64>>,
+        HaltedReplica { group_id, store_id, is_read, last_log_id, reaches, .. }: HaltedReplica<LogId<u64>>,
     ) -> Self {
-        Self { group_id, store: store_id, is_read, last: last_log_id }
+        Self { group_id, store: store_id, is_read, last: last_log_id, reaches }
     }
 }
 
@@ -47,21 +48,28 @@ pub(in crate::plan) enum Choice {
     WaitsFor(Vec<u64>),
     /// This node has the highest last log id.
     Best(u64),
+    /// The best one has less than the order has named. Only another order goes on from it.
+    Less {
+        node: u64,
+        last: LogId<u64>,
+        named: LogId<u64>,
+    },
     Nothing,
 }
 
 pub(in crate::plan) fn choice(view: &View, row: &GroupRow, recovery: &Recovering) -> Choice {
-    let (mut running, mut best) = (Vec::new(), None);
+    let (mut running, mut halted) = (Vec::new(), Vec::new());
     for (node, store) in view.claimants(row) {
-        match recovery.halted.iter().find(|(halted, _)| *halted == store) {
-            Some((_, last)) => best = best.max(last.map(|last| (last, Reverse(node)))),
+        match recovery.report_of(store) {
+            Some(last) => halted.extend(last.map(|last| (node, Candidate::up_to(last)))),
             None => running.push(node),
         }
     }
-    match best {
+    match (ranking::best(halted), recovery.named()) {
         _ if !running.is_empty() => Choice::WaitsFor(running),
-        Some((_, Reverse(node))) => Choice::Best(node),
-        None => Choice::Nothing,
+        (Some((node, last)), Some(named)) if last < named => Choice::Less { node, last, named },
+        (Some((node, _)), _) => Choice::Best(node),
+        (None, _) => Choice::Nothing,
     }
 }
 
@@ -91,15 +99,22 @@ pub(in crate::plan) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &H
         return steps::with_useless_replica(view, row, me);
     };
     if view.claimed(row, me.id) != Some(halted.store) {
-        return None;
+        // The order did not count this replica, or a node of release 0.3.0 has lost its claim. It may be the best one.
+        return recovery.heir.is_none().then(|| Step::Record(row.clone().with_claim(me.claim(halted.store))));
     }
-    if recovery.halted.iter().all(|(store, _)| *store != halted.store) {
-        if !halted.is_read {
-            return Some(Step::Recover(RecoveryStep::Halt(halted.group_id)));
+    if !halted.is_read {
+        return Some(Step::Recover(RecoveryStep::Halt(halted.group_id)));
+    }
+    // After a restart, it may have found damage that it did not have when it reported.
+    if recovery.report_of(halted.store).is_none_or(|reported| halted.last < reported) {
+        let mut recovery = recovery.clone().with_report(halted.store, halted.last);
+        // An order of release 0.3.0 names no entry, and does not accept a cut.
+        if recovery.named().is_none() && halted.last < halted.reaches {
+            recovery = recovery.naming(halted.reaches);
         }
-        let mut recovery = recovery.clone();
-        recovery.halted.push((halted.store, halted.last));
-        return Some(Step::Record(GroupRow { recovery: Some(recovery), ..row.clone() }));
+        let is_heir = recovery.heir.is_some_and(|heir| heir.claim.node == me.id);
+        let row = GroupRow { recovery: Some(recovery), ..row.clone() };
+        return Some(Step::Record(if is_heir { row.without_heir() } else { row }));
     }
     let step = match recovery.heir {
         Some(heir) => (heir.claim.node == me.id).then_some(RecoveryStep::Refound { halted: *halted, heir }),

@@ -299,3 +299,213 @@ async fn a_group_with_a_majority_and_one_outside_the_plan_are_not_recovered() {
     let voters = settled(&cluster, other, |_| true).await.groups.remove(0).voters;
     assert!(voters.len() == 3 && !voters.iter().any(|id| has_set_aside(&cluster, *id)));
 }
+
+/// Like `one_group(4, _)`, but the first node lacks the write 2, and the third and fourth are lost and removed.
+async fn two_survivors() -> (Cluster, [u64; 3]) {
+    let (cluster, [behind, best, lost, gone, other]) = one_group(4, false).await;
+    cluster.crash(behind);
+    cluster.client_of([other]).group(1).write(Write::named(2)).await.unwrap();
+    [lost, gone, best].into_iter().for_each(|id| cluster.crash(id));
+    for id in [behind, best] {
+        cluster.restart(id).await.unwrap();
+    }
+    sleep(5 * SECOND).await;
+    lose(&cluster, other, [lost, gone]).await;
+    cluster.on(other, async move |node| node.transfer_leader(Some(other)).await).await.unwrap().unwrap();
+    sleep(SECOND).await;
+    (cluster, [behind, best, other])
+}
+
+async fn value(cluster: &Cluster, id: u64) -> Option<u64> {
+    cluster.client_of([id]).group(1).read(0, Consistency::Linearizable).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_best_survivor_is_not_passed_over_when_it_restarts_on_a_slow_disk() {
+    for millis in [100, 300, 700] {
+        let (cluster, [_, best, other]) = two_survivors().await;
+        cluster.machine(best).disk().cut_power_after(0);
+        order(&cluster, other, 1, true, false).await;
+        sleep(5 * SECOND).await;
+        cluster.machine(best).disk().slow_down_syncs(millis * SECOND / 1_000);
+        cluster.restart(best).await.unwrap();
+        until_recovered(&cluster, other, 1).await;
+        assert_eq!(value(&cluster, other).await, Some(2), "with syncs of {millis} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_that_loses_the_survivor_that_it_has_named_waits_for_another_order() {
+    let (cluster, [behind, best, other]) = two_survivors().await;
+    cluster.machine(best).disk().cut_power_after(0);
+    order(&cluster, other, 1, true, false).await;
+    sleep(5 * SECOND).await;
+    remove(&cluster, other, best, true).await;
+    sleep(30 * SECOND).await;
+    let found = look(&cluster, other, 1).await;
+    assert!(found.state == LostState::Recoverable && found.survivors.keys().eq([&behind]), "{found:?}");
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(value(&cluster, other).await, Some(1));
+}
+
+/// A group with the writes 1 to 9, which fill many blocks of the log, and whose last two voters are lost and removed.
+async fn long_log(replicas: u8, is_on_disk: bool) -> (Cluster, [u64; 5]) {
+    let (cluster, nodes) = one_group(replicas, is_on_disk).await;
+    let client = cluster.client().group(1);
+    for name in 2..=9 {
+        client.write(Write::filling(name, 0, 40_000)).await.unwrap();
+    }
+    sleep(SECOND).await;
+    let (last, other) = (usize::from(replicas) - 1, nodes[4]);
+    lose(&cluster, other, [nodes[last - 1], nodes[last]]).await;
+    cluster.on(other, async move |node| node.transfer_leader(Some(other)).await).await.unwrap().unwrap();
+    sleep(SECOND).await;
+    (cluster, nodes)
+}
+
+/// Changes a bit in one of the writes of `long_log`, after so many `tenths` of the log.
+fn damage_an_entry(cluster: &Cluster, id: u64, tenths: usize) {
+    let disk = cluster.machine(id).disk().clone();
+    disk.write_back();
+    let mut files = disk.files(&crate::file("log"));
+    files.retain(|(path, _)| path.extension().is_some_and(|it| it == "segment"));
+    let blocks =
+        files.iter().flat_map(|(path, _)| disk.used_blocks(path).into_iter().map(move |block| (path, block)));
+    let blocks: Vec<_> = blocks.collect();
+    let (path, block) = blocks[blocks.len() * tenths / 10];
+    disk.flip_bit(path, block, 9_999);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_saves_what_only_its_state_has_before_it_stops() {
+    for (is_on_disk, is_after_the_look) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (cluster, [survivor, .., other]) = long_log(3, is_on_disk).await;
+        if is_after_the_look {
+            look(&cluster, other, 1).await;
+        }
+        damage_an_entry(&cluster, survivor, 5);
+        order(&cluster, other, 1, true, false).await;
+        until_recovered(&cluster, other, 1).await;
+        settled(&cluster, other, |plan| plan.groups[0].voters.len() == 3).await;
+        cluster.crash(survivor);
+        assert_eq!(value(&cluster, other).await, Some(9));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_that_cannot_save_its_state_is_not_stopped() {
+    let (cluster, [survivor, .., other]) = long_log(3, false).await;
+    look(&cluster, other, 1).await;
+    damage_an_entry(&cluster, survivor, 5);
+    cluster.machine(survivor).disk().set_full(true);
+    order(&cluster, other, 1, true, false).await;
+    sleep(40 * SECOND).await;
+    assert!(cluster.look(survivor, |node| node.group(1).is_some()).unwrap());
+    cluster.machine(survivor).disk().heal();
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(value(&cluster, other).await, Some(9));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_is_cut_at_damage_that_nobody_can_repair_and_the_look_says_so() {
+    let (cluster, [survivor, .., other]) = long_log(3, false).await;
+    let whole = look(&cluster, other, 1).await.survivors[&survivor];
+    cluster.shutdown(survivor).await;
+    damage_an_entry(&cluster, survivor, 5);
+    cluster.restart(survivor).await.unwrap();
+    sleep(5 * SECOND).await;
+    let found = look(&cluster, other, 1).await;
+    let cut = whole.index - found.survivors[&survivor].index;
+    assert!((1..9).contains(&cut) && found.detail.contains("is damaged"), "{found:?}");
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(value(&cluster, other).await, Some(9 - cut));
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_that_comes_after_the_order_is_not_cut_off_without_another_one() {
+    let (cluster, [survivor, .., other]) = long_log(3, false).await;
+    cluster.machine(survivor).disk().cut_power_after(0);
+    order(&cluster, other, 1, true, false).await;
+    sleep(5 * SECOND).await;
+    damage_an_entry(&cluster, survivor, 5);
+    cluster.restart(survivor).await.unwrap();
+    sleep(30 * SECOND).await;
+    let found = look(&cluster, other, 1).await;
+    assert!(found.state == LostState::Recoverable && found.detail.contains("has stopped"), "{found:?}");
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    assert!((Some(1)..Some(9)).contains(&value(&cluster, other).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_survivors_fill_the_damage_of_each_other() {
+    let (cluster, [first, second, .., other]) = long_log(4, false).await;
+    for (id, tenths) in [(first, 4), (second, 7)] {
+        cluster.shutdown(id).await;
+        damage_an_entry(&cluster, id, tenths);
+    }
+    for id in [first, second] {
+        cluster.restart(id).await.unwrap();
+    }
+    sleep(5 * SECOND).await;
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(value(&cluster, other).await, Some(9));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_whose_state_on_disk_is_damaged_is_neither_stopped_nor_taken_for_nothing() {
+    let (cluster, [survivor, .., other]) = long_log(3, true).await;
+    let (machine, journal) = (cluster.machine(survivor), crate::file("app-states/1/1/journal"));
+    machine.disk().write_back();
+    for block in machine.disk().used_blocks(&journal) {
+        machine.disk().spoil_block(&journal, block);
+    }
+    let found = order(&cluster, other, 1, true, true).await;
+    assert!(found.state == LostState::Refused && found.detail.contains("is damaged"), "{found:?}");
+    sleep(10 * SECOND).await;
+    assert!(cluster.look(survivor, |node| node.group(1).is_some()).unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_of_two_goes_on_from_one_replica_when_the_other_was_set_back() {
+    let (cluster, [sound, old, other, ..]) = one_group(2, false).await;
+    let (machine, directory) = (cluster.machine(old), crate::file(""));
+    cluster.shutdown(old).await;
+    let copy = machine.disk().copy(&directory).unwrap();
+    cluster.restart(old).await.unwrap();
+    cluster.client().group(1).write(Write::named(2)).await.unwrap();
+    let change = async move |node: Node<Ledger>| node.write(Write::named(7)).await;
+    cluster.on(other, change).await.unwrap().unwrap();
+    sleep(SECOND).await;
+    cluster.shutdown(old).await;
+    machine.disk().put(&directory, &copy);
+    cluster.restart(old).await.unwrap();
+    sleep(15 * SECOND).await;
+    let refused = look(&cluster, other, 1).await;
+    let advice = format!("member remove {old} --despite-groups");
+    assert!(refused.state == LostState::Refused && refused.detail.contains(&advice), "{refused:?}");
+    cluster.crash(old);
+    remove(&cluster, other, old, true).await;
+    assert!(look(&cluster, other, 1).await.survivors.keys().eq([&sound]));
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(value(&cluster, other).await, Some(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_order_is_not_noted_if_less_is_left_than_its_look_has_shown() {
+    let (cluster, [behind, best, other]) = two_survivors().await;
+    let mut order = GroupRecovery::of([1]);
+    order.accepts_loss = true;
+    order.at_least.insert(1, look(&cluster, other, 1).await.survivors[&best]);
+    cluster.crash(best);
+    remove(&cluster, other, best, true).await;
+    let found = cluster.on(other, async |node| node.raft_node().recover_groups(order).await).await;
+    assert!(found.unwrap().unwrap()[0].detail.contains("is not recovered with less"));
+    sleep(10 * SECOND).await;
+    assert_ne!(role(&cluster, behind, 1).as_deref(), Some("failed"));
+    assert_eq!(look(&cluster, other, 1).await.state, LostState::Recoverable);
+}

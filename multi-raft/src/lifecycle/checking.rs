@@ -1,0 +1,169 @@
+//! Reads all data of a replica, to find out how much of it a recovery can keep.
+//!
+//! A state is a snapshot and the entries after it, without a gap. So a replica counts up to the entry before its first
+//! damaged one. A replica that runs gets the chance to repair itself first: from other members, or with a snapshot of
+//! the state that it still has.
+
+use std::time::Duration;
+
+use openraft_adapters::{
+    Env, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, Snapshot, SnapshotStore, StorageError,
+    UNKNOWN_LENGTH, recovery,
+};
+use openraft_core::Raft;
+use openraft_engine::{LogIdOptionExt, LogIds, StoreId};
+
+use crate::error::GroupError;
+use crate::lifecycle::replicas::Replicas;
+use crate::running::replica::Running;
+
+/// How much is read at once, in bytes.
+const READ_BYTES: usize = 1 << 20;
+/// How long other members may take to repair damage, and how long the replica may take to write a snapshot.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(1);
+const SAVED_WITHIN: Duration = Duration::from_secs(10);
+/// The pause before a damaged replica is read again.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// What a recovery can keep of a replica. From [`MultiRaft::check`](crate::MultiRaft::check).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaCheck<L> {
+    /// The id of its store.
+    pub store_id: StoreId,
+    /// The last entry up to which all can be read. `None` if it has no entry, or nothing of it can be used.
+    pub last_log_id: Option<L>,
+    /// Its last entry, whether that can be read or not.
+    pub reaches: Option<L>,
+    /// What cannot be read, if that makes the two differ.
+    pub damage: Option<String>,
+    /// Whether its last membership names it. One that is still catching up has only the beginning of the log.
+    pub is_member: bool,
+    /// Whether its state has entries behind the damage, and no snapshot has them yet. A stop would lose them.
+    pub is_unsaved: bool,
+}
+
+type Check<C> = ReplicaCheck<LogIdOf<C>>;
+
+/// Reads a replica that runs, and lets it repair what is damaged.
+pub(crate) async fn check_running<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    running: &Running<C>,
+) -> Result<Check<C>, GroupError> {
+    let (group, raft, env) = (running.group, &running.raft, &replicas.parts.env);
+    let log = running.log.upgrade().ok_or_else(|| GroupError::failed(group, "it has stopped"))?;
+    let snapshots = replicas.parts.store.snapshots(group);
+    if raft.has_state_on_disk() {
+        // Its stored snapshot is only a checkpoint. A state that meets damage counts as lost from then on.
+        if let Err(error) = read_own_snapshot(raft).await
+            && raft.state_loss().is_none()
+        {
+            return Err(GroupError::failed(group, error));
+        }
+    }
+    let mut noticed = None;
+    loop {
+        let applied = raft.metrics().borrow().applied;
+        let read = read_stored(&*log, &*snapshots, raft.replica()).await;
+        let mut check = read.map_err(|error| GroupError::failed(group, error))?;
+        match (raft.state_loss(), &check.damage) {
+            (Some(loss), _) => (check.last_log_id, check.damage) = (None, Some(loss.to_string())),
+            (None, None) => return Ok(check),
+            (None, Some(damage)) => {
+                check.is_unsaved = check.last_log_id.next_index() < applied.next_index();
+                repair(raft, &*log, damage, check.is_unsaved).await;
+            }
+        }
+        let within = if check.is_unsaved { SAVED_WITHIN } else { REPAIRED_WITHIN };
+        if env.now().since(*noticed.get_or_insert(env.now())) >= within {
+            return Ok(check);
+        }
+        replicas.changes.until_stopped(env.sleep(PAUSE)).await?;
+    }
+}
+
+/// Lets the replica do what it does when a read of its own meets damage. The next read shows what has come of it.
+async fn repair<C: RaftTypeConfig>(raft: &Raft<C>, log: &dyn RaftLogStorage<C>, damage: &str, save: bool) {
+    if log.damaged().is_empty() {
+        // The replica builds another snapshot if this read fails.
+        let _ = read_own_snapshot(raft).await;
+    } else {
+        raft.trigger().repair(StorageError::message("checking the replica", damage));
+    }
+    if save {
+        let _ = raft.trigger().snapshot().await;
+    }
+}
+
+/// Gives a state on disk a checkpoint. The log alone would not show how far the state is, so a cut at later damage
+/// could leave the state ahead of it. After a failure, such a replica refuses to start.
+pub(crate) async fn checkpoint<C: RaftTypeConfig>(raft: &Raft<C>, env: &Env) {
+    let applied = raft.metrics().borrow().applied;
+    if raft.has_state_on_disk() && raft.state_loss().is_none() && raft.trigger().snapshot().await == Ok(true)
+    {
+        let _ = env
+            .timeout(SAVED_WITHIN, raft.wait(None).metrics(|it| it.snapshot >= applied, "a checkpoint"))
+            .await;
+    }
+}
+
+async fn read_own_snapshot<C: RaftTypeConfig>(raft: &Raft<C>) -> Result<(), StorageError> {
+    match raft.current_snapshot().await? {
+        Some(snapshot) => read_snapshot(&snapshot).await,
+        None => Ok(()),
+    }
+}
+
+async fn read_snapshot<C: RaftTypeConfig>(Snapshot { source, .. }: &Snapshot<C>) -> Result<(), StorageError> {
+    let mut offset = 0;
+    while offset < source.len() {
+        match source.read_at(offset, READ_BYTES).await?.len() {
+            0 if source.len() == UNKNOWN_LENGTH => break,
+            0 => return Err(StorageError::message("reading its snapshot", "it ends early")),
+            length => offset += length as u64,
+        }
+    }
+    Ok(())
+}
+
+/// Reads the snapshot of the replica `me`, and the entries after it.
+pub(crate) async fn read_stored<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    snapshots: &dyn SnapshotStore<C>,
+    me: ReplicaOf<C>,
+) -> Result<Check<C>, StorageError> {
+    // In this order, because a purge follows the snapshot that allows it.
+    let (state, snapshot) = (log.log_state().await?, snapshots.current());
+    let meta = snapshot.as_ref().map(|snapshot| snapshot.meta.clone());
+    let covered = meta.as_ref().and_then(|meta| meta.last_log_id);
+    let reaches = recovery::last_entry(&state, covered);
+    let is_member = recovery::last_membership(log, &state, meta).membership.knows(&me);
+    let up_to = |last_log_id, damage| {
+        Ok(ReplicaCheck { store_id: me.store_id, last_log_id, reaches, damage, is_member, is_unsaved: false })
+    };
+    if covered < state.purged {
+        return up_to(None, Some("its snapshot is damaged or missing".to_owned()));
+    }
+    if let Some(snapshot) = &snapshot
+        && let Err(error) = read_snapshot(snapshot).await
+    {
+        return up_to(None, Some(error.to_string()));
+    }
+    let (reader, end) = (log.reader(), reaches.next_index());
+    let (mut next, mut one_by_one) = (covered.next_index(), false);
+    while next < end {
+        let read = reader.read(next..if one_by_one { next + 1 } else { end }, READ_BYTES as u64).await;
+        match read.map(|entries| entries.end_index()) {
+            Ok(Some(after)) => next = after,
+            // The fault may be in a later entry.
+            Err(_) if !one_by_one => one_by_one = true,
+            failed => {
+                let cause = failed.map_or_else(|error| error.to_string(), |_| "it is missing".to_owned());
+                let ids = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
+                let last = if next == covered.next_index() { covered } else { ids.get(next - 1) };
+                return up_to(last, Some(format!("entry {next} cannot be read ({cause})")));
+            }
+        }
+    }
+    up_to(reaches, None)
+}

@@ -1,0 +1,192 @@
+//! Lets the members read their replicas of lost groups, so that an order names what can really be kept.
+//!
+//! A large replica takes longer to read than a request may last. So a node reads on a task of its own, and keeps the
+//! result for the next question.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
+use openraft_engine::{LogId, StoreId, Timestamp};
+use openraft_multi::{GroupError, ReplicaCheck};
+use parking_lot::Mutex;
+
+use crate::host::Phase;
+use crate::host::replica::Replica;
+use crate::members::census::Census;
+use crate::members::holdings::{Checked, HOLDINGS_PATH, HeldReplica, Readable};
+use crate::order::whois::Found;
+
+/// How long a node waits for its reads before it answers, and how often it looks at them meanwhile.
+const ANSWER_WITHIN: Duration = Duration::from_millis(1_500);
+const PAUSE: Duration = Duration::from_millis(20);
+/// How long a member is asked again while it reads.
+const ASKED_FOR: Duration = Duration::from_millis(2_500);
+/// How long a result is used. A replica is read once more before it stops.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+/// How many groups one question names, and how many replicas are read at the same time.
+const IN_A_QUESTION: usize = 1_000;
+const AT_ONCE: usize = 64;
+
+/// The reads of this node's replicas, by their groups.
+#[derive(Default)]
+pub(in crate::plan) struct Checks(Mutex<BTreeMap<u64, Check>>);
+
+struct Check {
+    /// The store of the replica and its last entry, when the read began.
+    of: (Option<StoreId>, Option<LogId<u64>>),
+    /// The result, and when it came.
+    done: Option<(Checked, Timestamp)>,
+}
+
+/// The groups that the query of a request for the holdings names, if it asks for a check.
+pub(crate) fn groups_to_check(query: Option<&str>) -> Option<BTreeSet<u64>> {
+    query?.strip_prefix("check=")?.split(',').map(|group| group.parse().ok()).collect()
+}
+
+impl Replica {
+    /// What can be read of this node's replicas of `groups`.
+    pub(crate) async fn check_replicas(&self, groups: &BTreeSet<u64>) -> BTreeMap<u64, Checked> {
+        let (Some(planning), env) = (self.host.planning.clone(), &self.host.env) else {
+            return BTreeMap::new();
+        };
+        let (mut held, now) = (self.holdings().groups, env.now());
+        held.retain(|held| groups.contains(&held.info.group));
+        let new: Vec<u64> = {
+            let mut checks = planning.checks.0.lock();
+            checks.retain(|_, check| check.done.as_ref().is_none_or(|(_, at)| now.since(*at) < KEPT_FOR));
+            let begins = |held: &HeldReplica| {
+                let (group, of) = (held.info.group, (held.store_id, held.last_log));
+                let is_new = checks.get(&group).is_none_or(|check| check.done.is_some() && check.of != of);
+                is_new.then(|| checks.insert(group, Check { of, done: None })).map(|_| group)
+            };
+            held.iter().filter_map(begins).collect()
+        };
+        if let Some(replicas) = self.host.groups().filter(|_| !new.is_empty()) {
+            let (planning, clock, closing) =
+                (planning.clone(), env.clone(), self.host.reached(Phase::Closing));
+            env.spawn("check-replicas", async move {
+                let check = |group| {
+                    let read = replicas.check(group);
+                    async move { (group, checked(group, read.await)) }.boxed()
+                };
+                let reads = stream::iter(new.into_iter().map(check).collect::<Vec<_>>());
+                let mut reads = reads.buffer_unordered(AT_ONCE).take_until(closing.boxed());
+                while let Some((group, checked)) = reads.next().await {
+                    planning
+                        .checks
+                        .0
+                        .lock()
+                        .entry(group)
+                        .and_modify(|it| it.done = Some((checked, clock.now())));
+                }
+            });
+        }
+        let is_reading =
+            || planning.checks.0.lock().iter().any(|(group, it)| it.done.is_none() && groups.contains(group));
+        while is_reading() && env.now().since(now) < ANSWER_WITHIN {
+            env.sleep(PAUSE).await;
+        }
+        let mut checks = planning.checks.0.lock();
+        let result = |held: &HeldReplica| {
+            let group = held.info.group;
+            let Some((checked, _)) = checks.get(&group).and_then(|check| check.done.clone()) else {
+                return (group, Checked::NotYet);
+            };
+            // Before the next question, a snapshot may be written or a lost state fetched.
+            if !matches!(checked, Checked::Read(Readable { is_unsaved: false, last: Some(_), .. })) {
+                checks.remove(&group);
+            }
+            (group, checked)
+        };
+        held.iter().map(result).collect()
+    }
+
+    /// Lets all members check their replicas of `groups`, and puts the results into `census`.
+    pub(super) async fn add_checks(&self, census: &mut Census, groups: &BTreeSet<u64>) {
+        let Census { members, answers, .. } = census;
+        let asked = answers.iter_mut().filter_map(|(node, holdings)| {
+            let (node, (_, address)) = (*node, members.get(node)?);
+            let mut held: Vec<_> =
+                holdings.groups.iter_mut().filter(|it| groups.contains(&it.info.group)).collect();
+            let asking = async move {
+                for some in held.chunks_mut(IN_A_QUESTION) {
+                    let numbers = some.iter().map(|held| held.info.group).collect();
+                    let mut results = self.ask_to_check(node, address, numbers).await;
+                    for held in some {
+                        held.note(results.remove(&held.info.group).unwrap_or_default());
+                    }
+                }
+            };
+            Some(asking.boxed())
+        });
+        join_all(asked.collect::<Vec<_>>()).await;
+    }
+
+    async fn ask_to_check(
+        &self,
+        node: u64,
+        address: &str,
+        mut open: BTreeSet<u64>,
+    ) -> BTreeMap<u64, Checked> {
+        let (env, mut results) = (&self.host.env, BTreeMap::new());
+        let end = env.now() + ASKED_FOR;
+        loop {
+            let list: Vec<String> = open.iter().map(u64::to_string).collect();
+            let path = format!("{HOLDINGS_PATH}?check={}", list.join(","));
+            let mut answer = match node == self.raft.replica().node_id {
+                true => self.check_replicas(&open).await,
+                false => match self.host.forwarder.ask(address, &path).await {
+                    Found::Node(answer) => *answer,
+                    // An earlier release ignores the query.
+                    Found::Other => BTreeMap::new(),
+                    _ => open.iter().map(|group| (*group, Checked::NotYet)).collect(),
+                },
+            };
+            results.extend(open.iter().map(|group| (*group, answer.remove(group).unwrap_or_default())));
+            open.retain(|group| results[group] == Checked::NotYet);
+            if open.is_empty() || env.now() >= end {
+                return results;
+            }
+            env.sleep(10 * PAUSE).await;
+        }
+    }
+}
+
+fn checked(group: u64, read: Result<ReplicaCheck<LogId<u64>>, GroupError>) -> Checked {
+    match read {
+        Ok(ReplicaCheck { store_id, last_log_id, damage, is_member, is_unsaved, .. }) => {
+            Checked::Read(Readable { store_id, last: last_log_id, damage, is_member, is_unsaved })
+        }
+        Err(GroupError::Busy { .. }) => Checked::NotYet,
+        Err(error) => {
+            tracing::debug!(group, %error, "a replica could not be checked");
+            Checked::Unknown
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_names_groups_only_if_it_is_a_whole_list_of_numbers() {
+        let mut random = 1_u64;
+        for _ in 0..500 {
+            let mut draw = || {
+                random =
+                    random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                random >> (random >> 58)
+            };
+            let groups: BTreeSet<u64> = (0..=draw() % 5).map(|_| draw()).collect();
+            let query = format!("check={}", groups.iter().map(u64::to_string).collect::<Vec<_>>().join(","));
+            assert_eq!(groups_to_check(Some(&query)), Some(groups));
+            let mut broken = query.clone();
+            broken.insert(draw() as usize % (query.len() + 1), ['x', '-', '&', 'ü'][draw() as usize % 4]);
+            assert_eq!(groups_to_check(Some(&broken)), None, "{broken}");
+        }
+        assert_eq!([None, Some(""), Some("check=")].map(groups_to_check), [None, None, None]);
+    }
+}
