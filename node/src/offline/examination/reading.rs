@@ -122,7 +122,7 @@ impl GroupExamination {
             (state.vote.is_set_back(), LogFault::SetBack),
             (state.vote.is_contradicted(), LogFault::Contradicted),
         ];
-        self.fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault));
+        self.fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault)).or(self.fault);
         self.damage.extend(self.fault.map(|fault| describe(fault).to_owned()));
         self.damage.extend(state.purged.filter(|purged| Some(*purged) > self.snapshot).map(uncovered));
     }

@@ -5,7 +5,7 @@ use openraft_adapters::{GroupRecord, IdentityStore, LogState, StorageError};
 use openraft_engine::BasicNode;
 use openraft_storage_sled::{StateOwner, StatePlace};
 
-use super::group::{GroupExamination, StateExamination};
+use super::group::{GroupExamination, LogFault, StateExamination};
 use super::reading::members;
 use crate::disk::checkpoint;
 use crate::disk::database::StateOpener;
@@ -85,6 +85,13 @@ impl GroupExamination {
                 (Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp, Some(position)) => {
                     if position.applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
                         self.members = members(&position.membership.membership);
+                    }
+                    // A start marks the store as set back for the same reason.
+                    if verdict == Verdict::Checkpoint
+                        && surroundings.is_outrun_by(position.applied)
+                        && !state.lacks_checkpoint
+                    {
+                        self.fault = Some(LogFault::SetBack);
                     }
                     (self.snapshot, self.snapshot_is_damaged) = (position.applied, false);
                     (state.applied, state.owner, state.is_used) =

@@ -10,7 +10,8 @@ use openraft_adapters::simulation::sleep;
 use openraft_adapters::system::fs::{self, File, Open};
 use openraft_adapters::system::thread;
 use openraft_node::{
-    Batch, ClusterVersion, Consistency, DiskApp, Node, Opening, Protocol, StateError, TestCluster,
+    Batch, ClusterVersion, Consistency, DiskApp, Examination, LogFault, Node, Opening, Protocol, StateError,
+    StateOpener, TestCluster,
 };
 use openraft_node_simulation::{Write, open_journal};
 use parking_lot::Mutex;
@@ -299,6 +300,12 @@ async fn a_node_whose_state_shows_that_its_log_was_set_back_does_not_vote() {
     cluster.crash(b);
     disk.put(Cluster::DIRECTORY.as_ref(), &old);
     disk.put(&file("app-states"), &state);
+    let doctor = cluster.machine(b).start();
+    let examining =
+        async { Examination::read_with(Cluster::DIRECTORY, Some(&StateOpener::new(open_journal))).await };
+    let found = doctor.run(examining).await.unwrap().unwrap();
+    assert!(found.is_damaged() && found.groups[0].fault == Some(LogFault::SetBack), "{found:?}");
+    doctor.kill();
     cluster.launch(b);
     cluster.launch(c);
     sleep(60 * SECOND).await;
