@@ -27,8 +27,8 @@ pub(super) struct RecoveryPlan {
     pub(super) fills_from_itself: bool,
     /// Whether the directory had lost something before: the end of its log, a vote, or records.
     is_incomplete: bool,
-    /// Whether a source may be of another history, and no other source continues the logs.
-    is_contradicted: bool,
+    /// Two of the directories that may be of different histories.
+    fork: Option<[PathBuf; 2]>,
     /// A group whose state on disk must be read before anything is changed, and was not.
     unexamined: Option<u64>,
 }
@@ -72,25 +72,24 @@ pub(super) enum SnapshotStep {
 impl RecoveryPlan {
     /// The plan for `own`. Of `sources`, it uses only the same groups of the same cluster.
     pub(super) fn of(own: &Examination, sources: &[&Examination]) -> Self {
-        Self::new(own, sources, |other| own.is_incomplete() && !own.contradicts(other))
+        // If any two are of different histories, nothing shows which of them `own` would have followed.
+        Self::new(own, sources, own.is_incomplete() && fork_among(own, sources).is_none())
     }
 
     /// The plan for a directory whose recovery was interrupted after it had begun the new cluster. That step
     /// erases the marks of contradictions, so this plan takes nothing from beyond the end of a log.
     pub(super) fn to_finish(own: &Examination, sources: &[&Examination]) -> Self {
-        Self::new(own, sources, |_| false)
+        Self::new(own, sources, false)
     }
 
-    /// `continues` tells for each source whether its snapshots may replace what `own` has lost at the end of
-    /// its logs.
-    fn new(own: &Examination, sources: &[&Examination], continues: impl Fn(&Examination) -> bool) -> Self {
-        let continuing: Vec<bool> = sources.iter().map(|other| continues(other)).collect();
+    /// `continues` tells whether the snapshots of the sources may replace what `own` has lost at the end of its logs.
+    fn new(own: &Examination, sources: &[&Examination], continues: bool) -> Self {
         let group_plan = |group: &GroupExamination| {
             let same = sources.iter().enumerate().filter_map(|(source, other)| {
                 let found = other.group(group.group).filter(|found| found.is_of_same_group(group))?;
                 own.is_of_same_cluster(other).then_some((source, found))
             });
-            (group.group, GroupPlan::of(group, &same.collect::<Vec<_>>(), &continuing))
+            (group.group, GroupPlan::of(group, &same.collect::<Vec<_>>(), continues))
         };
         let groups: BTreeMap<_, _> = own.groups.iter().map(group_plan).collect();
         let is_in_doubt = |group: &&GroupExamination| {
@@ -110,8 +109,7 @@ impl RecoveryPlan {
             fills_from_itself: false,
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
             is_incomplete: own.is_incomplete(),
-            is_contradicted: !continuing.contains(&true)
-                && sources.iter().any(|other| own.contradicts(other)),
+            fork: fork_among(own, sources),
         }
     }
 
@@ -164,9 +162,8 @@ impl RecoveryPlan {
 
     /// Whether the directory must be marked as contradicted first. Its changes may erase the entries that show
     /// a contradiction, and a plan after an interruption would then continue its logs from the other history.
-    /// The mark bars all sources from that, so it is left out if this plan needs one for it.
     pub(super) fn keeps_contradiction(&self) -> bool {
-        self.is_contradicted && (self.is_incomplete || self.sets_back())
+        self.fork.is_some() && (self.is_incomplete || self.sets_back())
     }
 
     /// Lets these groups come from other directories. The directory `own` is their last source.
@@ -198,6 +195,14 @@ impl RecoveryPlan {
                 "a part of the store is lost, perhaps with acknowledged writes; what is left is kept"
                     .to_owned(),
             );
+            said.extend(self.fork.iter().map(|[one, other]| {
+                format!(
+                    "{} and {} contradict each other, so no other directory replaces that part: leave out the one whose node went \
+                     on from an old copy",
+                    one.display(),
+                    other.display()
+                )
+            }));
         }
         for (group, group_plan) in &self.groups {
             let steps = match group_plan {
@@ -255,6 +260,14 @@ impl RecoveryPlan {
     }
 }
 
+/// Two of these directories that may be of different histories.
+fn fork_among(own: &Examination, sources: &[&Examination]) -> Option<[PathBuf; 2]> {
+    let all = [&[own], sources].concat();
+    let mut pairs =
+        all.iter().enumerate().flat_map(|(at, one)| all[at + 1..].iter().map(move |other| [one, other]));
+    pairs.find(|[one, other]| one.contradicts(other)).map(|pair| pair.map(|it| it.dir.clone()))
+}
+
 /// Names the entries with these indexes, of which there is at least one.
 pub(super) fn entries(indexes: &Range<u64>) -> String {
     match indexes.end - indexes.start {
@@ -264,9 +277,9 @@ pub(super) fn entries(indexes: &Range<u64>) -> String {
 }
 
 impl GroupPlan {
-    /// If `continuing` is true for a source, its snapshot may also end beyond the log of `own`. So a recovery
+    /// If `continues`, the snapshot of a source may also end beyond the log of `own`. So a recovery
     /// that was interrupted while it copied a snapshot takes that snapshot again.
-    fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)], continuing: &[bool]) -> Self {
+    fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)], continues: bool) -> Self {
         if own.has_ended {
             return Self::GivenUp("this node has left it, or it was destroyed");
         }
@@ -281,7 +294,7 @@ impl GroupPlan {
         }
         let end = own.last_log_id.next_index().max(own.snapshot.next_index());
         for (source, other) in sources {
-            let has_what_is_lost = |covered: &Id| continuing[*source] && covered.index >= end;
+            let has_what_is_lost = |covered: &Id| continues && covered.index >= end;
             let fits = other.copyable_snapshot().filter(|covered| {
                 Some(*covered) >= own.purged && (own.holds(*covered) || has_what_is_lost(covered))
             });

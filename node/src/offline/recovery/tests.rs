@@ -439,3 +439,22 @@ fn a_combination_names_the_groups_that_are_missing_or_come_only_from_removed_nod
         "{cautions}"
     );
 }
+
+#[test]
+fn no_source_continues_a_log_while_any_two_directories_contradict_each_other() {
+    let own = |last| GroupExamination {
+        fault: Some(LogFault::SetBack),
+        committed: Some(id(1, last)),
+        ..log(0, last)
+    };
+    let good = dir("b", [log(0, 20).with_snapshot(15)]);
+    let forked = dir("c", [GroupExamination { snapshot: Some(id(2, 18)), ..log(0, 20).next_term(6) }]);
+    // The shorter log ends before the fork, and the longer one shows it.
+    for last in [4, 9] {
+        let own = dir("a", [own(last)]);
+        let plan = RecoveryPlan::of(&own, &[&good, &forked]);
+        assert!(plan.last_kept(0) == Some(id(1, last)) && plan.keeps_contradiction());
+        assert!(plan.describe().concat().contains("and c contradict each other"), "{:?}", plan.describe());
+        assert_eq!(RecoveryPlan::of(&own, &[&good]).last_kept(0), Some(id(1, 15)));
+    }
+}
