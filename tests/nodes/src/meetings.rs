@@ -35,6 +35,10 @@ pub(crate) enum Event {
     /// A recovery has taken each group from its best directory.
     Combination,
     GroupRecovery,
+    /// The survivors of a group are two, and have slow disks.
+    SlowSurvivors,
+    /// A survivor has an entry only in its state, because its log is damaged.
+    DamagedSurvivor,
     /// A removed node has stopped a replica whose id a recovery has replaced.
     ReplacedReplica,
     InterruptedTool,
@@ -150,6 +154,8 @@ const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::Recovery, During::Groups),
     (Event::Combination, During::Anything),
     (Event::GroupRecovery, During::Anything),
+    (Event::SlowSurvivors, During::Anything),
+    (Event::DamagedSurvivor, During::Anything),
     (Event::ReplacedReplica, During::Anything),
 ];
 

@@ -170,10 +170,11 @@ impl Settings {
     /// The same faults, in a cluster with a plan.
     pub(crate) fn with_plan(self, rng: &mut SmallRng) -> Self {
         let planned = Planned::draw(rng);
+        let nodes = [3, 4, 5, 5, 6][rng.random_range(0..5)];
         Self {
-            nodes: [3, 4, 5, 5, 6][rng.random_range(0..5)],
+            nodes,
             groups: planned.groups.into(),
-            planned: Some(planned),
+            planned: Some(planned.fitted(nodes, self.ending == Ending::Blackout)),
             is_sparse: false,
             // The end of a blackout is judged by fixed members.
             ending: if self.ending == Ending::Blackout { Ending::LostGroups } else { self.ending },

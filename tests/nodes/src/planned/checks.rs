@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft_adapters::simulation::sleep;
 use openraft_node::{LogId, PlanStatus, ServerState};
 
-use super::{Planned, REPLICAS, until_plan};
+use super::{Planned, replicas, until_plan};
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
 
@@ -23,7 +23,7 @@ pub(crate) async fn watch(scene: Scene) {
             if metrics.state != ServerState::Leader || stated > metrics.committed || stated <= *known {
                 continue;
             }
-            if voters.len() < REPLICAS.min(before.len()) && !scene.book().has_void_replicas {
+            if voters.len() < replicas(&scene).min(before.len()) && !scene.book().has_void_replicas {
                 scene.fail(format!("the group {group} has gone from the voters {before:?} to {voters:?}"));
             }
             if known.is_some() && !voters.is_subset(before) {
@@ -44,9 +44,9 @@ fn is_final(plan: &PlanStatus, planned: Planned, nodes: &BTreeSet<u64>) -> bool 
     };
     let is_spread = plan.groups.iter().all(|group| {
         group.is_settled
-            && group.voters.len() == REPLICAS
+            && group.voters.len() == planned.replicas
             && group.voters.iter().all(|id| nodes.contains(id))
-            && zones(&mut group.voters.iter()) == zones(&mut nodes.iter()).min(REPLICAS)
+            && zones(&mut group.voters.iter()) == zones(&mut nodes.iter()).min(planned.replicas)
     });
     let load = |id: &u64| plan.groups.iter().filter(|group| group.voters.contains(id)).count();
     let may_exchange =

@@ -1,25 +1,28 @@
 //! Two nodes are lost at once, under load and perhaps while replicas move. The operator removes them, and recovers the
-//! groups that have no majority. The power fails meanwhile, and the lost nodes come back.
+//! groups that have no majority. Meanwhile the power fails, and survivors have slow disks or a damaged entry. Then the lost
+//! nodes come back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::join_all;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{GroupRecovery, LostGroup, LostState, Node, Removal, Verdict};
 
 use super::checks::until_voters;
 use super::tasks::{grow, leave_out, remove, switch_off};
-use super::until_plan;
-use crate::ask::ask;
+use super::{replicas, until_plan};
+use crate::ask::{ask, ask_group};
 use crate::book::Group;
-use crate::ledger::Ledger;
+use crate::faults::heal_lines;
+use crate::ledger::{Ballast, Ledger, Write};
 use crate::machines::LAST_NODE;
 use crate::meetings::Event;
 use crate::recovery::applied_on;
-use crate::scene::{Running, SECOND, Scene};
+use crate::scene::{Running, SECOND, Scene, directory};
 
 /// The other faults have ended. `users` end with the two nodes.
 pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
-    while scene.members().len() < 5 {
+    while scene.members().len() < replicas(scene) + 2 {
         if scene.cluster.ids().last() >= Some(&LAST_NODE) {
             return;
         }
@@ -32,12 +35,14 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     sleep(scene.millis(0, 3_000)).await;
     let first = scene.any_present(0);
     let lost =
-        [first, scene.pick(scene.members().into_iter().filter(|id| *id != first)).expect("there are five")];
+        [first, scene.pick(scene.members().into_iter().filter(|id| *id != first)).expect("there are others")];
+    write_last(scene, lost).await;
     scene.tell(format_args!("the nodes {lost:?} are lost"));
     for id in lost {
         leave_out(scene, id);
         switch_off(scene, id);
     }
+    heal_lines(scene);
     drop(users);
     let down = check_refusal(scene).await;
     for id in lost {
@@ -48,6 +53,67 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     }
     let recovered = recover(scene, down).await;
     come_back(scene, lost, &recovered).await;
+}
+
+/// A text that only the last write of `group` has.
+fn mark(group: u64) -> String {
+    format!("the last write of the group {group};")
+}
+
+/// Tries a write to each group, through a node that will be `lost`. One of the others may miss it.
+async fn write_last(scene: &Scene, lost: [u64; 2]) {
+    let behind = scene.pick(scene.members().into_iter().filter(|id| !lost.contains(id)));
+    if let Some(id) = behind.filter(|_| !scene.chance.one_in(4)) {
+        scene.tell(format_args!("node {id} is cut off"));
+        scene.cluster.partition(&[id]);
+    }
+    let write = async |group| {
+        let write = Write { ballast: Ballast(mark(group).repeat(2)), ..scene.new_write() };
+        let name = write.name;
+        let id = lost.into_iter().find(|id| scene.replica(*id, group).is_some()).unwrap_or(lost[0]);
+        if ask_group(&scene.cluster, (id, group), async |replica| replica.write(write).await).await.is_ok() {
+            scene.book().groups.entry(group).or_default().acknowledged.insert(name);
+        }
+    };
+    join_all(scene.groups().into_iter().skip(1).map(write)).await;
+}
+
+/// Changes a bit in the last write of `group` on node `id`, if its log has that. Returns whether it has.
+fn damage_last_write(scene: &Scene, id: u64, group: u64) -> bool {
+    let disk = scene.cluster.machine(id).disk().clone();
+    let has_applied_all = scene.metrics(id, group).is_some_and(|it| it.applied == it.last_log);
+    disk.write_back();
+    let mut segments = disk.files(directory()).into_iter().map(|(path, _)| path);
+    has_applied_all
+        && segments.any(|path| {
+            path.extension().is_some_and(|it| it == "segment")
+                && disk.flip_bit_in(&path, mark(group).as_bytes())
+        })
+}
+
+/// Gives the survivors of one group slow disks, and the best one of another a damaged entry. Returns the node that has
+/// most of the first group, and the damaged one.
+fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option<u64>) {
+    let best = |lost: &LostGroup| lost.survivors.iter().max_by_key(|(_, last)| **last).map(|(id, _)| *id);
+    let differ = |lost: &&LostGroup| lost.survivors.values().min() != lost.survivors.values().max();
+    let pair = found.iter().filter(|lost| lost.survivors.len() > 1).max_by_key(differ);
+    if let Some(LostGroup { group, survivors, .. }) = pair {
+        scene.tell(format_args!("the survivors of the group {group} have slow disks"));
+        for id in survivors.keys() {
+            scene.cluster.machine(*id).disk().slow_down_syncs(scene.millis(100, 300));
+        }
+        scene.count(Event::SlowSurvivors, 0);
+    }
+    let restarts = pair.and_then(best);
+    let damaged = found.iter().find_map(|lost| {
+        let id = best(lost).filter(|id| Some(*id) != restarts && !scene.chance.one_in(4))?;
+        damage_last_write(scene, id, lost.group).then(|| {
+            scene.tell(format_args!("on node {id}, the last write of the group {} is damaged", lost.group));
+            scene.count(Event::DamagedSurvivor, 0);
+            id
+        })
+    });
+    (restarts, damaged)
 }
 
 async fn order(scene: &Scene, order: &GroupRecovery) -> Vec<LostGroup> {
@@ -103,9 +169,18 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>) -> BTreeSet<u64> {
     }
     let mut recovery = GroupRecovery::of(found.iter().map(|group| group.group));
     recovery.accepts_loss = true;
+    recovery.at_least =
+        found.iter().filter_map(|lost| Some((lost.group, *lost.survivors.values().max()?))).collect();
+    let (restarts, damaged) = trouble_survivors(scene, &found);
+    if let Some(id) = restarts {
+        // It gets the order and the word of other members at the same time, when it is back.
+        scene.cluster.machine(id).disk().cut_power_after(0);
+    }
     let is_done = async || {
-        if scene.chance.one_in(3) {
-            scene.cluster.machine(scene.any_present(0)).disk().cut_power_after(scene.below(30) as u32);
+        // A node with a damaged entry would lose the only copy of its effect.
+        let id = scene.any_present(0);
+        if scene.chance.one_in(3) && Some(id) != damaged {
+            scene.cluster.machine(id).disk().cut_power_after(scene.below(30) as u32);
         }
         let mut left = order(scene, &recovery).await;
         left.retain(|group| group.state != LostState::HasMajority);

@@ -15,14 +15,13 @@ use crate::ask::ask;
 use crate::ledger::Ledger;
 use crate::scene::Scene;
 
-pub(crate) const REPLICAS: usize = 3;
-
 type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
 
 /// The plan that a seed has drawn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Planned {
     pub(crate) groups: u16,
+    pub(crate) replicas: usize,
     pub(crate) repair_after: Duration,
     /// How many zones there are; 0 if the nodes name none.
     pub(crate) zones: u64,
@@ -32,9 +31,15 @@ impl Planned {
     pub(crate) fn draw(rng: &mut SmallRng) -> Self {
         Self {
             groups: rng.random_range(2..=8),
+            replicas: 3,
             repair_after: Duration::from_secs(rng.random_range(4..15)),
             zones: [0, 0, 2, 3][rng.random_range(0..4)],
         }
+    }
+
+    /// In some runs that lose two nodes, the groups have four replicas. So a recovery has two survivors.
+    pub(crate) fn fitted(self, nodes: u64, loses_groups: bool) -> Self {
+        Self { replicas: if loses_groups && nodes >= 5 && self.groups <= 5 { 4 } else { 3 }, ..self }
     }
 
     /// A node without a zone is one of its own.
@@ -44,9 +49,14 @@ impl Planned {
 
     pub(crate) fn give_to_node(&self, id: u64, builder: Builder) -> Builder {
         let builder =
-            builder.plan(GroupPlan::new(self.groups, REPLICAS as u8).repair_after(self.repair_after));
+            builder.plan(GroupPlan::new(self.groups, self.replicas as u8).repair_after(self.repair_after));
         if self.zones > 0 { builder.zone(self.zone_of(id).to_string()) } else { builder }
     }
+}
+
+/// How many replicas each group should have.
+fn replicas(scene: &Scene) -> usize {
+    scene.settings.planned.expect("the run has a plan").replicas
 }
 
 /// The plan, with all that was committed before the call.

@@ -1,5 +1,5 @@
-//! What the operator of a cluster with a plan does, and what happens to its machines. Each task ends with three
-//! sound voters in every complete group.
+//! What the operator of a cluster with a plan does, and what happens to its machines. Each task ends with all
+//! voters sound in every complete group.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{Node, NodeState, PlanStatus, Removal};
 
 use super::checks::{until_final, until_voters};
-use super::{REPLICAS, confirmed_plan, until_plan};
+use super::{confirmed_plan, replicas, until_plan};
 use crate::absence::Absence;
 use crate::ask::ask;
 use crate::faults::{heal_lines, leader};
@@ -22,10 +22,12 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     let (id, nodes) = (scene.any_present(0), scene.members().len());
     let may_grow = scene.cluster.ids().last() < Some(&LAST_NODE) && nodes < 7;
     let task = match scene.below(12) {
-        0..=2 if nodes > REPLICAS => ("a drain", drain(scene, id).boxed()),
-        3..=5 if nodes > REPLICAS => ("a death", die(scene, id).boxed()),
-        6 if nodes > REPLICAS => ("a long partition", partition(scene).boxed()),
-        7 if nodes > REPLICAS || may_grow => ("a removal without a drain", remove_running(scene, id).boxed()),
+        0..=2 if nodes > replicas(scene) => ("a drain", drain(scene, id).boxed()),
+        3..=5 if nodes > replicas(scene) => ("a death", die(scene, id).boxed()),
+        6 if nodes > replicas(scene) => ("a long partition", partition(scene).boxed()),
+        7 if nodes > replicas(scene) || may_grow => {
+            ("a removal without a drain", remove_running(scene, id).boxed())
+        }
         0..=9 if may_grow => ("a new node", grow(scene).boxed()),
         _ => ("a lost disk", lose_disk(scene, id).boxed()),
     };
@@ -33,8 +35,8 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     changing(scene, task.1).await;
 }
 
-fn has_three_voters(plan: &PlanStatus) -> bool {
-    plan.groups.iter().all(|group| !group.is_complete || group.voters.len() >= REPLICAS)
+fn has_all_voters(scene: &Scene, plan: &PlanStatus) -> bool {
+    plan.groups.iter().all(|group| !group.is_complete || group.voters.len() >= replicas(scene))
 }
 
 /// Ends all other faults, and waits until the cluster has nothing left to do.
@@ -133,7 +135,7 @@ fn term_of(scene: &Scene, group: u64) -> u64 {
 
 /// One node dies, and perhaps another one after the cluster has healed. Nobody does anything meanwhile.
 async fn die(scene: &Scene, first: u64) {
-    until_plan(scene, "all groups have three voters", has_three_voters).await;
+    until_plan(scene, "all groups have their voters", |plan| has_all_voters(scene, plan)).await;
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
     let (mut dead, mut next) = (BTreeSet::new(), Some(first));
     while let Some(id) = next {
@@ -148,11 +150,11 @@ async fn die(scene: &Scene, first: u64) {
                 .iter()
                 .all(|group| group.is_settled && group.voters.iter().all(|id| living.contains(id)))
         };
-        until_plan(scene, "all groups are whole again", |plan| is_whole(plan) && has_three_voters(plan))
+        until_plan(scene, "all groups are whole again", |plan| is_whole(plan) && has_all_voters(scene, plan))
             .await;
         until_voters(scene, &living, &dead).await;
         scene.count(if dead.len() == 1 { Event::Healing } else { Event::SecondHealing }, 0);
-        next = (dead.len() == 1 && living.len() > REPLICAS).then(|| scene.any_present(0));
+        next = (dead.len() == 1 && living.len() > replicas(scene)).then(|| scene.any_present(0));
     }
     for id in dead {
         if scene.chance.one_in(2) {
@@ -203,7 +205,7 @@ async fn remove_running(scene: &Scene, id: u64) {
     let mut how = Removal::of(id);
     how.despite_groups = true;
     remove(scene, how).await;
-    if scene.members().len() <= REPLICAS {
+    if scene.members().len() <= replicas(scene) {
         sleep(45 * SECOND).await;
         grow(scene).await;
     }
@@ -217,7 +219,7 @@ async fn remove_running(scene: &Scene, id: u64) {
 /// This may also happen while the groups are created, or move.
 async fn lose_disk(scene: &Scene, id: u64) {
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
-    let plan = until_plan(scene, "all groups have three voters", has_three_voters).await;
+    let plan = until_plan(scene, "all groups have their voters", |plan| has_all_voters(scene, plan)).await;
     let store =
         async || scene.cluster.look(id, |node| node.status().store_id).map_err(|down| down.to_string());
     let old_store = scene.until("asking for the store", store).await;
@@ -230,7 +232,7 @@ async fn lose_disk(scene: &Scene, id: u64) {
     sleep(scene.millis(0, 6_000)).await;
     give_new_store(scene, id, &old_store).await;
     let is_whole =
-        |plan: &PlanStatus| has_three_voters(plan) && plan.groups.iter().all(|group| group.is_settled);
+        |plan: &PlanStatus| has_all_voters(scene, plan) && plan.groups.iter().all(|group| group.is_settled);
     until_plan(scene, "all groups are whole again", is_whole).await;
     let mut book = scene.book();
     book.damaged.remove(&id);
