@@ -1,7 +1,8 @@
 //! The keeper: makes this node have the replicas that the plan gives it, and the groups that it leads the members
 //! that the plan names.
 //!
-//! It is the only task of the plan that creates, halts or removes replicas. It looks at the groups only when one of them or the plan has changed, or a step is still open.
+//! It is the only task of the plan that creates, halts or removes replicas. It looks at the groups only when one of
+//! them or the plan has changed, or a step is still open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
