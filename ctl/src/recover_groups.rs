@@ -21,7 +21,8 @@ const ABOUT: &str = "Recover groups that have lost their majority for good";
 const DETAILS: &str = "\
     For a cluster with a plan of groups, whose group 0 has a majority. First switch the lost nodes off, and remove them with \
     `member remove`. Each group goes on from the best replica that is left. The other groups serve meanwhile.\n\n\
-    Without --accept-loss, it says what would be lost, and changes nothing.";
+    Without --accept-loss, it says what would be lost, and stops nothing. The survivors read their replicas for that, and \
+    repair the damage that they find.";
 
 /// How many groups one request names.
 const IN_A_REQUEST: usize = 200;

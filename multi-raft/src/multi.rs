@@ -275,7 +275,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     /// [Checks](Self::check) this node's replica of the group with the id `group_id`, and then stops it **for good**, also
     /// over restarts. It is listed as failed from then on. [`refound`](Self::refound) or [`discard`](Self::discard) it.
-    /// This is the first step in the recovery of a group, and may be repeated.
+    /// This is the first step in the recovery of a group, and may be repeated. From the first call on, the replica takes
+    /// no messages from other members, also if it goes on running.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no such replica runs or is halted. [`GroupError::Timeout`] if it goes on running,

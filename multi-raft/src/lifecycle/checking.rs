@@ -157,6 +157,10 @@ pub(crate) async fn read_stored<C: RaftTypeConfig>(
             Ok(Some(after)) => next = after,
             // The fault may be in a later entry.
             Err(_) if !one_by_one => one_by_one = true,
+            // A read may also fail for a passing reason, and then nothing must be cut off.
+            Err(error) if !log.damaged().iter().any(|damaged| damaged.contains(&next)) => {
+                return Err(StorageError::new("reading its log", &error));
+            }
             failed => {
                 let cause = failed.map_or_else(|error| error.to_string(), |_| "it is missing".to_owned());
                 let ids = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);

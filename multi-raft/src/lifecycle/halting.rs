@@ -80,6 +80,8 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
         if let Some(running) =
             owned.running(group).filter(|running| running.identity.group_id() == Some(group_id))
         {
+            // The check may take long, and the old group must not go on meanwhile.
+            owned.parts.mailboxes.close(group);
             // A replica that has failed has nothing in memory any more.
             if running.raft.metrics().borrow().fatal.is_none() {
                 let check = check_running(&owned, &running).await?;
@@ -161,13 +163,41 @@ async fn read_halted<C: RaftTypeConfig>(
     if let Some(loss) = lost_state {
         (check.last_log_id, check.damage) = (None, Some(loss.to_string()));
     }
+    note_check(replicas, group, Some(check.clone()));
+    Ok(check)
+}
+
+/// Cuts the log of a halted replica off at its damage, if another read finds that too. It keeps all up to `kept`.
+async fn cut_off<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    group_id: ClusterId,
+    kept: LogIdOf<C>,
+) -> Result<(), GroupError> {
+    note_check(replicas, group, None);
+    let ReplicaCheck { last_log_id, damage, .. } = read_halted(replicas, group, group_id, None).await?;
+    let Some(damage) = damage else { return Ok(()) };
+    let Some(last) = last_log_id.filter(|last| *last >= kept) else {
+        return Err(GroupError::failed(group, damage));
+    };
+    tracing::warn!(group, %last, damage, "the log is cut off at its damage");
+    let log = replicas.parts.store.log(group);
+    flushed(|io| log.truncate(last.index + 1, io)).await.map_err(|error| GroupError::failed(group, error))?;
+    note_check(replicas, group, None);
+    Ok(())
+}
+
+fn note_check<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    check: Option<ReplicaCheck<LogIdOf<C>>>,
+) {
     replicas.advance(group, |mut life| {
         if let Some(Life::Halted { replica, .. }) = &mut life {
-            replica.check = Some(check.clone());
+            replica.check = check;
         }
         life
     });
-    Ok(check)
 }
 
 /// See [`MultiRaft::refound`](crate::MultiRaft::refound).
@@ -180,21 +210,14 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
-        let check = find(&owned, group, old)?.check;
+        let reported = find(&owned, group, old)?.check;
+        let damaged = reported.filter(|check| check.damage.is_some());
+        if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = damaged {
+            let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
+            cut_off(&owned, group, old, last).await?;
+        }
         let (parts, failed) = (&owned.parts, |error: StorageError| GroupError::failed(group, error));
         let (log, me) = (parts.store.log(group), Replica { node_id: parts.node_id, store_id });
-        if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = check {
-            let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
-            tracing::warn!(group, %last, damage, "the log is cut off at its damage");
-            flushed(|io| log.truncate(last.index + 1, io)).await.map_err(failed)?;
-            // If a later step fails, the next attempt must not cut off what this one appends.
-            owned.advance(group, |mut life| {
-                if let Some(Life::Halted { replica, .. }) = &mut life {
-                    replica.check = None;
-                }
-                life
-            });
-        }
         let snapshot = parts.store.snapshots(group).current().map(|snapshot| snapshot.meta);
         recovery::leave_others(&*log, snapshot, me, parts.address.clone()).await.map_err(failed)?;
         drop(log);

@@ -495,3 +495,15 @@ fn an_heir_that_finds_damage_steps_back_also_if_the_order_has_named_no_entry() {
     assert_eq!((recovery.heir, recovering::choice(&bench.view, &row, &recovery)), (None, less));
     assert_eq!(recovering::of_halted(&bench.view, &row, me(1), &damaged), None);
 }
+
+#[test]
+fn a_survivor_that_reads_more_than_it_has_reported_says_so_and_damage_lets_no_group_begin_empty() {
+    let (bench, whole) = (Bench::new(1, 3, 0), Some(LogId::new(2, 1, 90)));
+    let mut row = in_recovery(&[(1, LogId::new(2, 1, 49))]);
+    row.recovery.as_mut().unwrap().may_be_empty = true;
+    for (last, may_be_empty) in [(whole, true), (None, false)] {
+        let halted = Halted { group_id: GROUP_ID, store: store(101), is_read: true, last, reaches: whole };
+        let recovery = recorded(recovering::of_halted(&bench.view, &row, me(1), &halted)).recovery.unwrap();
+        assert_eq!((recovery.report_of(store(101)), recovery.may_be_empty), (Some(last), may_be_empty));
+    }
+}

@@ -25,6 +25,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 const ASKED_FOR: Duration = Duration::from_millis(2_500);
 /// How long a result is used. A replica is read once more before it stops.
 const KEPT_FOR: Duration = Duration::from_secs(600);
+/// The same after its first use, if a snapshot or a fetched state may soon make it untrue.
+const KEPT_BRIEFLY_FOR: Duration = Duration::from_secs(30);
 /// How many groups one question names, and how many replicas are read at the same time.
 const IN_A_QUESTION: usize = 1_000;
 const AT_ONCE: usize = 64;
@@ -36,7 +38,7 @@ pub(in crate::plan) struct Checks(Mutex<BTreeMap<u64, Check>>);
 struct Check {
     /// The store of the replica and its last entry, when the read began.
     of: (Option<StoreId>, Option<LogId<u64>>),
-    /// The result, and when it came.
+    /// The result, and until when it is used.
     done: Option<(Checked, Timestamp)>,
 }
 
@@ -55,7 +57,7 @@ impl Replica {
         held.retain(|held| groups.contains(&held.info.group));
         let new: Vec<u64> = {
             let mut checks = planning.checks.0.lock();
-            checks.retain(|_, check| check.done.as_ref().is_none_or(|(_, at)| now.since(*at) < KEPT_FOR));
+            checks.retain(|_, check| check.done.as_ref().is_none_or(|(_, until)| now < *until));
             let begins = |held: &HeldReplica| {
                 let (group, of) = (held.info.group, (held.store_id, held.last_log));
                 let is_new = checks.get(&group).is_none_or(|check| check.done.is_some() && check.of != of);
@@ -79,7 +81,7 @@ impl Replica {
                         .0
                         .lock()
                         .entry(group)
-                        .and_modify(|it| it.done = Some((checked, clock.now())));
+                        .and_modify(|it| it.done = Some((checked, clock.now() + KEPT_FOR)));
                 }
             });
         }
@@ -91,13 +93,15 @@ impl Replica {
         let mut checks = planning.checks.0.lock();
         let result = |held: &HeldReplica| {
             let group = held.info.group;
-            let Some((checked, _)) = checks.get(&group).and_then(|check| check.done.clone()) else {
+            let Some((checked, until)) = checks.get_mut(&group).and_then(|check| check.done.as_mut()) else {
                 return (group, Checked::NotYet);
             };
-            // Before the next question, a snapshot may be written or a lost state fetched.
-            if !matches!(checked, Checked::Read(Readable { is_unsaved: false, last: Some(_), .. })) {
-                checks.remove(&group);
+            match checked {
+                Checked::Read(Readable { is_unsaved: false, last: Some(_), .. }) => {}
+                Checked::NotYet => *until = now,
+                _ => *until = (*until).min(now + KEPT_BRIEFLY_FOR),
             }
+            let checked = checked.clone();
             (group, checked)
         };
         held.iter().map(result).collect()

@@ -22,7 +22,7 @@ const ATTEMPTS: u32 = 5;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupRecovery {
-    /// The groups. If there are none, the call shows all that have no majority, and changes nothing.
+    /// The groups. If there are none, the call shows all that have no majority, and recovers none.
     pub groups: BTreeSet<u64>,
     /// Go on, although acknowledged writes may be lost. Without this, the call only looks.
     pub accepts_loss: bool,

@@ -105,9 +105,13 @@ pub(in crate::plan) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &H
     if !halted.is_read {
         return Some(Step::Recover(RecoveryStep::Halt(halted.group_id)));
     }
-    // After a restart, it may have found damage that it did not have when it reported.
-    if recovery.report_of(halted.store).is_none_or(|reported| halted.last < reported) {
+    // After a restart, it may read more or less than it has reported. An heir's own first entry is no reason to report.
+    let is_outdated =
+        |reported| halted.last < reported || (halted.last > reported && recovery.heir.is_none());
+    if recovery.report_of(halted.store).is_none_or(is_outdated) {
         let mut recovery = recovery.clone().with_report(halted.store, halted.last);
+        // The operator has not seen this damage.
+        recovery.may_be_empty &= halted.last == halted.reaches;
         // An order of release 0.3.0 names no entry, and does not accept a cut.
         if recovery.named().is_none() && halted.last < halted.reaches {
             recovery = recovery.naming(halted.reaches);
