@@ -8,7 +8,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ClusterId, LogId, StoreId};
-use openraft_multi::{GroupError, GroupReplica, GroupStatus, HaltedReplica, MultiRaft, Standing};
+use openraft_multi::{
+    GroupError, GroupReplica, GroupStatus, HaltedReplica, MultiRaft, ReplicaCheck, Standing,
+};
 use tokio::sync::watch;
 
 use super::raft::AnyRaft;
@@ -19,6 +21,8 @@ use crate::parts::NodeTypeConfig;
 /// A [`GroupStatus`].
 pub(crate) enum AnyGroupStatus {
     Running(AnyGroupReplica),
+    Changing,
+    Halted { replica: HaltedReplica<LogId<u64>>, reason: String },
     Failed { reason: String },
     Destroyed,
 }
@@ -58,8 +62,8 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
     async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
     async fn drop_if_removed(&self, group: u64);
+    async fn check(&self, group: u64) -> Result<ReplicaCheck<LogId<u64>>, GroupError>;
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
-    fn halted(&self, group: u64) -> Option<HaltedReplica<LogId<u64>>>;
     async fn refound(
         &self,
         group: u64,
@@ -79,12 +83,16 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
     }
 
     fn groups(&self) -> Vec<(u64, AnyGroupStatus)> {
-        let erased = |status| match status {
+        let erased = |group, status| match status {
             GroupStatus::Running(replica) => AnyGroupStatus::Running(AnyGroupReplica::of::<C>(replica)),
-            GroupStatus::Failed { reason } => AnyGroupStatus::Failed { reason },
-            _ => AnyGroupStatus::Destroyed,
+            GroupStatus::Failed { reason } => match self.halted(group) {
+                Some(replica) => AnyGroupStatus::Halted { replica, reason },
+                None => AnyGroupStatus::Failed { reason },
+            },
+            GroupStatus::Destroyed => AnyGroupStatus::Destroyed,
+            _ => AnyGroupStatus::Changing,
         };
-        MultiRaft::groups(self).into_iter().map(|(group, status)| (group, erased(status))).collect()
+        MultiRaft::groups(self).into_iter().map(|(group, status)| (group, erased(group, status))).collect()
     }
 
     fn revision(&self) -> u64 {
@@ -117,12 +125,12 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         MultiRaft::drop_if_removed(self, group).await;
     }
 
-    async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {
-        MultiRaft::halt(self, group, id).await
+    async fn check(&self, group: u64) -> Result<ReplicaCheck<LogId<u64>>, GroupError> {
+        MultiRaft::check(self, group).await
     }
 
-    fn halted(&self, group: u64) -> Option<HaltedReplica<LogId<u64>>> {
-        MultiRaft::halted(self, group)
+    async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {
+        MultiRaft::halt(self, group, id).await
     }
 
     async fn refound(

@@ -10,6 +10,7 @@ use super::misfit::Unfit;
 use crate::erased::groups::AnyGroupStatus;
 use crate::host::replica::Replica;
 use crate::observe::group_info::{self, GroupInfo};
+use crate::observe::role::ReplicaRole;
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
 
@@ -62,9 +63,48 @@ pub(crate) struct HeldReplica {
     #[serde(default)]
     pub(crate) last_log: Option<LogId<u64>>,
     pub(crate) unfit: Option<Unfit>,
+    /// Only a recovery asks for this.
+    #[serde(skip)]
+    pub(crate) checked: Checked,
+}
+
+/// What a node says when it is asked to read a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Checked {
+    /// It was not asked, runs release 0.3.0 or an earlier one, or cannot open the replica.
+    #[default]
+    Unknown,
+    NotYet,
+    Read(Readable),
+}
+
+/// A [`ReplicaCheck`](openraft_multi::ReplicaCheck), which explains the fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Readable {
+    pub(crate) store_id: StoreId,
+    pub(crate) last: Option<LogId<u64>>,
+    pub(crate) damage: Option<String>,
+    pub(crate) is_member: bool,
+    pub(crate) is_unsaved: bool,
 }
 
 impl HeldReplica {
+    /// From now on, the replica counts up to where it can be read.
+    pub(crate) fn note(&mut self, checked: Checked) {
+        self.checked = match checked {
+            Checked::Read(read) if Some(read.store_id) != self.store_id => Checked::NotYet,
+            checked => checked,
+        };
+        if let Checked::Read(read) = &self.checked {
+            self.last_log = read.last;
+        }
+    }
+
+    pub(crate) fn readable(&self) -> Option<&Readable> {
+        if let Checked::Read(read) = &self.checked { Some(read) } else { None }
+    }
+
     fn of(group: u64, status: AnyGroupStatus) -> Self {
         let mut held = Self::default();
         if let AnyGroupStatus::Running(replica) = &status {
@@ -79,19 +119,25 @@ impl HeldReplica {
             held.voter_sets = membership.voters().to_vec();
             held.last_log = metrics.last_log;
             held.unfit = Unfit::of(&metrics);
+        } else if let AnyGroupStatus::Halted { replica, .. } = &status {
+            (held.group_id, held.store_id) = (Some(replica.group_id), Some(replica.store_id));
+            held.last_log = replica.last_log_id;
         }
         Self { info: group_info::info(group, status), ..held }
     }
 
+    pub(crate) fn role(&self) -> ReplicaRole {
+        ReplicaRole::named(&self.info.role)
+    }
+
     /// Whether it runs as a member of its group.
     pub(crate) fn takes_part(&self) -> bool {
-        let roles = ["leader", "follower", "candidate", "pre-candidate", "learner"];
-        self.unfit.is_none() && roles.contains(&self.info.role.as_str())
+        self.unfit.is_none() && self.role().is_member()
     }
 
     /// Whether it may have data of its group.
     pub(crate) fn has_data(&self) -> bool {
-        !["joining", "excluded", "removed", "destroyed"].contains(&self.info.role.as_str())
+        self.role().may_have_data()
     }
 }
 
@@ -107,8 +153,9 @@ impl Holdings {
 
     async fn of_an_earlier_release(forwarder: &Forwarder, address: &str) -> Option<Self> {
         let Found::Node(status) = forwarder.whois(address).await else { return None };
+        let role = ReplicaRole::named(&status.role);
         let groups: Vec<GroupInfo> = match forwarder.ask(address, GROUPS_PATH).await {
-            _ if status.role == "starting" => return None,
+            _ if role == ReplicaRole::Starting => return None,
             Found::Node(groups) => *groups,
             // Release 0.1.0 has no groups.
             Found::Other => Vec::new(),
@@ -119,7 +166,7 @@ impl Holdings {
             id: status.id,
             cluster_id: status.cluster_id.as_deref().and_then(number).map(ClusterId),
             store_id: StoreId(number(&status.store_id)?),
-            stopped: status.role == "stopped",
+            stopped: role == ReplicaRole::Stopped,
             groups: groups.into_iter().map(|info| HeldReplica { info, ..HeldReplica::default() }).collect(),
             of_an_earlier_release: true,
             ..Self::default()
@@ -128,7 +175,8 @@ impl Holdings {
 
     /// Whether the node runs, and so does each of its replicas, and none is a misfit.
     pub(crate) fn is_whole(&self) -> bool {
-        let has_failed = |held: &HeldReplica| ["failed", "stopped"].contains(&held.info.role.as_str());
+        let has_failed =
+            |held: &HeldReplica| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped);
         !self.stopped && self.misfits().next().is_none() && !self.groups.iter().any(has_failed)
     }
 
@@ -151,22 +199,7 @@ impl Replica {
         let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
         let held = |(group, status)| {
             let plan_size = self.host.planning.as_ref().and_then(|planning| planning.size_known_by(group));
-            let held =
-                HeldReplica { is_planned: is_planned(group), plan_size, ..HeldReplica::of(group, status) };
-            match self
-                .host
-                .groups()
-                .filter(|_| held.store_id.is_none())
-                .and_then(|groups| groups.halted(group))
-            {
-                Some(it) => HeldReplica {
-                    group_id: Some(it.group_id),
-                    store_id: Some(it.store_id),
-                    last_log: it.last_log_id,
-                    ..held
-                },
-                None => held,
-            }
+            HeldReplica { is_planned: is_planned(group), plan_size, ..HeldReplica::of(group, status) }
         };
         let mut groups: Vec<HeldReplica> = groups.map(held).collect();
         let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());

@@ -141,6 +141,8 @@ pub(crate) struct Planning {
     /// Why this node has not begun the plan, as the leader or at the program's call.
     obstacle: Mutex<Option<String>>,
     replaced: Mutex<recovery::replaced::LastAnswer>,
+    heard: recovery::replaced::Heard,
+    checks: recovery::checks::Checks,
 }
 
 impl Planning {
@@ -150,6 +152,8 @@ impl Planning {
             settings,
             obstacle: Mutex::default(),
             replaced: Mutex::default(),
+            heard: Default::default(),
+            checks: Default::default(),
         })
     }
 }
@@ -165,7 +169,11 @@ impl Replica {
                     planning.tables.until_filled(0).await;
                 }
                 let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
-                futures::join!(driver.boxed(), keeper.boxed(), recovery::replaced::watch(&node).boxed())
+                futures::join!(
+                    driver.boxed(),
+                    keeper.boxed(),
+                    recovery::replaced::watch(&node, &planning).boxed()
+                )
             };
             tokio::select! {
                 biased;
