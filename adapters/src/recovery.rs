@@ -43,6 +43,7 @@ pub fn last_membership<C: RaftTypeConfig>(
 
 /// Ends `log` with a membership of `me` alone, which has a new store id. All entries before it count as committed
 /// from then on. Its term comes from the wall clock, see [`HistoryCut`](crate::HistoryCut). This may be repeated.
+/// With `requires_token`, the membership requires the token even if the last one in `log` does not.
 ///
 /// # Errors
 /// If the log cannot be read or written.
@@ -51,11 +52,16 @@ pub async fn leave_others<C: RaftTypeConfig>(
     snapshot: Option<SnapshotMetaOf<C>>,
     me: ReplicaOf<C>,
     node: C::Node,
+    requires_token: bool,
 ) -> Result<(), StorageError> {
     let (state, covered) = (log.log_state().await?, snapshot.as_ref().and_then(|meta| meta.last_log_id));
-    let old = last_membership(log, &state, snapshot).membership;
+    let mut old = last_membership(log, &state, snapshot).membership;
     if old.knows(&me) {
         return Ok(());
+    }
+    if requires_token {
+        let version = old.version().max(ClusterVersion::TOKEN);
+        old = old.with_version(version).with_token_required(true);
     }
     let (replaced, last) = (replacing(&state, covered), last_entry(&state, covered));
     if let Some(covered) = replaced {

@@ -70,6 +70,17 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// # Cancellation
     /// As after a crash: repeat the call.
     pub async fn found_new_cluster(&self, node: C::Node) -> Result<Identity<C::NodeId>, StorageError> {
+        self.found_new_cluster_with(node, false).await
+    }
+
+    /// Like [`found_new_cluster`](Self::found_new_cluster). With `requires_token`, the new cluster requires the token
+    /// even if the entry that said so was cut off.
+    #[doc(hidden)]
+    pub async fn found_new_cluster_with(
+        &self,
+        node: C::Node,
+        requires_token: bool,
+    ) -> Result<Identity<C::NodeId>, StorageError> {
         let (records, is_set_back) = (GroupStore::records(self)?, self.is_set_back());
         let groups = self.groups_to_recover(&records).await?;
         for (group, record) in &records {
@@ -82,7 +93,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let old = self.identity();
         let me = ReplicaOf::<C> { store_id: next.store_id, ..old.replica };
         for group in &groups {
-            recovery::leave_others(&*self.log(*group), self.snapshot_of(*group), me, node.clone()).await?;
+            let (log, snapshot) = (self.log(*group), self.snapshot_of(*group));
+            recovery::leave_others(&*log, snapshot, me, node.clone(), requires_token && *group == 0).await?;
             // A store that is set back may have lost the record.
             if records.contains_key(group) || (is_set_back && *group != 0) {
                 // It is the first member of a group with another id, as of another cluster.

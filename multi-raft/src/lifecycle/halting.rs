@@ -219,7 +219,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
         let (parts, failed) = (&owned.parts, |error: StorageError| GroupError::failed(group, error));
         let (log, me) = (parts.store.log(group), Replica { node_id: parts.node_id, store_id });
         let snapshot = parts.store.snapshots(group).current().map(|snapshot| snapshot.meta);
-        recovery::leave_others(&*log, snapshot, me, parts.address.clone()).await.map_err(failed)?;
+        recovery::leave_others(&*log, snapshot, me, parts.address.clone(), false).await.map_err(failed)?;
         drop(log);
         let stage = GroupStage::Joined { members: Vec::new(), promote: true };
         let record = GroupRecord { store_id, group_id: Some(group_id), stage };

@@ -427,9 +427,9 @@ impl Recovery {
         mend::mark(&plan, &store).await?;
         states::prepare(&plan, &examination, &store, opener.as_ref()).await?;
         mend::carry_out(&plan, &store, &sources).await?;
-        store.found_new_cluster(BasicNode::new(address)).await?;
+        store.found_new_cluster_with(BasicNode::new(address), requires_token).await?;
         if requires_token {
-            token::keep(&store).await?;
+            token::remove_note(&store).await?;
         }
         Ok(())
     }

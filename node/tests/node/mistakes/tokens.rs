@@ -303,6 +303,7 @@ async fn a_recovery_that_cuts_off_the_entry_which_requires_the_token_still_requi
     let node = site.start(1, Some(OLD)).await;
     write(&node).await;
     assert_eq!(node.status().details[REQUIRES_TOKEN], true);
+    assert_eq!(node.history_cuts().len(), 1, "its indexes go on as after any recovery");
     end([node]).await;
 }
 
