@@ -46,10 +46,12 @@ pub(super) async fn place_to_take(
     let waits = |note: &[u8]| serde_json::from_slice::<Value>(note).is_ok_and(|note| note["waits"] == true);
     let own_store = match owner {
         None => None,
-        Some(_) if note.as_deref().is_some_and(waits) => None,
-        Some(_) => match store_without_members(&options.data).await {
+        Some(_) => match read_store(&options.data).await {
+            Some((own, _)) if note.as_deref().is_some_and(waits) => Some(own.replica.store_id.to_string()),
             // Once it has been admitted, a removal counts for more than the earlier `member replace`.
-            Some(own) if own.cluster_id.is_some() || note.is_none() => Some(own.replica.store_id.to_string()),
+            Some((own, false)) if own.cluster_id.is_some() || note.is_none() => {
+                Some(own.replica.store_id.to_string())
+            }
             _ => return Ok(None),
         },
     };
@@ -68,11 +70,11 @@ pub(super) async fn place_to_take(
     Ok(Some(place))
 }
 
-/// The identity of the store in `data`, if it has no membership. If it cannot be read, the start says why.
-async fn store_without_members(data: &Path) -> Option<Identity<u64>> {
+/// The identity of the store in `data`, and whether it has a membership. If it cannot be read, the start says why.
+async fn read_store(data: &Path) -> Option<(Identity<u64>, bool)> {
     let store = SledStore::<NodeTypes<Store>>::open_read_only(data).ok()?;
     let is_empty = store.membership(0).await.ok()?.membership.is_empty();
-    is_empty.then(|| store.identity())
+    Some((store.identity(), !is_empty))
 }
 
 /// This waits for an answer: a learner that joined without one would become a voter.
