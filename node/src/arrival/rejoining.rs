@@ -122,10 +122,16 @@ impl Rejoining {
         self.stopped.load(Ordering::Acquire)
     }
 
-    /// Makes `note` durable.
+    /// Makes `note` durable. One that only says to wait does not replace an operator's order.
     pub(crate) async fn remember(self: &Arc<Self>, note: RejoinNote) -> Result<(), String> {
-        let written = self.in_directory(move |dir| note.write(dir)).await;
-        written.map_err(|error| format!("it cannot write the file `{NOTE_FILE}` into its directory: {error}"))
+        let written = self.in_directory(move |dir| {
+            let is_ordered =
+                || RejoinNote::read(dir).is_ok_and(|known| known.is_some_and(|known| !known.waits));
+            if note.waits && is_ordered() { Ok(()) } else { note.write(dir) }
+        });
+        written
+            .await
+            .map_err(|error| format!("it cannot write the file `{NOTE_FILE}` into its directory: {error}"))
     }
 
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
@@ -169,6 +175,7 @@ mod tests {
             waits: false,
         };
         rejoining.remember(note.clone()).await.unwrap();
+        rejoining.remember(RejoinNote { waits: true, ..note.clone() }).await.unwrap();
         rejoining.forget(old).await;
         assert_eq!(RejoinNote::read(dir.path()), Ok(Some(note)));
         rejoining.forget(StoreId(2)).await;
