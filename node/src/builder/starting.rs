@@ -48,6 +48,7 @@ use crate::order::budget::OrderBudget;
 use crate::order::forward::Forwarder;
 use crate::order::message::largest_order;
 use crate::token::enforcement::{self, DemandToken};
+use crate::token::joining::ToJoin;
 use crate::token::requirement::TokenRequirement;
 
 /// A node whose ports are bound and whose store is open.
@@ -60,8 +61,8 @@ pub(super) struct Starting {
     cluster_name: String,
     /// If there is one, the node joins again.
     note: Option<RejoinNote>,
-    /// The addresses in the note, or else those of `join`.
-    members_to_join: Vec<String>,
+    /// By the note, or else by `join`.
+    to_join: ToJoin,
     /// The cluster that has replaced this one, if an operator has told the node to go on anyway.
     resumed_beside: Option<ClusterId>,
     rejoining: Arc<Rejoining>,
@@ -104,13 +105,14 @@ impl Starting {
         }
         let env = settings.env.take().unwrap_or_else(Env::tokio);
         let (gate, rejoining) = (settings.gate(&env, &addresses), Rejoining::new(dir, settings.promote));
-        let members_to_join = match &note {
+        let members = match &note {
             Some(note) => note.members.clone(),
             None => settings.join.iter().map(|member| member.addr.clone()).collect(),
         };
+        let to_join = ToJoin { members, cluster_id: note.as_ref().and_then(|note| note.cluster_id) };
         Ok(Self {
             id,
-            members_to_join,
+            to_join,
             settings,
             addresses,
             env,
@@ -317,9 +319,9 @@ impl Starting {
 
     /// Starts the task that enforces the token and the version of the application, and then that of the server, which runs `serving`.
     pub(super) fn serve(self, node: &Arc<Replica>, demand: DemandToken, serving: BoxFuture<'static, ()>) {
-        let Self { id, settings, addresses, env, members_to_join, .. } = self;
+        let Self { id, settings, addresses, env, to_join, .. } = self;
         let token = match settings.token {
-            Some(_) => enforcement::demand_when_required(node, demand, members_to_join).boxed(),
+            Some(_) => enforcement::demand_when_required(node, demand, to_join).boxed(),
             None => enforcement::stop_when_required(node).boxed(),
         };
         env.spawn("enforcement", futures::future::join(token, stop_when_too_old(node)).map(drop));

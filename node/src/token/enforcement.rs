@@ -21,16 +21,15 @@ pub(crate) fn guard_data<C: NodeTypeConfig>(raft: &Raft<C>, slot: &RaftSlot<C>) 
     slot.demand_token_for_data(move || metrics.borrow().membership.membership.requires_token());
 }
 
-/// Makes the server of `node` demand the token, from now on, whenever it is required. `members` are
-/// those that it was told to join. The future ends with the node.
+/// Makes the server of `node` demand the token, from now on, whenever it is required. The future ends with the node.
 pub(crate) fn demand_when_required(
     node: &Replica,
     demand: DemandToken,
-    members: Vec<String>,
+    to_join: joining::ToJoin,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (raft, token) = (node.raft.clone(), node.host.token.clone());
     let draining = node.host.reached(Phase::Draining);
-    let (presumption, noting) = (joining::presumption(node, members), removal::note(node));
+    let (presumption, noting) = (joining::presumption(node, to_join), removal::note(node));
     let mut demanded = presumption.is_some() || node.requires_token();
     demand(demanded);
     let following = async move {

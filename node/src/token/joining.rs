@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, select_all};
 use openraft_client::api::REQUIRES_TOKEN;
+use openraft_engine::ClusterId;
 
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
@@ -15,9 +16,20 @@ use crate::order::whois::Found;
 /// The pause before a member is asked again. An operator may take the requirement back.
 const PAUSE: Duration = Duration::from_millis(500);
 
+/// Whom a node was told to join.
+pub(crate) struct ToJoin {
+    /// Their addresses.
+    pub(crate) members: Vec<String>,
+    /// Their cluster, if the order has named it. A node of another one may answer at such an address.
+    pub(crate) cluster_id: Option<ClusterId>,
+}
+
 /// Completes when `node` no longer presumes that the token is required: its admission is committed, or one of
-/// `members` says that it is not. `None` if it presumes nothing.
-pub(super) fn presumption(node: &Replica, mut members: Vec<String>) -> Option<BoxFuture<'static, ()>> {
+/// the members says that it is not. `None` if it presumes nothing.
+pub(super) fn presumption(
+    node: &Replica,
+    ToJoin { mut members, cluster_id }: ToJoin,
+) -> Option<BoxFuture<'static, ()>> {
     let (raft, env, forwarder) = (node.raft.clone(), node.host.env.clone(), node.host.forwarder.clone());
     let me = raft.replica();
     let has_token_network = node.host.open().as_ref().is_some_and(|open| open.token_network.is_ok());
@@ -28,11 +40,13 @@ pub(super) fn presumption(node: &Replica, mut members: Vec<String>) -> Option<Bo
     let known = raft.metrics().membership;
     let others = known.membership.nodes().iter().filter(|(id, _)| **id != me.node_id);
     members.extend(others.map(|(_, member)| member.node.addr.clone()));
+    let cluster_id = cluster_id.or_else(|| node.cluster_id()).map(|id| id.to_string());
     Some(Box::pin(async move {
         let says_no = async |address: &String| loop {
             // Release 0.3.0 and earlier ones never say that it is required.
             if let Found::Node(status) = forwarder.whois(address).await
                 && status.members.iter().any(|member| member.id == status.id)
+                && (cluster_id.is_none() || status.cluster_id == cluster_id)
                 && !status.details.contains_key(REQUIRES_TOKEN)
             {
                 return;

@@ -1,7 +1,7 @@
 //! Whether the nodes of a cluster demand the token from each other.
 
 pub(crate) mod enforcement;
-mod joining;
+pub(crate) mod joining;
 pub(crate) mod removal;
 pub(crate) mod requirement;
 mod setting;
