@@ -164,8 +164,8 @@ impl Findings<'_> {
         }
         let detail = match (heir, choice(self.view, row, recovery)) {
             (Some(heir), _) if !is_lost => format!(
-                "node {heir} founds it again. If `raftctl groups` shows that its replica fails, leave that out with `raftctl \
-                 discard`, and repeat this. If it runs and this does not end, it has none of the data"
+                "node {heir} founds it again. If `raftctl groups` shows that its replica fails, make room on its disk and \
+                 restart the node. Only if the replica is damaged, leave it out with `raftctl discard`, and repeat this. If it runs and this does not end, it has none of the data"
             ),
             (_, Choice::WaitsFor(nodes)) => format!(
                 "it waits for {}, whose replicas must stop first. For that, a node must run and have room on its disk",
@@ -270,8 +270,8 @@ impl Findings<'_> {
                 && row.seat(*node).is_none();
             if !is_survivor && !was_removed && !held.group_id.is_some_and(is_over) {
                 return Some(format!(
-                    "node {node} has a replica that has failed, or that the plan does not count. Restart the node, or leave the \
-                     replica out with `raftctl discard {group} --node {node}`"
+                    "node {node} has a replica that has failed, or that the plan does not count. Make room on its disk if that is \
+                     full, and restart the node. If that does not help, leave the replica out with `raftctl discard {group} --node {node}`"
                 ));
             }
         }
