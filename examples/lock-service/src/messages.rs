@@ -48,8 +48,8 @@ pub enum Answer {
     Events(Vec<(u64, Event)>),
 }
 
-/// Token and renewal are indexes of the log, so they only rise. After a restore or a recovery, a lock that is kept
-/// has its old token, and each new lock has one above all earlier ones.
+/// Token and renewal are indexes of the log, so they only rise. After a restore or a recovery, each lock that is
+/// kept or new has a token above all earlier ones.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Lock {
     pub holder: String,
