@@ -115,7 +115,7 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
             [(RAFT_META, 3, false), (earlier, 3, false), (RAFT_META, 2, true)]
         {
             processes.program = program.into();
-            for member in 0..members {
+            for (member, client) in clients.iter().enumerate().take(members) {
                 a_moment(&mut dice).await;
                 signal(processes.nodes.pid(member), if is_killed { "KILL" } else { "TERM" });
                 // Waiting for the process blocks this thread, and with it the clients.
@@ -123,7 +123,7 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
                 assert_eq!(processes.nodes.wait_for_end(member).success(), !is_killed);
                 processes.launch(member, &flags);
                 soon(async {
-                    while clients[member].ask("kv/range", json!({"key": "any"})).await.is_err() {
+                    while client.ask("kv/range", json!({"key": "any"})).await.is_err() {
                         sleep(Duration::from_millis(50)).await;
                     }
                 })
