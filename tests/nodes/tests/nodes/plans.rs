@@ -342,11 +342,14 @@ fn is_half_joined(node: &openraft_node::Node<Ledger>) -> bool {
 async fn a_node_that_is_away_from_the_middle_of_a_join_gets_its_share_later() {
     let cluster = start(3, GroupPlan::new(4, 3).repair_after(5 * SECOND), false).await;
     cluster.join(4).await.unwrap();
+    // The entries arrive while the answer is being recorded.
+    cluster.machine(4).disk().slow_down_syncs(SECOND / 10);
     while !cluster.look(4, is_half_joined).unwrap() {
         assert!(cluster.world().age() < 30 * SECOND, "no replica has got its log before the answer");
         sleep(SECOND / 1_000).await;
     }
     cluster.partition(&[4]);
+    cluster.machine(4).disk().heal();
     settled(&cluster, 1, |plan| groups_on(plan, 4).is_empty()).await;
     cluster.heal();
     settled(&cluster, 1, |plan| groups_on(plan, 4).len() == 3).await;
