@@ -61,11 +61,21 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
             return Err(GroupError::failed(group, error));
         }
     }
-    let mut noticed = None;
+    let mut first_read = None;
     loop {
         let applied = raft.metrics().borrow().applied;
         let read = read_stored(&*log, &*snapshots, raft.replica()).await;
-        let mut check = read.map_err(|error| GroupError::failed(group, error))?;
+        let waited = env.now().since(*first_read.get_or_insert(env.now()));
+        let mut check = match read {
+            Ok(check) => check,
+            Err(error) if waited >= SAVED_WITHIN => return Err(GroupError::failed(group, error)),
+            // The store does not call this damage, so nothing is cut off. A snapshot makes the applied entries needless.
+            Err(_) => {
+                let _ = raft.trigger().snapshot().await;
+                replicas.changes.until_stopped(env.sleep(PAUSE)).await?;
+                continue;
+            }
+        };
         match (raft.state_loss(), &check.damage) {
             (Some(loss), _) => (check.last_log_id, check.damage) = (None, Some(loss.to_string())),
             (None, None) => return Ok(check),
@@ -75,7 +85,7 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
             }
         }
         let within = if check.is_unsaved { SAVED_WITHIN } else { REPAIRED_WITHIN };
-        if env.now().since(*noticed.get_or_insert(env.now())) >= within {
+        if waited >= within {
             return Ok(check);
         }
         replicas.changes.until_stopped(env.sleep(PAUSE)).await?;

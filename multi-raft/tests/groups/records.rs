@@ -239,3 +239,17 @@ async fn a_replica_is_listed_until_its_data_is_gone() {
         assert!(nodes[2].groups().is_empty());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_check_saves_the_state_if_the_log_cannot_be_read_and_its_store_names_no_damage() {
+    let mut cluster = Cluster { keeps_logs: true, ..Cluster::default() };
+    let node = cluster.start(1).await;
+    let raft = node.lead(99).await.unwrap();
+    write(&raft, 5).await;
+    pass(1).await;
+    let applied = raft.metrics().borrow().applied;
+    cluster.own_disk.fail_reads("a bad cable");
+    let check = node.check(99).await.unwrap();
+    assert_eq!((check.last_log_id, check.damage), (applied, None));
+    assert_eq!(cluster.disks[&1].snapshots(99).current().unwrap().meta.last_log_id, applied);
+}
