@@ -75,7 +75,7 @@ pub enum Fatal {
     /// A restore or a recovery has replaced the node's cluster. Its files are kept, and it does not start on them.
     #[error(
         "the node has stopped because a restore or a recovery has replaced its cluster with {by}: move its directory aside, and let \
-         it join that cluster. If the old one is to go on instead, run `raftctl resume-old-cluster DIR`"
+         it join that cluster. If the old one is to go on instead, run `raftctl resume-cluster DIR`"
     )]
     ClusterReplaced {
         /// The id of the new cluster.

@@ -29,7 +29,7 @@ const OF_APP: &str = "of_app";
 const DESPITE_GROUPS: &str = "despite_groups";
 
 /// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
-/// `resume-old-cluster`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
+/// `resume-cluster`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
 /// `health --cluster` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(ParsedCommand);

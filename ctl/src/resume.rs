@@ -1,4 +1,4 @@
-//! `resume-old-cluster`: lets a node start again that has stopped because its cluster was replaced.
+//! `resume-cluster`: lets a node start again that has stopped because its cluster was replaced.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use clap::Args;
 use crate::exit::Failure;
 use crate::output::say;
 
-pub(crate) const NAME: &str = "resume-old-cluster";
+pub(crate) const NAME: &str = "resume-cluster";
 const ABOUT: &str = "Let a node go on although its cluster was replaced";
 const DETAILS: &str = "\
     A node stops if its cluster has no leader, and a member's address answers for a cluster that was restored or recovered from \

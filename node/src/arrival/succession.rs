@@ -162,7 +162,7 @@ mod tests {
         let dir = dir.path();
         assert_eq!((check(dir, store_id), resume_old_cluster(dir).unwrap()), (Ok(None), None));
         write_note(dir, FILE, &StopNote { store_id, by, is_undone: false }).unwrap();
-        assert!(check(dir, store_id).unwrap_err().contains("resume-old-cluster"));
+        assert!(check(dir, store_id).unwrap_err().contains("resume-cluster"));
         assert_eq!(check(dir, StoreId(1)), Ok(None));
         assert_eq!(resume_old_cluster(dir).unwrap(), Some(by));
         assert_eq!(check(dir, store_id), Ok(Some(by)));
