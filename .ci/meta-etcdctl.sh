@@ -51,10 +51,13 @@ within 30 prints $heir leader
 say "a watch, a lease and a lock, while the leader is killed three times"
 lease=$(ctl lease grant 10 | cut -d' ' -f2)
 keep renewer lease keep-alive "$lease"
+within 30 test -s "$dir/renewer"
 now prints OK ctl put --lease "$lease" city/3 Kyiv
 keep holder lock door
 within 30 test -s "$dir/holder"
 keep waiter lock door
+# etcdctl gives up if a member dies during its first calls.
+within 30 mentions "door/.*door/" ctl get --prefix --keys-only door/
 seen+=" PUT city/3 Kyiv"
 for round in 1 2 3; do
     kill_leader

@@ -10,7 +10,10 @@ end_all() {
     local code=$?
     [ ${#pids[@]} = 0 ] || kill -KILL "${pids[@]}" 2>/dev/null || true
     wait 2>/dev/null || true
-    if [ $code = 0 ]; then rm -rf "$dir"; else echo "the directories and logs are in $dir"; fi
+    [ $code != 0 ] || { rm -rf "$dir"; return; }
+    # Whoever reads the output of CI cannot look into the directory.
+    find "$dir" -maxdepth 1 -name '*.log' -size +0 -exec tail -v -n 15 {} + | cut -c1-300
+    echo "the directories and logs are in $dir"
 }
 trap end_all EXIT
 
