@@ -19,6 +19,7 @@
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
 //! - `recovery`: ends the log of a replica with a membership of itself alone. `cut`: [`HistoryCut`], the gap in
 //!   terms and indexes that follows.
+//! - `fence`: [`StateFence`], for a state that differs from that of the majority.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
@@ -33,6 +34,7 @@ pub use openraft_engine as engine;
 mod cut;
 mod entries;
 mod error;
+mod fence;
 pub mod memory;
 mod plan;
 #[doc(hidden)]
@@ -58,6 +60,7 @@ pub use entries::{
     proposal_weight,
 };
 pub use error::{Fatal, NetworkError, ReadError, ServerError, StorageError};
+pub use fence::{Fenced, StateFence};
 pub use plan::{MAX_PLAN_BYTES, PlanEdit, PlanKey, PlanRow, PlanTable};
 pub use runtime::{Alarm, Clock, Elapsed, Env, Spawn, TaskHandle, panic_text};
 pub use sessions::{

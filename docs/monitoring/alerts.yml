@@ -176,4 +176,16 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the state of {{ $labels.instance }} differs from the leader's"
+          summary: "the state of {{ $labels.instance }} differs from that of the majority"
+      - alert: RaftStatesDisputed
+        expr: raft_states_disputed > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "the state of {{ $labels.instance }} differs from another, and no majority says which is right"
+      - alert: RaftStateReplaced
+        expr: raft_states_replaced > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "a state of {{ $labels.instance }} has differed, and was replaced by that of the majority"

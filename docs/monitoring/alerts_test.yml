@@ -138,3 +138,18 @@ tests:
         eval_time: 5m
         exp_samples:
           - { labels: '{alertname="RaftGroupFailed", instance="a"}', value: 1 }
+
+  - name: a state that differs is told from a dispute, and from one that was replaced
+    interval: 1m
+    input_series:
+      - { series: 'raft_state_differs{instance="a"}', values: 1+0x5 }
+      - { series: 'raft_states_disputed{instance="a"}', values: 0+0x5 }
+      - { series: 'raft_states_disputed{instance="b"}', values: 2+0x5 }
+      - { series: 'raft_states_replaced{instance="c"}', values: 1+0x5 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftStateDiffers", instance="a"}', value: 1 }
+          - { labels: '{alertname="RaftStatesDisputed", instance="b"}', value: 1 }
+          - { labels: '{alertname="RaftStateReplaced", instance="c"}', value: 1 }

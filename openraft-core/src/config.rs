@@ -65,7 +65,8 @@ pub struct Config {
     /// holds its locks for a shorter time. Larger batches cost it less work.
     pub max_apply_bytes: u64,
     /// All nodes hash their state at every index that is a multiple of this, and followers compare their hash
-    /// with the leader's. This needs a state machine that [provides a
+    /// with the leader's. That shows that two states differ, not which is right:
+    /// [`Raft::hash_state`](crate::Raft::hash_state) serves for that. This needs a state machine that [provides a
     /// hash](openraft_adapters::RaftStateMachine::state_hash). Default `None`: off. Must be the same on all
     /// nodes, or there is nothing to compare. It costs the time for the hash, and ends the batch at that
     /// index.

@@ -91,6 +91,7 @@ mod start;
 
 pub use openraft_engine as engine;
 
+pub use apply::hashes::RecentHashes;
 pub use config::{Config, InvalidConfig};
 pub use error::{
     ChangeMembershipError, ForwardToLeader, InitializeError, ReadIndexError, StartError, TransferError,

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use crate::{
-    EntryRange, HistoryCut, LogIdOf, RaftTypeConfig, SessionResult, SnapshotMetaOf, SnapshotStore,
-    StorageError,
+    EntryRange, HistoryCut, LogIdOf, RaftTypeConfig, ReplicaOf, SessionResult, SnapshotMetaOf, SnapshotStore,
+    StateFence, StorageError,
 };
 
 /// A snapshot and its description.
@@ -94,7 +95,7 @@ pub trait SnapshotAccess<C: RaftTypeConfig>: Send + Sync + 'static {
     async fn snapshot_sink(&self, meta: &SnapshotMetaOf<C>) -> Result<Box<dyn SnapshotSink>, StorageError>;
 
     /// Applies `entries` to the snapshot `meta`, which was received and is not installed yet, and returns its new
-    /// description. They directly follow it. The core calls this only for a [`DurableState`] that is lost, if
+    /// description. They directly follow it. The core calls this only for a state that is lost or fenced, if
     /// the member that sent the snapshot is behind this node.
     ///
     /// # Errors
@@ -263,11 +264,28 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// Returns a hash of the present state. The same state must give the same hash on every node, also after
     /// it was restored from a snapshot. `None`, the default: there is no hash.
     ///
-    /// The core asks for it at the indexes that the setting `state_hash_every` selects. Followers compare
-    /// their hash with the leader's, which detects an `apply` that is not deterministic. No entries are
-    /// applied during this call. So update the hash with every change, or hash only a part that is quick to
-    /// hash.
+    /// The core asks for it at the indexes that the setting `state_hash_every` selects, and for `Raft::hash_state`.
+    /// Hashes that differ show a damaged state, or an `apply` that is not deterministic. No entries are applied
+    /// during this call. So update the hash with every change, or implement
+    /// [`begin_state_hash`](Self::begin_state_hash) instead.
     fn state_hash(&self) -> Option<u64> {
+        None
+    }
+
+    /// Takes a view of the present state, and returns the future of its [hash](Self::state_hash). Entries may be
+    /// applied before that is ready. It is polled once at first and then perhaps much later, so compute the hash on
+    /// a thread. The default calls `state_hash`. With [`apply_now`](Self::apply_now), implement that too.
+    async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
+        Box::pin(std::future::ready(self.state_hash()))
+    }
+
+    /// The fence of this state, whose replica is `replica`. Default: none, so the state cannot be fenced. The core
+    /// calls this once, before [`last_applied`](Self::last_applied).
+    ///
+    /// While it is raised, [`install_snapshot`](Self::install_snapshot) must keep a copy of the old state, and then
+    /// [lift](StateFence::lift) it.
+    fn fence(&mut self, replica: ReplicaOf<C>) -> Option<Arc<StateFence<C::NodeId>>> {
+        let _ = replica;
         None
     }
 

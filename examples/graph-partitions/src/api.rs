@@ -244,6 +244,7 @@ pub(crate) fn builder(
     listen: Option<String>,
 ) -> Builder {
     let node = Node::<State>::builder(id, dir).name("graph").plan(GroupPlan::deferred()).serve_clients();
+    let node = node.state_hash(openraft_node::hash_of).fence_differing_states();
     let node = if cluster.is_empty() { node.join(members) } else { node.cluster(cluster) };
     match listen {
         Some(listen) => node.listen(listen),

@@ -87,7 +87,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 (Some(member), Some((_, own))) => builder.listen(own).join([member]),
                 _ => builder.cluster(cluster.iter()),
             };
-            let builder = if existing { builder.existing() } else { builder };
+            let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
             let node = builder.start().await.map_err(start_failure)?;
             tokio::select! { _ = stop.wanted() => {}, _ = node.stopped() => {} }
             return node.shutdown().await.map_err(error);

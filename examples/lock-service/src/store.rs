@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 
-use openraft_node::{Batch, DiskApp, Opening, Protocol, StateError};
+use openraft_node::{Batch, DiskApp, Opening, Protocol, StateError, hash_of};
 use redb::{Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::{Answer, Command, Query, Reply, rules};
@@ -115,6 +115,15 @@ impl DiskApp for Locks {
         }
         // No key is empty.
         Ok(out.write_all(&[0; 4])?)
+    }
+
+    fn hash(view: &ReadTransaction) -> Result<Option<u64>, StateError> {
+        let mut hash = 0;
+        for row in view.open_table(DATA).map_err(failed)?.iter().map_err(failed)? {
+            let (key, value) = row.map_err(failed)?;
+            hash = hash_of(&(hash, key.value(), rules::unseal(key.value(), value.value())?));
+        }
+        Ok(Some(hash))
     }
 
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {

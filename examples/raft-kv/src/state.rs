@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use openraft_node::{App, LogId};
+use openraft_node::{App, LogId, hash_of};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot_format::{Chunks, check, restore};
@@ -86,6 +86,11 @@ impl App for KvState {
 }
 
 impl KvState {
+    /// The same on all nodes that have the same keys, values and versions.
+    pub fn hash(&self) -> u64 {
+        hash_of(&self.entries)
+    }
+
     /// Executes the command of the log entry at `index`.
     pub(crate) fn apply(&mut self, index: u64, command: &Command) -> Reply {
         self.advance(index);

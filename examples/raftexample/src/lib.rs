@@ -90,6 +90,8 @@ async fn start(flags: &Flags, own: String) -> Result<Node<Store>, Box<dyn Error>
         .name("raftexample")
         .listen(own)
         .admit_if(Store::admits)
+        .state_hash(openraft_node::hash_of)
+        .fence_differing_states()
         .config(|config| {
             config.snapshot_every_entries = Some(flags.snapshot_entries);
             config.snapshot_keep_entries = flags.snapshot_entries;

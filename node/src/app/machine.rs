@@ -15,17 +15,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
 use openraft_adapters::{
     ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, RaftTypeConfig,
     SessionResult, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink, SnapshotStore,
-    StorageError, StoredMembershipOf, panic_text,
+    StateFence, StorageError, StoredMembershipOf, panic_text,
 };
 use openraft_client::App;
-use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt};
+use openraft_engine::{
+    BasicNode, ClusterVersion, LogId, LogIdOptionExt, Replica, SnapshotMeta, StoredMembership,
+};
 
 use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
 use super::state::{Context, SharedState, StateKind};
+use super::threads::{CHANGES, LOOKS};
 use super::types::NodeTypes;
 
 /// The whole content of a snapshot that is a checkpoint of a state on disk.
@@ -63,30 +68,58 @@ struct AppMachine<A: App> {
     last_applied: Option<LogIdOf<NodeTypes<A>>>,
     sessions: ClientSessions<NodeTypes<A>>,
     /// Whether this process has restored a snapshot that it wrote itself, as a test. The types of a program
-    /// do not change while it runs, so one test is enough.
+    /// do not change while it runs, so one test is enough. Each builder of a snapshot has a reference.
     read_back: Arc<AtomicBool>,
     /// The settings of its node, and its group.
-    of_node: Option<(Arc<Context<A>>, u64)>,
+    of_node: OfNode<A>,
+    /// Whether the present state is fenced, and its copy is written.
+    is_set_aside: bool,
+}
+
+type OfNode<A> = Option<(Arc<Context<A>>, u64)>;
+
+/// Gives a new state what the program has passed in.
+fn attach<A: App>(of_node: &OfNode<A>, state: &mut A) {
+    if let Some((context, group)) = of_node
+        && let Some(attach) = &context.settings.attach
+    {
+        attach(state, *group);
+    }
 }
 
 impl<A: App> AppMachine<A> {
     fn new(state: SharedApp<A>, snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>) -> Self {
         let sessions = ClientSessions::new();
-        Self { state, snapshots, last_applied: None, sessions, read_back: Arc::default(), of_node: None }
+        Self {
+            state,
+            snapshots,
+            last_applied: None,
+            sessions,
+            read_back: Arc::default(),
+            of_node: None,
+            is_set_aside: false,
+        }
     }
 
     fn size(&self) -> Option<fn(&A) -> u64> {
         self.of_node.as_ref()?.0.settings.size
     }
 
-    /// Gives a new state what the program has passed in, and returns its size.
-    fn attach(&self, state: &mut A) -> Option<u64> {
-        if let Some((context, group)) = &self.of_node
-            && let Some(attach) = &context.settings.attach
-        {
-            attach(state, *group);
+    /// Keeps a copy of the fenced state, before a snapshot replaces it.
+    async fn set_aside(&mut self) -> Result<(), StorageError> {
+        const ACTION: &str = "moving the fenced state aside";
+        if Arc::strong_count(&self.read_back) > 1 {
+            // If that ends at the same entry, it would replace the new one in the store.
+            return Err(StorageError::message(ACTION, "a snapshot of it is still being written"));
         }
-        self.size().map(|size| size(state))
+        let is_needed = !self.is_set_aside && self.last_applied.is_some();
+        if let Some((context, group)) = self.of_node.clone().filter(|_| is_needed) {
+            let view = self.state.view().await;
+            let writing = move || context.comparisons.fences.set_aside(group, |out| view.snapshot(out));
+            LOOKS.run(false, writing).await.map_err(|error| StorageError::new(ACTION, &error))?;
+            self.is_set_aside = true;
+        }
+        Ok(())
     }
 
     /// Uses a state that was restored from a snapshot up to `last`.
@@ -95,9 +128,10 @@ impl<A: App> AppMachine<A> {
         (sessions, mut restored): (ClientSessions<NodeTypes<A>>, A),
         last: Option<LogId<u64>>,
     ) {
-        let size = self.attach(&mut restored);
+        attach(&self.of_node, &mut restored);
+        let size = self.size().map(|size| size(&restored));
         self.state.replace(restored).await;
-        (self.sessions, self.last_applied) = (sessions, last);
+        (self.sessions, self.last_applied, self.is_set_aside) = (sessions, last, false);
         self.state.gauges().note_plan(self.sessions.plan());
         self.state.gauges().note_cuts(self.sessions.cuts());
         self.state.gauges().note(last.next_index(), size);
@@ -272,6 +306,19 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         Ok(self.apply_by(entries, apply).await)
     }
 
+    async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
+        let Some(hash) = self.of_node.as_ref().and_then(|(context, _)| context.settings.hash) else {
+            return ready(None).boxed();
+        };
+        let view = self.state.view().await;
+        LOOKS.run(false, move || Some(hash(&view))).boxed()
+    }
+
+    fn fence(&mut self, replica: Replica<u64>) -> Option<Arc<StateFence<u64>>> {
+        let (context, group) = self.of_node.as_ref()?;
+        self.state.gauges().make_fence(&context.comparisons, *group, replica.store_id)
+    }
+
     async fn snapshot_builder(
         &mut self,
         membership: StoredMembershipOf<NodeTypes<A>>,
@@ -289,7 +336,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<NodeTypes<A>>>> {
-        Some(Arc::new(self.snapshots.clone()))
+        Some(Arc::new(Access { snapshots: self.snapshots.clone(), of_node: self.of_node.clone() }))
     }
 
     async fn current_snapshot(&mut self) -> Result<Option<Snapshot<NodeTypes<A>>>, StorageError> {
@@ -306,16 +353,76 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<NodeTypes<A>>) -> Result<(), StorageError> {
         // Restore the snapshot before it becomes the current one. Otherwise, if it cannot be restored, the
         // next start would fail too.
-        let received = self.snapshots.received(meta);
-        let received = received.or_else(|| self.snapshots.current().filter(|current| current.meta == *meta));
-        let Some(received) = received else {
-            let action = format!("installing snapshot {:?}", meta.snapshot_id);
-            return Err(StorageError::message(action, "it has not been received"));
-        };
+        let fence = self.state.gauges().raised_fence();
+        let own = || self.snapshots.current().filter(|current| current.meta == *meta && fence.is_none());
+        let received = self.snapshots.received(meta).or_else(own).ok_or_else(|| not_received(meta))?;
         let restored = read(&received).await?;
+        if fence.is_some() {
+            self.set_aside().await?;
+        }
         self.snapshots.install(meta).await?;
         self.adopt(restored, meta.last_log_id).await;
+        fence.inspect(|fence| fence.lift());
         Ok(())
+    }
+}
+
+fn not_received(meta: &SnapshotMeta<u64, BasicNode>) -> StorageError {
+    StorageError::message(format!("installing snapshot {:?}", meta.snapshot_id), "it has not been received")
+}
+
+/// Writes the content of the snapshot `meta`.
+fn content<A: App>(
+    meta: &SnapshotMetaOf<NodeTypes<A>>,
+    sessions: ClientSessions<NodeTypes<A>>,
+    state: A,
+) -> WriteContent {
+    let version = meta.membership.membership.version();
+    Box::new(move |out| {
+        out.write_all(&sessions.encode(version))?;
+        state.snapshot(out)
+    })
+}
+
+struct Access<A: App> {
+    snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    of_node: OfNode<A>,
+}
+
+#[async_trait]
+impl<A: App> SnapshotAccess<NodeTypes<A>> for Access<A> {
+    async fn current_snapshot(&self) -> Result<Option<Snapshot<NodeTypes<A>>>, StorageError> {
+        Ok(self.snapshots.current())
+    }
+
+    async fn snapshot_sink(
+        &self,
+        meta: &SnapshotMetaOf<NodeTypes<A>>,
+    ) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        Ok(self.snapshots.sink(meta))
+    }
+
+    async fn apply_to_received(
+        &self,
+        meta: &SnapshotMetaOf<NodeTypes<A>>,
+        entries: EntryRange<NodeTypes<A>>,
+    ) -> Result<SnapshotMetaOf<NodeTypes<A>>, StorageError> {
+        let received = self.snapshots.received(meta).ok_or_else(|| not_received(meta))?;
+        let ((mut sessions, mut state), mut meta) = (read(&received).await?, meta.clone());
+        attach(&self.of_node, &mut state);
+        let applying = CHANGES.run(false, move || {
+            for entry in entries.iter() {
+                sessions.apply(entry, |command| execute(&mut state, entry.log_id, command));
+                if let EntryPayload::Membership(membership) = &entry.payload {
+                    meta.membership = StoredMembership::new(entry.log_id, (**membership).clone());
+                }
+                (meta.last_log_id, meta.snapshot_id) = (Some(entry.log_id), entry.log_id.to_string());
+            }
+            (content(&meta, sessions, state), meta)
+        });
+        let (write, meta) = applying.await;
+        snapshots::store(&meta.snapshot_id, write, None, self.snapshots.sink(&meta)).await?;
+        Ok(meta)
     }
 }
 
@@ -333,10 +440,7 @@ impl<A: App> SnapshotBuilder<NodeTypes<A>> for AppSnapshotBuilder<A> {
     async fn build(self: Box<Self>) -> Result<SnapshotMetaOf<NodeTypes<A>>, StorageError> {
         let Self { view, sessions, meta, snapshots, read_back } = *self;
         let version = meta.membership.membership.version();
-        let write: WriteContent = Box::new(move |out| {
-            out.write_all(&sessions.encode(version))?;
-            view.snapshot(out)
-        });
+        let write = content(&meta, sessions, view);
         // Test that the snapshot can be restored, before it becomes the current one and the log is purged.
         let test: CheckContent = Box::new(move |input| check::<A>(version, input));
         let test = (!read_back.load(Ordering::Relaxed)).then_some(test);

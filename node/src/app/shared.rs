@@ -46,10 +46,11 @@ impl<A: App> AnyState<A> for LockedState<A> {
     }
 
     fn check(&self) -> Result<(), ReadError> {
-        Ok(())
+        self.gauges.check_fence()
     }
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
+        self.gauges.check_fence()?;
         Ok(SharedApp(self).look(A::QUERY_IS_QUICK, |state| state.query(query)).await)
     }
 }

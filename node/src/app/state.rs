@@ -1,17 +1,19 @@
 //! What the handles and the builder need of a state, whether it is in memory or on disk.
 
 use std::any::Any;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use openraft_adapters::{HistoryCut, PlanTable, RaftStateMachine, SnapshotStore};
+use openraft_adapters::{HistoryCut, PlanTable, RaftStateMachine, SnapshotStore, StateFence};
 use openraft_client::{Protocol, ReadError};
+use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::limit::StateLimit;
 use super::types::NodeTypes;
+use crate::comparison::Comparisons;
 
 /// The state of one replica, as its readers see it.
 #[async_trait]
@@ -48,9 +50,41 @@ pub(crate) struct Gauges {
     /// Is told when `plan` gets its first row.
     has_plan: Notify,
     cuts: Mutex<Box<[HistoryCut]>>,
+    /// Unset if the node fences nothing.
+    fence: OnceLock<Arc<StateFence<u64>>>,
 }
 
 impl Gauges {
+    /// Gives the state its fence, when its replica starts.
+    pub(crate) fn make_fence(
+        &self,
+        comparisons: &Comparisons,
+        group: u64,
+        store_id: StoreId,
+    ) -> Option<Arc<StateFence<u64>>> {
+        let fence = comparisons.fences.make(group, store_id)?;
+        Some(self.fence.get_or_init(|| fence).clone())
+    }
+
+    /// The fence, while it is raised.
+    pub(crate) fn raised_fence(&self) -> Option<Arc<StateFence<u64>>> {
+        self.fence.get().filter(|fence| fence.is_raised()).cloned()
+    }
+
+    /// Fails while the state is fenced.
+    pub(crate) fn check_fence(&self) -> Result<(), ReadError> {
+        let fenced = self.fence.get().and_then(|fence| fence.fenced());
+        fenced.map_or(Ok(()), |fenced| Err(ReadError::Unavailable { reason: fenced.cause.to_string() }))
+    }
+
+    /// Waits until the state is fenced.
+    pub(crate) async fn until_fenced(&self) -> ReadError {
+        match self.fence.get() {
+            Some(fence) => ReadError::Unavailable { reason: fence.until_raised().await.cause.to_string() },
+            None => std::future::pending().await,
+        }
+    }
+
     /// With `None`, the last size stays.
     pub(crate) fn note(&self, applied_end: u64, size: Option<u64>) {
         if let Some(size) = size {
@@ -114,7 +148,7 @@ impl Gauges {
 pub(crate) trait StateKind<A: Protocol>: Send + Sync {
     fn new_state(&self) -> SharedState<A>;
 
-    /// Whether such a state knows its size without [`StateSettings::size`].
+    /// Whether such a state knows its size and its hash without [`StateSettings`].
     fn measures_itself(&self) -> bool;
 
     /// `state` must come from [`new_state`](Self::new_state).
@@ -130,11 +164,10 @@ pub(crate) trait StateKind<A: Protocol>: Send + Sync {
 /// What the state machines of a node share.
 pub(crate) struct Context<A: Protocol> {
     pub(crate) settings: StateSettings<A>,
+    pub(crate) comparisons: Arc<Comparisons>,
     pub(crate) known_app_version: u16,
     #[cfg(feature = "sled")]
     pub(crate) env: openraft_adapters::Env,
-    #[cfg(feature = "sled")]
-    pub(crate) state_hash_every: Option<u64>,
     #[cfg(feature = "sled")]
     pub(crate) disk: crate::observe::report::DiskCounters,
     /// It leads nowhere if the node has stores of its own.
@@ -147,6 +180,7 @@ pub(crate) struct Context<A: Protocol> {
 pub(crate) struct StateSettings<A: Protocol> {
     pub(crate) attach: Option<Box<dyn Fn(&mut A, u64) + Send + Sync>>,
     pub(crate) size: Option<fn(&A) -> u64>,
+    pub(crate) hash: Option<fn(&A) -> u64>,
     pub(crate) limit: Option<StateLimit<A>>,
     /// False only in tests that stand for an earlier release.
     pub(crate) passes_cuts: bool,
@@ -154,6 +188,6 @@ pub(crate) struct StateSettings<A: Protocol> {
 
 impl<A: Protocol> Default for StateSettings<A> {
     fn default() -> Self {
-        Self { attach: None, size: None, limit: None, passes_cuts: true }
+        Self { attach: None, size: None, hash: None, limit: None, passes_cuts: true }
     }
 }

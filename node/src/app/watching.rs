@@ -12,6 +12,7 @@ impl Replica {
     pub(crate) async fn await_applied(&self, gauges: &Gauges, index: u64) -> Result<u64, ReadError> {
         tokio::select! {
             biased;
+            error = gauges.until_fenced() => Err(error),
             applied = gauges.reaches(index) => {
                 let cut = gauges.cuts().into_iter().find(|cut| cut.has_lost(index.saturating_sub(1)));
                 cut.map_or(Ok(applied), |cut| Err(ReadError::HistoryCut(cut)))

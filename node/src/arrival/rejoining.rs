@@ -73,7 +73,7 @@ impl RejoinNote {
 }
 
 /// Puts `note` durably in the place of the file `name` in `dir`.
-pub(super) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
     let unfinished = dir.join(format!("{name}.new"));
     let mut file = File::create(&unfinished)?;
     file.write_all(&serde_json::to_vec(note)?)?;
@@ -145,7 +145,7 @@ impl Rejoining {
         }
     }
 
-    pub(super) async fn in_directory(
+    pub(crate) async fn in_directory(
         self: &Arc<Self>,
         work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {

@@ -59,6 +59,11 @@ impl Settings {
     fn validate(&self) -> Result<(), StartError> {
         check::runtime()?;
         self.config.validate()?;
+        if self.compares_every.is_some_and(|pause| pause.is_zero()) {
+            return Err(StartError::Incomplete(
+                "compare_states_every is zero: give it a pause, such as a minute".to_owned(),
+            ));
+        }
         if let Some(role) =
             self.token.as_ref().map(|token| token.own_role()).filter(|role| *role != Role::Node)
         {

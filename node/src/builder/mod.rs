@@ -79,6 +79,18 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
+    /// Compares the hashes of this node's states with those of the other members, with this pause. A majority of the voters
+    /// decides which state is right, and the [verdict](crate::RaftNode::groups_health) names a replica that differs from it.
+    /// Give all nodes the same pause. A state that does not change is hashed once, and a group at rest is not woken.
+    ///
+    /// Only programs that know the same [version of the application](Self::app_version) compare. So raise that when you change
+    /// the hash. Default: 60 s with [`fence_differing_states`](Self::fence_differing_states) or `Config::state_hash_every`,
+    /// and otherwise never.
+    pub fn compare_states_every(mut self, pause: std::time::Duration) -> Self {
+        self.settings.compares_every = Some(pause);
+        self
+    }
+
     /// With [`join`](Self::join): the node stays a learner. It receives the log, and has no vote.
     pub fn learner(mut self) -> Self {
         self.settings.promote = false;

@@ -213,6 +213,18 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
+    /// Fences a replica whose state [differs](Self::compare_states_every) from that of a majority of the voters, also if it
+    /// leads, and also over restarts. It votes and stores entries, but does not lead, answer reads or send snapshots. It
+    /// fetches the state from one of the majority, and moves its own into a subdirectory `set-aside-state-…`. If it
+    /// differs again, it stays fenced until an operator acts. Default: the replica is only named, and serves on.
+    ///
+    /// This needs a hash, from `DiskApp::hash` or [`state_hash`](Self::state_hash), a directory, and the library's own
+    /// network. [`Node::peek`] cannot refuse: it shows a fenced state too.
+    pub fn fence_differing_states(mut self) -> Self {
+        self.settings.fences = true;
+        self
+    }
+
     /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it
     /// alive, so you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are
     /// reserved. A route that waits long should end when the node is [closing](RaftNode::closing). They need
@@ -286,6 +298,19 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                 "state_limit needs the size of the state: call state_size too".to_owned(),
             ));
         }
+        if self.settings.fences {
+            let lacking = match &self.machine.place {
+                Storage::Store(_) => Some("a directory, to remember a fence and to keep the old state"),
+                _ if self.network.is_some() => Some("the library's own network, to ask the other members"),
+                _ if settings.hash.is_none() && !kind.measures_itself() => {
+                    Some("a hash of the state: call state_hash too")
+                }
+                _ => None,
+            };
+            if let Some(lacking) = lacking {
+                return Err(StartError::Incomplete(format!("fence_differing_states needs {lacking}")));
+            }
+        }
         self.settings.states = Some(Sizes::of(states.clone(), settings.limit.clone()));
         let app_version = self.settings.app_version.clone();
         let planning = self.planning()?;
@@ -294,8 +319,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             super::check::runtime()?;
         }
         let env = self.settings.env.get_or_insert_with(Env::tokio).clone();
-        #[cfg(feature = "sled")]
-        let state_hash_every = self.settings.config.state_hash_every;
+        let (comparisons, fences) = (self.settings.comparisons.clone(), self.settings.fences);
         let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
         let id = match &self.machine.place {
             #[cfg(feature = "sled")]
@@ -306,13 +330,18 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>| {
             let OfApp { kind, state, states, settings, jobs, place } = app;
             let store = place.open(is_existing).await?;
+            if let Some(dir) = store.dir.as_ref().filter(|_| fences) {
+                comparisons
+                    .fences
+                    .open(dir)
+                    .map_err(|reason| StartError::Directory { dir: dir.clone(), reason })?;
+            }
             let context = Arc::new(Context {
                 settings,
+                comparisons,
                 known_app_version: app_version.known(),
                 #[cfg(feature = "sled")]
                 env: env.clone(),
-                #[cfg(feature = "sled")]
-                state_hash_every,
                 #[cfg(feature = "sled")]
                 disk: store.disk.clone(),
                 #[cfg(feature = "sled")]
@@ -344,6 +373,14 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// called after each batch of commands, so keep the number in the state.
     pub fn state_size(mut self, size: fn(&A) -> u64) -> Self {
         self.machine.settings.size = Some(size);
+        self
+    }
+
+    /// Tells the node how to hash a state, so that it can [compare](Self::compare_states_every) the replicas.
+    /// [`hash_of`](crate::hash_of) serves for most states. `hash` gets a clone of the state, on a thread that may block.
+    /// The same commands must give the same hash on every node, also after a snapshot was restored.
+    pub fn state_hash(mut self, hash: fn(&A) -> u64) -> Self {
+        self.machine.settings.hash = Some(hash);
         self
     }
 

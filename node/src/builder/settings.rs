@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use crate::app::limit::StateSizes;
 use crate::app_version::AppVersion;
 use crate::arrival::alone::LISTENS_FOR;
+use crate::comparison::{Comparisons, USUAL_PAUSE};
 use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
@@ -52,6 +53,9 @@ pub(super) struct Settings {
     pub(super) details: Details,
     pub(super) app_version: Arc<AppVersion>,
     pub(super) states: Option<Arc<dyn StateSizes>>,
+    pub(super) compares_every: Option<Duration>,
+    pub(super) fences: bool,
+    pub(super) comparisons: Arc<Comparisons>,
     pub(super) plan: PlanSettings,
     pub(super) planning: Option<Arc<Planning>>,
     pub(super) probes: ProbePaths,
@@ -59,6 +63,12 @@ pub(super) struct Settings {
 }
 
 impl Settings {
+    /// `None` if the node does not compare its states.
+    pub(super) fn pause_between_comparisons(&self) -> Option<Duration> {
+        let is_implied = self.fences || self.config.state_hash_every.is_some();
+        self.compares_every.or(is_implied.then_some(USUAL_PAUSE))
+    }
+
     pub(super) fn new() -> Self {
         Self {
             listen: None,
@@ -87,6 +97,9 @@ impl Settings {
             details: Arc::new(Map::new),
             app_version: Arc::default(),
             states: None,
+            compares_every: None,
+            fences: false,
+            comparisons: Arc::default(),
             plan: PlanSettings::default(),
             planning: None,
             probes: ProbePaths::default(),

@@ -223,6 +223,7 @@ impl Starting {
             forwarder,
             dials: self.dials.clone(),
             verdicts: Default::default(),
+            comparisons: self.settings.comparisons.clone(),
             gate: self.gate.clone(),
             room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
             versions,
@@ -240,6 +241,9 @@ impl Starting {
             node.start_dialling();
             node.start_looking_for_twins();
             node.start_looking_for_successor(self.resumed_beside);
+        }
+        if let Some(pause) = self.settings.pause_between_comparisons() {
+            node.start_comparing(pause, network.is_http);
         }
         node.start_planning();
         node

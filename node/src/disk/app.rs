@@ -86,8 +86,9 @@ pub trait DiskApp: Protocol + Sized {
         Ok(None)
     }
 
-    /// A hash of the state, by which nodes find commands that are not deterministic. It is called at the indexes
-    /// that `Config::state_hash_every` selects, and commands wait meanwhile. Default: none.
+    /// A hash of the state, by which nodes [find](crate::NodeBuilder::compare_states_every) a state that is damaged, and
+    /// commands that are not deterministic. It may read the whole view: commands wait for it only at the indexes that
+    /// `Config::state_hash_every` selects. Default: none.
     ///
     /// # Errors
     /// If the database fails.

@@ -8,12 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, ready, select};
 use openraft_adapters::system::{scaled, timed};
 use openraft_adapters::{
     DurableState, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, SessionResult, Snapshot, SnapshotAccess,
-    SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StorageError, StoredMembershipOf,
+    SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StateFence, StorageError, StoredMembershipOf,
 };
-use openraft_engine::LogIdOptionExt;
+use openraft_engine::{LogIdOptionExt, Replica};
+use tokio::sync::oneshot;
 
 use super::app::DiskApp;
 use super::batch::{Ledger, Results};
@@ -26,7 +29,7 @@ use super::site::{Opened, Part};
 use super::state::DiskState;
 use super::{checkpoint, outgoing};
 use crate::app::state::{Context, SharedState, StateKind, downcast};
-use crate::app::threads::CHANGES;
+use crate::app::threads::{CHANGES, LOOKS};
 use crate::app::types::NodeTypes;
 use crate::parts::NodeTypeConfig;
 
@@ -65,7 +68,6 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
             ledger: None,
             checkpoint: None,
             unsynced: Unsynced::default(),
-            hash: None,
         })
     }
 }
@@ -83,8 +85,6 @@ pub(super) struct DiskMachine<A: DiskApp> {
     /// What the start tells the core of the last checkpoint.
     pub(super) checkpoint: Option<Meta>,
     unsynced: Unsynced,
-    /// That of the state after the last batch, if the core asks for it there.
-    hash: Option<u64>,
 }
 
 /// What was applied since the last sync.
@@ -126,19 +126,16 @@ impl<A: DiskApp> DiskMachine<A> {
         }
         let mut ledger = self.ledger.take().expect("a state without a fault has its ledger");
         let (weight, end) = (entries.weight(), entries.last_log_id().next_index());
-        let is_hashed =
-            self.context.state_hash_every.is_some_and(|every| end.saturating_sub(1).is_multiple_of(every));
         let is_limited = self.context.settings.limit.is_some();
         let applying = self.change("applying entries to", move |opened| {
             let (results, time) = timed(|| ledger.apply(opened.database().typed(), &entries));
             let results = results?;
-            let hash = if is_hashed { opened.database().view()?.hash()? } else { None };
-            Ok((ledger, results, time, hash, is_limited.then(|| opened.size()).transpose()?))
+            Ok((ledger, results, time, is_limited.then(|| opened.size()).transpose()?))
         });
-        let (ledger, results, time, hash, size) = applying.await?;
+        let (ledger, results, time, size) = applying.await?;
         self.unsynced = Unsynced { time: self.unsynced.time + time, bytes: self.unsynced.bytes + weight };
         self.state.gauges.note_plan(ledger.sessions.plan());
-        (self.ledger, self.hash) = (Some(ledger), hash);
+        self.ledger = Some(ledger);
         self.state.gauges.note(end, size);
         Ok(results)
     }
@@ -253,7 +250,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         });
         let ledger = passing.await?;
         self.state.gauges.note_cuts(ledger.sessions.cuts());
-        (self.ledger, self.hash) = (Some(ledger), None);
+        self.ledger = Some(ledger);
         self.make_checkpoint().await?;
         self.note_checkpoint().await;
         Ok(())
@@ -266,8 +263,29 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         self.apply_batch(entries).await
     }
 
-    fn state_hash(&self) -> Option<u64> {
-        self.hash
+    async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
+        let (state, (tell, has_view)) = (self.state.clone(), oneshot::channel());
+        // A view is used on the thread that has opened it.
+        let hashing = LOOKS.run(false, move || {
+            let opened = state.current().ok()?;
+            let hashed = opened.database().view().and_then(|view| {
+                // The caller may have given up.
+                let _ = tell.send(());
+                view.hash()
+            });
+            let failed = |error: &StateError| {
+                tracing::warn!(error = %state.read_failed(&opened, error), "the state was not hashed");
+            };
+            hashed.inspect_err(failed).ok()?
+        });
+        match select(hashing.boxed(), has_view).await {
+            Either::Left((hash, _)) => ready(hash).boxed(),
+            Either::Right((_, hashing)) => hashing,
+        }
+    }
+
+    fn fence(&mut self, replica: Replica<u64>) -> Option<Arc<StateFence<u64>>> {
+        self.state.gauges.make_fence(&self.context.comparisons, self.group, replica.store_id)
     }
 
     async fn snapshot_builder(
@@ -298,7 +316,9 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta) -> Result<(), StorageError> {
+        let fence = self.state.gauges.raised_fence();
         self.install_received(meta).await?;
+        fence.inspect(|fence| fence.lift());
         // The state is the new one already, and the next start writes its checkpoint.
         let written = checkpoint::write(self.snapshots.writer(meta)).await;
         written.inspect_err(|error| self.state.report(StateFault::Failed(error.clone())))?;

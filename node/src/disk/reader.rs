@@ -57,6 +57,7 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
     }
 
     fn check(&self) -> Result<(), ReadError> {
+        self.state.gauges.check_fence()?;
         self.state.loss().map_or(Ok(()), |cause| Err(unavailable(cause)))
     }
 
@@ -71,6 +72,7 @@ impl<A: DiskApp> DiskReader<A> {
         look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
         let turn = self.queries.clone().acquire_owned().await;
+        self.state.gauges.check_fence()?;
         let work = move || {
             // The work holds the turn, because it goes on if the caller gives up.
             let (_turn, opened) = (turn, self.state.current()?);

@@ -34,8 +34,8 @@ pub(crate) struct Metrics {
     pub(crate) unapplied_bytes: u64,
     pub(crate) membership: Arc<StoredMembership<u64, BasicNode>>,
     pub(crate) followers: LiteMap<u64, Follower>,
-    /// Whether the hash of the state has differed from the leader's.
-    pub(crate) state_differs: bool,
+    /// The first index at which the hash of the state has differed from the leader's.
+    pub(crate) differed_from_leader_at: Option<u64>,
     pub(crate) fatal: Option<Fatal>,
 }
 
@@ -75,7 +75,7 @@ impl Metrics {
             unapplied_bytes: metrics.unapplied_bytes,
             membership: metrics.membership.clone(),
             followers,
-            state_differs: metrics.state_hash_mismatch.is_some(),
+            differed_from_leader_at: metrics.state_hash_mismatch.map(|mismatch| mismatch.index),
             fatal: metrics.fatal.clone(),
         }
     }

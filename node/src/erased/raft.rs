@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use openraft_adapters::{ClientSession, PlanEdit, Snapshot, SnapshotSource, StorageError};
+use openraft_adapters::{ClientSession, PlanEdit, Snapshot, SnapshotSource, StateFence, StorageError};
 use openraft_client::shared::values;
 use openraft_core::{
     Fatal, LeadershipChange, Raft, ReadPolicy, Reservation, SnapshotBuilds, SnapshotFailure, WriteError,
     WriteTimes,
 };
 use openraft_engine::{
-    BasicNode, ChangePrecondition, ClusterVersion, LogId, MembershipChange, Replica, SnapshotMeta,
-    TransferRefused,
+    BasicNode, ChangePrecondition, ClusterVersion, LogId, MembershipChange, Replica, SnapshotMeta, StateHash,
+    StoredMembership, TransferRefused,
 };
 
 use super::error::{CallError, ChangeError, TooManyReads};
@@ -45,6 +45,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     fn snapshot_builds(&self) -> SnapshotBuilds;
     fn has_state_on_disk(&self) -> bool;
     fn state_loss(&self) -> Option<StorageError>;
+    fn state_fence(&self) -> Option<Arc<StateFence<u64>>>;
     fn reserve(&self, bytes: u64) -> Result<Reservation, String>;
     fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<u64> + Send + Sync>);
 
@@ -103,6 +104,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
     async fn trigger_snapshot(&self) -> Result<bool, Fatal>;
     async fn current_snapshot(&self) -> Result<Option<AnySnapshot>, StorageError>;
+    async fn hash_state(&self) -> Option<(Vec<StateHash>, StoredMembership<u64, BasicNode>)>;
     async fn shutdown(&self) -> Result<(), Fatal>;
 }
 
@@ -142,6 +144,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     fn state_loss(&self) -> Option<StorageError> {
         Raft::state_loss(self)
+    }
+
+    fn state_fence(&self) -> Option<Arc<StateFence<u64>>> {
+        Raft::state_fence(self)
     }
 
     fn reserve(&self, bytes: u64) -> Result<Reservation, String> {
@@ -275,6 +281,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
     async fn current_snapshot(&self) -> Result<Option<AnySnapshot>, StorageError> {
         let snapshot = Raft::current_snapshot(self).await?;
         Ok(snapshot.map(|Snapshot { meta, source }| AnySnapshot { meta, source }))
+    }
+
+    async fn hash_state(&self) -> Option<(Vec<StateHash>, StoredMembership<u64, BasicNode>)> {
+        Raft::hash_state(self).await.ok().map(|recent| (recent.hashes, recent.membership))
     }
 
     async fn shutdown(&self) -> Result<(), Fatal> {

@@ -24,6 +24,7 @@ use crate::app::limit::StateSizes;
 use crate::app_version::AppVersion;
 use crate::arrival::rejoining::Rejoining;
 use crate::arrival::versions::Versions;
+use crate::comparison::Comparisons;
 use crate::dials::knowledge::Dials;
 use crate::erased::bootstrap::AnyBootstrap;
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};
@@ -70,6 +71,7 @@ pub(crate) struct Host {
     /// Who could connect to whom.
     pub(crate) dials: Dials,
     pub(crate) verdicts: Verdicts,
+    pub(crate) comparisons: Arc<Comparisons>,
     /// Who may do what.
     pub(crate) gate: Arc<Gate>,
     /// The memory for the bodies of requests that are arriving.

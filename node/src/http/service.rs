@@ -20,6 +20,7 @@ use super::access::{Admitted, AtAddress, Denied, Gate, at_address};
 use super::answers::{json, only_for_nodes, refusal, unread};
 use super::deadline::{Deadline, InTime, in_time};
 use crate::arrival::twins::CLAIM_PATH;
+use crate::comparison::HASHES_PATH;
 use crate::dials::report::DIALS_PATH;
 use crate::host::replica::Replica;
 use crate::members::holdings::HOLDINGS_PATH;
@@ -30,7 +31,8 @@ use crate::plan::recovery::checks::groups_to_check;
 use crate::plan::recovery::replaced::REPLACED_PATH;
 
 /// The paths that only other nodes use. They need the role node.
-const FOR_NODES: &[&str] = &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH];
+const FOR_NODES: &[&str] =
+    &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH, HASHES_PATH];
 
 /// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests
 /// to `rest`. It does not keep the node alive.
@@ -145,7 +147,8 @@ async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>
 /// again or its claim.
 async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Response<Full<Bytes>> {
     let is_claim = request.uri().path() == CLAIM_PATH;
-    let is_order = is_claim || request.uri().path() == REJOIN_PATH;
+    let is_for_hashes = request.uri().path() == HASHES_PATH;
+    let is_order = is_claim || is_for_hashes || request.uri().path() == REJOIN_PATH;
     let method = if is_order { "POST" } else { "GET" };
     if request.method() != method {
         return only_for_nodes(method);
@@ -164,6 +167,10 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
         return json(&node.holdings());
     }
     match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
+        Ok(body) if is_for_hashes => match serde_json::from_slice::<Vec<u64>>(&body) {
+            Ok(groups) => json(&node.host.comparisons.tell(&groups, node.host.app_version.known())),
+            Err(_) => refusal(Code::BadQuery, "this is no list of groups"),
+        },
         Ok(body) if is_claim => match serde_json::from_slice(&body) {
             Ok(claim) => json(&node.take_claim(claim).await),
             Err(_) => refusal(Code::BadQuery, "this is no claim of a leader"),

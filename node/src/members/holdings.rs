@@ -7,6 +7,7 @@ use openraft_engine::{ClusterId, LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::misfit::Unfit;
+use crate::comparison::advice::Differences;
 use crate::erased::groups::AnyGroupStatus;
 use crate::host::replica::Replica;
 use crate::observe::group_info::{self, GroupInfo};
@@ -33,6 +34,9 @@ pub(crate) struct Holdings {
     /// The leaders that it cannot dial, and the members that it finds in a second cluster, in sentences.
     #[serde(default)]
     pub(crate) lost_leaders: Vec<String>,
+    /// The groups in which its state differs from another.
+    #[serde(default)]
+    pub(crate) differences: Differences,
     /// Whether it runs release 0.1.0 or 0.2.0.
     #[serde(skip)]
     pub(crate) of_an_earlier_release: bool,
@@ -173,11 +177,15 @@ impl Holdings {
         })
     }
 
-    /// Whether the node runs, and so does each of its replicas, and none is a misfit.
+    /// Whether the node runs, and so does each of its replicas, and none is a misfit or has another state than the majority.
     pub(crate) fn is_whole(&self) -> bool {
         let has_failed =
             |held: &HeldReplica| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped);
-        !self.stopped && self.misfits().next().is_none() && !self.groups.iter().any(has_failed)
+        let is_outvoted = self.differences.values().any(|difference| difference.is_outvoted());
+        !self.stopped
+            && !is_outvoted
+            && self.misfits().next().is_none()
+            && !self.groups.iter().any(has_failed)
     }
 
     /// If a leader has contradicted the node in some group: why it must stay as it is.
@@ -218,6 +226,7 @@ impl Replica {
             can_rejoin: self.host.rejoining.is_possible(),
             groups,
             lost_leaders: self.host.dials.lock().faults(),
+            differences: self.differences(),
             of_an_earlier_release: false,
         }
     }

@@ -264,6 +264,8 @@ impl Replica {
         store_id: StoreId,
         address: &str,
     ) -> Result<ReplacedNode, WriteError> {
+        // The node asks this one to confirm its removal, and it may have been the leader. Without a new one, its answer says so.
+        let _ = self.confirmed(Consistency::Linearizable).await;
         let others = census.members.iter().filter(|(member, _)| **member != id);
         let order = RejoinOrder {
             store_id,

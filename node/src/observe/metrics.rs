@@ -187,11 +187,14 @@ impl Replica {
         shown.gauges("snapshot_transfers", "Snapshots on their way to or from other nodes", both);
         let help = "The groups in which the last snapshots of this node have failed";
         shown.gauge("snapshots_failing", help, self.failing_snapshots().len());
-        shown.gauge(
-            "state_differs",
-            "1 if the state has differed from the leader's",
-            i64::from(metrics.state_differs),
-        );
+        let differences = self.differences();
+        let outvoted = differences.values().filter(|difference| difference.is_outvoted()).count();
+        let help = "1 while a state of this node differs from that of a majority of the voters";
+        shown.gauge("state_differs", help, i64::from(outvoted > 0));
+        let help = "The groups in which its state differs from another, and no majority decides";
+        shown.gauge("states_disputed", help, differences.len() - outvoted);
+        let help = "The replicas whose state has differed once, and was replaced by that of the majority";
+        shown.gauge("states_replaced", help, self.replaced_states());
         let help = "Damaged entries of the log that were replaced by those of other nodes";
         shown.counter("repaired_entries", help, metrics.repaired_entries);
         self.show_states(&mut shown);
@@ -291,7 +294,8 @@ impl Replica {
     }
 
     fn show_states(&self, shown: &mut Exposition) {
-        let groups = self.raft.has_state_on_disk().then(|| self.host.running_groups().map(|(_, raft)| raft));
+        let may_be_lost = self.raft.has_state_on_disk() || self.raft.state_fence().is_some();
+        let groups = may_be_lost.then(|| self.host.running_groups().map(|(_, raft)| raft));
         let replicas = groups.into_iter().flatten().chain([self.raft.clone()]);
         let lost = replicas.filter(|raft| raft.state_loss().is_some()).count();
         shown.gauge("states_lost", "The replicas that wait for the state of another member", lost);

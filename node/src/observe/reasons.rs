@@ -10,7 +10,7 @@ use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::members::misfit::{self, Unfit, advice_for_groups};
 
-/// What a replica waits for while its state on disk is lost.
+/// What a replica waits for while its state is lost or fenced.
 pub(super) fn waits_for_state(raft: &dyn AnyRaft) -> Option<String> {
     raft.state_loss().map(|cause| format!("for the state of another member, because {cause}"))
 }

@@ -10,6 +10,7 @@ use openraft_multi::Standing;
 use super::reasons::waits_for_state;
 use super::report::{DiskStatus, FoundNode, MemberStatus, NodeStatus};
 use crate::arrival::waiting::Waiting;
+use crate::comparison::advice::advice;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::http::access::may_name_peers;
@@ -102,6 +103,9 @@ impl Replica {
         }
         if metrics.misfit.is_none() && self.own().is_some() {
             status.waiting_for.extend(self.misfits_in_groups());
+        }
+        if self.own().is_some() {
+            status.waiting_for.extend(advice([(metrics.id, &self.differences())]));
         }
         if standing != Standing::Member {
             let listed = self.own().into_iter().flat_map(|own| &own.listed);

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use futures::FutureExt;
 use openraft_adapters::{
     ClientSession, DurableState, EntryPayload, EntryRange, Env, LogIdOf, RaftStateMachine, RaftTypeConfig,
-    SessionResult, Snapshot, SnapshotMetaOf, SnapshotSink, StorageError, StoredMembershipOf, TaskHandle,
-    Tuning, panic_text,
+    SessionResult, Snapshot, SnapshotMetaOf, SnapshotSink, StateFence, StorageError, StoredMembershipOf,
+    TaskHandle, Tuning, panic_text,
 };
 use openraft_engine::{LogIdOptionExt, RaftEntry as _, StateHash, StoredMembership};
 use tokio::sync::oneshot;
 
 use super::chunks::Chunks;
+use super::hashes::{Hashes, Hashing};
 use super::pending_writes::PendingWrites;
 use crate::inbox::Inbox;
 use crate::inbox::message::Notification;
@@ -35,12 +36,16 @@ pub(crate) enum StateMachineCommand<C: RaftTypeConfig> {
     OpenSink { meta: SnapshotMetaOf<C>, tx: oneshot::Sender<Result<Box<dyn SnapshotSink>, StorageError>> },
     /// Return the current snapshot.
     CurrentSnapshot { tx: oneshot::Sender<Result<Option<Snapshot<C>>, StorageError>> },
+    /// Return the last hashes, by their indexes, and the applied membership.
+    Hashes { tx: oneshot::Sender<Result<Hashed<C>, StorageError>> },
 }
+
+pub(crate) type Hashed<C> = (Vec<(u64, Hashing)>, StoredMembershipOf<C>);
 
 impl<C: RaftTypeConfig> StateMachineCommand<C> {
     /// Whether the command comes from the core. The core's later commands must wait for it.
     pub(super) fn is_ordered(&self) -> bool {
-        !matches!(self, Self::OpenSink { .. } | Self::CurrentSnapshot { .. })
+        !matches!(self, Self::OpenSink { .. } | Self::CurrentSnapshot { .. } | Self::Hashes { .. })
     }
 
     /// Whether both apply entries, and `later` has all those in memory that directly follow.
@@ -63,6 +68,9 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) machine: Box<dyn RaftStateMachine<C>>,
     /// Its state, if that is on disk.
     pub(crate) durable: Option<Arc<dyn DurableState>>,
+    pub(crate) fence: Option<Arc<StateFence<C::NodeId>>>,
+    /// `None` until somebody asks for them.
+    pub(crate) hashes: Option<Box<Hashes>>,
     /// The newest version of the application that it knows.
     pub(crate) known_app_version: u16,
     /// True while the task calls the state machine. It stays true if the state machine fails or panics, so
@@ -114,12 +122,63 @@ impl<C: RaftTypeConfig> Applier<C> {
                 }
                 Ok(())
             }
+            StateMachineCommand::Hashes { tx } => {
+                if !tx.is_closed() {
+                    let _ = tx.send(Ok(self.recent_hashes().await));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Fails while the state is fenced.
+    fn check_fence(&self) -> Result<(), StorageError> {
+        self.fence.as_ref().and_then(|fence| fence.fenced()).map_or(Ok(()), |fenced| Err(fenced.cause))
+    }
+
+    fn is_lost(&self) -> bool {
+        self.durable.as_ref().is_some_and(|state| state.loss().is_some()) || self.check_fence().is_err()
+    }
+
+    async fn recent_hashes(&mut self) -> Hashed<C> {
+        let (end, membership) = (self.applied.next_index(), self.membership.clone().unwrap_or_default());
+        if self.is_lost() {
+            return (Vec::new(), membership);
+        }
+        let hashes = self.hashes.get_or_insert_default();
+        if hashes.ask(end) {
+            hashes.keep(end - 1, self.machine.begin_state_hash().await);
+        }
+        (hashes.kept(), membership)
+    }
+
+    /// The index after which `entries` must be cut, because the state is hashed there by time.
+    fn hashed_within(&self, entries: &EntryRange<C>) -> Option<u64> {
+        self.hashes.as_ref()?.next(entries.first_index()?).filter(|index| Some(*index) < entries.end_index())
+    }
+
+    /// Hashes the state after the entry at `index`, if that is due.
+    async fn hash(&mut self, index: u64) {
+        if self.chunks.is_hashed(index) {
+            let hash = self.machine.begin_state_hash().await.await;
+            self.tell_hash(index, hash);
+        }
+        if let Some(hashes) = &mut self.hashes
+            && hashes.reach(index)
+        {
+            hashes.keep(index, self.machine.begin_state_hash().await);
+        }
+    }
+
+    fn tell_hash(&self, index: u64, hash: Option<u64>) {
+        if let Some(hash) = hash {
+            self.inbox.notify(Notification::StateHashed { own: StateHash { index, hash } });
         }
     }
 
     /// Returns `error`, with which an apply has failed, unless a snapshot will replace the state.
     fn wait_if_lost(&mut self, error: StorageError) -> Result<(), StorageError> {
-        if self.durable.as_ref().and_then(|state| state.loss()).is_none() {
+        if !self.is_lost() {
             return Err(error);
         }
         self.missing = Some(self.applied.next_index());
@@ -143,7 +202,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
         self.check_known(meta.membership.membership.app_version())?;
         self.machine.install_snapshot(&meta).await?;
-        (self.applied, self.missing) = (last, None);
+        (self.applied, self.missing, self.hashes) = (last, None, None);
         self.answer_covered(last);
         self.membership = Some(meta.membership);
         Ok(())
@@ -214,8 +273,14 @@ impl<C: RaftTypeConfig> Applier<C> {
             let action = format!("applying from index {next}");
             return Err(StorageError::message(action, format!("the log store returned {entries:?}")));
         };
-        for batch in self.chunks.cut(entries) {
-            self.apply_batch(batch).await?;
+        for mut batch in self.chunks.cut(entries) {
+            while let (Some(first), Some(end)) = (batch.first_index(), batch.end_index()) {
+                let cut = self.hashed_within(&batch).map_or(end, |index| index + 1);
+                let rest = if cut < end { batch.slice(cut..end) } else { EntryRange::empty() };
+                self.apply_batch(if cut < end { batch.slice(first..cut) } else { batch }).await?;
+                self.hash(cut - 1).await;
+                batch = rest;
+            }
         }
         Ok(last.index + 1)
     }
@@ -227,13 +292,18 @@ impl<C: RaftTypeConfig> Applier<C> {
         self.check_version(&entries)?;
         let content = Content::of(&entries);
         let at_once = Tuning::ApplyNow.is_on() && self.chunks.is_one(&entries) && !content.in_sessions;
+        let at_once = at_once && self.hashed_within(&entries).is_none() && self.check_fence().is_ok();
         let replies = if at_once { self.machine.apply_now(&entries) } else { None };
         let Some(replies) = replies else { return Ok(entries) };
         self.applied(&entries, content, Replies::Plain(replies?.into_iter()))?;
+        if let Some(last) = entries.last_log_id().filter(|last| self.chunks.is_hashed(last.index)) {
+            self.tell_hash(last.index, self.machine.state_hash());
+        }
         Ok(EntryRange::empty())
     }
 
     async fn apply_batch(&mut self, entries: EntryRange<C>) -> Result<(), StorageError> {
+        self.check_fence()?;
         self.check_version(&entries)?;
         self.check_follows(&entries)?;
         let content = Content::of(&entries);
@@ -247,8 +317,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         self.applied(&entries, content, replies)
     }
 
-    /// A batch was applied: answers its writes, updates the membership, and hashes the state if this index
-    /// requires it.
+    /// A batch was applied: answers its writes, and updates the membership.
     fn applied(
         &mut self,
         entries: &EntryRange<C>,
@@ -297,12 +366,6 @@ impl<C: RaftTypeConfig> Applier<C> {
             }
         }
         self.inbox.notify(Notification::Applied { log_id: last });
-        if self.chunks.is_hashed(last.index)
-            && let Some(hash) = self.machine.state_hash()
-        {
-            let own = StateHash { index: last.index, hash };
-            self.inbox.notify(Notification::StateHashed { own });
-        }
         Ok(())
     }
 
@@ -325,9 +388,10 @@ impl<C: RaftTypeConfig> Applier<C> {
     /// other entries are applied.
     async fn build_snapshot(&mut self) -> Result<(), StorageError> {
         let (inbox, env, begun) = (self.inbox.clone(), self.env.clone(), self.env.now());
-        let builder = match self.membership.clone() {
-            Some(membership) => self.machine.snapshot_builder(membership).await,
-            None => Err(StorageError::message(
+        let builder = match self.check_fence().map(|()| self.membership.clone()) {
+            Ok(Some(membership)) => self.machine.snapshot_builder(membership).await,
+            Err(fenced) => Err(fenced),
+            Ok(None) => Err(StorageError::message(
                 "building a snapshot",
                 "the membership may be stated in a damaged entry, and the next one is not applied yet",
             )),
@@ -441,6 +505,8 @@ mod tests {
         Applier {
             machine: Box::new(MemStateMachine::<T, Nothing>::new()),
             durable: None,
+            fence: None,
+            hashes: None,
             known_app_version: u16::MAX,
             in_use: false,
             missing: None,

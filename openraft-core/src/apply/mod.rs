@@ -2,10 +2,11 @@
 //! core itself.
 //!
 //! `applier` carries out one command. `chunks` cuts entries to size for it, and `pending_writes` has the
-//! callers that it answers. `lent` has the snapshots that members are fetching.
+//! callers that it answers. `lent` has the snapshots that members are fetching, and `hashes` the hashes by time.
 
 pub(crate) mod applier;
 pub(crate) mod chunks;
+pub(crate) mod hashes;
 mod lent;
 pub(crate) mod pending_writes;
 
@@ -18,9 +19,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use openraft_adapters::{
-    DurableState, EntryRange, Env, LogIdOf, RaftTypeConfig, Snapshot, SnapshotAccess, SnapshotMetaOf,
-    SnapshotSink, SnapshotSource, StorageError, StoredMembershipOf, panic_text,
+    DurableState, EntryRange, Env, Fenced, LogIdOf, RaftTypeConfig, Snapshot, SnapshotAccess, SnapshotMetaOf,
+    SnapshotSink, SnapshotSource, StateFault, StateFence, StorageError, StoredMembershipOf, panic_text,
 };
+use openraft_engine::StateHash;
 use openraft_replication::SnapshotProvider;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -29,6 +31,7 @@ use crate::Fatal;
 use crate::inbox::Inbox;
 use crate::inbox::message::{Notification, RaftMsg};
 use applier::{Applier, StateMachineCommand};
+use hashes::RecentHashes;
 use lent::Lent;
 
 /// The core's access to the state machine.
@@ -48,6 +51,7 @@ struct Worker<C: RaftTypeConfig> {
     access: Option<Arc<dyn SnapshotAccess<C>>>,
     /// `None` unless the state is on disk.
     durable: Option<Box<OnDisk<C>>>,
+    fence: Option<Arc<StateFence<C::NodeId>>>,
     env: Env,
     inbox: Arc<Inbox<C>>,
 }
@@ -66,15 +70,33 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
     pub(crate) fn new(applier: Applier<C>) -> Self {
         let access = applier.machine.snapshot_access();
         let durable = applier.durable.clone().map(|state| Box::new((state, Lent::new())));
-        let (env, inbox) = (applier.env.clone(), applier.inbox.clone());
+        let (fence, env, inbox) = (applier.fence.clone(), applier.env.clone(), applier.inbox.clone());
         let commands = Commands { waiting: VecDeque::new(), under_way: false, closed: false };
         let (applier, ordered) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
-        Self(Arc::new(Worker { applier, commands: commands.into(), ordered, access, durable, env, inbox }))
+        Self(Arc::new(Worker {
+            applier,
+            commands: commands.into(),
+            ordered,
+            access,
+            durable,
+            fence,
+            env,
+            inbox,
+        }))
     }
 
     /// The state, if it is on disk.
     pub(crate) fn durable(&self) -> Option<&Arc<dyn DurableState>> {
         self.0.durable.as_deref().map(|(state, _)| state)
+    }
+
+    /// What is wrong with the state. One that is fenced counts as lost.
+    pub(crate) fn fault(&self) -> Option<StateFault> {
+        self.0.fault()
+    }
+
+    pub(crate) fn fenced(&self) -> Option<Fenced<C::NodeId>> {
+        self.0.fenced()
     }
 
     pub(crate) fn access(&self) -> Option<&Arc<dyn SnapshotAccess<C>>> {
@@ -139,6 +161,15 @@ impl<C: RaftTypeConfig> Drop for StateMachineLane<C> {
 }
 
 impl<C: RaftTypeConfig> Worker<C> {
+    fn fenced(&self) -> Option<Fenced<C::NodeId>> {
+        self.fence.as_ref()?.fenced()
+    }
+
+    fn fault(&self) -> Option<StateFault> {
+        let of_disk = self.durable.as_deref().and_then(|(state, _)| state.fault());
+        of_disk.or_else(|| Some(StateFault::Lost(self.fenced()?.cause)))
+    }
+
     /// Adds a command, and starts the task if there is none. Drops the command if no more are taken.
     fn take(self: &Arc<Self>, command: StateMachineCommand<C>) {
         let mut commands = self.commands.lock();
@@ -226,7 +257,28 @@ impl<C: RaftTypeConfig> Snapshots<C> {
     }
 
     pub(crate) fn state_loss(&self) -> Option<StorageError> {
-        self.0.durable.as_deref()?.0.loss()
+        if let StateFault::Lost(cause) = self.0.fault()? { Some(cause) } else { None }
+    }
+
+    pub(crate) fn fence(&self) -> Option<Arc<StateFence<C::NodeId>>> {
+        self.0.fence.clone()
+    }
+
+    pub(crate) fn fenced(&self) -> Option<Fenced<C::NodeId>> {
+        self.0.fenced()
+    }
+
+    /// See [`Raft::hash_state`](crate::Raft::hash_state).
+    pub(crate) async fn recent_hashes(self) -> Result<RecentHashes<C>, StorageError> {
+        let (kept, membership) =
+            self.ask("hashing the state", |tx| StateMachineCommand::Hashes { tx }).await?;
+        // A node that ends need not wait for this caller.
+        drop(self);
+        let mut hashes = Vec::with_capacity(kept.len());
+        for (index, hashing) in kept {
+            hashes.extend(hashing.await.map(|hash| StateHash { index, hash }));
+        }
+        Ok(RecentHashes { hashes, membership })
     }
 
     /// The snapshot of which `member` asks for the part at `offset`.
@@ -274,6 +326,9 @@ impl<C: RaftTypeConfig> Snapshots<C> {
 #[async_trait]
 impl<C: RaftTypeConfig> SnapshotProvider<C> for Snapshots<C> {
     async fn current(&self) -> Result<Option<Snapshot<C>>, StorageError> {
+        if let Some(fenced) = self.fenced() {
+            return Err(fenced.cause);
+        }
         let current = match &self.0.access {
             Some(access) => access.current_snapshot().await,
             None => {

@@ -1,4 +1,4 @@
-//! What the core does for a state on disk: it replaces one that is lost, and watches the room on its disk.
+//! The core replaces a state that is lost or fenced, and watches the room on the disk of a state.
 //!
 //! A node whose state is lost hands over its leadership, and then asks the other members in turn for a
 //! snapshot. [`repair`](super::repair) paces the attempts, and orders the entries after the snapshot again.
@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use openraft_adapters::{
-    EntryRange, LogIdOf, RaftLogReader, RaftTypeConfig, SnapshotAccess, SnapshotMetaOf, StateFault,
+    EntryRange, Fenced, LogIdOf, RaftLogReader, RaftTypeConfig, SnapshotAccess, SnapshotMetaOf, StateFault,
     StorageError,
 };
 use openraft_engine::{LogIdOptionExt, Timestamp};
@@ -45,9 +45,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Tells the engine whether the state is lost.
     pub(super) fn check_state(&mut self) -> Result<(), Fatal> {
-        let Some(state) = self.state_machine.durable() else { return Ok(()) };
         let (id, was_lost) = (self.me.node_id, self.engine.has_lost_state());
-        match state.fault() {
+        match self.state_machine.fault() {
             Some(StateFault::Lost(cause)) if !was_lost => {
                 tracing::error!(%id, error = %cause, "the state is lost: other members are asked for theirs");
                 self.engine.handle_state_lost(true);
@@ -67,10 +66,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Makes one attempt to get a state.
     pub(super) fn replace_state(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
-        let members = self.engine.membership().membership.nodes().keys();
-        let others: Vec<_> = members.filter(|id| **id != self.me.node_id).copied().collect();
+        let members = &self.engine.membership().membership;
+        let mut others: Vec<_> =
+            members.nodes().keys().filter(|id| **id != self.me.node_id).copied().collect();
         if others.is_empty() {
             return Err(Fatal::Storage(cause));
+        }
+        let fenced = self.state_machine.fenced();
+        if let Some(Fenced { donors, fetches, .. }) = &fenced {
+            others.retain(|id| {
+                *fetches && donors.iter().any(|donor| donor.node_id == *id && members.knows(donor))
+            });
         }
         if self.engine.is_leader() && !self.engine.holds_proposals() {
             if self.awake.repair.tries_to_hand_over() {
@@ -84,7 +90,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             let (purged, end) = (self.engine.purged(), self.engine.applied().next_index());
             // The log leads from any snapshot that reaches it to what was applied, unless it has damage there.
             let is_damaged = self.engine.damaged().is_some_and(|first| first < end);
-            let covers = if is_damaged { end } else { purged.next_index() };
+            // The entries may be what this node gets wrong, and while a leader speaks, the donors soon have them all.
+            let wants_all = fenced.is_some() && self.engine.is_promised(now);
+            let covers = if is_damaged || wants_all { end } else { purged.next_index() };
             let access = self.state_machine.access().cloned();
             let replay = access.map(|access| Replay { access, log: self.reader.clone(), purged, end });
             self.fetch_from(&others, covers, replay);

@@ -240,13 +240,12 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
-    /// Logs that two state machines differ. The node continues: only the author of the application can tell
-    /// which is right.
+    /// Logs that two state machines differ. The node continues: either may be the right one.
     fn log_hash_mismatch(&self, mismatch: Option<StateHashMismatch<C>>) {
         if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
             tracing::error!(
                 id = %self.me.node_id, %leader, index, own, leaders,
-                "the state machines differ although they applied the same entries: `apply` is not deterministic"
+                "the state machines differ although they applied the same entries: one is damaged, or `apply` is not deterministic"
             );
         }
     }

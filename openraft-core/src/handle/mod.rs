@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use openraft_adapters::{
     ClientSession, ENTRY_OVERHEAD_BYTES, Entry, Env, LogIdOf, PlanEdit, RaftLogStorage, RaftNetworkFactory,
-    RaftStateMachine, RaftTypeConfig, ReplicaOf, Snapshot, StorageError, proposal_weight,
+    RaftStateMachine, RaftTypeConfig, ReplicaOf, Snapshot, StateFence, StorageError, proposal_weight,
 };
 use openraft_engine::RaftEntry;
 use openraft_engine::{InitialNodes, ReadRefused, TransferRefused};
@@ -35,7 +35,8 @@ use crate::observe::snapshots::{LastSnapshot, SnapshotBuilds};
 use crate::observe::write_times::{WriteCounters, WriteTimes};
 use crate::{
     Config, Fatal, ForwardToLeader, InitializeError, LeadershipChange, LeadershipGuard, RaftMetrics,
-    ReadIndexError, ReadPolicy, SnapshotFailure, TransferError, Wait, WriteError, WriteLimit, WriteReply,
+    ReadIndexError, ReadPolicy, RecentHashes, SnapshotFailure, TransferError, Wait, WriteError, WriteLimit,
+    WriteReply,
 };
 
 /// The parts of a node, for [`Raft::start`].
@@ -444,9 +445,31 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.snapshots.upgrade().is_some_and(|snapshots| snapshots.are_made_on_demand())
     }
 
-    /// Why the state on disk is lost, while the node fetches that of another member.
+    /// Why the state is lost or [fenced](Self::state_fence), while the node waits for that of another member.
     pub fn state_loss(&self) -> Option<StorageError> {
         self.shared.snapshots.upgrade()?.state_loss()
+    }
+
+    /// The [fence](RaftStateMachine::fence) of the state, if it has one and the node runs. While it is raised, the state
+    /// counts as [lost](Self::state_loss).
+    pub fn state_fence(&self) -> Option<Arc<StateFence<C::NodeId>>> {
+        self.shared.snapshots.upgrade()?.fence()
+    }
+
+    /// Returns the last [hashes](RaftStateMachine::state_hash) of the state. Call this on all replicas with the same pause,
+    /// and compare hashes of the same index: the replicas then hash at about the same indexes, up to four times in each
+    /// pause. A state that does not change is hashed once. A group at rest is not woken.
+    ///
+    /// # Errors
+    /// If the node has stopped.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time. A hash that has begun goes on, for a later call.
+    pub async fn hash_state(&self) -> Result<RecentHashes<C>, StorageError> {
+        match self.shared.snapshots.upgrade() {
+            Some(snapshots) => snapshots.recent_hashes().await,
+            None => Err(StorageError::message("hashing the state", self.fatal())),
+        }
     }
 
     /// The metrics of this node. A new leader or membership is published at once. Values that change with

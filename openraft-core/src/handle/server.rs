@@ -157,6 +157,10 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         async move {
             let _permit = permit;
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
+            if snapshots.fenced().is_some() {
+                snapshots.take_back(request.from.node_id);
+                return Ok(None);
+            }
             let current = snapshots.lend(request.from.node_id, request.offset).await;
             let rebuild = if current.is_err() { RaftMsg::SnapshotDamaged } else { RaftMsg::BuildSnapshot };
             let covers = |snapshot: &Snapshot<C>| snapshot.meta.last_log_id.next_index() >= request.covers;
@@ -195,6 +199,11 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         let shared = Arc::downgrade(&self.shared);
         async move {
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
+            if snapshots.fenced().is_some_and(|fenced| !fenced.donors.contains(&header.from)) {
+                let reason =
+                    "this state is fenced, and that of the leader is not known to be that of the majority";
+                return Err(ServerError::Refused(reason.to_owned()));
+            }
             let sink = snapshots.sink(header.meta).await;
             drop(permit);
             sink.map_err(|error| ServerError::Refused(format!("no snapshot can be received now: {error}")))

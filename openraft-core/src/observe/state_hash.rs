@@ -2,7 +2,8 @@
 //!
 //! Every node hashes its state at the same indexes. The leader sends its latest hash with its heartbeats. A
 //! follower keeps its own last few hashes and the leader's, and compares those of the same index. A
-//! difference stops no node: only the author of the application can find out which state is correct.
+//! difference stops no node, because the leader's state may be the wrong one. For a majority to decide, a node compares
+//! the [`RecentHashes`](crate::RecentHashes) of all voters.
 
 use std::collections::VecDeque;
 

@@ -125,6 +125,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms } = options;
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
+        let fence = state_machine.fence(me);
         let mut found = match recover(&*log, &mut *state_machine).await {
             Err(error) if lacks_its_state(&error) && (durable.is_none() || loss().is_some()) => {
                 let config = &config.replication;
@@ -185,12 +186,18 @@ impl<C: RaftTypeConfig> Raft<C> {
             let inbox = inbox.clone();
             state.on_fault(Box::new(move || inbox.notify(Notification::StateFault { stopped_at: None })));
         }
+        if let Some(fence) = &fence {
+            let inbox = inbox.clone();
+            fence.on_raise(Box::new(move || inbox.notify(Notification::StateFault { stopped_at: None })));
+        }
         let keeps_sessions = state_machine.keeps_sessions();
         let keeps_plan = keeps_sessions && state_machine.keeps_plan();
         let state_machine = StateMachineLane::new(Applier {
             known_app_version: state_machine.known_app_version(),
             machine: state_machine,
             durable,
+            fence,
+            hashes: None,
             in_use: false,
             missing: None,
             applied,

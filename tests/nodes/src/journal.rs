@@ -13,7 +13,7 @@ use openraft_node::{App, Batch, DiskApp, LogId, Opening, StateError, StateOpener
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{Ledger, Write, own_program};
+use crate::ledger::{FLAWS, Ledger, Write, own_program};
 use crate::scene::directory;
 
 /// Its length, and a checksum that continues that of the frame before it.
@@ -23,6 +23,7 @@ const HEAD_BYTES: usize = 8;
 enum Frame {
     Batch { writes: Vec<(LogId<u64>, Write)>, records: Vec<(Vec<u8>, Option<Vec<u8>>)> },
     Restored(Ledger),
+    Spoilt(Ledger, Vec<(Vec<u8>, Option<Vec<u8>>)>),
 }
 
 /// What a view shows.
@@ -82,6 +83,10 @@ pub fn open(opening: &Opening) -> Result<Ledger, StateError> {
     while let Some((frame, end)) = next_frame(&bytes[content.end.offset as usize..], content.end) {
         match decode_value(frame).map_err(StateError::damaged)? {
             Frame::Restored(ledger) => content.ledger = ledger,
+            Frame::Spoilt(ledger, records) => {
+                content.ledger = ledger;
+                content.store(&records);
+            }
             Frame::Batch { writes, records } => {
                 for (log_id, write) in &writes {
                     content.ledger.execute(*log_id, write);
@@ -159,11 +164,17 @@ impl DiskApp for Ledger {
 
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
         let (mut content, mut writes) = (Content::clone(&*self.journal().checked()?), Vec::new());
+        let flaws = App::query(&content.ledger, FLAWS);
         let records = batch.run(|log_id, write| {
             writes.push((log_id, write.clone()));
             Ok(App::apply(&mut content.ledger, log_id, write))
         })?;
         content.store(&records);
+        if App::query(&content.ledger, FLAWS) != flaws {
+            // An opening applies the writes again, and would not spoil them.
+            let whole = Frame::Spoilt(content.ledger.clone(), records);
+            return Ok(self.journal().commit(&whole, content)?);
+        }
         Ok(self.journal().commit(&Frame::Batch { writes, records }, content)?)
     }
 
@@ -198,6 +209,6 @@ impl DiskApp for Ledger {
     }
 
     fn hash(view: &Arc<Content>) -> Result<Option<u64>, StateError> {
-        Ok(Some(view.ledger.position.chain))
+        Ok(Some(view.ledger.hash()))
     }
 }

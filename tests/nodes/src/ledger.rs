@@ -12,6 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::journal::Journal;
 
+/// The key that only a [spoilt](spoil_next_write) write sets: to its name.
+pub const FLAWS: u8 = u8::MAX;
+
+/// The programs whose next write is spoilt.
+static SPOILT: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
+
+/// The next write that the caller's program applies also sets the key [`FLAWS`]. So its state differs from the others, and
+/// no client gets a wrong answer.
+pub fn spoil_next_write() {
+    SPOILT.lock().insert(own_program());
+}
+
 /// The application of the simulated nodes. A query asks for the value of a key.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Ledger {
@@ -89,6 +101,11 @@ impl Ledger {
         self.keys.values().map(|(_, ballast)| ballast.0.len() as u64).sum()
     }
 
+    /// Covers all writes, and whether one was spoilt.
+    pub fn hash(&self) -> u64 {
+        self.position.chain ^ self.query(FLAWS).unwrap_or(0)
+    }
+
     pub(crate) fn in_journal(journal: Arc<Journal>) -> Self {
         Self { journal: Some(journal), ..Self::default() }
     }
@@ -120,6 +137,9 @@ impl App for Ledger {
 
     fn apply(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
         work_for(write.work);
+        if SPOILT.lock().remove(&own_program()) {
+            self.keys.insert(FLAWS, (write.name, Ballast::default()));
+        }
         self.execute(log_id, write)
     }
 

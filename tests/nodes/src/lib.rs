@@ -55,7 +55,7 @@ mod verdict;
 mod watch;
 
 pub use journal::{open as open_journal, opener};
-pub use ledger::{Ledger, Write, Written};
+pub use ledger::{FLAWS, Ledger, Write, Written, spoil_next_write};
 pub use meetings::Meetings;
 use openraft_still_clock as _;
 pub use run::{Outcome, run, run_on_disk, run_with_plan};

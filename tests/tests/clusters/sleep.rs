@@ -30,6 +30,20 @@ async fn all_asleep(cluster: &Cluster) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_group_stays_asleep_while_its_states_are_hashed() {
+    let cluster = start().await;
+    let index = cluster.raft(cluster.leader().await).client_write("x".into()).await.unwrap().log_id.index;
+    all_asleep(&cluster).await;
+    let mut found = Vec::new();
+    for id in 1..=3 {
+        found.push(cluster.raft(id).hash_state().await.unwrap().hashes);
+        assert!(cluster.nodes.values().all(|node| node.sleepers.count() == 1));
+    }
+    assert_eq!(found[0].iter().map(|hash| hash.index).collect::<Vec<_>>(), [index]);
+    assert!(found[0] == found[1] && found[1] == found[2], "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_group_has_no_task_and_is_still_led_by_the_same_node_when_somebody_calls() {
     let cluster = start().await;
     let leader = cluster.leader().await;

@@ -72,8 +72,8 @@ impl Server {
         })
     }
 
-    /// The alarms that clients have raised, and this member's own: while its quota is used up, and if its state differs from
-    /// the leader's.
+    /// The alarms that clients have raised, and this member's own: while its quota is used up, and while its state differs from
+    /// that of the majority.
     pub(super) fn alarms(&self, head: &Head) -> Vec<AlarmMember> {
         let is_full = self.shared.settings.quota_bytes.is_some_and(|quota| head.used_bytes >= quota);
         let own = [(is_full, AlarmType::NoSpace), (self.check_state().is_err(), AlarmType::Corrupt)];

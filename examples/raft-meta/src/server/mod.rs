@@ -165,10 +165,10 @@ impl Server {
         }
     }
 
-    /// A member whose state has differed from the leader's answers nothing from it.
+    /// A member whose state differs from that of the majority answers nothing from it.
     fn check_state(&self) -> Result<(), Error> {
-        match self.node.raft().metrics().borrow().state_hash_mismatch {
-            Some(_) => Err(Error::CORRUPT.because("the state of this member differs from the leader's")),
+        match self.node.raft().state_fence().and_then(|fence| fence.fenced()) {
+            Some(fenced) => Err(Error::CORRUPT.because(fenced.cause)),
             None => Ok(()),
         }
     }

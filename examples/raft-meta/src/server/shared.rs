@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening, WriteError};
 use parking_lot::{Mutex, MutexGuard};
@@ -28,7 +29,9 @@ const WRITING_BYTES: usize = 16 << 20;
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
 /// How many passwords are hashed at a time. The other processors stay free for the rest.
 const HASHED_AT_ONCE: usize = 2;
-/// Members compare their states at every index that is a multiple of this.
+/// The pause between two comparisons of the members' states. The hash is kept up to date by every write, so they cost little.
+const COMPARED_EVERY: Duration = Duration::from_secs(5);
+/// Members of release 0.3.0 compare their states with the leader's at every index that is a multiple of this.
 const HASH_EVERY: u64 = 10_000;
 
 fn configure(config: &mut Config) {
@@ -148,7 +151,7 @@ impl Shared {
         };
         let builder = Node::builder_on_disk(id, directory, open)
             .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
-        let builder = builder.config(configure);
+        let builder = builder.config(configure).compare_states_every(COMPARED_EVERY).fence_differing_states();
         match self.settings.quota_bytes {
             Some(bytes) => builder.state_limit(bytes, Command::adds_data),
             None => builder,

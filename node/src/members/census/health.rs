@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Census, FoundGroup};
+use crate::comparison::advice::advice;
 use crate::host::replica::Replica;
 use crate::members::holdings::HeldReplica;
 use crate::members::misfit::advice_for_groups;
@@ -20,7 +21,7 @@ use crate::parts::GROUP;
 pub enum Verdict {
     /// Every group has a leader and all its replicas.
     Healthy,
-    /// Every group has a leader, but one has too few replicas, or a node takes no part in one.
+    /// Every group has a leader, but one has too few replicas, a node takes no part in one, or states differ.
     Degraded,
     /// A group has no leader. The others may serve.
     Down,
@@ -64,6 +65,10 @@ pub struct GroupsHealth {
     /// sentences. Here the group 0 counts too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub undialled: Vec<String>,
+    /// The nodes whose states differ from those of the majority, and the groups whose states differ without a majority, in
+    /// sentences that say what to do. Here the group 0 counts too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub differing: Vec<String>,
 }
 
 /// What `GET cluster/map` answers: the verdict, and each group but the group 0.
@@ -104,7 +109,10 @@ impl GroupsHealth {
     pub fn faults(&self) -> Vec<String> {
         let leaderless = (!self.leaderless.is_empty())
             .then(|| format!("no node leads {}{}", groups(&self.leaderless), self.of_silent_nodes()));
-        leaderless.into_iter().chain(self.misfits.iter().chain(&self.undialled).cloned()).collect()
+        leaderless
+            .into_iter()
+            .chain(self.misfits.iter().chain(&self.undialled).chain(&self.differing).cloned())
+            .collect()
     }
 
     /// Like the summary, but it counts the groups instead of naming them.
@@ -138,7 +146,7 @@ impl GroupsHealth {
         let (verdict, mut summary) = match (leaderless.is_empty(), self.bears_failures) {
             (false, _) => (Verdict::Down, format!("no node leads {}", groups(&leaderless))),
             (true, bears) => (
-                if has_faults || !self.too_few_replicas.is_empty() {
+                if has_faults || !self.too_few_replicas.is_empty() || !self.differing.is_empty() {
                     Verdict::Degraded
                 } else {
                     Verdict::Healthy
@@ -154,7 +162,9 @@ impl GroupsHealth {
             }
         }
         let faults = if has_faults { "; a node takes no part in a group" } else { "" };
-        let summary = format!("the cluster is {verdict}: {summary}{faults}{}", self.of_silent_nodes());
+        let states = if self.differing.is_empty() { "" } else { "; states differ" };
+        let summary =
+            format!("the cluster is {verdict}: {summary}{faults}{states}{}", self.of_silent_nodes());
         Self { verdict: Some(verdict), summary, ..self }
     }
 }
@@ -202,6 +212,7 @@ impl Census {
             misfits: misfits.collect(),
             silent: self.silent().into_iter().collect(),
             undialled: undialled.collect(),
+            differing: advice(self.answers.iter().map(|(id, holdings)| (*id, &holdings.differences))),
             ..GroupsHealth::default()
         };
         health.judged(own_spare.is_some())

@@ -58,6 +58,7 @@ const ROUTES: &[(&str, Option<Role>)] = &[
     ("GET /node/v1/replaced", Some(Peer)),
     ("POST /node/v1/rejoin", Some(Peer)),
     ("POST /node/v1/claim", Some(Peer)),
+    ("POST /node/v1/state-hashes", Some(Peer)),
     ("POST /raft/control", Some(Peer)),
     ("POST /raft/append", Some(Peer)),
     ("POST /raft/snapshot", Some(Peer)),

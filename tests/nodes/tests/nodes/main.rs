@@ -1,6 +1,7 @@
 //! Stories of whole nodes on virtual time, and a few seeds of the simulation.
 
 mod adopted_groups;
+mod differing_states;
 mod fencing_tokens;
 mod group_backups;
 mod identity;

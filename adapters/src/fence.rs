@@ -1,0 +1,116 @@
+//! `StateFence`: keeps a state out of use that differs from that of the majority.
+
+use std::fmt;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use openraft_engine::{NodeId, Replica};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::StorageError;
+
+/// Why a state is fenced, and what may replace it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Fenced<NID: NodeId> {
+    /// What callers are told.
+    pub cause: StorageError,
+    /// The members whose state is known to be right. No other member's snapshot is taken.
+    pub donors: Vec<Replica<NID>>,
+    /// Whether the core asks them for a snapshot. If not, it takes one only in the place of entries that the leader has
+    /// purged.
+    pub fetches: bool,
+}
+
+impl<NID: NodeId> Fenced<NID> {
+    /// A state that is replaced by that of one of the `donors`.
+    pub fn new(cause: StorageError, donors: Vec<Replica<NID>>) -> Self {
+        Self { cause, donors, fetches: true }
+    }
+}
+
+/// The switch that a [state machine](crate::RaftStateMachine::fence) shares with the core, and with whoever compares
+/// the states.
+///
+/// While it is raised, the core treats the state as [lost](crate::StateFault::Lost), whether it is in memory or on
+/// disk: the node votes and stores entries, but applies none, does not lead, and builds and sends no snapshot. The
+/// readers of the state must look at it themselves.
+pub struct StateFence<NID: NodeId> {
+    /// Every read looks at this.
+    is_raised: AtomicBool,
+    fenced: Mutex<Option<Box<Fenced<NID>>>>,
+    raised: Notify,
+    tell: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl<NID: NodeId> Default for StateFence<NID> {
+    fn default() -> Self {
+        Self {
+            is_raised: false.into(),
+            fenced: Mutex::new(None),
+            raised: Notify::new(),
+            tell: OnceLock::new(),
+        }
+    }
+}
+
+impl<NID: NodeId> fmt::Debug for StateFence<NID> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StateFence").field(&self.fenced()).finish()
+    }
+}
+
+impl<NID: NodeId> StateFence<NID> {
+    /// Fences the state. This does not last over a restart: raise the next fence before the core gets it.
+    pub fn raise(&self, fenced: Fenced<NID>) {
+        self.set(Some(fenced));
+        self.raised.notify_waiters();
+        self.tell.get().inspect(|tell| tell());
+    }
+
+    /// Replaces the donors, unless the fence was lifted meanwhile.
+    pub fn set_donors(&self, donors: Vec<Replica<NID>>) {
+        if let Some(fenced) = &mut *self.fenced.lock() {
+            fenced.donors = donors;
+        }
+    }
+
+    /// The state machine calls this when a snapshot has replaced the state.
+    pub fn lift(&self) {
+        self.set(None);
+    }
+
+    fn set(&self, new: Option<Fenced<NID>>) {
+        let mut fenced = self.fenced.lock();
+        self.is_raised.store(new.is_some(), Ordering::SeqCst);
+        *fenced = new.map(Box::new);
+    }
+
+    /// Whether the state is fenced.
+    pub fn is_raised(&self) -> bool {
+        self.is_raised.load(Ordering::SeqCst)
+    }
+
+    /// `None` unless the state is fenced.
+    pub fn fenced(&self) -> Option<Fenced<NID>> {
+        self.is_raised().then(|| self.fenced.lock().as_deref().cloned())?
+    }
+
+    /// Waits until the state is fenced.
+    pub async fn until_raised(&self) -> Fenced<NID> {
+        loop {
+            let raised = self.raised.notified();
+            match self.fenced() {
+                Some(fenced) => return fenced,
+                None => raised.await,
+            }
+        }
+    }
+
+    /// From now on, calls `tell` whenever the fence is raised. Only the core calls this.
+    #[doc(hidden)]
+    pub fn on_raise(&self, tell: Box<dyn Fn() + Send + Sync>) {
+        self.tell.get_or_init(|| tell);
+    }
+}

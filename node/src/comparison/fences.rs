@@ -1,0 +1,221 @@
+//! `Fences`: the replicas of a node whose states have differed from the majority, in a file of its directory.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use openraft_adapters::system::fs::{self, File, Open};
+use openraft_adapters::{Fenced, StateFence, StorageError};
+use openraft_engine::{Replica, StoreId};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::arrival::rejoining::{Rejoining, write_note};
+
+/// The store leaves this file alone.
+pub(crate) const FILE: &str = "fenced-states";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Stage {
+    /// It is fenced, and asks for the state of the majority.
+    Fetches,
+    /// It has got that, and serves.
+    Replaced,
+    /// It has differed once more, and is fenced until an operator acts.
+    DiffersAgain,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Note {
+    /// The note says nothing of a later replica of the group.
+    store_id: StoreId,
+    pub(super) stage: Stage,
+    /// After this entry the state has differed.
+    pub(super) index: u64,
+    donors: Vec<Replica<u64>>,
+}
+
+impl Note {
+    fn fenced(&self) -> Option<Fenced<u64>> {
+        let next = match self.stage {
+            Stage::Replaced => return None,
+            Stage::Fetches => "it is replaced by theirs",
+            Stage::DiffersAgain => {
+                "it was replaced once already, so an operator must act (see `raftctl health`)"
+            }
+        };
+        let cause =
+            format!("after entry {} it differs from that of a majority of the voters; {next}", self.index);
+        let mut fenced = Fenced::new(StorageError::message("using the state", cause), self.donors.clone());
+        fenced.fetches = self.stage == Stage::Fetches;
+        Some(fenced)
+    }
+}
+
+/// By the number of the group.
+type Notes = BTreeMap<u64, Note>;
+
+fn read(dir: &Path) -> Result<Notes, String> {
+    let path = dir.join(FILE);
+    let notes = match fs::read(&path) {
+        Err(_) if !fs::exists(&path) => return Ok(Notes::new()),
+        bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+    };
+    notes.map_err(|cause| {
+        format!(
+            "{} says which states of this node differ from those of the others, and cannot be read ({cause}): move that file \
+             aside, and the states are compared again",
+            path.display()
+        )
+    })
+}
+
+#[derive(Default)]
+pub(crate) struct Fences {
+    /// Unset if the node fences nothing.
+    dir: OnceLock<PathBuf>,
+    notes: Mutex<Notes>,
+    /// What the file has.
+    saved: Mutex<Notes>,
+}
+
+impl Fences {
+    /// Switches fencing on. Call this before the first replica starts. An error is a sentence for the operator.
+    pub(crate) fn open(&self, dir: &Path) -> Result<(), String> {
+        let notes = read(dir)?;
+        (*self.notes.lock(), *self.saved.lock()) = (notes.clone(), notes);
+        self.dir.get_or_init(|| dir.to_owned());
+        Ok(())
+    }
+
+    /// The fence of a replica that starts, if the node fences states.
+    pub(crate) fn make(&self, group: u64, store_id: StoreId) -> Option<Arc<StateFence<u64>>> {
+        self.dir.get()?;
+        let fence = Arc::new(StateFence::default());
+        if let Some(fenced) = self.note(group, store_id).and_then(|note| note.fenced()) {
+            fence.raise(fenced);
+        }
+        Some(fence)
+    }
+
+    pub(super) fn note(&self, group: u64, store_id: StoreId) -> Option<Note> {
+        self.notes.lock().get(&group).filter(|note| note.store_id == store_id).cloned()
+    }
+
+    pub(super) fn groups(&self) -> Vec<u64> {
+        self.notes.lock().keys().copied().collect()
+    }
+
+    /// Fences a state that differs from that of the `donors` after the entry at `index`.
+    pub(super) fn raise(
+        &self,
+        (group, store_id): (u64, StoreId),
+        fence: &StateFence<u64>,
+        index: u64,
+        donors: Vec<Replica<u64>>,
+    ) {
+        let stage = if self.note(group, store_id).is_some() { Stage::DiffersAgain } else { Stage::Fetches };
+        let note = Note { store_id, stage, index, donors };
+        self.notes.lock().insert(group, note.clone());
+        fence.raise(note.fenced().expect("both stages are fenced"));
+    }
+
+    /// The first donors may have left the group.
+    pub(super) fn add_donors(
+        &self,
+        group: u64,
+        fence: &StateFence<u64>,
+        more: impl Iterator<Item = Replica<u64>>,
+    ) {
+        let mut notes = self.notes.lock();
+        let Some(Note { donors, .. }) = notes.get_mut(&group) else { return };
+        for donor in more {
+            match donors.iter_mut().find(|known| known.node_id == donor.node_id) {
+                Some(known) => *known = donor,
+                None => donors.push(donor),
+            }
+        }
+        fence.set_donors(donors.clone());
+    }
+
+    /// Notes that the replica is not fenced. Returns whether it was at the last look. If the node ends before this is saved,
+    /// it only fetches the state once more.
+    pub(super) fn note_lifted(&self, group: u64, store_id: StoreId) -> bool {
+        let mut notes = self.notes.lock();
+        let note = notes.get_mut(&group).filter(|note| note.store_id == store_id);
+        note.is_some_and(|note| std::mem::replace(&mut note.stage, Stage::Replaced) != Stage::Replaced)
+    }
+
+    /// Makes the notes durable, if they have changed.
+    pub(super) async fn save(&self, rejoining: &Arc<Rejoining>) {
+        let notes = self.notes.lock().clone();
+        if notes == *self.saved.lock() {
+            return;
+        }
+        let written = notes.clone();
+        match rejoining.in_directory(move |dir| write_note(dir, FILE, &written)).await {
+            Ok(()) => *self.saved.lock() = notes,
+            Err(error) => tracing::error!(
+                %error, "the file `{FILE}` cannot be written: after a restart, a fenced state would serve until it is compared again"
+            ),
+        }
+    }
+
+    /// Keeps a state from memory, which `write` writes, in a subdirectory like that for a state on disk. This call blocks.
+    pub(crate) fn set_aside(
+        &self,
+        group: u64,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let dir = self.dir.get().expect("only then is there a fence");
+        let name = |count| dir.join(format!("set-aside-state-{group}-{count}"));
+        let aside = (1..=u64::MAX)
+            .map(name)
+            .find(|place| !fs::exists(place))
+            .expect("no directory has so many entries");
+        fs::create_dir(&aside, 0o700)?;
+        let written = File::private(&aside.join("snapshot"), Open::New).and_then(|mut file| {
+            let mut out = BufWriter::new(&mut file);
+            write(&mut out).and_then(|()| out.flush())?;
+            drop(out);
+            file.sync_all().and_then(|()| fs::sync_dir(&aside)).and_then(|()| fs::sync_dir(dir))
+        });
+        match &written {
+            Ok(()) => tracing::warn!(
+                group, to = %aside.display(), "an old state was moved aside; keep it until the cluster serves all data without it"
+            ),
+            // The state is still in memory, and the next attempt writes it again.
+            Err(_) => drop(fs::remove_dir_all(&aside)),
+        }
+        written
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_fence_lasts_over_a_restart_only_for_its_store_and_a_cut_file_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let opened = || {
+            let fences = Fences::default();
+            fences.open(dir.path()).map(|()| fences)
+        };
+        let (fences, store) = (opened().unwrap(), StoreId(u128::MAX));
+        let fence = fences.make(7, store).unwrap();
+        fences.raise((7, store), &fence, 9, vec![Replica { node_id: 2, store_id: store }]);
+        fences.save(&Rejoining::new(Some(dir.path().to_owned()), true)).await;
+        assert!(fence.is_raised());
+        assert_eq!(opened().unwrap().make(7, store).unwrap().fenced(), fence.fenced());
+        assert!(!opened().unwrap().make(7, StoreId(1)).unwrap().is_raised());
+
+        let whole = std::fs::read(dir.path().join(FILE)).unwrap();
+        for length in 0..whole.len() {
+            std::fs::write(dir.path().join(FILE), &whole[..length]).unwrap();
+            assert!(opened().err().unwrap().contains("move that file aside"), "{length}");
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! A replica whose state differs from the others: who is named, and what a fence does. Each story is told for a state in
+//! memory and for one on disk.
+
+use openraft_adapters::simulation::{Conditions, World, sleep};
+use openraft_adapters::system::fs::{File, Open};
+use openraft_node::{Consistency, GroupsHealth, ReadError, Verdict, serde_json};
+use openraft_node_simulation::{FLAWS, Ledger, Write, open_journal, spoil_next_write};
+
+use crate::{Cluster, SECOND, file};
+
+const KINDS: [bool; 2] = [false, true];
+
+async fn start(is_on_disk: bool, fences: bool) -> Cluster {
+    let build = move |_, node: openraft_node::NodeBuilder<_, openraft_node::OfApp<Ledger>>| {
+        let node = node.serve_clients().state_hash(Ledger::hash).compare_states_every(SECOND);
+        if fences { node.fence_differing_states() } else { node }
+    };
+    match is_on_disk {
+        true => Cluster::start_on_disk(3, 1, open_journal, build).await,
+        false => Cluster::start_with(3, 1, build).await,
+    }
+}
+
+/// The leader, and then the two others.
+async fn roles(cluster: &Cluster) -> [u64; 3] {
+    let leader = cluster.leader().await;
+    [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+}
+
+/// Node `id` applies the write `name` in another way than the others.
+async fn spoil(cluster: &Cluster, id: u64, name: u64) {
+    cluster.look(id, |_| spoil_next_write()).unwrap();
+    cluster.client().write(Write::named(name)).await.unwrap();
+}
+
+async fn read(cluster: &Cluster, id: u64, group: u64, key: u8) -> Result<Option<u64>, ReadError> {
+    cluster
+        .on(id, async move |node| node.group(group).unwrap().read(key, Consistency::Stale).await)
+        .await
+        .unwrap()
+}
+
+async fn health(cluster: &Cluster, id: u64) -> GroupsHealth {
+    cluster.on(id, async |node| node.raft_node().groups_health(SECOND).await).await.unwrap()
+}
+
+fn gauge(cluster: &Cluster, id: u64, name: &str) -> u64 {
+    let shown = cluster.look(id, |node| node.raft_node().prometheus()).unwrap();
+    shown.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
+}
+
+/// How many states of `group` the node has moved aside.
+fn kept(cluster: &Cluster, id: u64, group: u64) -> usize {
+    let has_files = |count: &u32| {
+        let files = cluster.machine(id).disk().files(&file(&format!("set-aside-state-{group}-{count}")));
+        files.iter().any(|(_, bytes)| *bytes > 0)
+    };
+    (1..).take_while(has_files).count()
+}
+
+async fn replace(cluster: &Cluster, by: u64, id: u64) {
+    cluster.on(by, async move |node| node.raft_node().replace_member(id, None).await).await.unwrap().unwrap();
+    sleep(20 * SECOND).await;
+    assert_eq!(read(cluster, id, 0, FLAWS).await.unwrap(), None);
+    assert_eq!(health(cluster, by).await.verdict, Some(Verdict::Healthy));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_verdict_names_a_leader_that_differs_and_none_of_its_followers() {
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, false).await;
+        let [leader, second, third] = roles(&cluster).await;
+        spoil(&cluster, leader, 1).await;
+        sleep(5 * SECOND).await;
+        let health = health(&cluster, second).await;
+        let [fault] = &health.faults()[..] else { panic!("{health:?}") };
+        assert!(fault.contains(&format!("the state of node {leader} differs")), "{fault}");
+        assert_eq!(health.verdict, Some(Verdict::Degraded));
+        assert_eq!([leader, second, third].map(|id| gauge(&cluster, id, "raft_state_differs")), [1, 0, 0]);
+        assert_eq!(gauge(&cluster, second, "raft_states_disputed"), 0);
+        assert_eq!(
+            (cluster.leader().await, read(&cluster, leader, 0, FLAWS).await.unwrap()),
+            (leader, Some(1))
+        );
+
+        assert!(fault.contains(&format!("member replace {leader}")), "{fault}");
+        replace(&cluster, second, leader).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_differs_gets_the_state_of_the_majority_while_clients_write() {
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, true).await;
+        let ([leader, second, third], client) = (roles(&cluster).await, cluster.client());
+        spoil(&cluster, leader, 1).await;
+        let (mut name, end) = (1, cluster.world().age() + 20 * SECOND);
+        while kept(&cluster, leader, 0) == 0 {
+            name += 1;
+            client.write(Write::named(name)).await.unwrap();
+            assert_eq!(read(&cluster, second, 0, FLAWS).await.unwrap(), None);
+            assert!(cluster.world().age() < end, "the state is not replaced");
+            sleep(SECOND / 50).await;
+        }
+        sleep(5 * SECOND).await;
+        assert_ne!(cluster.leader().await, leader);
+        assert_eq!(read(&cluster, leader, 0, FLAWS).await.unwrap(), None);
+        assert_eq!(read(&cluster, leader, 0, 0).await.unwrap(), Some(name));
+        assert_eq!([leader, second, third].map(|id| kept(&cluster, id, 0)), [1, 0, 0]);
+        assert_eq!(health(&cluster, leader).await.faults(), [""; 0]);
+
+        cluster.crash(leader);
+        cluster.restart(leader).await.unwrap();
+        assert_eq!(read(&cluster, leader, 0, FLAWS).await.unwrap(), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_majority_nobody_is_named_and_nobody_stops() {
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, true).await;
+        let [leader, second, third] = roles(&cluster).await;
+        cluster.shutdown(third).await;
+        spoil(&cluster, second, 1).await;
+        sleep(5 * SECOND).await;
+        let health = health(&cluster, leader).await;
+        let [fault] = &health.faults()[..] else { panic!("{health:?}") };
+        assert!(fault.contains("keep all directories") && !fault.contains("of node"), "{fault}");
+        for (id, flaws) in [(leader, None), (second, Some(1))] {
+            assert_eq!(read(&cluster, id, 0, FLAWS).await.unwrap(), flaws);
+            assert_eq!(
+                ["raft_state_differs", "raft_states_disputed"].map(|name| gauge(&cluster, id, name)),
+                [0, 1]
+            );
+        }
+
+        cluster.restart(third).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(read(&cluster, second, 0, FLAWS).await.unwrap(), None);
+        assert_eq!(self::health(&cluster, leader).await.faults(), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_that_differs_again_stays_fenced_over_a_restart_and_its_node_still_votes() {
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, true).await;
+        let [leader, fenced, third] = roles(&cluster).await;
+        spoil(&cluster, fenced, 1).await;
+        sleep(10 * SECOND).await;
+        let watcher = cluster.on(fenced, async |node| node.applied_beyond(1_000).await);
+        let (watched, ()) = futures::join!(watcher, spoil(&cluster, fenced, 2));
+        assert!(watched.unwrap().unwrap_err().to_string().contains("replaced once already"));
+        sleep(SECOND).await;
+
+        cluster.crash(fenced);
+        cluster.restart(fenced).await.unwrap();
+        assert!(
+            read(&cluster, fenced, 0, 0)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("differs from that of a majority")
+        );
+        assert_eq!(
+            cluster.on(fenced, async |node| node.raft().current_snapshot().await.is_err()).await,
+            Ok(true)
+        );
+        assert!(cluster.look(fenced, |node| node.raft_node().why_not_ready()).unwrap().is_some());
+        let faults = health(&cluster, leader).await.faults().concat();
+        assert!(
+            faults.contains("stays fenced") && faults.contains(&format!("member replace {fenced}")),
+            "{faults}"
+        );
+
+        cluster.crash(leader);
+        sleep(5 * SECOND).await;
+        cluster.client().write(Write::named(3)).await.unwrap();
+        assert_eq!((cluster.leader().await, kept(&cluster, fenced, 0)), (third, 1));
+        cluster.restart(leader).await.unwrap();
+        sleep(5 * SECOND).await;
+        replace(&cluster, third, fenced).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_of_another_group_is_replaced_although_that_rests() {
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, true).await;
+        cluster.on(1, async |node| node.groups().lead(7).await.map(drop)).await.unwrap().unwrap();
+        for id in [2, 3] {
+            cluster
+                .on(id, async |node| node.groups().join(7, [""; 0]).await.map(drop))
+                .await
+                .unwrap()
+                .unwrap();
+        }
+        sleep(5 * SECOND).await;
+        cluster.look(1, |_| spoil_next_write()).unwrap();
+        cluster
+            .on(2, async |node| node.group(7).unwrap().write(Write::named(1)).await)
+            .await
+            .unwrap()
+            .unwrap();
+        sleep(15 * SECOND).await;
+        assert_eq!(
+            (read(&cluster, 1, 7, FLAWS).await.unwrap(), read(&cluster, 1, 7, 0).await.unwrap()),
+            (None, Some(1))
+        );
+        assert_eq!((kept(&cluster, 1, 7), kept(&cluster, 1, 0)), (1, 0));
+    }
+}
+
+/// Only the fenced node has the last entry, so no other can be elected. And only one donor runs.
+#[tokio::test(start_paused = true)]
+async fn a_fenced_state_is_fetched_only_from_a_donor_and_without_a_leader_too() {
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, true).await;
+        let [fenced, donor, other] = roles(&cluster).await;
+        let store = |id| cluster.look(id, |node| node.raft_node().replica()).unwrap();
+        let (own, donors) = (store(fenced).store_id.0, serde_json::to_string(&[store(donor)]).unwrap());
+        let note =
+            format!(r#"{{"0":{{"store_id":{own},"stage":"fetches","index":9999,"donors":{donors}}}}}"#);
+        cluster.client().write(Write::named(1)).await.unwrap();
+        cluster.shutdown(donor).await;
+        spoil(&cluster, fenced, 2).await;
+        cluster.on(fenced, async |node| node.raft().trigger().snapshot().await).await.unwrap().unwrap();
+        sleep(SECOND).await;
+        let write =
+            async move |_| File::private(&file("fenced-states"), Open::New)?.write_at(note.as_bytes(), 0);
+        cluster.on(fenced, write).await.unwrap().unwrap();
+        cluster.restart(fenced).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert!(read(&cluster, fenced, 0, 0).await.is_err());
+
+        cluster.crash(other);
+        cluster.restart(donor).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(read(&cluster, fenced, 0, FLAWS).await.unwrap(), None);
+        assert_eq!(cluster.client().read(0, Consistency::Linearizable).await.unwrap(), Some(2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fence_without_a_hash_and_a_pause_of_zero_are_refused() {
+    let world = World::new(1, Conditions::default());
+    let cluster = Cluster::new(world, [1, 2], |id, node| match id {
+        1 => node.fence_differing_states(),
+        _ => node.compare_states_every(std::time::Duration::ZERO),
+    });
+    assert!(cluster.restart(1).await.unwrap_err().to_string().contains("call state_hash too"));
+    assert!(cluster.restart(2).await.unwrap_err().to_string().contains("compare_states_every is zero"));
+}
