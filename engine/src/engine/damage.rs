@@ -13,7 +13,8 @@
 //!
 //! A state machine that has lost its state needs a snapshot too, of at least what it had applied. Its log is
 //! whole, so meanwhile the node votes and acknowledges entries. It does not campaign, and does not help to
-//! commit the removal of a member: that one may have the last state, and would delete it.
+//! commit the removal of a member: that one may have the last state, and would delete it. A node whose state is fenced
+//! knows who else has one, and may wait long for an operator.
 
 use super::Engine;
 use crate::{LogId, LogIdOptionExt, Node, NodeId, Stall, StepDown, Timestamp};
@@ -37,6 +38,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn handle_state_lost(&mut self, lost: bool) {
         self.enter("handle_state_lost");
         self.state.state_lost = lost;
+        self.state.state_holders = Box::default();
+    }
+
+    /// The driver reports members that are known to have the state that this node has lost. Then it acknowledges the
+    /// removal of another member, if one of these stays. This counts until the next
+    /// [`handle_state_lost`](Self::handle_state_lost).
+    pub fn handle_state_holders(&mut self, holders: &[NID]) {
+        self.enter("handle_state_holders");
+        self.state.state_holders = holders.into();
     }
 
     /// Whether the state machine has lost its state.
@@ -101,7 +111,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 true => after.voters().last().is_some_and(|voters| voters.contains(id)),
                 false => after.nodes().contains_key(id),
             };
-            before.nodes().keys().any(|id| *id != self.id() && !stays(id)).then_some(stated.index)
+            let removes = before.nodes().keys().any(|id| *id != self.id() && !stays(id));
+            (removes && !self.state.state_holders.iter().any(stays)).then_some(stated.index)
         });
         self.lacking().into_iter().chain(removal).min()
     }

@@ -61,6 +61,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 lane,
                 damaged: None,
                 state_lost: false,
+                state_holders: Box::default(),
                 keeps_for_transfers: false,
                 memberships,
                 committed: found.applied,

@@ -47,6 +47,8 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     pub(crate) damaged: Option<u64>,
     /// Whether the state machine has lost its state: see `damage.rs`.
     pub(crate) state_lost: bool,
+    /// While it is lost: the members that are known to have one.
+    pub(crate) state_holders: Box<[NID]>,
     /// Whether the log keeps all that followers need after a snapshot.
     pub(crate) keeps_for_transfers: bool,
     /// The last committed membership, if it is known, and all later ones. The last one is in force.

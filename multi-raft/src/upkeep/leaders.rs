@@ -36,8 +36,10 @@ impl<C: RaftTypeConfig> Leading<C> {
             let vote = raft.metrics().borrow().vote;
             let known = self.0.get(group).filter(|(led, _)| *led == vote);
             let begun = known.map_or(now, |(_, begun)| *begun);
-            since.insert(*group, (vote, begun));
-            now.since(begun) >= STAYS
+            let is_due = now.since(begun) >= STAYS;
+            // Writes wait during an attempt, and a replica without a state refuses each. So a failure costs another wait.
+            since.insert(*group, (vote, if is_due { now } else { begun }));
+            is_due
         });
         self.0 = since;
         hand_over::<C>(misplaced).await;

@@ -219,7 +219,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// differs again, it stays fenced until an operator acts. Default: the replica is only named, and serves on.
     ///
     /// This needs a hash, from `DiskApp::hash` or [`state_hash`](Self::state_hash), a directory, and the library's own
-    /// network. [`Node::peek`] cannot refuse: it shows a fenced state too.
+    /// network. [`Node::peek`] cannot refuse, so call [`confirm_read`](crate::RaftNode::confirm_read) before it.
     pub fn fence_differing_states(mut self) -> Self {
         self.settings.fences = true;
         self

@@ -41,13 +41,15 @@ impl Note {
     fn fenced(&self) -> Option<Fenced<u64>> {
         let next = match self.stage {
             Stage::Replaced => return None,
-            Stage::Fetches => "it is replaced by theirs",
+            Stage::Fetches => "the node waits for theirs",
             Stage::DiffersAgain => {
                 "it was replaced once already, so an operator must act (see `raftctl health`)"
             }
         };
-        let cause =
-            format!("after entry {} it differs from that of a majority of the voters; {next}", self.index);
+        let cause = format!(
+            "after entry {} it differs from that of a majority of the voters; {next}. The file `{FILE}` in its directory notes this",
+            self.index
+        );
         let mut fenced = Fenced::new(StorageError::message("using the state", cause), self.donors.clone());
         fenced.fetches = self.stage == Stage::Fetches;
         Some(fenced)

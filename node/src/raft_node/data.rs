@@ -80,12 +80,18 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     ///
     /// # Errors
     /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
-    /// off.
+    /// off. Also while the state is [fenced](crate::NodeBuilder::fence_differing_states).
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn confirm_read(&self, consistency: Consistency) -> Result<(), ReadError> {
-        self.replica.confirmed(consistency).await.map(drop)
+        let check_fence = || match self.raft().state_fence().and_then(|fence| fence.fenced()) {
+            Some(fenced) => Err(ReadError::Unavailable { reason: fenced.cause.to_string() }),
+            None => Ok(()),
+        };
+        check_fence()?;
+        self.replica.confirmed(consistency).await?;
+        check_fence()
     }
 
     /// The state of the application as a backup, in pieces. By default it has every write that was

@@ -260,10 +260,6 @@ impl<C: RaftTypeConfig> Snapshots<C> {
         if let StateFault::Lost(cause) = self.0.fault()? { Some(cause) } else { None }
     }
 
-    pub(crate) fn fence(&self) -> Option<Arc<StateFence<C::NodeId>>> {
-        self.0.fence.clone()
-    }
-
     pub(crate) fn fenced(&self) -> Option<Fenced<C::NodeId>> {
         self.0.fenced()
     }

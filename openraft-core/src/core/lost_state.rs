@@ -74,9 +74,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         let fenced = self.state_machine.fenced();
         if let Some(Fenced { donors, fetches, .. }) = &fenced {
-            others.retain(|id| {
-                *fetches && donors.iter().any(|donor| donor.node_id == *id && members.knows(donor))
-            });
+            others.retain(|id| donors.iter().any(|donor| donor.node_id == *id && members.knows(donor)));
+            self.engine.handle_state_holders(&others);
+            others.retain(|_| *fetches);
         }
         if self.engine.is_leader() && !self.engine.holds_proposals() {
             if self.awake.repair.tries_to_hand_over() {

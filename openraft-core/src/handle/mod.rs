@@ -84,6 +84,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     /// The log, for other nodes.
     pub(crate) log: Weak<LogReader<C>>,
     pub(crate) snapshots: WeakSnapshots<C>,
+    pub(crate) fence: Option<Arc<StateFence<C::NodeId>>>,
     pub(crate) metrics: watch::Receiver<RaftMetrics<C>>,
     /// Whether the committed membership requires the token.
     pub(crate) requires_token: Arc<AtomicBool>,
@@ -450,10 +451,10 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.snapshots.upgrade()?.state_loss()
     }
 
-    /// The [fence](RaftStateMachine::fence) of the state, if it has one and the node runs. While it is raised, the state
+    /// The [fence](RaftStateMachine::fence) of the state, if it has one. While it is raised, the state
     /// counts as [lost](Self::state_loss).
     pub fn state_fence(&self) -> Option<Arc<StateFence<C::NodeId>>> {
-        self.shared.snapshots.upgrade()?.fence()
+        self.shared.fence.clone()
     }
 
     /// Returns the last [hashes](RaftStateMachine::state_hash) of the state. Call this on all replicas with the same pause,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::journal::Journal;
 
 /// The key that only a [spoilt](spoil_next_write) write sets: to its name.
-pub const FLAWS: u8 = u8::MAX;
+pub const FLAWS: u8 = u8::MAX - 1;
 
 /// The programs whose next write is spoilt.
 static SPOILT: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());

@@ -226,3 +226,14 @@ fn a_node_without_its_state_acknowledges_no_removal_of_another_member() {
     let again = node.append(12, Some(at(12, 4)), &[], None);
     assert_eq!(node.append_answer(again), Some(AppendResult::Matched(Some(at(12, 4)))));
 }
+
+#[test]
+fn a_node_without_its_state_acknowledges_a_removal_if_a_known_holder_stays() {
+    for (holder, expected) in [(3, AppendResult::Busy), (2, AppendResult::Matched(Some(at(12, 4))))] {
+        let mut node = without_state();
+        node.engine.handle_state_holders(&[holder]);
+        let removal = node.append(12, Some(at(2, 3)), &[membership_entry(12, 4, voters(&[1, 2]))], None);
+        node.flush_all();
+        assert_eq!(node.append_answer(removal), Some(expected));
+    }
+}

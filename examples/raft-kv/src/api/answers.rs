@@ -72,7 +72,7 @@ pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistenc
                     HumanTime(within)
                 ),
             ),
-            ReadError::NoMember { reason } => (ErrorCode::NotReady, reason),
+            ReadError::NoMember { reason } | ReadError::Unavailable { reason } => (ErrorCode::NotReady, reason),
             error => (ErrorCode::Stopped, error.to_string()),
         };
         ApiError::new(code, message).with_leader(node.raft_node().leader_elsewhere())

@@ -39,13 +39,28 @@ impl Server {
 
     /// Says how this member stands. It asks no other.
     pub async fn status(&self, _: Empty) -> Result<StatusResponse, Error> {
-        self.read_as_caller(Consistency::Stale, |_, rights| Ok(rights.check_root()?)).await?;
+        if self.head_if_fenced().is_none() {
+            self.read_as_caller(Consistency::Stale, |_, rights| Ok(rights.check_root()?)).await?;
+        }
         self.own_status().await
     }
 
+    /// A fenced state cannot be read, but the member must show its alarm. If callers need permissions, the error `corrupt
+    /// cluster` does that.
+    fn head_if_fenced(&self) -> Option<Head> {
+        self.check_state()
+            .err()
+            .map(|_| self.shared.state().head.clone())
+            .filter(|head| head.auth_enabled_at.is_none())
+    }
+
     pub(super) async fn own_status(&self) -> Result<StatusResponse, Error> {
-        let (head, file_bytes) =
-            self.read(Consistency::Stale, |view| Ok((view.head().clone(), view.file_bytes()?))).await?;
+        let (head, file_bytes) = match self.head_if_fenced() {
+            Some(head) => (head.clone(), head.used_bytes),
+            None => {
+                self.read(Consistency::Stale, |view| Ok((view.head().clone(), view.file_bytes()?))).await?
+            }
+        };
         let (status, header) = (self.node.status(), self.header(head.revision));
         let alarms = self
             .alarms(&head)
@@ -93,7 +108,10 @@ impl Server {
                 alarms: outcome.alarm.into_iter().collect(),
             });
         }
-        let head = self.read_as_caller(Consistency::Linearizable, |view, _| Ok(view.head().clone())).await?;
+        let head = match self.head_if_fenced() {
+            Some(head) => head,
+            None => self.read_as_caller(Consistency::Linearizable, |view, _| Ok(view.head().clone())).await?,
+        };
         let mut alarms = self.alarms(&head);
         alarms.retain(|alarm| request.alarm() == AlarmType::None || alarm.alarm == request.alarm);
         Ok(AlarmResponse { header: self.header(head.revision), alarms })

@@ -146,7 +146,8 @@ impl Server {
         consistency: Consistency,
         look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
-        Ok(self.node.read_with(consistency, |view| view.guarded(look)).await?)
+        let read = self.node.read_with(consistency, |view| view.guarded(look)).await;
+        read.or_else(|error| self.check_state().and(Err(error.into())))
     }
 
     /// After a crash, the state is that of the last sync, which may be long ago. So what asks no leader waits until the member

@@ -166,6 +166,9 @@ async fn a_state_that_differs_again_stays_fenced_over_a_restart_and_its_node_sti
             cluster.on(fenced, async |node| node.raft().current_snapshot().await.is_err()).await,
             Ok(true)
         );
+        let confirmed =
+            cluster.on(fenced, async |node| node.raft_node().confirm_read(Consistency::Stale).await);
+        assert!(confirmed.await.unwrap().is_err());
         assert!(cluster.look(fenced, |node| node.raft_node().why_not_ready()).unwrap().is_some());
         let faults = health(&cluster, leader).await.faults().concat();
         assert!(
@@ -181,6 +184,21 @@ async fn a_state_that_differs_again_stays_fenced_over_a_restart_and_its_node_sti
         sleep(5 * SECOND).await;
         replace(&cluster, third, fenced).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_voter_is_removed_beside_a_state_that_stays_fenced() {
+    let cluster = start(false, true).await;
+    let [leader, fenced, dead] = roles(&cluster).await;
+    for name in [1, 2] {
+        spoil(&cluster, fenced, name).await;
+        sleep(10 * SECOND).await;
+    }
+    cluster.crash(dead);
+    sleep(5 * SECOND).await;
+    cluster.on(leader, async move |node| node.raft_node().remove_member(dead).await).await.unwrap().unwrap();
+    cluster.client().write(Write::named(3)).await.unwrap();
+    assert!(read(&cluster, fenced, 0, 0).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
