@@ -4,18 +4,20 @@
 //! and the next start moves that store aside. As long as the note is there, the node joins the members in it,
 //! and forms no cluster whatever list it was given.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft_adapters::system::fs::{self, File};
+use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::{SlowMutex, spawn_blocking};
 use openraft_engine::{BasicNode, ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::alone::Alone;
+use super::notes::read_note;
+pub(crate) use super::notes::write_note;
 use super::task::Arrival;
 use super::waiting::Waiting;
 use crate::erased::bootstrap::AnyBootstrap;
@@ -44,15 +46,11 @@ impl RejoinNote {
     /// The note in `dir`, if there is one. An error is a sentence for the operator.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, String> {
         let path = dir.join(NOTE_FILE);
-        let note = match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice::<Self>(&bytes).map_err(|error| error.to_string()),
-            Err(_) if !fs::exists(&path) => return Ok(None),
-            Err(error) => Err(error.to_string()),
+        let note = match read_note::<Self>(dir, NOTE_FILE) {
+            Ok(Some(note)) if note.members.is_empty() => Err("it names no member".to_owned()),
+            note => note.map_err(|error| error.to_string()),
         };
-        let note = note.and_then(|note| {
-            if note.members.is_empty() { Err("it names no member".to_owned()) } else { Ok(note) }
-        });
-        note.map(Some).map_err(|cause| {
+        note.map_err(|cause| {
             format!(
                 "{} says how this node joins again, and cannot be read ({cause}): move that file aside, start the node, and repeat \
                  `raftctl member replace`",
@@ -70,16 +68,6 @@ impl RejoinNote {
     fn write(&self, dir: &Path) -> io::Result<()> {
         write_note(dir, NOTE_FILE, self)
     }
-}
-
-/// Puts `note` durably in the place of the file `name` in `dir`.
-pub(super) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
-    let unfinished = dir.join(format!("{name}.new"));
-    let mut file = File::create(&unfinished)?;
-    file.write_all(&serde_json::to_vec(note)?)?;
-    file.sync_all()?;
-    fs::rename(&unfinished, &dir.join(name))?;
-    fs::sync_dir(dir)
 }
 
 /// What a node needs to join again.

@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use openraft_adapters::system::fs;
 use openraft_core::{Fatal, ReadPolicy};
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::rejoining::write_note;
+use super::notes::{read_note, write_note};
 use crate::dials::report::{DIALS_PATH, Report};
 use crate::host::Phase;
 use crate::host::replica::Replica;
@@ -41,16 +40,11 @@ struct StopNote {
 
 impl StopNote {
     fn read(dir: &Path) -> io::Result<Option<Self>> {
-        let path = dir.join(FILE);
-        let note = match fs::read(&path) {
-            Err(_) if !fs::exists(&path) => return Ok(None),
-            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
-        };
-        note.map(Some).map_err(|cause| {
+        read_note(dir, FILE).map_err(|cause| {
             io::Error::other(format!(
                 "{} says whether another cluster has replaced that of this node, and cannot be read ({cause}): if none has, move \
                  that file aside",
-                path.display()
+                dir.join(FILE).display()
             ))
         })
     }

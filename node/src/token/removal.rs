@@ -3,13 +3,13 @@
 //! Once a snapshot covers the removal, the store looks like that of a node which has got a snapshot from before
 //! its admission. That one may start without a token, and a removed node must not.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
-use openraft_adapters::system::fs::{self, File};
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_engine::StoreId;
 
+use crate::arrival::notes::{read_note, write_note};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
@@ -19,8 +19,7 @@ const FILE: &str = "removed";
 
 /// Whether `dir` says that its cluster has removed this store.
 pub(crate) fn is_noted(dir: Option<&Path>, store_id: StoreId) -> bool {
-    dir.and_then(|dir| fs::read(&dir.join(FILE)).ok())
-        .is_some_and(|noted| noted == store_id.to_string().as_bytes())
+    dir.and_then(|dir| read_note(dir, FILE).ok()?) == Some(store_id)
 }
 
 /// Writes the note when `node` learns of its removal. The future ends then, or with the node.
@@ -52,11 +51,5 @@ async fn until_removed(raft: &dyn AnyRaft) -> bool {
 }
 
 fn write(dir: &Path, store_id: StoreId) -> io::Result<()> {
-    if is_noted(Some(dir), store_id) {
-        return Ok(());
-    }
-    let mut file = File::create(dir.join(FILE))?;
-    file.write_all(store_id.to_string().as_bytes())?;
-    file.sync_all()?;
-    fs::sync_dir(dir)
+    if is_noted(Some(dir), store_id) { Ok(()) } else { write_note(dir, FILE, &store_id) }
 }

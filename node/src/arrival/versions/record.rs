@@ -1,19 +1,18 @@
 //! The file by which a node remembers that its cluster is new, and which version all its nodes know. It is
 //! removed when the cluster has that version.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io;
 use std::path::Path;
 
 use openraft_adapters::Identity;
-use openraft_adapters::system::fs::{self, File};
 use openraft_core::formation::is_formed_from;
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 use serde::{Deserialize, Serialize};
 
+use crate::arrival::notes::{read_note, remove_note, write_note};
+
 /// The store leaves this file alone.
 pub(super) const FILE: &str = "first-version";
-/// A record has about 150 bytes.
-const MAX_BYTES: u64 = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionRecord {
@@ -29,9 +28,7 @@ pub(crate) struct VersionRecord {
 impl VersionRecord {
     /// `None` also if the file is damaged: then an operator can still raise the version.
     pub(super) fn read(dir: &Path) -> Option<Self> {
-        let mut bytes = Vec::new();
-        File::open(dir.join(FILE)).ok()?.take(MAX_BYTES).read_to_end(&mut bytes).ok()?;
-        serde_json::from_slice(&bytes).ok()
+        read_note(dir, FILE).ok()?
     }
 
     /// Whether it was written for this store in this cluster. A recovery or a replacement may leave one
@@ -48,18 +45,12 @@ impl VersionRecord {
 
     /// If a crash interrupts this, the node has not formed its cluster yet, and writes the record again.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let mut file = File::create(dir.join(FILE))?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::sync_dir(dir)
+        write_note(dir, FILE, self)
     }
 
     /// Removes the record in `dir`, if there is one.
     pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-        match fs::remove_file(&dir.join(FILE)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| fs::sync_dir(dir)),
-        }
+        remove_note(dir, FILE)
     }
 }
 
