@@ -7,10 +7,12 @@ use futures::TryStreamExt;
 use openraft_adapters::simulation::{Conditions, World, sleep};
 use openraft_adapters::system::fs::File;
 use openraft_node::{
-    Backup, Client, Consistency, Node, NodeStatus, ReplacedNode, Survivor, WriteError, resume_old_cluster,
+    Backup, Client, Consistency, Node, NodeStatus, ReplacedNode, Survivor, Token, WriteError,
+    resume_old_cluster,
 };
 use openraft_node_simulation::{Ledger, Write};
 
+use crate::tools::try_tool;
 use crate::{Cluster, SECOND, file, value_on};
 
 fn status(cluster: &Cluster, id: u64) -> NodeStatus {
@@ -305,4 +307,48 @@ async fn a_node_of_an_existing_cluster_refuses_an_empty_directory_and_leaves_it_
     let down = cluster.restart(1).await.unwrap_err();
     assert!(down.to_string().contains("is the volume mounted?"), "{down}");
     assert!(cluster.machine(1).disk().copy(Path::new(Cluster::DIRECTORY)).is_none());
+}
+
+/// A token, and the real directory that has its file.
+fn token() -> (Token, tempfile::TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("token"), "the-token-of-this-story").unwrap();
+    (Token::open(dir.path().join("token")).unwrap(), dir)
+}
+
+fn requires_token(cluster: &Cluster, id: u64) -> bool {
+    cluster.look(id, |node| node.raft_node().requires_token()).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_note_of_an_earlier_recovery_does_not_require_the_token_again() {
+    let (token, _dir) = token();
+    let cluster = Cluster::start_with(2, 1, move |_, node| node.token(token.clone())).await;
+    sleep(3 * SECOND).await;
+    (1..=2).for_each(|id| cluster.crash(id));
+    let (disk, path) = (cluster.machine(1).disk().clone(), file("recovery-requires-token"));
+    let mut operations = 0;
+    let note = loop {
+        disk.cut_power_after(operations);
+        let recovery = async { Survivor::open(Cluster::DIRECTORY).await?.found_new_cluster(None).await };
+        assert!(!matches!(try_tool(&cluster, 1, recovery).await, Some(Ok(()))), "no note was seen");
+        disk.heal();
+        match disk.copy(&path) {
+            Some(note) => break note,
+            None => operations += 1,
+        }
+    };
+    recover(&cluster, 1).await;
+    // The power has failed before the note was removed.
+    disk.put(&path, &note);
+    assert!(requires_token(&cluster, 1));
+
+    let lift = async |node: Node<Ledger>| node.raft_node().set_token_required(false).await;
+    cluster.on(1, lift).await.unwrap().unwrap();
+    wipe(&cluster, 2);
+    cluster.join(2).await.unwrap();
+    sleep(5 * SECOND).await;
+    (1..=2).for_each(|id| cluster.crash(id));
+    recover(&cluster, 1).await;
+    assert!(!requires_token(&cluster, 1) && disk.copy(&path).is_none());
 }
