@@ -2,10 +2,13 @@
 
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
 use openraft_adapters::simulation::{Conditions, World, sleep};
 use openraft_adapters::system::fs::File;
+use openraft_node::exchange::{Connections, Dialer, Exchange, Request, env_of_caller};
+use openraft_node::network_http::WIRE_VERSION;
 use openraft_node::{
     Backup, Client, Consistency, Node, NodeStatus, ReplacedNode, Survivor, Token, WriteError,
     resume_old_cluster,
@@ -351,4 +354,46 @@ async fn the_note_of_an_earlier_recovery_does_not_require_the_token_again() {
     (1..=2).for_each(|id| cluster.crash(id));
     recover(&cluster, 1).await;
     assert!(!requires_token(&cluster, 1) && disk.copy(&path).is_none());
+}
+
+/// Whether node `id` refuses the message of another node that has no token.
+async fn demands_token(cluster: &Cluster, id: u64) -> bool {
+    let address = cluster.address(id).to_string();
+    let ask = async move |_| {
+        let exchange =
+            Exchange::new(env_of_caller(), Arc::new(Dialer::new(None, SECOND)), Connections::Fresh);
+        let request = Request::new(hyper::Method::POST, "/raft/repair")
+            .header("x-raft-wire-version", WIRE_VERSION.into());
+        exchange.ask(&address, request, SECOND).await.unwrap().status.as_u16()
+    };
+    let status = cluster.on(id, ask).await.unwrap();
+    assert!([400, 403].contains(&status), "{status}");
+    status == 403
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_takes_only_the_word_of_its_own_cluster_that_no_token_is_required() {
+    for is_required in [true, false] {
+        let (token, _dir) = token();
+        // Node 2 is a cluster of its own without a token.
+        let world = World::new(1, Conditions::default());
+        let stranger = Cluster::new(world.clone(), [2], |_, node| node);
+        let of_first = is_required.then(|| token.clone());
+        let first = Cluster::new(world.clone(), [1], move |_, node| {
+            of_first.iter().fold(node, |node, token| node.token(token.clone()))
+        });
+        stranger.restart(2).await.unwrap();
+        first.restart(1).await.unwrap();
+        let members = [first.address(1).to_string(), stranger.address(2).to_string()];
+        let joiner = Cluster::new(world, [], move |_, node| node.join(members.clone()).token(token.clone()));
+        joiner.join(3).await.unwrap();
+        sleep(5 * SECOND).await;
+        assert!(says(&joiner, 3, "give only addresses of the cluster to join"));
+        assert!(demands_token(&joiner, 3).await);
+
+        stranger.crash(2);
+        sleep(20 * SECOND).await;
+        assert_eq!(value_on(&joiner, 3).await, None);
+        assert_eq!(demands_token(&joiner, 3).await, is_required);
+    }
 }
