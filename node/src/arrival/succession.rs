@@ -138,11 +138,12 @@ impl Replica {
     async fn stop_for(&self, by: ClusterId) {
         let (me, cause) = (self.raft.replica(), Fatal::ClusterReplaced { by });
         tracing::error!(id = me.node_id, "{cause}");
+        self.host.wrong_cluster.get_or_init(|| cause);
         let note = StopNote { store_id: me.store_id, by, is_undone: false };
         if let Err(error) = self.host.rejoining.in_directory(move |dir| write_note(dir, FILE, &note)).await {
             tracing::warn!(id = me.node_id, %error, "the node cannot note this, so it would serve again after a start");
         }
-        self.stop_all_replicas(|host| _ = host.wrong_cluster.set(cause)).await;
+        self.stop_all_replicas().await;
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The leader of the first cluster asks each member that does not answer its messages who it is. If a node with
 //! that id and address has formed a cluster alone, the leader confirms its own membership, and sends a [`Claim`].
-//! The twin writes a [`RejoinNote`], and stops. Its next start moves its files aside, and waits for `member replace`.
+//! The twin stops serving, writes a [`RejoinNote`], and ends. Its next start moves its files aside, and waits for `member replace`.
 //!
 //! A node takes a claim only if it has formed its cluster alone on an empty directory, and is still the only voter.
 //! A cluster that has grown, was restored or was recovered may be the one that the operator wants to keep.
@@ -168,6 +168,9 @@ impl Replica {
         if has_formed && self.place_if_alone().is_none() {
             return Err("it no longer waits".to_owned());
         }
+        if has_formed {
+            self.host.wrong_cluster.get_or_init(|| Fatal::SecondCluster);
+        }
         let note = RejoinNote {
             old_store: has_formed.then_some(me.store_id),
             members: others,
@@ -188,11 +191,8 @@ impl Replica {
              replace {id}` in the first cluster"
         );
         // Without the note, the next start would serve again. So the program must not start the node by itself.
-        self.stop_all_replicas(|host| match remembered {
-            Ok(()) => host.rejoining.stopped.store(true, Ordering::Release),
-            Err(_) => _ = host.wrong_cluster.set(Fatal::SecondCluster),
-        })
-        .await;
+        rejoining.stopped.fetch_or(remembered.is_ok(), Ordering::Release);
+        self.stop_all_replicas().await;
         Ok(())
     }
 }

@@ -53,6 +53,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         state_machine,
     };
     let (listeners, raft) = start_core(&mut starting, listeners, &identity, parts).await?;
+    raft.refuse_once_set(starting.wrong_cluster.clone());
     let is_set_back = log.is_set_back();
     drop(log);
     let (versions, token) = match starting.versions_and_token(&raft, &identity.identity(), is_set_back) {
@@ -158,7 +159,11 @@ async fn start_groups<C: NodeTypeConfig>(
     parts.config.rest_ms =
         parts.config.rest_ms.or(Some(REST_MS.max(2 * parts.config.election_timeout_max_ms)));
     parts.env = starting.env.clone();
-    parts.on_start = on_start;
+    let wrong_cluster = starting.wrong_cluster.clone();
+    parts.on_start = Some(Arc::new(move |group, group_id, raft| {
+        raft.refuse_once_set(wrong_cluster.clone());
+        on_start.as_ref().map_or_else(|| Box::new(()) as _, |on_start| on_start(group, group_id, raft))
+    }));
     parts.spread_leaders = starting.settings.spread_leaders;
     let dials = starting.dials.clone();
     parts.undialled = Arc::new(move || dials.lock().undialled());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -58,6 +58,7 @@ pub(super) struct Starting {
     pub(super) addresses: Addresses,
     pub(super) env: Env,
     pub(super) dials: Dials,
+    pub(super) wrong_cluster: Arc<OnceLock<Fatal>>,
     cluster_name: String,
     /// If there is one, the node joins again.
     note: Option<RejoinNote>,
@@ -117,6 +118,7 @@ impl Starting {
             addresses,
             env,
             dials: Dials::default(),
+            wrong_cluster: Arc::default(),
             cluster_name,
             note,
             resumed_beside: None,
@@ -227,7 +229,7 @@ impl Starting {
             room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
             versions,
             rejoining: self.rejoining.clone(),
-            wrong_cluster: Default::default(),
+            wrong_cluster: self.wrong_cluster.clone(),
             removing: tokio::sync::Mutex::new(()),
             token,
             phase: watch::Sender::new(Phase::Running),

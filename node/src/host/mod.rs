@@ -75,8 +75,9 @@ pub(crate) struct Host {
     /// The memory for the bodies of requests that are arriving.
     pub(crate) room_for_bodies: BodyMemory,
     pub(crate) rejoining: Arc<Rejoining>,
-    /// Set if the node has stopped because its cluster is a second one, or was replaced.
-    pub(crate) wrong_cluster: OnceLock<Fatal>,
+    /// Set when the node decides to stop because its cluster is a second one, or was replaced. All its replicas share
+    /// this, and serve nobody from then on.
+    pub(crate) wrong_cluster: Arc<OnceLock<Fatal>>,
     pub(crate) versions: Arc<Versions>,
     /// Held from the look at the groups until the removal is done, so that two removals do not each count on
     /// the other's node.

@@ -14,6 +14,9 @@ impl Replica {
     /// Waits until the state is as new as `consistency` requires. Returns the entry that had to be applied
     /// for it, if the read is not stale.
     pub(crate) async fn confirmed(&self, consistency: Consistency) -> Result<Option<LogId<u64>>, ReadError> {
+        if let Some(cause) = self.host.wrong_cluster.get() {
+            return Err(ReadError::Stopped(self.host.why_stopped(cause.clone())));
+        }
         if let Some(reason) = self.host.rejoining.alone.why_lost(self.raft.replica().node_id) {
             return Err(ReadError::Unavailable { reason });
         }

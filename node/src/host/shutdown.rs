@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt, stream};
 use openraft_core::{Fatal, ReadPolicy};
 
 use super::replica::Replica;
-use super::{Host, Phase, ServerTask};
+use super::{Phase, ServerTask};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 
@@ -52,13 +52,12 @@ impl Replica {
         })
     }
 
-    /// Stops the replicas at once, without handing over. `note_cause` tells the host why. The groups stop first: the
-    /// program may start the node again as soon as the core has ended.
-    pub(crate) async fn stop_all_replicas(&self, note_cause: impl FnOnce(&Host)) {
+    /// Stops the replicas, which [serve nobody](super::Host::wrong_cluster) already. The groups stop first: the program
+    /// may start the node again as soon as the core has ended.
+    pub(crate) async fn stop_all_replicas(&self) {
         if let Some(groups) = self.host.groups() {
             groups.shutdown().await;
         }
-        note_cause(&self.host);
         // It may have ended already.
         let _ = self.raft.shutdown().await;
     }

@@ -50,7 +50,7 @@ pub(crate) async fn carry_out(
     within: Duration,
 ) -> Outcome {
     let Host { env, versions, .. } = host;
-    if let Some(fatal) = raft.end_cause() {
+    if let Some(fatal) = host.wrong_cluster.get().cloned().or_else(|| raft.end_cause()) {
         // The core has not seen the order, so it is certainly not proposed.
         return Outcome::NotTaken(fatal.to_string());
     }

@@ -105,7 +105,7 @@ impl Replica {
         is_repeatable: bool,
     ) -> Result<Outcome, WriteError> {
         let metrics = self.raft.metrics();
-        if let Some(fatal) = &metrics.fatal {
+        if let Some(fatal) = self.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
             return Err(WriteError::Stopped(self.host.why_stopped(fatal.clone())));
         }
         if let Some(reason) = self.why_no_member_by(&metrics) {

@@ -100,6 +100,8 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) hooks: Arc<Hooks<C>>,
     /// Why the core has ended; empty while it runs.
     pub(crate) fatal: Arc<OnceLock<Fatal>>,
+    /// Has a cause once this node must serve nobody, although its core still runs.
+    pub(crate) refusal: OnceLock<Arc<OnceLock<Fatal>>>,
     pub(crate) write_times: WriteCounters,
     pub(crate) last_snapshot: LastSnapshot,
     /// Locked by the one caller that waits for a change of the metrics. The others wait for the lock.
@@ -314,6 +316,9 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// Waits for the core's answer to a write.
     async fn outcome<T>(&self, rx: oneshot::Receiver<WriteAnswer<C, T>>) -> Result<T, WriteError<C>> {
         match rx.await {
+            Ok(Ok(_)) if self.refusal().is_some() => Err(WriteError::OutcomeUnknown {
+                reason: "the node began to stop after it had proposed the write",
+            }),
             Ok(answer) => answer.map_err(|error| *error),
             // In a box, because it is rare, and would make the future of every write larger.
             Err(_) => Err(WriteError::Fatal(Box::pin(self.cause()).await)),
@@ -373,7 +378,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let deadline = self.shared.env.now() + Duration::from_millis(self.shared.config.read_timeout_ms);
         self.send(RaftMsg::EnsureLinearizable { policy, deadline, tx })?;
         match rx.await {
-            Ok(Ok(log_id)) => Ok(log_id),
+            Ok(Ok(log_id)) => self.refusal().map_or(Ok(log_id), |cause| Err(cause.clone().into())),
             Ok(Err(ReadFailure::TimedOut)) => Err(ReadIndexError::TimedOut),
             Ok(Err(ReadFailure::Unanswered { leader, error })) => {
                 Err(ReadIndexError::Unanswered { leader, error })
@@ -529,8 +534,35 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
+    /// From the moment at which `cause` is set, this node acknowledges no write and confirms no read, and helps no
+    /// other node to do so. Replicas that share the cell stop serving together, however long their shutdown takes. Only
+    /// the first call counts.
+    #[doc(hidden)]
+    pub fn refuse_once_set(&self, cause: Arc<OnceLock<Fatal>>) {
+        self.shared.refusal.get_or_init(|| cause);
+    }
+
+    #[inline]
+    fn refusal(&self) -> Option<&Fatal> {
+        self.shared.refusal.get()?.get()
+    }
+
     #[inline]
     pub(crate) fn send(&self, message: RaftMsg<C>) -> Result<(), Fatal> {
+        if let Some(cause) = self.refusal()
+            && matches!(
+                message,
+                RaftMsg::ClientWriteRequest(_)
+                    | RaftMsg::EnsureLinearizable { .. }
+                    | RaftMsg::ChangeMembership { .. }
+                    | RaftMsg::AppendEntries { .. }
+                    | RaftMsg::AppendWithoutRoom { .. }
+                    | RaftMsg::Heartbeat { .. }
+                    | RaftMsg::ReadIndex { .. }
+            )
+        {
+            return Err(cause.clone());
+        }
         self.shared.inbox.send(message).map_err(|_| self.fatal())
     }
 

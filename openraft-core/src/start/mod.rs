@@ -252,6 +252,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             peer_messages: Gate::new(config.max_peer_messages),
             hooks,
             fatal,
+            refusal: OnceLock::new(),
             write_times,
             last_snapshot,
             waiting: Mutex::default(),

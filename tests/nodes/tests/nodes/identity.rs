@@ -10,7 +10,7 @@ use openraft_adapters::system::fs::File;
 use openraft_node::exchange::{Connections, Dialer, Exchange, Request, env_of_caller};
 use openraft_node::network_http::WIRE_VERSION;
 use openraft_node::{
-    Backup, Client, Consistency, Node, NodeStatus, ReplacedNode, Survivor, Token, WriteError,
+    Backup, Client, Consistency, Node, NodeStatus, ReadPolicy, ReplacedNode, Survivor, Token, WriteError,
     resume_old_cluster,
 };
 use openraft_node_simulation::{Ledger, Write};
@@ -395,5 +395,65 @@ async fn a_new_node_takes_only_the_word_of_its_own_cluster_that_no_token_is_requ
         sleep(20 * SECOND).await;
         assert_eq!(value_on(&joiner, 3).await, None);
         assert_eq!(demands_token(&joiner, 3).await, is_required);
+    }
+}
+
+/// Checks that the replica of `group` on node `id` still runs, and refuses all writes and reads with these `words`.
+async fn assert_refuses(cluster: &Cluster, id: u64, group: u64, words: &str) {
+    let ask = async move |node: Node<Ledger>| {
+        let replica = node.group(group).unwrap();
+        assert_eq!(replica.raft().metrics().borrow().fatal, None);
+        [
+            replica.read(0, Consistency::Stale).await.map(drop).map_err(|error| error.to_string()),
+            replica.read(0, Consistency::Linearizable).await.map(drop).map_err(|error| error.to_string()),
+            replica
+                .raft()
+                .ensure_linearizable(ReadPolicy::Follower)
+                .await
+                .map(drop)
+                .map_err(|it| it.to_string()),
+            replica.write(Write::named(9)).await.map(drop).map_err(|error| error.to_string()),
+            replica.raft().client_write(Write::named(9)).await.map(drop).map_err(|error| error.to_string()),
+        ]
+    };
+    let answers = cluster.on(id, ask).await.unwrap();
+    assert!(answers.iter().all(|it| it.as_ref().is_err_and(|why| why.contains(words))), "{answers:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_twin_serves_nobody_while_it_waits_for_its_disk_to_stop() {
+    let cluster = grown(3).await;
+    form_twin(&cluster).await;
+    cluster.on(1, async |node| node.groups().lead(5).await.map(drop)).await.unwrap().unwrap();
+    sleep(3 * SECOND).await;
+    // After ten seconds it would cease to lead.
+    cluster.machine(1).disk().stall(9 * SECOND);
+    let under_way =
+        cluster.on(1, async |node| node.raft().client_write_within(Write::named(6), 60 * SECOND).await);
+    let (written, ()) = futures::join!(under_way, async {
+        cluster.heal();
+        sleep(8 * SECOND).await;
+        for group in [0, 5] {
+            assert_refuses(&cluster, 1, group, "has formed a second cluster").await;
+        }
+    });
+    assert!(!matches!(written, Ok(Ok(_))), "it has acknowledged a write after its decision");
+    sleep(5 * SECOND).await;
+    assert!(says(&cluster, 1, "member replace 1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_node_serves_nobody_while_it_waits_for_its_disk_to_stop() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.on(2, async |node| node.groups().lead(5).await.map(drop)).await.unwrap().unwrap();
+    sleep(3 * SECOND).await;
+    (1..=3).for_each(|id| cluster.crash(id));
+    recover(&cluster, 1).await;
+    cluster.restart(2).await.unwrap();
+    sleep(3 * SECOND).await;
+    cluster.machine(2).disk().stall(60 * SECOND);
+    sleep(30 * SECOND).await;
+    for group in [0, 5] {
+        assert_refuses(&cluster, 2, group, "has replaced its cluster").await;
     }
 }
