@@ -118,20 +118,41 @@ async fn restore_as(
         return Ok(());
     };
     let progress = Progress::begin(format_args!("restoring to {}", data.display()));
-    let restored = backup.restore(&data, id, &address, options.name.as_deref()).await;
+    let restored =
+        backup.restore_replacing(&data, id, &address, options.name.as_deref(), &options.replaces).await;
     drop(progress);
     restored.map_err(|error| Failure::error(error.to_string()))?;
+    let replaces = backup.cluster_ids().last().filter(|own| !options.replaces.contains(own));
+    let replaces: Vec<_> = replaces.into_iter().chain(&options.replaces).map(ToString::to_string).collect();
     let cluster = options.name.unwrap_or(backup.cluster);
-    let said =
-        json!({ "node": id, "data": data.display().to_string(), "address": address, "cluster": cluster });
+    let said = json!({
+        "node": id, "data": data.display().to_string(), "address": address, "cluster": cluster, "replaces": replaces,
+    });
     let restored = Restored { id, data, address, cluster };
     let text = format!(
         "Node {id} is the only member of a new cluster now, in {}.\n\
-         Restore on one machine only: each restore makes another cluster.\n{}",
+         Restore on one machine only: each restore makes another cluster.\n{}{}",
         restored.data.display(),
+        describe_replaced(&replaces),
         start(&restored)
     );
     options.output.show(&said, text)
+}
+
+/// Says which clusters a restore has replaced, and what becomes of others.
+fn describe_replaced(ids: &[String]) -> String {
+    let (replaced, other) = match ids {
+        [] => ("no cluster, because the file names none".to_owned(), "the old cluster"),
+        ids => (
+            format!("the cluster {}", ids.join(" and ")),
+            "a later cluster, such as another restore of this file,",
+        ),
+    };
+    format!(
+        "It replaces {replaced}.\n\
+         Nodes of {other} would go on beside it: keep them off,\n\
+         and start their clients again. Or restore with --replaces and the id of that cluster.\n"
+    )
 }
 
 async fn open(file: &Path) -> Result<Backup, Failure> {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use openraft_node::ClusterId;
 
 use crate::access::ClientAccess;
 use crate::address::{parse_address, parse_endpoint_or_https, parse_node_address};
@@ -200,6 +201,16 @@ pub struct RestoreOptions {
     /// The name of the new cluster. By default, the name of the old one.
     #[arg(long, requires = "node")]
     pub(crate) name: Option<String>,
+    /// Also replace this cluster, which the file does not know: for example an earlier restore of the same file.
+    /// `status --json` shows its id. May be repeated.
+    #[arg(long, requires = "node", value_name = "CLUSTER_ID", value_parser = parse_cluster_id)]
+    pub(crate) replaces: Vec<ClusterId>,
+}
+
+fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    let id = u128::from_str_radix(text, 16).ok().map(ClusterId);
+    id.filter(|id| id.to_string().eq_ignore_ascii_case(text))
+        .ok_or("give the 32 hexadecimal digits that `status --json` shows as cluster_id")
 }
 
 impl RestoreOptions {
@@ -282,4 +293,22 @@ pub struct ForceOption {
     /// run again.
     #[arg(long)]
     pub(crate) force: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_id_is_taken_only_whole() {
+        let mut state = 1_u128;
+        for shift in 0..128 {
+            state = state.wrapping_mul(0x2360_ed05_1fc6_5da4_4385_df64_9fcc_f645).wrapping_add(1);
+            let (id, text) = (ClusterId(state >> shift), ClusterId(state >> shift).to_string());
+            assert_eq!([parse_cluster_id(&text), parse_cluster_id(&text.to_uppercase())], [Ok(id); 2]);
+            for wrong in [text[..shift % 32].to_owned(), format!("0{text}"), format!("+{}", &text[1..])] {
+                assert!(parse_cluster_id(&wrong).is_err(), "{wrong}");
+            }
+        }
+    }
 }

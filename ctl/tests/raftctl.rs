@@ -88,8 +88,12 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     assert!(members.lines().count() == 3 && members.lines().all(|line| line.len() <= 80), "{members}");
 
     let arguments = ["restore", &file, "--data", &restored, "--id", "4", "--address", "127.0.0.1:9"];
-    let said = done("", &arguments).await;
+    let (own, earlier) = (nodes[0].status().cluster_id.unwrap(), "0123456789abcdef".repeat(2));
+    let with = |id| [&arguments[..], &["--replaces", id]].concat();
+    assert!(text(&raftctl("", &with(&earlier[16..])).await.stderr).contains("32 hexadecimal digits"));
+    let said = done("", &with(&earlier)).await;
     assert!(said.contains("Start your program as node 4"), "{said}");
+    assert!(said.contains(&format!("It replaces the cluster {own} and {earlier}.")), "{said}");
 
     for node in nodes {
         node.shutdown().await.unwrap();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft_adapters::system::fs::{self, Entry};
 use openraft_adapters::system::thread::block_on;
 use openraft_adapters::{GroupRecord, GroupStage, IdentityStore, SnapshotMetaOf, StorageError, flushed};
-use openraft_engine::{BasicNode, ClusterVersion, Membership, StoredMembership};
+use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Membership, StoredMembership};
 use openraft_storage_sled::{SledOptions, SledStore};
 
 use super::format::Head;
@@ -19,8 +19,16 @@ use crate::parts::GROUP;
 
 /// How many pieces of the file are read ahead of the store.
 const PIECES_AHEAD: usize = 4;
+/// How many clusters a caller may name as replaced. A store keeps the last 32, and those of the backup need room too.
+const MOST_NAMED: usize = 16;
 
 impl Backup {
+    /// The clusters that a [restore](Self::restore) replaces, the oldest first: those that the cluster of this backup had
+    /// replaced, and then that one. Empty for a backup of release 0.3.0 or earlier, and for data from another system.
+    pub fn cluster_ids(&self) -> &[ClusterId] {
+        &self.heads[0].cluster_ids
+    }
+
     /// Makes the directory of a node that is the only member of a new cluster, with all groups of the backup.
     /// Start the node on it, and let others [`join`](crate::NodeBuilder::join). Restore on one machine only:
     /// each call makes a cluster with an id of its own, whose nodes and those of any other refuse each other.
@@ -42,6 +50,34 @@ impl Backup {
         address: &str,
         name: Option<&str>,
     ) -> Result<(), BackupError> {
+        self.restore_replacing(dir, id, address, name, &[]).await
+    }
+
+    /// Like [`restore`](Self::restore), and the new cluster also replaces the clusters with the ids in `others`, 16 at
+    /// most: their clients follow to it, and their nodes stop when they find it and have no leader. Name those that the
+    /// backup [does not know](Self::cluster_ids), such as an earlier restore of the same file.
+    ///
+    /// # Errors
+    /// Like [`restore`](Self::restore), and if there are too many `others`.
+    ///
+    /// # Cancellation
+    /// Like [`restore`](Self::restore).
+    pub async fn restore_replacing(
+        &self,
+        dir: impl AsRef<Path>,
+        id: u64,
+        address: &str,
+        name: Option<&str>,
+        others: &[ClusterId],
+    ) -> Result<(), BackupError> {
+        if others.len() > MOST_NAMED {
+            return Err(self.refused(&format!("at most {MOST_NAMED} clusters can be named as replaced")));
+        }
+        let mut replaced = self.cluster_ids().to_vec();
+        for other in others {
+            replaced.retain(|known| known != other);
+            replaced.push(*other);
+        }
         check::reachable(&format!("node {id}"), address)
             .map_err(|error| BackupError::Directory { reason: error.into_reason() })?;
         if matches!(fs::entry(&self.file), Ok(Entry::Dir | Entry::Other)) {
@@ -50,7 +86,7 @@ impl Backup {
         let dir = dir.as_ref().to_owned();
         let target = on_disk(move || Target::prepare(&dir)).await?;
         let options = SledOptions::new(id, name.unwrap_or(&self.cluster));
-        let built = self.build(&target.unfinished(), options, BasicNode::new(address)).await;
+        let built = self.build(&target.unfinished(), options, BasicNode::new(address), replaced).await;
         on_disk(move || {
             let done = built.and_then(|()| target.finish());
             if done.is_err() {
@@ -63,11 +99,17 @@ impl Backup {
 
     /// Creates a store in `dir` with the snapshots, and with what makes a cluster of its node. Closes it
     /// again.
-    async fn build(&self, dir: &Path, options: SledOptions<u64>, node: BasicNode) -> Result<(), BackupError> {
+    async fn build(
+        &self,
+        dir: &Path,
+        options: SledOptions<u64>,
+        node: BasicNode,
+        replaced: Vec<ClusterId>,
+    ) -> Result<(), BackupError> {
         let dir = dir.to_owned();
         let store = on_disk(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
         self.copy_to(&store, &node).await?;
-        store.record_replaced_clusters(self.heads[0].cluster_ids.clone()).await?;
+        store.record_replaced_clusters(replaced).await?;
         store.found_new_cluster(node).await?;
         Ok(())
     }

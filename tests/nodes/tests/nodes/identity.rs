@@ -10,8 +10,8 @@ use openraft_adapters::system::fs::File;
 use openraft_node::exchange::{Connections, Dialer, Exchange, Request, env_of_caller};
 use openraft_node::network_http::WIRE_VERSION;
 use openraft_node::{
-    Backup, Client, Consistency, Node, NodeStatus, ReadPolicy, ReplacedNode, Survivor, Token, WriteError,
-    resume_old_cluster,
+    Backup, Client, ClusterId, Consistency, Node, NodeStatus, ReadPolicy, ReplacedNode, Survivor, Token,
+    WriteError, resume_old_cluster,
 };
 use openraft_node_simulation::{Ledger, Write};
 
@@ -70,11 +70,18 @@ async fn backup_of(cluster: &Cluster, id: u64) -> Vec<u8> {
 
 /// Starts node `id` as the only member of a new cluster.
 async fn restore(cluster: &Cluster, id: u64, backup: Vec<u8>) {
+    restore_replacing(cluster, id, backup, Vec::new()).await;
+}
+
+async fn restore_replacing(cluster: &Cluster, id: u64, backup: Vec<u8>, others: Vec<ClusterId>) {
     wipe(cluster, id);
     let address = cluster.address(id).to_string();
     let restore = async move {
         File::create("/backup").unwrap().write_all(&backup).unwrap();
-        Backup::open("/backup").await?.restore(Cluster::DIRECTORY, id, &address, None).await
+        Backup::open("/backup")
+            .await?
+            .restore_replacing(Cluster::DIRECTORY, id, &address, None, &others)
+            .await
     };
     cluster.machine(id).start().run(restore).await.unwrap().unwrap();
     cluster.restart(id).await.unwrap();
@@ -456,4 +463,28 @@ async fn an_old_node_serves_nobody_while_it_waits_for_its_disk_to_stop() {
     for group in [0, 5] {
         assert_refuses(&cluster, 2, group, "has replaced its cluster").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_restore_of_one_backup_replaces_the_first_only_if_that_is_named() {
+    let cluster = grown(1).await;
+    let (backup, of_origin) = (backup_of(&cluster, 1).await, cluster.client());
+    assert_eq!(read(&of_origin).await, Ok(Some(7)));
+    restore(&cluster, 1, backup.clone()).await;
+    cluster.join(2).await.unwrap();
+    let of_first = cluster.client_of([1]);
+    of_first.write(Write::named(8)).await.unwrap();
+    sleep(5 * SECOND).await;
+    let first = ClusterId(u128::from_str_radix(&status(&cluster, 1).cluster_id.unwrap(), 16).unwrap());
+
+    restore(&cluster, 1, backup.clone()).await;
+    sleep(30 * SECOND).await;
+    assert!(read(&of_first).await.unwrap_err().contains("which has other data"));
+    assert!(cluster.look(2, |_| ()).is_ok());
+
+    restore_replacing(&cluster, 1, backup, vec![first]).await;
+    sleep(30 * SECOND).await;
+    assert_eq!([read(&of_first).await, read(&of_origin).await], [Ok(Some(7)), Ok(Some(7))]);
+    let down = cluster.look(2, |_| ()).unwrap_err();
+    assert!(down.to_string().contains("has replaced its cluster"), "{down}");
 }
