@@ -20,8 +20,10 @@ use serde::de::DeserializeOwned;
 
 use super::budget::OrderBudget;
 use super::message::{Address, GROUP_QUERY, ORDER_PATH, Order, Outcome};
+use super::stores::NoTwins;
 use super::whois::{self, Found};
 use crate::dials::report::DIALS_PATH;
+use crate::erased::metrics::MetricsReader;
 use crate::http::deadline;
 
 /// How much longer than the order's own time limit this node waits. The leader answers at that limit at the
@@ -65,6 +67,20 @@ impl Forwarder {
             #[cfg(feature = "routes")]
             passed_on: [exchange(Connections::Shared), exchange(Connections::Shared)],
         }
+    }
+
+    /// Like [`new`](Self::new), for the node whose replica of the group 0 has these `metrics`. It passes nothing on to a
+    /// twin of a member, and takes no backup from one.
+    pub(crate) fn of_member(
+        env: Env,
+        connect: impl Connect + Clone,
+        token: Option<Token>,
+        budget: OrderBudget,
+        metrics: MetricsReader,
+    ) -> Self {
+        let plain = Self::new(env.clone(), connect.clone(), token.clone(), budget.clone());
+        let connect = NoTwins { connect: Arc::new(connect), forwarder: plain.clone(), metrics };
+        Self { questions: plain.questions, regular: plain.regular, ..Self::new(env, connect, token, budget) }
     }
 
     /// Asks who listens at `address`.

@@ -284,6 +284,12 @@ impl<C: RaftTypeConfig> Formation<C> {
         let recorded = self.identity.identity().cluster_id;
         let cluster_id = recorded.unwrap_or_else(|| id::of_stores(self.cluster_id, &members));
         self.identity.record_cluster(cluster_id).await?;
+        if cluster_id == self.cluster_id {
+            tracing::warn!(
+                "the id of this cluster follows from its name and its list, so a second forming can repeat it: a store is of \
+                 release 0.3.0, or its id was not made with StoreId::marked"
+            );
+        }
         self.set_formed(members);
         tracing::info!(%cluster_id, nodes = nodes.len(), "the cluster is formed");
         Ok(nodes)

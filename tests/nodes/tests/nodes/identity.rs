@@ -3,8 +3,12 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::TryStreamExt;
+use openraft_adapters::Identity;
+use openraft_adapters::engine::{Replica, StoreId};
+use openraft_adapters::memory::{MemDisk, MemIdentity, MemSnapshots};
 use openraft_adapters::simulation::{Conditions, World, sleep};
 use openraft_adapters::system::fs::File;
 use openraft_node::exchange::{Connections, Dialer, Exchange, Request, env_of_caller};
@@ -487,4 +491,47 @@ async fn a_second_restore_of_one_backup_replaces_the_first_only_if_that_is_named
     assert_eq!([read(&of_first).await, read(&of_origin).await], [Ok(Some(7)), Ok(Some(7))]);
     let down = cluster.look(2, |_| ()).unwrap_err();
     assert!(down.to_string().contains("has replaced its cluster"), "{down}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_passes_no_write_on_to_a_twin_that_has_the_id_of_its_cluster() {
+    // Each start has a new store without the mark, so the id is that of release 0.3.0.
+    let stores = AtomicU64::new(1);
+    let create = move |node_id| {
+        let replica = Replica { node_id, store_id: StoreId(stores.fetch_add(1, Ordering::Relaxed).into()) };
+        let identity = Identity { replica, cluster_name: "shop".to_owned(), cluster_id: None };
+        Node::<Ledger>::builder_on(
+            Arc::new(MemIdentity::new(identity)),
+            MemDisk::new().open(),
+            Arc::new(MemSnapshots::new()),
+        )
+    };
+    let cluster = Cluster::of_builders(World::new(1, Conditions::default()), [1, 2], create, |id, node| {
+        // Node 3 still follows node 1 when the twin has formed.
+        let factor = if id == 3 { 100 } else { 1 };
+        node.config(|config| {
+            config.election_timeout_min_ms *= factor;
+            config.election_timeout_max_ms *= factor;
+            config.stall_timeout_ms = None;
+        })
+    });
+    let form = async || {
+        (1..=2).for_each(|id| cluster.launch(id));
+        sleep(5 * SECOND).await;
+        cluster.on(1, async |node| node.transfer_leader(Some(1)).await).await.unwrap().unwrap();
+        status(&cluster, 1).cluster_id
+    };
+    let write =
+        async |name| cluster.on(3, async move |node| node.write(Write::named(name)).await).await.unwrap();
+    let first = form().await;
+    cluster.join(3).await.unwrap();
+    sleep(5 * SECOND).await;
+    write(7).await.unwrap();
+    assert_eq!(form().await, first);
+    let refused = write(8).await;
+    assert!(
+        matches!(&refused, Err(WriteError::NotWritten { reason }) if reason.contains("on another store")),
+        "{refused:?}"
+    );
+    assert_eq!(value_on(&cluster, 1).await, None);
 }

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use openraft_node::{Backup, Consistency, Node, Token};
+use openraft_node::raft_core::formation;
+use openraft_node::{Backup, BasicNode, Consistency, Node, Token};
 use raft_kv::state::{Command, KvState, Versioned};
 
 use super::{PATIENCE, unpack};
@@ -13,6 +14,12 @@ const LAST_WRITE: (&str, &str, u64) = ("after", "the backup", 12);
 
 fn token(dir: &Path) -> Token {
     Token::open(dir.join("token")).unwrap()
+}
+
+/// The id that release 0.3.0 gives every cluster with this name and this list.
+fn id_of_the_list() -> String {
+    let list = CLUSTER.map(|(id, address)| (id, BasicNode::new(address)));
+    formation::cluster_id("raft-kv", &list.into()).to_string()
 }
 
 /// Checks that the node has the keys that were there at the backup, and `more`, with their values and
@@ -45,12 +52,25 @@ async fn a_killed_cluster_goes_on_and_still_requires_its_token() {
             has_the_keys(node, &[LAST_WRITE]).await;
         }
         nodes[0].write(Command::Delete { key: "nothing".to_owned() }).await.unwrap();
+        assert!(nodes.iter().all(|node| node.status().cluster_id == Some(id_of_the_list())));
         for node in nodes {
             node.shutdown().await.unwrap();
         }
     }
     let Err(refused) = member(1).start().await else { panic!("it has started without the token") };
     assert!(refused.to_string().contains("the cluster requires a token"), "{refused}");
+
+    // The same nodes form a cluster on new directories.
+    let mut nodes = Vec::new();
+    for (id, _) in CLUSTER {
+        let builder = Node::<KvState>::builder(id, dir.path().join(format!("new-{id}")));
+        nodes.push(builder.name("raft-kv").cluster(CLUSTER).start().await.unwrap());
+    }
+    tokio::time::timeout(PATIENCE, nodes[0].ready()).await.unwrap().unwrap();
+    assert!(nodes[0].status().cluster_id.is_some_and(|id| id != id_of_the_list()));
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
 }
 
 #[tokio::test]
