@@ -196,6 +196,7 @@ fn admission<C: NodeTypeConfig>(
 ) -> Arc<Admission<C>> {
     let admission = Admission::new(identity.clone(), raft.clone());
     let admission = admission.verify_by(network.strict.clone(), |node| node.addr.clone());
+    let admission = admission.keep_removed_out(network.http.is_some());
     Arc::new(match settings.condition.take() {
         Some(condition) => admission.admit_if(condition),
         None => admission,

@@ -20,7 +20,9 @@ use openraft_adapters::{
     Env, Identity, IdentityStore, JoinNetwork, JoinReply, JoinRequest, JoinServer, RaftNetworkFactory,
     RaftTypeConfig, ReplicaOf, StorageError,
 };
-use openraft_engine::{Backoff, ChangeRefused, ClusterId, NodeId, Replica};
+use openraft_engine::{
+    Backoff, ChangePrecondition, ChangeRefused, ClusterId, MembershipChange, NewNode, NodeId, Replica,
+};
 use tokio::sync::watch;
 
 use crate::{ChangeMembershipError, Raft};
@@ -42,6 +44,7 @@ pub struct Admission<C: RaftTypeConfig> {
     raft: Raft<C>,
     condition: Option<Condition<C>>,
     prober: Option<Prober<C>>,
+    keeps_removed_out: bool,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for Admission<C> {
@@ -54,7 +57,7 @@ impl<C: RaftTypeConfig> Admission<C> {
     /// The part of the node that has this `identity` and runs as `raft`. It need not belong to a cluster yet.
     /// This owns a handle of the node, so the node does not stop by itself before this is dropped.
     pub fn new(identity: Arc<dyn IdentityStore<C>>, raft: Raft<C>) -> Self {
-        Self { identity, raft, condition: None, prober: None }
+        Self { identity, raft, condition: None, prober: None, keeps_removed_out: false }
     }
 
     /// Makes the leader check addresses before it writes them into the membership. A new node must answer at
@@ -80,6 +83,22 @@ impl<C: RaftTypeConfig> Admission<C> {
     ) -> Self {
         self.condition = Some(Box::new(condition));
         self
+    }
+
+    /// Admits no node that has a log and is no member. Otherwise a node that does not know of its removal, and tells
+    /// its new address, is added again. This needs [`verify_by`](Self::verify_by), and a network on which a node takes
+    /// no entries before it knows that it is admitted.
+    #[doc(hidden)]
+    pub fn keep_removed_out(mut self, keeps_removed_out: bool) -> Self {
+        self.keeps_removed_out = keeps_removed_out;
+        self
+    }
+
+    /// What must still hold when the address of `asker` is changed: a removal in between must not be undone.
+    fn while_member(&self, asker: ReplicaOf<C>) -> Vec<ChangePrecondition<C::NodeId>> {
+        let stored = self.raft.metrics().borrow().membership.clone();
+        let log_id = stored.log_id.filter(|_| self.keeps_removed_out && stored.membership.knows(&asker));
+        log_id.map(ChangePrecondition::Membership).into_iter().collect()
     }
 
     /// The reason to refuse a request permanently, as any member can see it.
@@ -152,6 +171,7 @@ impl<C: RaftTypeConfig> Admission<C> {
         match known {
             Some(member) if member.store_id != asker.store_id || member.node == *node => Ok(()),
             Some(member) => reach::has_moved(&self.raft, prober, asker, &member, node).await,
+            None if self.keeps_removed_out => reach::is_new(&self.raft, prober, asker, node).await,
             None => reach::answers(&self.raft, prober, asker, node).await,
         }
     }
@@ -191,6 +211,7 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         if self.has_admitted(from, &node, promote) {
             return JoinReply::Admitted { cluster_id };
         }
+        let unchanged = self.while_member(from);
         match self.verify(from, &node).await {
             Ok(()) => {}
             Err(Objection::Now(reason)) => return JoinReply::NotNow { reason },
@@ -202,7 +223,9 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
                 reason: "the cluster has just begun to require its token".to_owned(),
             };
         }
-        match self.raft.add_learner(from.node_id, from.store_id, node, promote).await {
+        let new = NewNode { store_id: from.store_id, node, promote };
+        let change = MembershipChange::AddLearners([(from.node_id, new)].into());
+        match self.raft.change_membership_if(change, unchanged).await {
             Ok(log_id) => {
                 tracing::info!(node = %from, %log_id, promote, "a node has joined");
                 JoinReply::Admitted { cluster_id }

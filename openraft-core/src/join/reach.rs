@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft_adapters::{
     AppendEntriesRequest, EntryRange, NetworkError, RaftNetworkFactory, RaftTypeConfig, ReplicaOf,
 };
-use openraft_engine::{AppendHeader, AppendResult, Member};
+use openraft_engine::{AppendHeader, AppendResult, LogId, Member};
 
 use crate::Raft;
 
@@ -41,6 +41,31 @@ pub(super) async fn answers<C: RaftTypeConfig>(
 ) -> Result<(), Objection> {
     match ask(raft, prober, asker, node).await {
         Ok(_) | Err(NetworkError::Refused { .. }) => Ok(()),
+        Err(error) => Err(unreachable(&error)),
+    }
+}
+
+/// Like [`answers`], and also checks that `asker` has no log. One that has was a member, and has been removed.
+///
+/// # Errors
+/// If there is no connection, or it does not show that its log is empty.
+pub(super) async fn is_new<C: RaftTypeConfig>(
+    raft: &Raft<C>,
+    prober: &Prober<C>,
+    asker: ReplicaOf<C>,
+    node: &C::Node,
+) -> Result<(), Objection> {
+    let last = raft.metrics().borrow().last_log;
+    match ask_after(raft, prober, asker, node, last).await {
+        Ok((_, AppendResult::Conflict { hint: None })) | Err(NetworkError::Refused { .. }) => Ok(()),
+        Ok((from, _)) if from != asker => Ok(()),
+        // Not a lasting one: an earlier request may have admitted it just now.
+        Ok((_, AppendResult::Matched(_) | AppendResult::Conflict { .. })) => Err(Objection::Now(format!(
+            "the cluster has removed node {0}: to use it again, run `raftctl member replace {0}` with its address among the \
+             endpoints",
+            asker.node_id
+        ))),
+        Ok(_) => Err(Objection::Now("you are no member, and cannot take entries now".to_owned())),
         Err(error) => Err(unreachable(&error)),
     }
 }
@@ -104,6 +129,18 @@ async fn ask<C: RaftTypeConfig>(
     asker: ReplicaOf<C>,
     node: &C::Node,
 ) -> Result<(ReplicaOf<C>, AppendResult<C::NodeId>), NetworkError> {
+    let matched = raft.metrics().borrow().followers.get(&asker.node_id).and_then(|follower| follower.matched);
+    ask_after(raft, prober, asker, node, matched).await
+}
+
+/// The same with `prev_log_id`, which must be in this leader's log.
+async fn ask_after<C: RaftTypeConfig>(
+    raft: &Raft<C>,
+    prober: &Prober<C>,
+    asker: ReplicaOf<C>,
+    node: &C::Node,
+    prev_log_id: Option<LogId<C::NodeId>>,
+) -> Result<(ReplicaOf<C>, AppendResult<C::NodeId>), NetworkError> {
     let header = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow();
@@ -114,7 +151,7 @@ async fn ask<C: RaftTypeConfig>(
             admitted: nodes.get(&me.node_id).map(|member| member.admitted),
             to: asker.store_id,
             vote: metrics.vote,
-            prev_log_id: metrics.followers.get(&asker.node_id).and_then(|follower| follower.matched),
+            prev_log_id,
             ..AppendHeader::default()
         }
     };

@@ -535,3 +535,23 @@ async fn a_member_passes_no_write_on_to_a_twin_that_has_the_id_of_its_cluster() 
     );
     assert_eq!(value_on(&cluster, 1).await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_starts_at_a_new_address_is_moved_unless_it_was_removed_meanwhile() {
+    for is_removed in [false, true] {
+        let cluster = Cluster::start(3, 1).await;
+        cluster.client().write(Write::named(7)).await.unwrap();
+        cluster.shutdown(3).await;
+        if is_removed {
+            cluster.on(1, async |node| node.remove_member(3).await).await.unwrap().unwrap();
+        }
+        let members = [1, 2].map(|id| cluster.address(id).to_string());
+        let moved = Cluster::new(cluster.world().clone(), [], move |_, node| node.join(members.clone()));
+        let dir = Path::new(Cluster::DIRECTORY);
+        moved.machine(3).disk().put(dir, &cluster.machine(3).disk().copy(dir).unwrap());
+        moved.join(3).await.unwrap();
+        sleep(20 * SECOND).await;
+        let found = status(&cluster, 1).members.into_iter().find(|member| member.id == 3);
+        assert_eq!(found.map(|member| member.address), (!is_removed).then(|| moved.address(3).to_string()));
+    }
+}
