@@ -42,7 +42,6 @@ use crate::http::clients;
 #[cfg(feature = "routes")]
 use crate::http::routes::Make;
 use crate::plan::{GroupPlan, Planning};
-#[cfg(feature = "routes")]
 use crate::raft_node::RaftNode;
 
 /// The state machine is an [`App`], on sled or on an author's own store, or a `DiskApp`.
@@ -210,6 +209,25 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// is refused too, so the outcome of its first attempt stays unknown.
     pub fn state_limit(mut self, bytes: u64, adds_data: fn(&A::Command) -> bool) -> Self {
         self.machine.settings.limit = Some(StateLimit { bytes, adds_data });
+        self
+    }
+
+    /// Admits a node only if `is_expected` says so for its id. Let it read the state with
+    /// [`Consistency::Linearizable`](crate::Consistency::Linearizable). It is asked before the admission and again after it,
+    /// so a node stays out if you first strike it from the state and then [remove](Node::remove_member) it, however far it
+    /// has come. After `false` the node gives up, and after an error it asks again. A learner that tells a new address is
+    /// checked too, and is removed unless it is expected. Give all nodes the same function.
+    pub fn admit_expected<F>(
+        mut self,
+        is_expected: impl Fn(Node<A>, u64) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<bool, crate::ReadError>> + Send + 'static,
+    {
+        let (state, states) = (self.machine.state.clone(), self.machine.states.clone());
+        self.settings.is_expected = Some(Box::new(move |node, id| {
+            Box::pin(is_expected(Node::of(RaftNode::of(node), state.clone(), states.clone()), id))
+        }));
         self
     }
 

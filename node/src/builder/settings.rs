@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use crate::app::limit::StateSizes;
 use crate::app_version::AppVersion;
 use crate::arrival::alone::LISTENS_FOR;
+use crate::arrival::expected::IsExpected;
 use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
@@ -37,6 +38,7 @@ pub(super) struct Settings {
     pub(super) listens_for: Duration,
     pub(super) first_version: ClusterVersion,
     pub(super) condition: Option<Condition>,
+    pub(super) is_expected: Option<IsExpected>,
     pub(super) config: Config,
     pub(super) options: HttpOptions,
     pub(super) limits: ServerLimits,
@@ -72,6 +74,7 @@ impl Settings {
             listens_for: LISTENS_FOR,
             first_version: ClusterVersion::NEWEST,
             condition: None,
+            is_expected: None,
             config: Config::default(),
             options: HttpOptions::default(),
             limits: ServerLimits::default(),

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::{FutureExt, future};
-use openraft_adapters::IdentityStore;
+use openraft_adapters::{IdentityStore, JoinServer};
 use openraft_core::formation::Formation;
 use openraft_core::join::Admission;
 use openraft_core::{Raft, RaftParts};
@@ -20,6 +20,7 @@ use super::port::Port;
 use super::settings::Settings;
 use super::starting::{Running, Starting};
 use crate::app_version::Doorman;
+use crate::arrival::expected::OnlyExpected;
 use crate::arrival::versions::Versions;
 use crate::erased::bootstrap::Bootstrap;
 use crate::erased::raft::AnyRaft;
@@ -214,11 +215,15 @@ fn serve<C: NodeTypeConfig>(
     let app = starting.port(node);
     slot.set(Arc::new(bootstrap.raft.clone()));
     enforcement::guard_data(&bootstrap.raft, &slot);
+    let mut admission: Arc<dyn JoinServer<C>> = bootstrap.admission.clone();
+    if let Some(is_expected) = starting.settings.is_expected.take() {
+        admission = Arc::new(OnlyExpected { node: Arc::downgrade(node), is_expected, admission });
+    }
     let parts = ServerParts {
         identity: bootstrap.identity.clone(),
         raft: slot.clone(),
         formation: bootstrap.formation.clone(),
-        join: Arc::new(Doorman { node: Arc::downgrade(node), admission: bootstrap.admission.clone() }),
+        join: Arc::new(Doorman { node: Arc::downgrade(node), admission }),
         app,
         limits: starting.settings.limits.clone(),
     };

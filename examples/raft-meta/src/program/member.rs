@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use super::options::Arrival;
-use super::place::place_to_take;
+use super::place::{is_expected, place_to_take};
 use super::{Options, member_id};
 use crate::server::{ClientTls, Port, Server, Shared, Url, peer_routes, serve};
 use crate::store::Store;
@@ -146,7 +146,7 @@ async fn start(
         .unwrap_or_else(|| (member_id(&options.settings.name, &options.token), options.token.clone()));
     let builder =
         shared.builder(id, &options.data).name(&token).listen(&options.listen_peers).routes(peer_routes);
-    let builder = builder.rejoin_only_by_order();
+    let builder = builder.rejoin_only_by_order().admit_expected(is_expected);
     let builder = tls.into_iter().fold(builder, |builder, tls| builder.tls(tls));
     let builder = if is_learner { builder.learner() } else { builder };
     let builder = builder.http(|_, server| server.max_connections = peer_connections).config(|config| {

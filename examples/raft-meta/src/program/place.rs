@@ -1,7 +1,7 @@
 //! Under which id a member joins a cluster that exists.
 //!
-//! The library admits every node that asks. So a member asks only for a place that `member add` has made, and
-//! looks for it at each start until it has joined. Otherwise a member that was removed would come back by itself.
+//! A member asks only for a place that `member add` has made, and looks for it at each start until it has joined.
+//! Otherwise a member that was removed would come back by itself. The members check again when they admit it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use openraft_ctl::status::node_status;
 use openraft_node::adapters::{Identity, IdentityStore};
 use openraft_node::axum::http::{Method, StatusCode};
 use openraft_node::storage_sled::{SledStore, set_aside};
-use openraft_node::{MemberStatus, NodeTypes};
+use openraft_node::{Consistency, MemberStatus, Node, NodeTypes, ReadError};
 use serde_json::Value;
 
 use super::Options;
@@ -68,6 +68,13 @@ pub(super) async fn place_to_take(
         tracing::warn!(to = %aside.display(), "the directory had the id of a member that is removed: its files were moved aside");
     }
     Ok(Some(place))
+}
+
+/// Whether the member `id` has a row. `member add` makes one, and `member remove` takes it back unless the member has run.
+/// So one that has run can come back by `member replace`.
+pub(super) async fn is_expected(node: Node<Store>, id: u64) -> Result<bool, ReadError> {
+    let rows = node.read_with(Consistency::Linearizable, |view| view.guarded(|view| view.members())).await?;
+    Ok(rows.iter().any(|row| row.id == id))
 }
 
 /// The identity of the store in `data`, and whether it has a membership. If it cannot be read, the start says why.

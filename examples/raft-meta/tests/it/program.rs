@@ -206,6 +206,63 @@ async fn a_member_that_has_lost_its_directory_and_is_removed_comes_back_only_whe
     assert!(ids.len() == 3 && ids.contains(&added), "{added} is not among {ids:?}");
 }
 
+/// Starts member 0 as a cluster of its own, on the directory `data`.
+fn launch_alone(processes: &mut Processes, data: &str) {
+    let alone = format!("--initial-cluster=m0=http://{}", processes.addresses[0][1]);
+    processes.launch(0, &[&alone, &format!("--data-dir={data}")]);
+}
+
+/// Adds `member` through member 0, and returns its id.
+async fn add(processes: &Processes, member: usize) -> serde_json::Value {
+    let request = json!({"peerURLs": [format!("http://{}", processes.addresses[member][1])]});
+    processes.client(0, Form::Grpc).ok("cluster/member/add", request).await["member"]["ID"].clone()
+}
+
+#[tokio::test]
+async fn a_member_that_is_removed_while_it_joins_is_refused() {
+    let mut processes = Processes::new(RAFT_META, 3);
+    launch_alone(&mut processes, "first");
+    processes.wait_for(0);
+    let id = add(&processes, 1).await;
+    // It has its place, and is not admitted yet, because the leader does not reach it.
+    let [first, own, elsewhere] =
+        [0, 1, 2].map(|member| format!("http://{}", processes.addresses[member][1]));
+    let (members, listen) =
+        (format!("--initial-cluster=m0={first},m1={own}"), format!("--listen-peer-urls={elsewhere}"));
+    processes.launch(1, &["--initial-cluster-state=existing", &members, &listen]);
+    eventually("its request", || {
+        processes.nodes.log(1).contains("the leader cannot reach you").then_some(())
+    });
+    processes.client(0, Form::Grpc).ok("cluster/member/remove", json!({"ID": id})).await;
+    assert_eq!(processes.nodes.wait_for_end(1).code(), Some(1));
+    assert!(processes.nodes.log(1).contains("it was removed while it joined"));
+}
+
+#[tokio::test]
+async fn a_first_member_that_waits_to_be_replaced_and_is_removed_does_not_join_by_its_own_note() {
+    let mut processes = Processes::new(RAFT_META, 3);
+    launch_alone(&mut processes, "first");
+    processes.wait_for(0);
+    for member in [1, 2] {
+        add(&processes, member).await;
+        processes.launch(member, &["--initial-cluster-state=existing"]);
+        processes.wait_for(member);
+    }
+    eventually("three voters", || {
+        let status = request(&processes.addresses[0][1], "GET", "/node/v1/status", b"").ok()?.json();
+        (list(&status["members"]).iter().filter(|member| member["voter"] == true).count() == 3).then_some(())
+    });
+    processes.nodes.stop(0, "TERM");
+    launch_alone(&mut processes, "new");
+    eventually("its note", || processes.nodes.dir().join("new/rejoin").exists().then_some(()));
+    processes.nodes.kill(&[0]);
+    let removal = format!("member remove {}", member_id("m0", "etcd-cluster"));
+    eventually("the removal", || processes.run(&removal).status.success().then_some(()));
+    processes.launch(0, &["--data-dir=new", "--initial-cluster-state=existing"]);
+    assert_eq!(processes.nodes.wait_for_end(0).code(), Some(1));
+    assert!(processes.nodes.log(0).contains("add it with `etcdctl member add`"));
+}
+
 #[tokio::test]
 async fn of_two_members_that_are_restored_from_one_backup_only_one_serves() {
     let mut processes = Processes::new(RAFT_META, 2);

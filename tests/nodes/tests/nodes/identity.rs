@@ -555,3 +555,23 @@ async fn a_node_that_starts_at_a_new_address_is_moved_unless_it_was_removed_mean
         assert_eq!(found.map(|member| member.address), (!is_removed).then(|| moved.address(3).to_string()));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_given_up_before_or_during_its_admission_stays_out() {
+    for expected_for in [0, 1, 2] {
+        let asked = Arc::new(AtomicU64::new(0));
+        let cluster = Cluster::start_with(1, 1, move |_, node| {
+            let asked = asked.clone();
+            node.admit_expected(move |_, _| {
+                std::future::ready(Ok(asked.fetch_add(1, Ordering::Relaxed) < expected_for))
+            })
+        })
+        .await;
+        sleep(3 * SECOND).await;
+        cluster.join(2).await.unwrap();
+        let ready = cluster.on(2, async |node| node.ready().await).await.unwrap();
+        let is_refused = ready.is_err_and(|error| error.to_string().contains("is not expected"));
+        let expected = if expected_for < 2 { (true, 1) } else { (false, 2) };
+        assert_eq!((is_refused, status(&cluster, 1).members.len()), expected);
+    }
+}
