@@ -54,6 +54,9 @@ pub const GROUP_ID_HEADER: &str = "openraft-group-id";
 pub const CLUSTER_ID_HEADER: &str = "openraft-cluster-id";
 /// In such a refusal: the id that the client has sent, if the node's cluster was restored or recovered from that one.
 pub const REPLACES_HEADER: &str = "openraft-replaces";
+/// In the refusal of `applied`, if a restore or a recovery has lost the entry that the client has seen: the index of the
+/// last entry that was kept, a hyphen, and the index at which the history goes on.
+pub const HISTORY_CUT_HEADER: &str = "openraft-history-cut";
 /// How many milliseconds the client still waits. A node that finds no leader says so before that.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
 /// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status

@@ -15,7 +15,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::api::{
-    CLUSTER_ID_HEADER, Code, Effect, ErrorBody, GROUP_ID_HEADER, LEADER_HEADER, POSTCARD, WITHIN_HEADER,
+    CLUSTER_ID_HEADER, Code, Effect, ErrorBody, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD,
+    WITHIN_HEADER,
 };
 use crate::attempts::{self, Attempts, Next, Sent};
 use crate::cluster::{Epoch, Known};
@@ -23,7 +24,7 @@ use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request,
 use crate::routes::{Route, Routes};
 use crate::sessions::SessionInUse;
 use crate::suspects::SHORT_TRIES;
-use crate::{Consistency, Protocol, ReadError, SlotMap, Token, WriteError, slot_of, values};
+use crate::{Consistency, HistoryCut, Protocol, ReadError, SlotMap, Token, WriteError, slot_of, values};
 
 /// How long a call may take, unless [`Client::within`] says otherwise.
 const WITHIN: Duration = Duration::from_secs(10);
@@ -370,7 +371,7 @@ impl<A: Protocol> Client<A> {
     ///
     /// # Errors
     /// If no node with a leader answers for as long as [a call may take](Self::within). It is
-    /// [`ReadError::Refused`] if a restore or a recovery has [lost](crate::HistoryCut) the entry at `index`.
+    /// [`ReadError::HistoryCut`] if a restore or a recovery has lost the entry at `index`.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -411,7 +412,9 @@ impl<A: Protocol> Client<A> {
                 Err(error) => match attempts::next(Sent::Read, error.code.effect()) {
                     Next::Again | Next::AgainInDoubt | Next::Later | Next::LaterOrStop => error.message,
                     Next::Stop | Next::StopInDoubt => {
-                        return Err(ReadError::Refused { reason: error.message });
+                        return Err(tries
+                            .cut
+                            .map_or(ReadError::Refused { reason: error.message }, ReadError::HistoryCut));
                     }
                 },
             };
@@ -493,6 +496,7 @@ impl<A: Protocol> Client<A> {
                     if error.code == Code::Moved {
                         *self.routes.slots.lock() = None;
                     }
+                    tries.cut = answer.headers.get(HISTORY_CUT_HEADER).and_then(history_cut);
                     tries.refusal = Some(format!("{target} answered: {}", error.message));
                     return Err(error);
                 }
@@ -554,12 +558,20 @@ struct Tries {
     /// The last refusal of a node. If the next node does not answer, the error repeats it, because it usually names
     /// the cause.
     refusal: Option<String>,
+    /// The cut that this refusal has named.
+    cut: Option<HistoryCut>,
 }
 
 impl Default for Tries {
     fn default() -> Self {
-        Self { may_repeat: true, session_epoch: None, unanswered: 0, refusal: None }
+        Self { may_repeat: true, session_epoch: None, unanswered: 0, refusal: None, cut: None }
     }
+}
+
+/// The cut in a [`HISTORY_CUT_HEADER`].
+fn history_cut(header: &HeaderValue) -> Option<HistoryCut> {
+    let (last_kept, resumed_at) = header.to_str().ok()?.split_once('-')?;
+    Some(HistoryCut::new(last_kept.parse().ok()?, resumed_at.parse().ok()?))
 }
 
 fn after_scheme<'a>(address: &'a str, scheme: &str) -> Option<&'a str> {
@@ -618,6 +630,21 @@ mod tests {
             matches!(&error, WriteError::Refused { reason } if reason.contains("certificates")),
             "{error}"
         );
+    }
+
+    #[test]
+    fn a_cut_is_two_indexes_and_nothing_else() {
+        let (mut state, parse) = (1_u64, |text: String| history_cut(&text.parse().unwrap()));
+        for shift in 0..64 {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let kept = state >> shift;
+            assert_eq!(parse(format!("{kept}-{state}")), Some(HistoryCut::new(kept, state)));
+            for wrong in
+                [format!("{kept}"), format!("{kept}-"), format!("-{state}"), format!("{kept}-{state}-1")]
+            {
+                assert_eq!(parse(wrong), None);
+            }
+        }
     }
 
     /// Notes when it is asked, and never answers.

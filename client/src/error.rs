@@ -164,8 +164,8 @@ pub enum ReadError {
     /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Fatal),
-    /// A watcher has seen entries that are lost. It must read the state anew, and wait from the index 0. A
-    /// [`Client`](crate::Client) gets this as [`Refused`](Self::Refused).
+    /// A watcher has seen entries that are lost. It must read the state anew, and wait from the index 0. If a node of
+    /// release 0.3.0 has passed its request on, a [`Client`](crate::Client) gets [`Refused`](Self::Refused) instead.
     #[error("{0}: what this watcher has seen in between is lost, so read the state anew")]
     HistoryCut(openraft_adapters::HistoryCut),
     /// This node cannot answer now, for example because it fetches its state. Another one may.

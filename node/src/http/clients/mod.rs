@@ -15,8 +15,8 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
-use openraft_adapters::ClientSession;
-use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER, POSTCARD};
+use openraft_adapters::{ClientSession, HistoryCut};
+use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD};
 use openraft_client::shared::attempts::Sent;
 use openraft_client::shared::values;
 use openraft_client::{Consistency, Protocol, ReadError, WriteError};
@@ -54,8 +54,9 @@ pub(crate) trait ServedApp: Send + Sync {
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
 
-    /// Waits until an entry after `index` is applied, or a while has passed. Returns the last one that is.
-    async fn applied(&self, node: &Replica, index: u64) -> Result<u64, AdminError>;
+    /// Waits until an entry after `index` is applied, or a while has passed. Returns the last one that is, or the cut
+    /// that has lost the entry at `index`.
+    async fn applied(&self, node: &Replica, index: u64) -> Result<Result<u64, HistoryCut>, AdminError>;
 }
 
 /// The longest time for which `/applied` waits for an entry. It waits at most half of the client's time, so that
@@ -111,7 +112,7 @@ where
         })
     }
 
-    async fn applied(&self, node: &Replica, index: u64) -> Result<u64, AdminError> {
+    async fn applied(&self, node: &Replica, index: u64) -> Result<Result<u64, HistoryCut>, AdminError> {
         let (state, within) = (self.readable(node)?, deadline::time_for(LONG_POLL_MS) / 2);
         let waiting = node.await_applied(state.gauges(), index.saturating_add(1));
         let applied = match node.host.env.timeout(within, waiting).await {
@@ -121,7 +122,10 @@ where
                 node.confirmed(Consistency::Linearizable).await.map(|_| state.gauges().applied().unwrap_or(0))
             }
         };
-        applied.map_err(|error| read_failed(node, &error))
+        match applied {
+            Err(ReadError::HistoryCut(cut)) => Ok(Err(cut)),
+            applied => applied.map(Ok).map_err(|error| read_failed(node, &error)),
+        }
     }
 }
 
@@ -423,7 +427,13 @@ async fn applied(
         }
     };
     let form = Encoding::of(&headers);
-    let encoded = form.encode(&app.applied(&node, beyond).await?);
+    let encoded = match app.applied(&node, beyond).await? {
+        Ok(applied) => form.encode(&applied),
+        Err(cut) => {
+            let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
+            return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
+        }
+    };
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 

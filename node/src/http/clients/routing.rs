@@ -7,8 +7,8 @@ use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use openraft_client::api::{
-    APP_PATH, CLUSTER_ID_HEADER, Effect, ErrorBody, GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER,
-    WITHIN_HEADER,
+    APP_PATH, CLUSTER_ID_HEADER, Effect, ErrorBody, GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER,
+    LEADER_HEADER, WITHIN_HEADER,
 };
 use openraft_client::exchange::{Answer, Request};
 use openraft_client::shared::SHORT_TRIES;
@@ -136,7 +136,12 @@ impl Forwarded<'_> {
                     cluster_id::name(&self.node.host, &mut answer);
                     return Ok(answer);
                 }
-                Ok(answer) => refusal(target, &answer),
+                Ok(answer) => match answer.headers.get(HISTORY_CUT_HEADER).cloned() {
+                    Some(cut) => {
+                        return Ok(([(HISTORY_CUT_HEADER, cut)], refusal(target, &answer).1).into_response());
+                    }
+                    None => refusal(target, &answer),
+                },
                 Err((effect, reason)) => (effect, failed(effect, reason)),
             };
             let next = attempts::next(sent, effect);

@@ -156,11 +156,7 @@ async fn only_a_watcher_that_has_seen_lost_entries_is_told_also_by_a_node_that_j
                 assert_eq!(beyond(index).await, Err(ReadError::HistoryCut(cut)));
             }
         }
-        let told = cluster.client().applied_beyond(lost).await;
-        assert!(
-            matches!(&told, Err(ReadError::Refused { reason }) if reason.contains(&cut.to_string())),
-            "{told:?}"
-        );
+        assert_eq!(cluster.client().applied_beyond(lost).await, Err(ReadError::HistoryCut(cut)));
     }
 }
 
@@ -240,8 +236,11 @@ async fn a_group_that_goes_on_from_a_survivor_or_begins_empty_has_greater_tokens
         until_recovered(&cluster, other, 1).await;
         for id in settled(&cluster, other, |_| true).await.groups.remove(0).voters {
             assert_above(tokens(&cluster, id, 1).await, earlier);
-            let told = cluster.client_of([id]).group(1).applied_beyond(earlier.1).await;
-            assert!(matches!(told, Err(ReadError::Refused { .. })), "{told:?}");
+        }
+        // Those without a replica pass the request on.
+        for id in nodes.iter().filter(|id| !lost.contains(id)) {
+            let told = cluster.client_of([*id]).group(1).applied_beyond(earlier.1).await;
+            assert!(matches!(told, Err(ReadError::HistoryCut(cut)) if cut.has_lost(earlier.1)), "{told:?}");
         }
         assert_eq!(cuts(&cluster, other), [], "the group 0 goes on");
     }
