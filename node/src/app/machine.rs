@@ -79,6 +79,16 @@ impl<A: App> AppMachine<A> {
         self.of_node.as_ref()?.0.settings.size
     }
 
+    /// Returns whether a snapshot has lacked room, and has it now. Stores of the program's own do not say.
+    async fn wait_if_full(&mut self) -> bool {
+        #[cfg(feature = "sled")]
+        if let Some((context, group)) = self.of_node.clone() {
+            return super::room::wait_if_full(self.state.view().await, group, &context.disk, &context.env)
+                .await;
+        }
+        false
+    }
+
     /// Gives a new state what the program has passed in, and returns its size.
     fn attach(&self, state: &mut A) -> Option<u64> {
         if let Some((context, group)) = &self.of_node
@@ -257,7 +267,11 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         let size = telling.await;
         note_cut(&mut self.sessions, cut, meta);
         self.last_applied = meta.last_log_id;
-        self.snapshot_builder(meta.membership.clone()).await?.build().await?;
+        while let Err(error) = self.snapshot_builder(meta.membership.clone()).await?.build().await {
+            if !self.wait_if_full().await {
+                return Err(error);
+            }
+        }
         self.state.gauges().note_cuts(self.sessions.cuts());
         self.state.gauges().note(self.last_applied.next_index(), size);
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! `node`, `group`, `groups` and `leader` are the handles. They serve a state on disk too, through `state`, and so
 //! do `watching` and `limit`. `machine` is the state machine; it keeps the state in `shared`, runs slow code on
-//! `threads`, and writes `snapshots` through a `pipe`.
+//! `threads`, and writes `snapshots` through a `pipe`. `room` waits for a full disk.
 
 pub(crate) mod group;
 pub(crate) mod groups;
@@ -11,6 +11,8 @@ pub(crate) mod limit;
 pub(crate) mod machine;
 pub(crate) mod node;
 pub(crate) mod pipe;
+#[cfg(feature = "sled")]
+mod room;
 pub(crate) mod shared;
 mod snapshots;
 pub(crate) mod state;

@@ -245,3 +245,20 @@ async fn a_group_that_goes_on_from_a_survivor_or_begins_empty_has_greater_tokens
         assert_eq!(cuts(&cluster, other), [], "the group 0 goes on");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_start_after_a_restore_waits_for_room_on_a_full_disk() {
+    let cluster = start(1, false, |builder| builder).await;
+    cluster.client().write(Write::named(7)).await.unwrap();
+    let bytes = backup(&cluster, 1, Consistency::Linearizable).await.unwrap();
+    let earlier = tokens(&cluster, 1, 0).await;
+    crate::group_backups::restore_files(&cluster, &bytes).await.unwrap();
+    cluster.machine(1).disk().set_full(true);
+    let (started, ()) = futures::join!(cluster.restart(1), async {
+        sleep(30 * SECOND).await;
+        cluster.machine(1).disk().set_full(false);
+    });
+    started.unwrap();
+    assert_eq!((key_on(&cluster, 1, 0).await, cuts(&cluster, 1).len()), (Ok(Some(7)), 1));
+    assert_above(tokens(&cluster, 1, 0).await, earlier);
+}

@@ -1,0 +1,52 @@
+//! Waits for room for the one snapshot without which a replica cannot start: that after a cut of the history.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use openraft_adapters::Env;
+use openraft_adapters::system::thread::spawn_blocking;
+use openraft_client::App;
+
+use crate::observe::report::DiskCounters;
+
+/// The pause before the disk is looked at again.
+const PAUSE: Duration = Duration::from_secs(1);
+/// For the sessions and the checksums in a snapshot's file.
+const MARGIN_BYTES: u64 = 1 << 20;
+
+/// Call this when a snapshot of `view` has failed. Returns `true` when there is room for it, and `false` at once if
+/// room is not what it lacks.
+pub(super) async fn wait_if_full<A: App>(view: A, group: u64, disk: &DiskCounters, env: &Env) -> bool {
+    let counting = spawn_blocking(move || {
+        let mut counter = Counter(0);
+        view.snapshot(&mut counter).map(|()| counter.0)
+    });
+    let Ok(Ok(bytes)) = counting.await else { return false };
+    let lacking = || {
+        let wanted = |needed_bytes| needed_bytes + bytes + MARGIN_BYTES;
+        disk().map_or(0, |disk| wanted(disk.needed_bytes).saturating_sub(disk.free_bytes))
+    };
+    let lacking_bytes @ 1.. = lacking() else { return false };
+    tracing::error!(
+        group,
+        lacking_bytes,
+        "the disk is full: the start waits for room for the snapshot that follows a restore or a recovery"
+    );
+    while lacking() > 0 {
+        env.sleep(PAUSE).await;
+    }
+    true
+}
+
+struct Counter(u64);
+
+impl Write for Counter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
