@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::{FutureExt, future};
-use openraft_adapters::IdentityStore;
+use openraft_adapters::{IdentityStore, JoinServer};
 use openraft_core::formation::Formation;
 use openraft_core::join::Admission;
 use openraft_core::{Raft, RaftParts};
@@ -20,6 +20,7 @@ use super::port::Port;
 use super::settings::Settings;
 use super::starting::{Running, Starting};
 use crate::app_version::Doorman;
+use crate::arrival::expected::OnlyExpected;
 use crate::arrival::versions::Versions;
 use crate::erased::bootstrap::Bootstrap;
 use crate::erased::raft::AnyRaft;
@@ -53,6 +54,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         state_machine,
     };
     let (listeners, raft) = start_core(&mut starting, listeners, &identity, parts).await?;
+    raft.refuse_once_set(starting.wrong_cluster.clone());
     let is_set_back = log.is_set_back();
     drop(log);
     let (versions, token) = match starting.versions_and_token(&raft, &identity.identity(), is_set_back) {
@@ -158,7 +160,11 @@ async fn start_groups<C: NodeTypeConfig>(
     parts.config.rest_ms =
         parts.config.rest_ms.or(Some(REST_MS.max(2 * parts.config.election_timeout_max_ms)));
     parts.env = starting.env.clone();
-    parts.on_start = on_start;
+    let wrong_cluster = starting.wrong_cluster.clone();
+    parts.on_start = Some(Arc::new(move |group, group_id, raft| {
+        raft.refuse_once_set(wrong_cluster.clone());
+        on_start.as_ref().map_or_else(|| Box::new(()) as _, |on_start| on_start(group, group_id, raft))
+    }));
     parts.spread_leaders = starting.settings.spread_leaders;
     let dials = starting.dials.clone();
     parts.undialled = Arc::new(move || dials.lock().undialled());
@@ -191,6 +197,7 @@ fn admission<C: NodeTypeConfig>(
 ) -> Arc<Admission<C>> {
     let admission = Admission::new(identity.clone(), raft.clone());
     let admission = admission.verify_by(network.strict.clone(), |node| node.addr.clone());
+    let admission = admission.keep_removed_out(network.http.is_some());
     Arc::new(match settings.condition.take() {
         Some(condition) => admission.admit_if(condition),
         None => admission,
@@ -208,11 +215,15 @@ fn serve<C: NodeTypeConfig>(
     let app = starting.port(node);
     slot.set(Arc::new(bootstrap.raft.clone()));
     enforcement::guard_data(&bootstrap.raft, &slot);
+    let mut admission: Arc<dyn JoinServer<C>> = bootstrap.admission.clone();
+    if let Some(is_expected) = starting.settings.is_expected.take() {
+        admission = Arc::new(OnlyExpected { node: Arc::downgrade(node), is_expected, admission });
+    }
     let parts = ServerParts {
         identity: bootstrap.identity.clone(),
         raft: slot.clone(),
         formation: bootstrap.formation.clone(),
-        join: Arc::new(Doorman { node: Arc::downgrade(node), admission: bootstrap.admission.clone() }),
+        join: Arc::new(Doorman { node: Arc::downgrade(node), admission }),
         app,
         limits: starting.settings.limits.clone(),
     };

@@ -2,15 +2,24 @@
 
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::TryStreamExt;
+use openraft_adapters::Identity;
+use openraft_adapters::engine::{Replica, StoreId};
+use openraft_adapters::memory::{MemDisk, MemIdentity, MemSnapshots};
 use openraft_adapters::simulation::{Conditions, World, sleep};
 use openraft_adapters::system::fs::File;
+use openraft_node::exchange::{Connections, Dialer, Exchange, Request, env_of_caller};
+use openraft_node::network_http::WIRE_VERSION;
 use openraft_node::{
-    Backup, Client, Consistency, Node, NodeStatus, ReplacedNode, Survivor, WriteError, resume_old_cluster,
+    Backup, Client, ClusterId, Consistency, Node, NodeStatus, ReadPolicy, ReplacedNode, Survivor, Token,
+    WriteError, resume_old_cluster,
 };
 use openraft_node_simulation::{Ledger, Write};
 
+use crate::tools::try_tool;
 use crate::{Cluster, SECOND, file, value_on};
 
 fn status(cluster: &Cluster, id: u64) -> NodeStatus {
@@ -65,11 +74,18 @@ async fn backup_of(cluster: &Cluster, id: u64) -> Vec<u8> {
 
 /// Starts node `id` as the only member of a new cluster.
 async fn restore(cluster: &Cluster, id: u64, backup: Vec<u8>) {
+    restore_replacing(cluster, id, backup, Vec::new()).await;
+}
+
+async fn restore_replacing(cluster: &Cluster, id: u64, backup: Vec<u8>, others: Vec<ClusterId>) {
     wipe(cluster, id);
     let address = cluster.address(id).to_string();
     let restore = async move {
         File::create("/backup").unwrap().write_all(&backup).unwrap();
-        Backup::open("/backup").await?.restore(Cluster::DIRECTORY, id, &address, None).await
+        Backup::open("/backup")
+            .await?
+            .restore_replacing(Cluster::DIRECTORY, id, &address, None, &others)
+            .await
     };
     cluster.machine(id).start().run(restore).await.unwrap().unwrap();
     cluster.restart(id).await.unwrap();
@@ -305,4 +321,257 @@ async fn a_node_of_an_existing_cluster_refuses_an_empty_directory_and_leaves_it_
     let down = cluster.restart(1).await.unwrap_err();
     assert!(down.to_string().contains("is the volume mounted?"), "{down}");
     assert!(cluster.machine(1).disk().copy(Path::new(Cluster::DIRECTORY)).is_none());
+}
+
+/// A token, and the real directory that has its file.
+fn token() -> (Token, tempfile::TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("token"), "the-token-of-this-story").unwrap();
+    (Token::open(dir.path().join("token")).unwrap(), dir)
+}
+
+fn requires_token(cluster: &Cluster, id: u64) -> bool {
+    cluster.look(id, |node| node.raft_node().requires_token()).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_note_of_an_earlier_recovery_does_not_require_the_token_again() {
+    let (token, _dir) = token();
+    let cluster = Cluster::start_with(2, 1, move |_, node| node.token(token.clone())).await;
+    sleep(3 * SECOND).await;
+    (1..=2).for_each(|id| cluster.crash(id));
+    let (disk, path) = (cluster.machine(1).disk().clone(), file("recovery-requires-token"));
+    let mut operations = 0;
+    let note = loop {
+        disk.cut_power_after(operations);
+        let recovery = async { Survivor::open(Cluster::DIRECTORY).await?.found_new_cluster(None).await };
+        assert!(!matches!(try_tool(&cluster, 1, recovery).await, Some(Ok(()))), "no note was seen");
+        disk.heal();
+        match disk.copy(&path) {
+            Some(note) => break note,
+            None => operations += 1,
+        }
+    };
+    recover(&cluster, 1).await;
+    // The power has failed before the note was removed.
+    disk.put(&path, &note);
+    assert!(requires_token(&cluster, 1));
+
+    let lift = async |node: Node<Ledger>| node.raft_node().set_token_required(false).await;
+    cluster.on(1, lift).await.unwrap().unwrap();
+    wipe(&cluster, 2);
+    cluster.join(2).await.unwrap();
+    sleep(5 * SECOND).await;
+    (1..=2).for_each(|id| cluster.crash(id));
+    recover(&cluster, 1).await;
+    assert!(!requires_token(&cluster, 1) && disk.copy(&path).is_none());
+}
+
+/// Whether node `id` refuses the message of another node that has no token.
+async fn demands_token(cluster: &Cluster, id: u64) -> bool {
+    let address = cluster.address(id).to_string();
+    let ask = async move |_| {
+        let exchange =
+            Exchange::new(env_of_caller(), Arc::new(Dialer::new(None, SECOND)), Connections::Fresh);
+        let request = Request::new(hyper::Method::POST, "/raft/repair")
+            .header("x-raft-wire-version", WIRE_VERSION.into());
+        exchange.ask(&address, request, SECOND).await.unwrap().status.as_u16()
+    };
+    let status = cluster.on(id, ask).await.unwrap();
+    assert!([400, 403].contains(&status), "{status}");
+    status == 403
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_takes_only_the_word_of_its_own_cluster_that_no_token_is_required() {
+    for is_required in [true, false] {
+        let (token, _dir) = token();
+        // Node 2 is a cluster of its own without a token.
+        let world = World::new(1, Conditions::default());
+        let stranger = Cluster::new(world.clone(), [2], |_, node| node);
+        let of_first = is_required.then(|| token.clone());
+        let first = Cluster::new(world.clone(), [1], move |_, node| {
+            of_first.iter().fold(node, |node, token| node.token(token.clone()))
+        });
+        stranger.restart(2).await.unwrap();
+        first.restart(1).await.unwrap();
+        let members = [first.address(1).to_string(), stranger.address(2).to_string()];
+        let joiner = Cluster::new(world, [], move |_, node| node.join(members.clone()).token(token.clone()));
+        joiner.join(3).await.unwrap();
+        sleep(5 * SECOND).await;
+        assert!(says(&joiner, 3, "give only addresses of the cluster to join"));
+        assert!(demands_token(&joiner, 3).await);
+
+        stranger.crash(2);
+        sleep(20 * SECOND).await;
+        assert_eq!(value_on(&joiner, 3).await, None);
+        assert_eq!(demands_token(&joiner, 3).await, is_required);
+    }
+}
+
+/// Checks that the replica of `group` on node `id` still runs, and refuses all writes and reads with these `words`.
+async fn assert_refuses(cluster: &Cluster, id: u64, group: u64, words: &str) {
+    let ask = async move |node: Node<Ledger>| {
+        let replica = node.group(group).unwrap();
+        assert_eq!(replica.raft().metrics().borrow().fatal, None);
+        [
+            replica.read(0, Consistency::Stale).await.map(drop).map_err(|error| error.to_string()),
+            replica.read(0, Consistency::Linearizable).await.map(drop).map_err(|error| error.to_string()),
+            replica
+                .raft()
+                .ensure_linearizable(ReadPolicy::Follower)
+                .await
+                .map(drop)
+                .map_err(|it| it.to_string()),
+            replica.write(Write::named(9)).await.map(drop).map_err(|error| error.to_string()),
+            replica.raft().client_write(Write::named(9)).await.map(drop).map_err(|error| error.to_string()),
+        ]
+    };
+    let answers = cluster.on(id, ask).await.unwrap();
+    assert!(answers.iter().all(|it| it.as_ref().is_err_and(|why| why.contains(words))), "{answers:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_twin_serves_nobody_while_it_waits_for_its_disk_to_stop() {
+    let cluster = grown(3).await;
+    form_twin(&cluster).await;
+    cluster.on(1, async |node| node.groups().lead(5).await.map(drop)).await.unwrap().unwrap();
+    sleep(3 * SECOND).await;
+    // After ten seconds it would cease to lead.
+    cluster.machine(1).disk().stall(9 * SECOND);
+    let under_way =
+        cluster.on(1, async |node| node.raft().client_write_within(Write::named(6), 60 * SECOND).await);
+    let (written, ()) = futures::join!(under_way, async {
+        cluster.heal();
+        sleep(8 * SECOND).await;
+        for group in [0, 5] {
+            assert_refuses(&cluster, 1, group, "has formed a second cluster").await;
+        }
+    });
+    assert!(!matches!(written, Ok(Ok(_))), "it has acknowledged a write after its decision");
+    sleep(5 * SECOND).await;
+    assert!(says(&cluster, 1, "member replace 1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_node_serves_nobody_while_it_waits_for_its_disk_to_stop() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.on(2, async |node| node.groups().lead(5).await.map(drop)).await.unwrap().unwrap();
+    sleep(3 * SECOND).await;
+    (1..=3).for_each(|id| cluster.crash(id));
+    recover(&cluster, 1).await;
+    cluster.restart(2).await.unwrap();
+    sleep(3 * SECOND).await;
+    cluster.machine(2).disk().stall(60 * SECOND);
+    sleep(30 * SECOND).await;
+    for group in [0, 5] {
+        assert_refuses(&cluster, 2, group, "has replaced its cluster").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_restore_of_one_backup_replaces_the_first_only_if_that_is_named() {
+    let cluster = grown(1).await;
+    let (backup, of_origin) = (backup_of(&cluster, 1).await, cluster.client());
+    assert_eq!(read(&of_origin).await, Ok(Some(7)));
+    restore(&cluster, 1, backup.clone()).await;
+    cluster.join(2).await.unwrap();
+    let of_first = cluster.client_of([1]);
+    of_first.write(Write::named(8)).await.unwrap();
+    sleep(5 * SECOND).await;
+    let first = ClusterId(u128::from_str_radix(&status(&cluster, 1).cluster_id.unwrap(), 16).unwrap());
+
+    restore(&cluster, 1, backup.clone()).await;
+    sleep(30 * SECOND).await;
+    assert!(read(&of_first).await.unwrap_err().contains("which has other data"));
+    assert!(cluster.look(2, |_| ()).is_ok());
+
+    restore_replacing(&cluster, 1, backup, vec![first]).await;
+    sleep(30 * SECOND).await;
+    assert_eq!([read(&of_first).await, read(&of_origin).await], [Ok(Some(7)), Ok(Some(7))]);
+    let down = cluster.look(2, |_| ()).unwrap_err();
+    assert!(down.to_string().contains("has replaced its cluster"), "{down}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_passes_no_write_on_to_a_twin_that_has_the_id_of_its_cluster() {
+    // Each start has a new store without the mark, so the id is that of release 0.3.0.
+    let stores = AtomicU64::new(1);
+    let create = move |node_id| {
+        let replica = Replica { node_id, store_id: StoreId(stores.fetch_add(1, Ordering::Relaxed).into()) };
+        let identity = Identity { replica, cluster_name: "shop".to_owned(), cluster_id: None };
+        Node::<Ledger>::builder_on(
+            Arc::new(MemIdentity::new(identity)),
+            MemDisk::new().open(),
+            Arc::new(MemSnapshots::new()),
+        )
+    };
+    let cluster = Cluster::of_builders(World::new(1, Conditions::default()), [1, 2], create, |id, node| {
+        // Node 3 still follows node 1 when the twin has formed.
+        let factor = if id == 3 { 100 } else { 1 };
+        node.config(|config| {
+            config.election_timeout_min_ms *= factor;
+            config.election_timeout_max_ms *= factor;
+            config.stall_timeout_ms = None;
+        })
+    });
+    let form = async || {
+        (1..=2).for_each(|id| cluster.launch(id));
+        sleep(5 * SECOND).await;
+        cluster.on(1, async |node| node.transfer_leader(Some(1)).await).await.unwrap().unwrap();
+        status(&cluster, 1).cluster_id
+    };
+    let write =
+        async |name| cluster.on(3, async move |node| node.write(Write::named(name)).await).await.unwrap();
+    let first = form().await;
+    cluster.join(3).await.unwrap();
+    sleep(5 * SECOND).await;
+    write(7).await.unwrap();
+    assert_eq!(form().await, first);
+    let refused = write(8).await;
+    assert!(
+        matches!(&refused, Err(WriteError::NotWritten { reason }) if reason.contains("on another store")),
+        "{refused:?}"
+    );
+    assert_eq!(value_on(&cluster, 1).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_starts_at_a_new_address_is_moved_unless_it_was_removed_meanwhile() {
+    for is_removed in [false, true] {
+        let cluster = Cluster::start(3, 1).await;
+        cluster.client().write(Write::named(7)).await.unwrap();
+        cluster.shutdown(3).await;
+        if is_removed {
+            cluster.on(1, async |node| node.remove_member(3).await).await.unwrap().unwrap();
+        }
+        let members = [1, 2].map(|id| cluster.address(id).to_string());
+        let moved = Cluster::new(cluster.world().clone(), [], move |_, node| node.join(members.clone()));
+        let dir = Path::new(Cluster::DIRECTORY);
+        moved.machine(3).disk().put(dir, &cluster.machine(3).disk().copy(dir).unwrap());
+        moved.join(3).await.unwrap();
+        sleep(20 * SECOND).await;
+        let found = status(&cluster, 1).members.into_iter().find(|member| member.id == 3);
+        assert_eq!(found.map(|member| member.address), (!is_removed).then(|| moved.address(3).to_string()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_given_up_before_or_during_its_admission_stays_out() {
+    for expected_for in [0, 1, 2] {
+        let asked = Arc::new(AtomicU64::new(0));
+        let cluster = Cluster::start_with(1, 1, move |_, node| {
+            let asked = asked.clone();
+            node.admit_expected(move |_, _| {
+                std::future::ready(Ok(asked.fetch_add(1, Ordering::Relaxed) < expected_for))
+            })
+        })
+        .await;
+        sleep(3 * SECOND).await;
+        cluster.join(2).await.unwrap();
+        let ready = cluster.on(2, async |node| node.ready().await).await.unwrap();
+        let is_refused = ready.is_err_and(|error| error.to_string().contains("is not expected"));
+        let expected = if expected_for < 2 { (true, 1) } else { (false, 2) };
+        assert_eq!((is_refused, status(&cluster, 1).members.len()), expected);
+    }
 }
