@@ -273,10 +273,17 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         halting::check(&self.inner, group).await
     }
 
+    /// From now on, this node's replica of the group with the id `group_id` [refuses clients](Raft::refuse_clients), and
+    /// takes no messages from other members. It keeps its state, until it is [halted](Self::halt) or the node ends. This
+    /// does not wait for anything, and does nothing if no such replica runs.
+    pub fn close(&self, group: u64, group_id: ClusterId) {
+        halting::close(&self.inner, group, group_id);
+    }
+
     /// [Checks](Self::check) this node's replica of the group with the id `group_id`, and then stops it **for good**, also
     /// over restarts. It is listed as failed from then on. [`refound`](Self::refound) or [`discard`](Self::discard) it.
-    /// This is the first step in the recovery of a group, and may be repeated. From the first call on, the replica takes
-    /// no messages from other members, also if it goes on running.
+    /// This is the first step in the recovery of a group, and may be repeated. From the first call on, the replica is
+    /// [closed](Self::close), also if it goes on running.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no such replica runs or is halted. [`GroupError::Timeout`] if it goes on running,

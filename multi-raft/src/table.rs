@@ -100,13 +100,16 @@ pub(crate) struct GroupTable<C: RaftTypeConfig> {
     revision: u64,
     /// The groups that a call is about to create. It still asks the other nodes whether they have one.
     pub(crate) founding: BTreeSet<u64>,
+    /// The groups, with their ids, that are about to be halted. Their replicas serve nobody, also if they start again.
+    pub(crate) closed: BTreeSet<(u64, ClusterId)>,
     /// The requests to leave that are still repeated.
     pub(crate) left: Vec<LeftReplica<C>>,
 }
 
 impl<C: RaftTypeConfig> GroupTable<C> {
     pub(crate) fn new() -> Self {
-        Self { lives: LiteMap::new(), revision: 0, founding: BTreeSet::new(), left: Vec::new() }
+        let (founding, closed) = Default::default();
+        Self { lives: LiteMap::new(), revision: 0, founding, closed, left: Vec::new() }
     }
 
     /// Only `Replicas::advance` calls this.

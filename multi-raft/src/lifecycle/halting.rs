@@ -68,6 +68,17 @@ pub(crate) async fn check<C: RaftTypeConfig>(
     }
 }
 
+/// See [`MultiRaft::close`](crate::MultiRaft::close).
+pub(crate) fn close<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64, group_id: ClusterId) {
+    // With the lock, no replica of another id takes the mailbox meanwhile.
+    let mut groups = replicas.lock();
+    if let Some(running) = groups.running(group).filter(|it| it.identity.group_id() == Some(group_id)) {
+        running.raft.refuse_clients();
+        replicas.parts.mailboxes.close(group);
+        groups.closed.insert((group, group_id));
+    }
+}
+
 /// See [`MultiRaft::halt`](crate::MultiRaft::halt).
 pub(crate) async fn halt<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
@@ -81,7 +92,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
             owned.running(group).filter(|running| running.identity.group_id() == Some(group_id))
         {
             // The check may take long, and the old group must not go on meanwhile.
-            owned.parts.mailboxes.close(group);
+            close(&owned, group, group_id);
             // A replica that has failed has nothing in memory any more.
             if running.raft.metrics().borrow().fatal.is_none() {
                 let check = check_running(&owned, &running).await?;
@@ -109,6 +120,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                 return Err(GroupError::failed(group, error));
             }
             owned.advance(group, |_| Some(Life::halted(&halted)));
+            owned.lock().closed.remove(&(group, group_id));
             tracing::warn!(
                 group,
                 "the replica has stopped for the recovery of its group, and keeps its files"

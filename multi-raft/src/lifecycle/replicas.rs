@@ -225,6 +225,9 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let started = Raft::try_start_group(core_parts, &parts.budget, &self.sleepers).await;
         *lacks_snapshot = matches!(started, Err(StartError::NoSnapshotYet { .. }));
         let raft = started.map_err(|error| GroupError::failed(group, error))?;
+        if identity.group_id().is_some_and(|id| self.lock().closed.contains(&(group, id))) {
+            raft.refuse_clients();
+        }
         finish_start(parts, group, raft, log, identity, start, &self.arrived).await
     }
 

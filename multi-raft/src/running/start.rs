@@ -105,7 +105,9 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
         admission = admission.verify_by(network_of(group, &**network)?, *show);
     }
     // Before it asks anyone: the leader calls back.
-    parts.mailboxes.open(group, Arc::new(raft.clone()));
+    if !raft.refuses_clients() {
+        parts.mailboxes.open(group, Arc::new(raft.clone()));
+    }
 
     let asked = Arc::<JoinAttempts>::default();
     let arrival = match stage {

@@ -38,6 +38,7 @@ pub(crate) struct AnySnapshot {
 pub(crate) trait AnyRaft: Any + Send + Sync {
     fn replica(&self) -> Replica<u64>;
     fn is_initialized(&self) -> bool;
+    fn refuses_clients(&self) -> bool;
     fn requires_token(&self) -> bool;
     fn require_token_with_first_raise(&self, agreed: Box<dyn Fn() -> Option<ClusterVersion> + Send + Sync>);
     fn write_times(&self) -> WriteTimes;
@@ -110,6 +111,10 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
 impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
     fn replica(&self) -> Replica<u64> {
         Raft::replica(self)
+    }
+
+    fn refuses_clients(&self) -> bool {
+        Raft::refuses_clients(self)
     }
 
     fn is_initialized(&self) -> bool {

@@ -45,6 +45,12 @@ impl Replica {
         if let Standing::Excluded(reason) = &*self.standing.borrow() {
             return Some(reason.clone());
         }
+        if let Some(group) = self.group().filter(|_| self.raft.refuses_clients()) {
+            return Some(format!(
+                "a recovery replaces the group {group}, so node {} stops its replica",
+                metrics.id
+            ));
+        }
         if let Some(group) = self.group().filter(|_| metrics.removed) {
             return Some(format!(
                 "node {} was removed from the group {group}; it may join again",

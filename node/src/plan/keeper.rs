@@ -115,6 +115,15 @@ impl Keeper<'_> {
         let Some(me) = self.me(&view) else { return Ok(true) };
         let mut edits =
             Vec::from_iter(self.own_row(&view, me, &locals).map(|row| view.set_node(me.id, &row)));
+        recovery::close_replaced(
+            groups,
+            &view,
+            me,
+            locals.iter().filter_map(|(group, local)| match local {
+                Local::Runs(held, _) => Some((*group, held)),
+                _ => None,
+            }),
+        );
         let (mut claimed, mut actions) = (Vec::new(), Vec::new());
         for (group, row, step) in self.due(&view, me, &locals).0 {
             self.last_group = group;

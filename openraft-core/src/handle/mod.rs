@@ -9,7 +9,7 @@ pub(crate) mod trigger;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -91,6 +91,8 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
         OnceLock<Box<dyn Fn() -> Option<openraft_engine::ClusterVersion> + Send + Sync>>,
     /// Names the nodes that should not lead.
     pub(crate) avoided: Avoided<C::NodeId>,
+    /// See [`Raft::refuse_clients`].
+    pub(crate) refuses_clients: AtomicBool,
     /// Whether the state machine keeps client sessions.
     pub(crate) keeps_sessions: bool,
     pub(crate) keeps_plan: bool,
@@ -345,6 +347,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         within: Duration,
         caller: WriteCaller<C>,
     ) -> Result<(), WriteError<C>> {
+        if self.refuses_clients() {
+            return Err(WriteError::NotLeader(self.forward_to(None)));
+        }
         let limit = self.shared.config.max_proposal_bytes;
         if weight > limit.saturating_add(ENTRY_OVERHEAD_BYTES) {
             return Err(WriteError::TooLarge { size: weight - ENTRY_OVERHEAD_BYTES, limit });
@@ -369,6 +374,9 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn ensure_linearizable(&self, policy: ReadPolicy) -> Result<LogIdOf<C>, ReadIndexError<C>> {
+        if self.refuses_clients() {
+            return Err(ReadIndexError::NotLeader(self.forward_to(None)));
+        }
         let (tx, rx) = oneshot::channel();
         let deadline = self.shared.env.now() + Duration::from_millis(self.shared.config.read_timeout_ms);
         self.send(RaftMsg::EnsureLinearizable { policy, deadline, tx })?;
@@ -423,6 +431,17 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// nothing and returns `false`.
     pub fn avoid_as_leaders(&self, nodes: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>) -> bool {
         self.shared.avoided.set(nodes).is_ok()
+    }
+
+    /// From now on, every handle of this node refuses writes and linearizable reads, as if it knew no leader. Calls that
+    /// are under way go on. This is for a node that must serve no more, and has to save its state before it stops.
+    pub fn refuse_clients(&self) {
+        self.shared.refuses_clients.store(true, Ordering::Release);
+    }
+
+    /// Whether [`refuse_clients`](Self::refuse_clients) was called.
+    pub fn refuses_clients(&self) -> bool {
+        self.shared.refuses_clients.load(Ordering::Acquire)
     }
 
     /// Returns the current durable snapshot of the state machine, if there is one. It can be read to its end

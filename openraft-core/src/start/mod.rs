@@ -247,6 +247,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             requires_token,
             token_comes_with: OnceLock::new(),
             avoided,
+            refuses_clients: AtomicBool::new(false),
             keeps_sessions,
             keeps_plan,
             peer_messages: Gate::new(config.max_peer_messages),

@@ -151,7 +151,9 @@ impl<'a> Place<'a> {
         let replica = Replica::of_group(&node.host, group);
         replica.iter().try_for_each(|replica| group_id::check_not_replaced(replica, headers))?;
         let replica = match replica {
-            Some(replica) if takes_part(&replica) => return Ok(Self::Here(node, Arc::new(replica))),
+            Some(replica) if takes_part(&replica) && !replica.raft.refuses_clients() => {
+                return Ok(Self::Here(node, Arc::new(replica)));
+            }
             other => other,
         };
         let forwarded = Forwarded { node, group, uri, headers };

@@ -16,8 +16,25 @@ pub(super) mod steps;
 use openraft_engine::StoreId;
 
 use self::steps::RecoveryStep;
+use super::steps::{Held, Me, Step};
+use super::view::View;
 use crate::erased::groups::AnyGroups;
 use crate::host::replica::Replica;
+
+/// Closes all of the `running` replicas that must halt. Only some of them halt in one round, and each is read first.
+pub(super) fn close_replaced<'a>(
+    groups: &dyn AnyGroups,
+    view: &View,
+    me: Me,
+    running: impl Iterator<Item = (u64, &'a Held)>,
+) {
+    for (group, held) in running {
+        let step = view.group(group).and_then(|row| steps::of_running(view, &row, me, held));
+        if let Some(Step::Recover(RecoveryStep::Halt(group_id))) = step {
+            groups.close(group, group_id);
+        }
+    }
+}
 
 /// Carries out a step that changes this node's replica of `group`.
 pub(super) async fn take(

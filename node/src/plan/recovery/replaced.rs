@@ -119,7 +119,10 @@ async fn ask(node: &Replica, heard: &Heard, address: &str) {
     let Some(groups) = node.host.groups() else { return };
     let runs =
         |(group, id): &(u64, ClusterId)| groups.replica(*group).is_some_and(|it| it.named_group == Some(*id));
-    heard.add(replaced.into_iter().filter(runs).collect());
+    let replaced: Replaced = replaced.into_iter().filter(runs).collect();
+    // The keeper reads each replica before it stops it, and that takes long.
+    replaced.iter().for_each(|(group, id)| groups.close(*group, *id));
+    heard.add(replaced);
 }
 
 /// What is not halted now is heard of again, after the keeper has had time for its other work.

@@ -1,7 +1,9 @@
 //! The recovery of groups that have lost their majority, while the rest of the cluster serves.
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Consistency, GroupPlan, GroupRecovery, LostGroup, LostState, Node, Removal, Verdict};
+use openraft_node::{
+    Consistency, GroupPlan, GroupRecovery, LostGroup, LostState, Node, ReadPolicy, Removal, Verdict,
+};
 use openraft_node_simulation::{Ledger, Write};
 
 use crate::plans::{check, fill, health, settled, start, until};
@@ -521,4 +523,38 @@ async fn an_order_is_not_noted_if_less_is_left_than_its_look_has_shown() {
     sleep(10 * SECOND).await;
     assert_ne!(role(&cluster, behind, 1).as_deref(), Some("failed"));
     assert_eq!(look(&cluster, other, 1).await.state, LostState::Recoverable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_replica_confirms_nothing_while_it_is_read_before_its_stop() {
+    let (cluster, [lost, other, ..]) = one_group(1, false).await;
+    cluster.crash(lost);
+    remove(&cluster, other, lost, true).await;
+    order(&cluster, other, 1, true, true).await;
+    until_recovered(&cluster, other, 1).await;
+    cluster.partition(&[lost]);
+    cluster.restart(lost).await.unwrap();
+    sleep(5 * SECOND).await;
+    let group = cluster.look(lost, |node| node.group(1).unwrap()).unwrap();
+    let confirmed = async |name| {
+        let group = group.clone();
+        let calls = async move |_| {
+            [
+                group.write(Write::named(name)).await.is_ok(),
+                group.raft().client_write(Write::named(name + 1)).await.is_ok(),
+                group.read(0, Consistency::Linearizable).await.is_ok(),
+                group.raft().ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok(),
+            ]
+        };
+        cluster.on(lost, calls).await.unwrap()
+    };
+    assert_eq!(confirmed(2).await, [true; 4], "nobody has told it");
+    cluster.machine(lost).disk().slow_down_reads(60 * SECOND);
+    cluster.heal();
+    sleep(15 * SECOND).await;
+    assert_eq!(confirmed(4).await, [false; 4]);
+    assert_eq!(role(&cluster, lost, 1).as_deref(), Some("leader"), "it is still being read");
+    cluster.machine(lost).disk().heal();
+    sleep(70 * SECOND).await;
+    assert_eq!(role(&cluster, lost, 1).as_deref(), Some("failed"));
 }
