@@ -46,6 +46,15 @@ pub(crate) struct RecoverGroupsOptions {
     /// With --accept-loss: let a group of which nothing is left begin empty.
     #[arg(long, requires = "accept_loss")]
     empty: bool,
+    /// You have made sure that the machines of removed members are off. Needed if the cluster no longer knows the address of one.
+    #[arg(long)]
+    lost_nodes_are_off: bool,
+}
+
+/// The cluster, and what every request tells it.
+struct Asked {
+    client: Client,
+    lost_nodes_are_off: bool,
 }
 
 pub(crate) fn command() -> clap::Command {
@@ -55,9 +64,9 @@ pub(crate) fn command() -> clap::Command {
 }
 
 pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), Failure> {
-    let RecoverGroupsOptions { cluster, output, groups, accept_loss, empty } = options;
-    let client = cluster.client()?;
-    let found = look(&client, &groups).await?;
+    let RecoverGroupsOptions { cluster, output, groups, accept_loss, empty, lost_nodes_are_off } = options;
+    let cluster = Asked { client: cluster.client()?, lost_nodes_are_off };
+    let found = look(&cluster, &groups).await?;
     for group in &found {
         output.show(group, fitted(describe(group)))?;
     }
@@ -86,10 +95,10 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     let mut under_way = Vec::new();
     for (groups, empty) in [(others, empty), (recoverable, false)] {
         for shown in groups.chunks(IN_A_REQUEST) {
-            under_way.extend(order(&client, shown, empty).await?);
+            under_way.extend(order(&cluster, shown, empty).await?);
         }
     }
-    left.extend(follow(&client, under_way).await?);
+    left.extend(follow(&cluster, under_way).await?);
     let done = lost.len() - left.len();
     match left.first() {
         None => {
@@ -105,7 +114,7 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
 }
 
 /// Waits while groups are being recovered. Returns those that have no majority in the end.
-async fn follow(client: &Client, mut groups: Vec<LostGroup>) -> Result<Vec<LostGroup>, Failure> {
+async fn follow(cluster: &Asked, mut groups: Vec<LostGroup>) -> Result<Vec<LostGroup>, Failure> {
     let (mut left, mut since) = (usize::MAX, Instant::now());
     loop {
         groups.retain(|group| group.state != LostState::HasMajority);
@@ -123,7 +132,7 @@ async fn follow(client: &Client, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
             )));
         }
         sleep(PAUSE).await;
-        let asked = look(client, &numbers(&groups, |_| true)).await;
+        let asked = look(cluster, &numbers(&groups, |_| true)).await;
         groups = asked.map_err(|failure| {
             Failure::OutcomeUnknown(format!(
                 "the recovery has begun, and its progress is not known: {failure}"
@@ -133,34 +142,38 @@ async fn follow(client: &Client, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
 }
 
 /// Without `groups`, this asks for all that have no majority.
-async fn look(client: &Client, groups: &[u64]) -> Result<Vec<LostGroup>, Failure> {
+async fn look(cluster: &Asked, groups: &[u64]) -> Result<Vec<LostGroup>, Failure> {
     let queries = groups.chunks(IN_A_REQUEST).map(|some| format!("?groups={}", list(some)));
     let mut found = Vec::new();
     for query in queries.chain(groups.is_empty().then(String::new)) {
-        found.extend(read(ask(client, Method::GET, &query).await)?);
+        found.extend(read(ask(cluster, Method::GET, &query).await)?);
     }
     Ok(found)
 }
 
 /// Orders the recovery of groups, unless less is left of one than was `shown`.
-async fn order(client: &Client, shown: &[LostGroup], empty: bool) -> Result<Vec<LostGroup>, Failure> {
+async fn order(cluster: &Asked, shown: &[LostGroup], empty: bool) -> Result<Vec<LostGroup>, Failure> {
     let query = format!("?groups={}&accept_loss=true&empty={empty}", list(&numbers(shown, |_| true)));
     let at_least = |lost: &LostGroup| {
         let LogId { leader_id, index } = lost.survivors.values().max()?;
         Some(format!("%5B{}%5D", list(&[lost.group, leader_id.term, leader_id.node_id, *index])))
     };
     let at_least: Vec<String> = shown.iter().filter_map(at_least).collect();
-    read(match ask(client, Method::POST, &format!("{query}&at_least=%5B{}%5D", at_least.join(","))).await {
+    read(match ask(cluster, Method::POST, &format!("{query}&at_least=%5B{}%5D", at_least.join(","))).await {
         // Release 0.3.0 does not know that parameter.
         Err(CallError::Refused(ErrorBody { code: ErrorCode::BadQuery, .. })) => {
-            ask(client, Method::POST, &query).await
+            ask(cluster, Method::POST, &query).await
         }
         answered => answered,
     })
 }
 
-async fn ask(client: &Client, method: Method, query: &str) -> Result<Answered, CallError> {
-    client.call_anyone(&Call::new(method, format!("{RECOVER_GROUPS_PATH}{query}"))).await
+async fn ask(cluster: &Asked, method: Method, query: &str) -> Result<Answered, CallError> {
+    let mut path = format!("{RECOVER_GROUPS_PATH}{query}");
+    if cluster.lost_nodes_are_off {
+        path += if query.is_empty() { "?lost_nodes_are_off=true" } else { "&lost_nodes_are_off=true" };
+    }
+    cluster.client.call_anyone(&Call::new(method, path)).await
 }
 
 fn read(answered: Result<Answered, CallError>) -> Result<Vec<LostGroup>, Failure> {

@@ -91,9 +91,9 @@ impl View {
         row.claims.iter().filter_map(|claim| Some((claim.node, self.claimed(row, claim.node)?))).collect()
     }
 
-    /// The last address of a node, also if the cluster has removed it and a group still names it.
-    pub(super) fn last_address_of(&self, node: u64) -> Option<String> {
-        rows::read(&self.table, (NODE, node)).map(|row: NodeRow| row.address)
+    /// The last row of a node, also if the cluster has removed it and a group still names it.
+    pub(super) fn last_row_of(&self, node: u64) -> Option<NodeRow> {
+        rows::read(&self.table, (NODE, node))
     }
 
     /// Whether the group has the wanted nodes as voters, and no other members.

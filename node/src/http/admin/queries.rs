@@ -87,12 +87,13 @@ struct RecoveryQuery {
     empty: bool,
     /// In JSON: `[[GROUP,TERM,LEADER,INDEX],…]`.
     at_least: Option<String>,
+    lost_nodes_are_off: bool,
 }
 
 /// The order in the query of a request that `changes` something, or only looks.
 pub(super) fn group_recovery(uri: &Uri, changes: bool) -> Result<GroupRecovery, AdminError> {
     let usage = "?groups=7,8 to look; a POST needs ?groups=7,8&accept_loss=true, and may have &empty=true";
-    let RecoveryQuery { groups, accept_loss, empty, at_least } = query(uri, usage)?;
+    let RecoveryQuery { groups, accept_loss, empty, at_least, lost_nodes_are_off } = query(uri, usage)?;
     let at_least = serde_json::from_str::<Vec<[u64; 4]>>(at_least.as_deref().unwrap_or("[]"));
     let groups: Result<BTreeSet<u64>, _> =
         groups.iter().flat_map(|list| list.split(',')).map(str::parse).collect();
@@ -100,7 +101,13 @@ pub(super) fn group_recovery(uri: &Uri, changes: bool) -> Result<GroupRecovery, 
         (Ok(groups), Ok(at_least)) if accept_loss == changes && !(changes && groups.is_empty()) => {
             let entry = |[group, term, node, index]: [u64; 4]| (group, LogId::new(term, node, index));
             let at_least = at_least.into_iter().map(entry).collect();
-            Ok(GroupRecovery { groups, accepts_loss: accept_loss, may_be_empty: empty, at_least })
+            Ok(GroupRecovery {
+                groups,
+                accepts_loss: accept_loss,
+                may_be_empty: empty,
+                at_least,
+                lost_nodes_are_off,
+            })
         }
         _ => Err(AdminError::new(AdminErrorCode::BadQuery, format!("use {usage}"))),
     }

@@ -6,13 +6,14 @@ use openraft_engine::{ClusterId, LogId};
 
 use super::order::{LostGroup, LostState};
 use super::ranking::{self, Candidate};
+use super::removed;
 use super::steps::{Choice, choice};
 use crate::members::census::{Census, FoundGroup};
 use crate::members::holdings::{Checked, HeldReplica, Holdings};
 use crate::members::misfit::Unfit;
 use crate::members::sets::named;
 use crate::observe::role::ReplicaRole;
-use crate::plan::rows::{Claim, GroupRow, Recovering, Stage};
+use crate::plan::rows::{Claim, GroupRow, Recovering, Seat, Stage};
 use crate::plan::view::View;
 
 pub(super) struct Findings<'a> {
@@ -21,6 +22,8 @@ pub(super) struct Findings<'a> {
     pub(super) census: &'a Census,
     /// What answers at the addresses of removed nodes. `None` for a process that does not say what it has.
     pub(super) removed: &'a BTreeMap<u64, Option<Holdings>>,
+    /// The operator's word for those that cannot be asked.
+    pub(super) lost_nodes_are_off: bool,
 }
 
 impl Findings<'_> {
@@ -63,7 +66,6 @@ impl Findings<'_> {
         } else {
             self.what_is_left(group, &mut row, found)
         };
-        let detail = detail + &super::removed::unasked(self.view, self.census, &row, state);
         let survivors = self.survivors(&row, found);
         let named = best(&survivors).map(|(_, last)| last);
         (
@@ -155,10 +157,11 @@ impl Findings<'_> {
     ) -> Option<(LostState, String)> {
         let heir = recovery.heir.map(|heir| heir.claim.node);
         let is_lost = heir.is_some_and(|heir| self.view.claimed(row, heir).is_none());
-        let runs = recovery
-            .heir
-            .filter(|_| is_lost)
-            .and_then(|heir| self.still_runs(heir.claim.node, group, Some(heir.group_id)));
+        let runs = recovery.heir.filter(|_| is_lost).and_then(|heir| {
+            let Claim { node, node_store, .. } = heir.claim;
+            let is_known = removed::is_in_the_plan(self.view, node, Some(node_store));
+            self.still_runs(node, group, Some(heir.group_id)).or_else(|| self.unasked(node, is_known))
+        });
         if let Some(obstacle) = runs {
             return Some((LostState::Refused, obstacle));
         }
@@ -275,7 +278,25 @@ impl Findings<'_> {
                 ));
             }
         }
-        row.seats.iter().find_map(|seat| self.still_runs(seat.node, group, row.id()))
+        let unasked = |seat: &Seat| {
+            let claim = row.claims.iter().find(|claim| (claim.node, claim.store) == (seat.node, seat.store));
+            let is_known = removed::is_in_the_plan(self.view, seat.node, claim.map(|claim| claim.node_store))
+                || replicas(found).any(|(_, held)| removed::is_in_a_membership(held, seat.node, seat.store));
+            self.unasked(seat.node, is_known || !self.view.is_void(row, seat))
+        };
+        let runs = row.seats.iter().find_map(|seat| self.still_runs(seat.node, group, row.id()));
+        runs.or_else(|| row.seats.iter().find_map(unasked))
+    }
+
+    /// The refusal if the address of a lost member is not known, so that nobody has asked whether it runs.
+    fn unasked(&self, node: u64, is_known: bool) -> Option<String> {
+        (!is_known && !self.lost_nodes_are_off).then(|| {
+            format!(
+                "the cluster no longer knows at which address node {node} had its replica, so it cannot ask there. If an earlier \
+                 machine with this id still runs, the group could go on there. Make sure that none does, and repeat this with \
+                 --lost-nodes-are-off (&lost_nodes_are_off=true)"
+            )
+        })
     }
 
     /// The refusal if the cluster has removed `node`, and it may still run a replica of the group with this id.
@@ -283,7 +304,7 @@ impl Findings<'_> {
         let is_it = |held: &HeldReplica| (held.info.group, held.group_id) == (group, id) && held.takes_part();
         let runs = |holdings: &Holdings| holdings.id == node && holdings.groups.iter().any(is_it);
         self.removed.get(&node)?.as_ref().is_none_or(runs).then(|| {
-            let address = super::removed::addresses_of(self.view, self.census, node).join(" or ");
+            let address = removed::addresses_of(self.view, self.census, node).join(" or ");
             format!("the removed node {node} still answers at {address}, so the group could go on there. Switch it off for good")
         })
     }

@@ -9,6 +9,7 @@ use openraft_engine::LogId;
 use serde::{Deserialize, Serialize};
 
 use super::findings::Findings;
+use super::removed;
 use crate::host::replica::Replica;
 use crate::members::census::{CENSUS_WITHIN, Census};
 use crate::members::holdings::{HOLDINGS_PATH, Holdings};
@@ -31,6 +32,9 @@ pub struct GroupRecovery {
     /// For some of the groups, the highest of the [`survivors`](LostGroup::survivors) that a look has shown. If less is
     /// left now, the group is not recovered.
     pub at_least: BTreeMap<u64, LogId<u64>>,
+    /// The operator has made sure that the machines of removed members are off. A group needs this if the cluster no longer
+    /// knows the address of one, and so cannot ask it. One that answers at a known address is an obstacle all the same.
+    pub lost_nodes_are_off: bool,
 }
 
 impl GroupRecovery {
@@ -105,13 +109,18 @@ impl Replica {
                 _ => WriteError::OutcomeUnknown { reason },
             };
             let view = planning.confirmed_view(self).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
-            let (mut census, removed) =
-                futures::join!(self.census(None, CENSUS_WITHIN), self.ask_removed(&view));
+            let (mut census, removed) = self.census_with_removed(&view).await;
             let groups =
                 if order.groups.is_empty() { view.layout.groups().collect() } else { order.groups.clone() };
             let judge = |census: &Census| {
-                Findings { view: &view, cluster, census, removed: &removed }
-                    .judge_all(&groups, order.may_be_empty)
+                Findings {
+                    view: &view,
+                    cluster,
+                    census,
+                    removed: &removed,
+                    lost_nodes_are_off: order.lost_nodes_are_off,
+                }
+                .judge_all(&groups, order.may_be_empty)
             };
             let mut judged = judge(&census);
             let is_open = |it: &&LostGroup| !matches!(it.state, LostState::HasMajority | LostState::UnderWay);
@@ -142,9 +151,16 @@ impl Replica {
         Err(WriteError::OutcomeUnknown { reason: "the groups in the plan change all the time".to_owned() })
     }
 
-    /// Asks the removed nodes that are still members of groups.
-    async fn ask_removed(&self, view: &View) -> BTreeMap<u64, Option<Holdings>> {
-        let removed = super::removed::addresses(self, view).await;
+    /// Asks the members, and the removed nodes that are still members of groups.
+    async fn census_with_removed(&self, view: &View) -> (Census, BTreeMap<u64, Option<Holdings>>) {
+        let planned = removed::addresses(view, &Census::default());
+        let (census, mut answers) =
+            futures::join!(self.census(None, CENSUS_WITHIN), self.ask_removed(planned.clone()));
+        answers.extend(self.ask_removed(&removed::addresses(view, &census) - &planned).await);
+        (census, removed::merged(answers))
+    }
+
+    async fn ask_removed(&self, removed: BTreeSet<(u64, String)>) -> Vec<Option<(u64, Option<Holdings>)>> {
         let ask = async |(node, address): (u64, String)| match self
             .host
             .forwarder
@@ -157,6 +173,6 @@ impl Replica {
             Found::Nobody | Found::Other => None,
         };
         let asked: Vec<_> = removed.into_iter().map(|node| ask(node).boxed()).collect();
-        super::removed::merged(join_all(asked).await)
+        join_all(asked).await
     }
 }

@@ -1,40 +1,50 @@
-//! Where removed nodes are that groups still have as members. A recovery is refused while one of them answers.
+//! Where removed nodes are that groups still have as members. A recovery is refused while one of them answers, or cannot
+//! be asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::order::LostState;
-use crate::host::replica::Replica;
-use crate::members::census::{CENSUS_WITHIN, Census};
-use crate::members::holdings::Holdings;
-use crate::members::sets::named;
+use openraft_engine::StoreId;
+
+use crate::members::census::Census;
+use crate::members::holdings::{HeldReplica, Holdings};
 use crate::plan::rows::GroupRow;
 use crate::plan::view::View;
 
 /// Where the removed `node` may be. If another node has joined under its id, the plan has the address of that
 /// one, and only the replicas in `census` know earlier ones.
 pub(super) fn addresses_of(view: &View, census: &Census, node: u64) -> Vec<String> {
-    let replicas = census.answers.values().flat_map(|holdings| &holdings.groups);
-    let known = replicas.filter_map(|held| held.elsewhere.get(&node)).cloned();
-    let last = view.last_address_of(node).filter(|_| view.store_of(node).is_none());
-    known.chain(last).collect::<BTreeSet<_>>().into_iter().collect()
+    let known = replicas(census).filter_map(|held| held.elsewhere.get(&node)).cloned();
+    let last = view.last_row_of(node).filter(|row| Some(row.store) != view.store_of(node));
+    known.chain(last.map(|row| row.address)).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-fn void_seats(view: &View, row: &GroupRow) -> Vec<u64> {
-    row.seats.iter().filter(|seat| view.is_void(row, seat)).map(|seat| seat.node).collect()
+fn replicas(census: &Census) -> impl Iterator<Item = &HeldReplica> {
+    census.answers.values().flat_map(|holdings| &holdings.groups)
 }
 
 /// All such nodes, with each of their addresses.
-pub(super) async fn addresses(asker: &Replica, view: &View) -> Vec<(u64, String)> {
-    let removed: BTreeSet<u64> = view.groups().flat_map(|(_, row)| void_seats(view, &row)).collect();
-    let census = match removed.iter().any(|node| view.store_of(*node).is_some()) {
-        true => asker.census(None, CENSUS_WITHIN).await,
-        false => Census::default(),
+pub(super) fn addresses(view: &View, census: &Census) -> BTreeSet<(u64, String)> {
+    let void = |row: GroupRow| {
+        Vec::from_iter(row.seats.iter().filter(|seat| view.is_void(&row, seat)).map(|seat| seat.node))
     };
-    let mut all = Vec::new();
-    for node in removed {
-        all.extend(addresses_of(view, &census, node).into_iter().map(|address| (node, address)));
-    }
-    all
+    let removed: BTreeSet<u64> = view.groups().flat_map(|(_, row)| void(row)).collect();
+    let with_addresses =
+        |node| addresses_of(view, census, node).into_iter().map(move |address| (node, address));
+    removed.into_iter().flat_map(with_addresses).collect()
+}
+
+/// Whether the plan has the address of the machine that had `node_store` in the group 0. If that store is not known, the
+/// address counts unless the cluster has the id again.
+pub(super) fn is_in_the_plan(view: &View, node: u64, node_store: Option<StoreId>) -> bool {
+    view.last_row_of(node).is_some_and(|row| {
+        node_store.map_or(Some(row.store) != view.store_of(node), |store| store == row.store)
+    })
+}
+
+/// Whether a replica knows the address of the member with this `store`. Either it has told that, or a member of the cluster
+/// has it now. Release 0.3.0 tells neither addresses nor the entry of its membership.
+pub(super) fn is_in_a_membership(held: &HeldReplica, node: u64, store: StoreId) -> bool {
+    held.membership.is_some() && held.stores.get(&node) == Some(&store)
 }
 
 /// Puts together what answers at the addresses of each node. `None` stands for a process that does not say what
@@ -52,18 +62,4 @@ pub(super) fn merged(answers: Vec<Option<(u64, Option<Holdings>)>>) -> BTreeMap<
         }
     }
     merged
-}
-
-/// A further sentence for a group that may be recovered, if one of its removed members could not be asked.
-pub(super) fn unasked(view: &View, census: &Census, row: &GroupRow, state: LostState) -> String {
-    let mut nodes: BTreeSet<u64> = void_seats(view, row).into_iter().collect();
-    nodes.retain(|node| view.store_of(*node).is_some() && addresses_of(view, census, *node).is_empty());
-    if nodes.is_empty() || !matches!(state, LostState::Recoverable | LostState::NothingLeft) {
-        return String::new();
-    }
-    format!(
-        ". The cluster has {} with another store now, and knows no other address: make sure that no earlier machine \
-         still runs, or the group goes on there too",
-        named("node", &nodes)
-    )
 }

@@ -119,7 +119,9 @@ fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option
 
 async fn order(scene: &Scene, order: &GroupRecovery) -> Vec<LostGroup> {
     let attempt = || {
-        let order = order.clone();
+        let mut order = order.clone();
+        // A node that was replaced before may still be a member of a group.
+        order.lost_nodes_are_off = true;
         ask(&scene.cluster, scene.any_present(0), async move |node| {
             node.raft_node().recover_groups(order).await
         })

@@ -558,3 +558,39 @@ async fn a_replaced_replica_confirms_nothing_while_it_is_read_before_its_stop() 
     sleep(70 * SECOND).await;
     assert_eq!(role(&cluster, lost, 1).as_deref(), Some("failed"));
 }
+
+/// Starts another machine under the id of a removed one.
+async fn join_anew(cluster: &Cluster, id: u64) {
+    cluster.machine(id).disk().remove(Cluster::DIRECTORY.as_ref());
+    cluster.join(id).await.unwrap();
+    sleep(10 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_member_whose_address_nobody_knows_any_more_needs_the_word_of_the_operator() {
+    let (cluster, [lost, other, ..]) = one_group(1, false).await;
+    cluster.crash(lost);
+    remove(&cluster, other, lost, true).await;
+    join_anew(&cluster, lost).await;
+    let refused = order(&cluster, other, 1, true, true).await;
+    assert!(
+        refused.state == LostState::Refused && refused.detail.contains("--lost-nodes-are-off"),
+        "{refused:?}"
+    );
+    let mut order = GroupRecovery::of([1]);
+    (order.accepts_loss, order.may_be_empty, order.lost_nodes_are_off) = (true, true, true);
+    cluster.on(other, async |node| node.raft_node().recover_groups(order).await).await.unwrap().unwrap();
+    until_recovered(&cluster, other, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_knows_that_the_successor_of_a_lost_member_has_its_address() {
+    let (cluster, [_, lost, gone, other, _]) = one_group(3, false).await;
+    lose(&cluster, other, [lost, gone]).await;
+    join_anew(&cluster, lost).await;
+    let found = look(&cluster, other, 1).await;
+    assert!(found.state == LostState::Recoverable && !found.detail.contains("machine"), "{found:?}");
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    check(&cluster.client_of([other]), [1]).await;
+}
