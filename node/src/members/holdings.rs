@@ -72,10 +72,14 @@ pub(crate) struct HeldReplica {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Checked {
-    /// It was not asked, runs release 0.3.0 or an earlier one, or cannot open the replica.
+    /// It was not asked, or the replica neither runs nor is halted.
     #[default]
     Unknown,
+    /// It runs release 0.3.0 or an earlier one, which does not read a replica.
+    EarlierRelease,
     NotYet,
+    /// The read has failed, and the store does not call that damage.
+    Failed(String),
     Read(Readable),
 }
 
@@ -94,6 +98,10 @@ impl HeldReplica {
     pub(crate) fn note(&mut self, checked: Checked) {
         self.checked = match checked {
             Checked::Read(read) if Some(read.store_id) != self.store_id => Checked::NotYet,
+            // The answer was lost on its way: an earlier release does not tell this entry.
+            Checked::EarlierRelease if self.membership.is_some() => Checked::NotYet,
+            // It ran when it was counted.
+            Checked::Unknown if self.store_id.is_some() => Checked::NotYet,
             checked => checked,
         };
         if let Checked::Read(read) = &self.checked {

@@ -9,6 +9,7 @@ use openraft_adapters::{PlanEdit, PlanTable, codec};
 use openraft_client::SlotMap;
 use openraft_engine::{BasicNode, ClusterId, LogId, Membership, StoreId, StoredMembership, Timestamp};
 
+use super::recovery::findings::Findings;
 use super::recovery::steps::{self as recovering, Halted, RecoveryStep};
 use super::retirement::Retirement;
 use super::rows::{
@@ -18,6 +19,9 @@ use super::silence::{Presence, Presences, Silences};
 use super::steps::{self, Held, Me, Step};
 use super::view::View;
 use super::{placing, voters};
+use crate::members::census::tests::cluster;
+use crate::members::holdings::{Checked, Readable};
+use crate::{LostGroup, LostState};
 
 const CLUSTER: ClusterId = ClusterId(1);
 const GROUP_ID: ClusterId = ClusterId(7);
@@ -519,4 +523,39 @@ fn a_survivor_whose_state_on_disk_was_lost_does_not_count_again_after_a_restart(
     };
     assert_eq!(step(true), None);
     assert_eq!(recorded(step(false)).recovery.unwrap().report_of(store(101)), Some(whole));
+}
+
+/// What a look finds of a group on the nodes 1 to 3, when only node 1 is left and has `checked` its replica.
+fn found_with(checked: Checked) -> LostGroup {
+    let mut bench = Bench::new(1, 3, 0);
+    bench.set(1, &on(&[1, 2, 3]));
+    bench.set_nodes([1], 0);
+    let census = cluster(1, &[1]).with(1, &[1, 2, 3]).changed(1, |node| {
+        let held = &mut node.groups[0];
+        (held.group_id, held.store_id, held.last_log) =
+            (Some(GROUP_ID), Some(store(101)), Some(LogId::new(2, 1, 9)));
+        held.stores = (1..=3).map(|id| (id, store(100 + id))).collect();
+        held.note(checked);
+    });
+    let (view, removed) = (&bench.view, &BTreeMap::new());
+    let findings = Findings { view, cluster: CLUSTER, census: &census, removed, lost_nodes_are_off: false };
+    let (found, order) = findings.judge_all(&btreeset! { 1 }, false).remove(0);
+    assert_eq!(order.is_some(), found.state == LostState::Recoverable);
+    found
+}
+
+#[test]
+fn no_recovery_is_ordered_while_a_survivor_has_not_read_its_replica() {
+    let last = Some(LogId::new(2, 1, 9));
+    let read = Readable { store_id: store(101), last, damage: None, is_member: true, is_unsaved: false };
+    assert_eq!(found_with(Checked::Read(read)).state, LostState::Recoverable);
+    for (checked, advice) in [
+        (Checked::Failed("too many open files".to_owned()), "(too many open files)"),
+        (Checked::EarlierRelease, "Upgrade it"),
+        (Checked::NotYet, "in a moment"),
+        (Checked::Unknown, "in a moment"),
+    ] {
+        let found = found_with(checked);
+        assert!(found.state == LostState::Refused && found.detail.contains(advice), "{found:?}");
+    }
 }

@@ -71,7 +71,7 @@ impl Replica {
             env.spawn("check-replicas", async move {
                 let check = |group| {
                     let read = replicas.check(group);
-                    async move { (group, checked(group, read.await)) }.boxed()
+                    async move { (group, checked(read.await)) }.boxed()
                 };
                 let reads = stream::iter(new.into_iter().map(check).collect::<Vec<_>>());
                 let mut reads = reads.buffer_unordered(AT_ONCE).take_until(closing.boxed());
@@ -144,11 +144,13 @@ impl Replica {
                 false => match self.host.forwarder.ask(address, &path).await {
                     Found::Node(answer) => *answer,
                     // An earlier release ignores the query.
-                    Found::Other => BTreeMap::new(),
+                    Found::Other => open.iter().map(|group| (*group, Checked::EarlierRelease)).collect(),
                     _ => open.iter().map(|group| (*group, Checked::NotYet)).collect(),
                 },
             };
-            results.extend(open.iter().map(|group| (*group, answer.remove(group).unwrap_or_default())));
+            // The replica has gone since the census.
+            results
+                .extend(open.iter().map(|group| (*group, answer.remove(group).unwrap_or(Checked::NotYet))));
             open.retain(|group| results[group] == Checked::NotYet);
             if open.is_empty() || env.now() >= end {
                 return results;
@@ -158,16 +160,15 @@ impl Replica {
     }
 }
 
-fn checked(group: u64, read: Result<ReplicaCheck<LogId<u64>>, GroupError>) -> Checked {
+fn checked(read: Result<ReplicaCheck<LogId<u64>>, GroupError>) -> Checked {
     match read {
         Ok(ReplicaCheck { store_id, last_log_id, damage, is_member, is_unsaved, .. }) => {
             Checked::Read(Readable { store_id, last: last_log_id, damage, is_member, is_unsaved })
         }
-        Err(GroupError::Busy { .. }) => Checked::NotYet,
-        Err(error) => {
-            tracing::debug!(group, %error, "a replica could not be checked");
-            Checked::Unknown
-        }
+        Err(GroupError::Busy { .. } | GroupError::Stopped) => Checked::NotYet,
+        Err(GroupError::NoReplica { .. }) => Checked::Unknown,
+        Err(GroupError::Failed { reason, .. }) => Checked::Failed(reason),
+        Err(error) => Checked::Failed(error.to_string()),
     }
 }
 

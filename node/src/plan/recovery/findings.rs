@@ -16,19 +16,19 @@ use crate::observe::role::ReplicaRole;
 use crate::plan::rows::{Claim, GroupRow, Recovering, Seat, Stage};
 use crate::plan::view::View;
 
-pub(super) struct Findings<'a> {
-    pub(super) view: &'a View,
-    pub(super) cluster: ClusterId,
-    pub(super) census: &'a Census,
+pub(in crate::plan) struct Findings<'a> {
+    pub(in crate::plan) view: &'a View,
+    pub(in crate::plan) cluster: ClusterId,
+    pub(in crate::plan) census: &'a Census,
     /// What answers at the addresses of removed nodes. `None` for a process that does not say what it has.
-    pub(super) removed: &'a BTreeMap<u64, Option<Holdings>>,
+    pub(in crate::plan) removed: &'a BTreeMap<u64, Option<Holdings>>,
     /// The operator's word for those that cannot be asked.
-    pub(super) lost_nodes_are_off: bool,
+    pub(in crate::plan) lost_nodes_are_off: bool,
 }
 
 impl Findings<'_> {
     /// See [`judge`](Self::judge).
-    pub(super) fn judge_all(
+    pub(in crate::plan) fn judge_all(
         &self,
         groups: &BTreeSet<u64>,
         may_be_empty: bool,
@@ -165,6 +165,10 @@ impl Findings<'_> {
         if let Some(obstacle) = runs {
             return Some((LostState::Refused, obstacle));
         }
+        let unless_unready = |detail| match replicas(found).find_map(|(node, held)| not_ready(node, held)) {
+            Some(reason) => Some((LostState::Refused, reason)),
+            None => Some((LostState::Recoverable, detail)),
+        };
         let detail = match (heir, choice(self.view, row, recovery)) {
             (Some(heir), _) if !is_lost => format!(
                 "node {heir} founds it again. If `raftctl groups` shows that its replica fails, make room on its disk and \
@@ -183,13 +187,13 @@ impl Findings<'_> {
                     named.index,
                     damage(found)
                 );
-                return Some((LostState::Recoverable, detail));
+                return unless_unready(detail);
             }
             (Some(heir), Choice::Best(node) | Choice::Less { node, .. }) => {
                 let detail = format!(
                     "node {heir} is lost in its recovery, with what only it had. Node {node} has most of the rest"
                 );
-                return Some((LostState::Recoverable, detail));
+                return unless_unready(detail);
             }
             (None, Choice::Nothing) if recovery.may_be_empty => "it begins empty".to_owned(),
             (_, Choice::Nothing) => return None,
@@ -353,6 +357,7 @@ fn replicas<'a>(found: &[FoundGroup<'a>]) -> impl Iterator<Item = (u64, &'a Held
 
 /// Why it is not known yet how much of a replica can be kept.
 fn not_ready(node: u64, held: &HeldReplica) -> Option<String> {
+    let group = held.info.group;
     match &held.checked {
         _ if held.role() == ReplicaRole::Changing => {
             Some(format!("node {node} is starting or stopping its replica. Repeat this in a moment"))
@@ -364,7 +369,16 @@ fn not_ready(node: u64, held: &HeldReplica) -> Option<String> {
             "the log of node {node} is damaged, and it could not write a snapshot of its state yet. Do not restart it: make \
              room on its disk, and repeat this"
         )),
-        Checked::Read(_) | Checked::Unknown => None,
+        Checked::Failed(reason) => Some(format!(
+            "node {node} cannot read its replica ({reason}). Mend its disk and repeat this, or leave the replica out with \
+             `raftctl discard {group} --node {node} --force`"
+        )),
+        // It would go on with less than was named, and stop a replica whose memory has the only whole copy.
+        Checked::EarlierRelease if held.has_data() => Some(format!(
+            "node {node} runs release 0.3.0 or an earlier one, which does not keep to what this command names. Upgrade it, and \
+             repeat this. If its log may be damaged, take a `backup --stale` of it before you stop it"
+        )),
+        Checked::Read(_) | Checked::EarlierRelease | Checked::Unknown => None,
     }
 }
 

@@ -6,7 +6,7 @@
 //! longer get the plan what to halt.
 
 pub(crate) mod checks;
-mod findings;
+pub(super) mod findings;
 pub(crate) mod order;
 pub(crate) mod ranking;
 mod removed;
