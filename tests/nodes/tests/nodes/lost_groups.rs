@@ -7,6 +7,7 @@ use openraft_node::{
 use openraft_node_simulation::{Ledger, Write};
 
 use crate::plans::{check, fill, health, settled, start, until};
+use crate::tools::journal;
 use crate::{Cluster, SECOND};
 
 pub(crate) async fn order(
@@ -392,6 +393,32 @@ fn damage_an_entry(cluster: &Cluster, id: u64, tenths: usize) {
     disk.flip_bit(path, block, 9_999);
 }
 
+async fn take_snapshot(cluster: &Cluster, id: u64) {
+    let take = async |node: Node<Ledger>| node.group(1).unwrap().raft().trigger().snapshot().await;
+    assert_eq!(cluster.on(id, take).await, Ok(Ok(true)));
+    sleep(SECOND).await;
+}
+
+/// From now on, the log does not make up for the state.
+async fn purge(cluster: &Cluster, id: u64) {
+    take_snapshot(cluster, id).await;
+    let purge = async |node: Node<Ledger>| node.group(1).unwrap().raft().trigger().purge().await;
+    assert_eq!(cluster.on(id, purge).await, Ok(Ok(true)));
+    sleep(SECOND).await;
+}
+
+/// Makes the state on disk unreadable, or changes a bit in the snapshot of a state in memory.
+fn damage_the_state(cluster: &Cluster, id: u64, is_on_disk: bool) {
+    let disk = cluster.machine(id).disk().clone();
+    disk.write_back();
+    if is_on_disk {
+        let journal = journal(cluster, id, 1);
+        return disk.used_blocks(&journal).into_iter().for_each(|block| disk.spoil_block(&journal, block));
+    }
+    let (path, bytes) = disk.files(&crate::file("snapshots")).pop().unwrap();
+    disk.flip_bit(&path, bytes / 2 / 4_096, bytes / 2 % 4_096 * 8);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_survivor_saves_what_only_its_state_has_before_it_stops() {
     for (is_on_disk, is_after_the_look) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -473,11 +500,8 @@ async fn two_survivors_fill_the_damage_of_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_survivor_whose_state_on_disk_is_damaged_is_neither_stopped_nor_taken_for_nothing() {
     let (cluster, [survivor, .., other]) = long_log(3, true).await;
-    let (machine, journal) = (cluster.machine(survivor), crate::file("app-states/1/1/journal"));
-    machine.disk().write_back();
-    for block in machine.disk().used_blocks(&journal) {
-        machine.disk().spoil_block(&journal, block);
-    }
+    purge(&cluster, survivor).await;
+    damage_the_state(&cluster, survivor, true);
     let found = order(&cluster, other, 1, true, true).await;
     assert!(found.state == LostState::Refused && found.detail.contains("is damaged"), "{found:?}");
     sleep(10 * SECOND).await;
