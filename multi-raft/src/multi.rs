@@ -262,7 +262,9 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     /// Reads the log, the snapshot and the state on disk of this node's replica, and says how much of it a recovery can
     /// keep. The replica may run or be halted. One that runs repairs the damage that this finds, as after any read: from
-    /// other members, or with a snapshot of its state. This waits up to ten seconds for that.
+    /// other members, or with a snapshot of its state. This waits up to ten seconds for that. If its snapshot or its state
+    /// on disk is of no use, and its log is whole from the first entry on, it makes its state again from that log. It is
+    /// started again for this, also if it has waited for a snapshot.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no replica runs or is halted. For the others, see [`GroupError`].

@@ -78,6 +78,15 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
         self.handle.blocking(move |_| place.remove().map_err(|error| StorageError::new(action, &error))).await
     }
 
+    async fn clear_state(&self, group: u64) -> Result<(), StorageError> {
+        self.handle.shared.check_writable()?;
+        let place = StatePlace::new(self.dir(), group);
+        let action = format!("moving {} aside", place.dir().display());
+        let set_aside = move || place.numbers()?.into_iter().try_for_each(|it| place.set_aside(it).map(drop));
+        self.handle.blocking(move |_| set_aside().map_err(|error| StorageError::new(action, &error))).await?;
+        SledStore::snapshots(self, group).remove_all().await
+    }
+
     fn logged_groups(&self) -> Result<Vec<u64>, StorageError> {
         self.groups()
     }

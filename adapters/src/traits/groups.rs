@@ -122,6 +122,18 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// If it could not be made durable.
     async fn clear(&self, group: u64) -> Result<(), StorageError>;
 
+    /// Removes the snapshots of a group that does not run, and moves its state on disk aside. The log stays. The caller has
+    /// read all of that from the first entry on, so the replica makes its state again. This is durable when it returns.
+    ///
+    /// # Errors
+    /// If it could not be made durable. The default always fails: a recovery then cannot use such a replica.
+    async fn clear_state(&self, group: u64) -> Result<(), StorageError> {
+        Err(StorageError::message(
+            format!("clearing the state of group {group}"),
+            "this store cannot do that",
+        ))
+    }
+
     /// The groups whose entries keep old parts of the store from being used again, each with about how many
     /// bytes its log has. If such a group is idle, the node lets it take a snapshot and purge its log. This
     /// must not block. Default: none.

@@ -2,13 +2,13 @@
 //!
 //! A state is a snapshot and the entries after it, without a gap. So a replica counts up to the entry before its first
 //! damaged one. A replica that runs gets the chance to repair itself first: from other members, or with a snapshot of
-//! the state that it still has.
+//! the state that it still has. A log that is whole from its first entry on needs no snapshot.
 
 use std::time::Duration;
 
 use openraft_adapters::{
-    Env, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, Snapshot, SnapshotStore, StorageError,
-    UNKNOWN_LENGTH, recovery,
+    Env, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, Snapshot, SnapshotStore, StateFault,
+    StorageError, UNKNOWN_LENGTH, recovery,
 };
 use openraft_core::Raft;
 use openraft_engine::{LogIdOptionExt, LogIds, StoreId};
@@ -64,7 +64,7 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
     let mut first_read = None;
     loop {
         let applied = raft.metrics().borrow().applied;
-        let read = read_stored(&*log, &*snapshots, raft.replica()).await;
+        let read = read_stored(&*log, &*snapshots, raft.replica(), Base::Snapshot).await;
         let waited = env.now().since(*first_read.get_or_insert(env.now()));
         let mut check = match read {
             Ok(check) => check,
@@ -105,16 +105,15 @@ async fn repair<C: RaftTypeConfig>(raft: &Raft<C>, log: &dyn RaftLogStorage<C>, 
     }
 }
 
-/// Gives a state on disk a checkpoint. The log alone would not show how far the state is, so a cut at later damage
-/// could leave the state ahead of it. After a failure, such a replica refuses to start.
-pub(crate) async fn checkpoint<C: RaftTypeConfig>(raft: &Raft<C>, env: &Env) {
-    let applied = raft.metrics().borrow().applied;
-    if raft.has_state_on_disk() && raft.state_loss().is_none() && raft.trigger().snapshot().await == Ok(true)
-    {
-        let _ = env
-            .timeout(SAVED_WITHIN, raft.wait(None).metrics(|it| it.snapshot >= applied, "a checkpoint"))
-            .await;
+/// Gives a state on disk a checkpoint, which shows how far it is without opening it. Returns whether it has one now.
+pub(crate) async fn checkpoint<C: RaftTypeConfig>(raft: &Raft<C>, env: &Env) -> bool {
+    if !raft.has_state_on_disk() || raft.state_loss().is_some() || raft.trigger().snapshot().await.is_err() {
+        return false;
     }
+    let saved = raft.wait(None);
+    let saved =
+        env.timeout(SAVED_WITHIN, saved.metrics(|it| it.snapshot >= it.applied, "a checkpoint")).await;
+    matches!(saved, Ok(Ok(_))) && raft.state_loss().is_none()
 }
 
 async fn read_own_snapshot<C: RaftTypeConfig>(raft: &Raft<C>) -> Result<(), StorageError> {
@@ -136,11 +135,57 @@ async fn read_snapshot<C: RaftTypeConfig>(Snapshot { source, .. }: &Snapshot<C>)
     Ok(())
 }
 
-/// Reads the snapshot of the replica `me`, and the entries after it.
+/// The state to which the entries of a log are applied.
+pub(crate) enum Base<C: RaftTypeConfig> {
+    /// That in the stored snapshot, which has yet to be read.
+    Snapshot,
+    /// One that is sound, and has applied up to this entry.
+    State(Option<LogIdOf<C>>),
+    /// It is of no use, for this reason.
+    Lost(StorageError),
+}
+
+/// Reads the state on disk of a replica that does not run, if it has one. It is opened as a start would open it.
+pub(crate) async fn read_state<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+) -> Result<Base<C>, StorageError> {
+    let mut machine = (replicas.parts.state_machine)(group, replicas.parts.store.snapshots(group));
+    let Some(state) = machine.durable_state() else { return Ok(Base::Snapshot) };
+    let read = async move {
+        let applied = machine.last_applied().await?;
+        if let Some(access) = machine.snapshot_access()
+            && let Some(snapshot) = access.current_snapshot().await?
+        {
+            read_snapshot(&snapshot).await?;
+        }
+        Ok(Base::State(applied))
+    };
+    let base = match (read.await, state.fault()) {
+        (_, Some(StateFault::Lost(cause))) => Ok(Base::Lost(cause)),
+        (read, _) => read,
+    };
+    state.close().await;
+    base
+}
+
+/// Whether the log has all that the replica `me` has, from the first entry on, and all of it can be read.
+pub(crate) async fn makes_up_for_state<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    snapshots: &dyn SnapshotStore<C>,
+    me: ReplicaOf<C>,
+) -> Result<bool, StorageError> {
+    let last = log.log_state().await?.last_log_id;
+    let check = read_stored(log, snapshots, me, Base::State(None)).await?;
+    Ok(last.is_some() && check.damage.is_none() && check.reaches == last)
+}
+
+/// Reads the entries of the replica `me` that follow `base`.
 pub(crate) async fn read_stored<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
     snapshots: &dyn SnapshotStore<C>,
     me: ReplicaOf<C>,
+    base: Base<C>,
 ) -> Result<Check<C>, StorageError> {
     // In this order, because a purge follows the snapshot that allows it.
     let (state, snapshot) = (log.log_state().await?, snapshots.current());
@@ -151,14 +196,17 @@ pub(crate) async fn read_stored<C: RaftTypeConfig>(
     let up_to = |last_log_id, damage| {
         Ok(ReplicaCheck { store_id: me.store_id, last_log_id, reaches, damage, is_member, is_unsaved: false })
     };
-    if covered < state.purged {
-        return up_to(None, Some("its snapshot is damaged or missing".to_owned()));
-    }
-    if let Some(snapshot) = &snapshot
-        && let Err(error) = read_snapshot(snapshot).await
-    {
-        return up_to(None, Some(error.to_string()));
-    }
+    let covered = match (base, &snapshot) {
+        (Base::Snapshot, Some(snapshot)) => read_snapshot(snapshot).await.map(|()| covered),
+        (Base::Snapshot, None) => Ok(None),
+        (Base::State(applied), _) => Ok(applied),
+        (Base::Lost(cause), _) => Err(cause),
+    };
+    let covered = match covered {
+        Ok(covered) if covered >= state.purged => covered,
+        Ok(_) => return up_to(None, Some("its snapshot is damaged or missing".to_owned())),
+        Err(error) => return up_to(None, Some(error.to_string())),
+    };
     let (reader, end) = (log.reader(), reaches.next_index());
     let (mut next, mut one_by_one) = (covered.next_index(), false);
     while next < end {

@@ -3,12 +3,17 @@
 
 use std::sync::Arc;
 
-use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError, flushed, recovery};
+use openraft_adapters::{
+    GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, StorageError, flushed, recovery,
+};
 use openraft_engine::{ClusterId, Replica, StoreId};
 
 use crate::error::GroupError;
-use crate::lifecycle::checking::{ReplicaCheck, check_running, checkpoint, read_stored};
+use crate::lifecycle::checking::{
+    Base, ReplicaCheck, check_running, checkpoint, makes_up_for_state, read_state, read_stored,
+};
 use crate::lifecycle::replicas::Replicas;
+use crate::running::replica::Running;
 use crate::table::Life;
 
 /// A replica that was [halted](crate::MultiRaft::halt).
@@ -19,7 +24,7 @@ pub struct HaltedReplica<L> {
     pub group_id: ClusterId,
     /// The id of its store.
     pub store_id: StoreId,
-    /// Whether `halt` has read its log and its snapshot since the node has started.
+    /// Whether `halt` has read its log and its state since the node has started.
     pub is_read: bool,
     /// Then the last entry up to which all can be read. It is durable.
     pub last_log_id: Option<L>,
@@ -49,13 +54,29 @@ pub(crate) async fn check<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,
 ) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
-    let (running, halted, is_changing) = {
+    let (running, halted, is_changing, is_restoring) = {
         let groups = replicas.lock();
         let is_changing = matches!(groups.life(group), Some(Life::Changing { .. }));
-        (groups.running(group).cloned(), groups.halted(group).cloned(), is_changing)
+        (
+            groups.running(group).cloned(),
+            groups.halted(group).cloned(),
+            is_changing,
+            groups.restoring(group).is_some(),
+        )
     };
     match (running, halted) {
-        (Some(running), _) => check_running(replicas, &running).await,
+        (Some(running), _) => {
+            let check = check_running(replicas, &running).await?;
+            match running.raft.state_loss() {
+                Some(_) => {
+                    start_from_log(replicas, group, Some(running)).await.map(|again| again.unwrap_or(check))
+                }
+                None => Ok(check),
+            }
+        }
+        (None, None) if is_restoring => {
+            start_from_log(replicas, group, None).await?.ok_or(GroupError::NoReplica { group })
+        }
         (_, Some(Halted { check: Some(check), .. })) => Ok(check),
         (_, Some(Halted { group_id, .. })) => {
             let owned = replicas.clone();
@@ -66,6 +87,60 @@ pub(crate) async fn check<C: RaftTypeConfig>(
         (None, None) if is_changing => Err(GroupError::Busy { group }),
         (None, None) => Err(GroupError::NoReplica { group }),
     }
+}
+
+/// Starts a replica again with an empty state, and checks it, if its log makes up for the state that no member has sent.
+/// It either is `running` with a lost state on disk, or waits for a snapshot.
+async fn start_from_log<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    group: u64,
+    running: Option<Arc<Running<C>>>,
+) -> Result<Option<ReplicaCheck<LogIdOf<C>>>, GroupError> {
+    let (owned, replica) = (replicas.clone(), running.as_ref().map(Arc::downgrade));
+    let work = Box::pin(async move {
+        let (store, failed) = (&owned.parts.store, |error: StorageError| GroupError::failed(group, error));
+        let found = match &running {
+            Some(running) => running.log.upgrade().map(|log| (running.identity.record(), log)),
+            None => owned.lock().restoring(group).cloned().map(|record| (record, store.log(group))),
+        };
+        let (record, log) = found.ok_or(GroupError::Busy { group })?;
+        let me = Replica { node_id: owned.parts.node_id, store_id: record.store_id };
+        if !makes_up_for_state(&*log, &*store.snapshots(group), me).await.map_err(failed)? {
+            return Ok(None);
+        }
+        drop(log);
+        let mut record = record;
+        if let Some(running) = running {
+            owned.stop(&running).await;
+            record = running.identity.record();
+        }
+        let cleared = clear_state(&owned, group, me).await;
+        let running = owned.run(group, record).await;
+        cleared.map_err(failed)?;
+        running.map(Some)
+    });
+    let started = match replica {
+        Some(replica) => replicas.change(group, replica, work).await?,
+        None => replicas.carry_out(group, work).await?,
+    };
+    match started {
+        Some(running) => check_running(replicas, &running).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Clears the state of a replica that does not run, if its log makes up for that. Returns whether it has.
+async fn clear_state<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    me: ReplicaOf<C>,
+) -> Result<bool, StorageError> {
+    let store = &replicas.parts.store;
+    if !makes_up_for_state(&*store.log(group), &*store.snapshots(group), me).await? {
+        return Ok(false);
+    }
+    tracing::warn!(group, "the state is damaged, and is made again from the log");
+    store.clear_state(group).await.map(|()| true)
 }
 
 /// See [`MultiRaft::close`](crate::MultiRaft::close).
@@ -87,7 +162,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
-        let mut lost_state = None;
+        let mut base = None;
         if let Some(running) =
             owned.running(group).filter(|running| running.identity.group_id() == Some(group_id))
         {
@@ -103,8 +178,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                     tracing::warn!(group, reason, "the replica is not stopped for the recovery of its group");
                     return Err(GroupError::Timeout { group, reason });
                 }
-                checkpoint(&running.raft, &owned.parts.env).await;
-                lost_state = running.raft.state_loss();
+                base = checkpoint(&running.raft, &owned.parts.env).await.then_some(Base::Snapshot);
             }
             owned.stop(&running).await;
             let before = running.identity.record();
@@ -126,7 +200,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                 "the replica has stopped for the recovery of its group, and keeps its files"
             );
         }
-        match read_halted(&owned, group, group_id, lost_state).await?.damage {
+        match read_halted(&owned, group, group_id, base).await?.damage {
             None => Ok(()),
             Some(damage) => Err(owned.note_failure(
                 group,
@@ -146,35 +220,41 @@ fn find<C: RaftTypeConfig>(
     halted.filter(|halted| halted.group_id == group_id).ok_or(GroupError::NoReplica { group })
 }
 
-/// Reads a halted replica, unless that was done since the node has started. `lost_state` says why its state on disk
-/// is of no use.
+/// Reads a halted replica, unless that was done since the node has started. Its state on disk is read too,
+/// unless the caller knows the `base`.
 async fn read_halted<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     group_id: ClusterId,
-    lost_state: Option<StorageError>,
+    base: Option<Base<C>>,
 ) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
     let Halted { store_id, check, .. } = find(replicas, group, group_id)?;
     if let Some(check) = check {
         return Ok(check);
     }
     let (store, me) = (&replicas.parts.store, Replica { node_id: replicas.parts.node_id, store_id });
-    let (log, snapshots) = (store.log(group), store.snapshots(group));
     let read = async {
+        let log = store.log(group);
         let vote = log.log_state().await?.vote;
         // Completions are positions, so this makes all earlier entries durable.
         flushed(|io| log.save_vote(vote, io)).await?;
-        read_stored(&*log, &*snapshots, me).await
+        drop(log);
+        let base = match base {
+            Some(base) => base,
+            None => read_state(replicas, group).await?,
+        };
+        let check = read_stored(&*store.log(group), &*store.snapshots(group), me, base).await?;
+        if check.damage.is_some() && check.last_log_id.is_none() && clear_state(replicas, group, me).await? {
+            return Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check });
+        }
+        Ok::<_, StorageError>(check)
     };
-    let mut check = read.await.map_err(|error| {
+    let check = read.await.map_err(|error| {
         let reason = format!(
             "it was stopped for a recovery, and cannot be read ({error}): `discard --force` leaves it out"
         );
         replicas.note_failure(group, reason)
     })?;
-    if let Some(loss) = lost_state {
-        (check.last_log_id, check.damage) = (None, Some(loss.to_string()));
-    }
     note_check(replicas, group, Some(check.clone()));
     Ok(check)
 }

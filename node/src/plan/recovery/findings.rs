@@ -258,7 +258,9 @@ impl Findings<'_> {
         let is_over = |id: ClusterId| row.replaced.contains(&id) || row.abandoned.contains(&id);
         for (node, held) in found.iter().flat_map(|found| &found.replicas).filter(|(_, held)| held.has_data())
         {
-            if held.role() == ReplicaRole::Changing {
+            // A check may start a replica that has waited for a snapshot.
+            let may_start = held.store_id.is_none() && held.checked == Checked::NotYet;
+            if held.role() == ReplicaRole::Changing || may_start {
                 return not_ready(*node, held);
             }
             // Such a node neither halts nor discards a replica.

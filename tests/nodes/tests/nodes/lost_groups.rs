@@ -618,3 +618,61 @@ async fn a_survivor_knows_that_the_successor_of_a_lost_member_has_its_address() 
     until_recovered(&cluster, other, 1).await;
     check(&cluster.client_of([other]), [1]).await;
 }
+
+/// Orders a recovery that `halted` has stopped for, and that waits for `late`. Both are switched off then.
+async fn halt_only(cluster: &Cluster, halted: u64, late: u64, other: u64) {
+    cluster.machine(late).disk().cut_power_after(0);
+    order(cluster, other, 1, true, false).await;
+    until(SECOND / 100, || role(cluster, halted, 1).as_deref() == Some("failed")).await;
+    cluster.shutdown(halted).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_that_has_stopped_reads_its_state_on_disk_again_after_a_restart() {
+    let (cluster, [first, second, .., other]) = long_log(4, true).await;
+    purge(&cluster, first).await;
+    halt_only(&cluster, first, second, other).await;
+    damage_the_state(&cluster, first, true);
+    cluster.restart(first).await.unwrap();
+    sleep(10 * SECOND).await;
+    assert!(!look(&cluster, other, 1).await.survivors.contains_key(&first));
+    cluster.restart(second).await.unwrap();
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(value(&cluster, other).await, Some(9));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_log_makes_up_for_the_damaged_state_of_a_survivor_that_has_stopped() {
+    for is_on_disk in [false, true] {
+        let (cluster, [first, second, .., other]) = long_log(4, is_on_disk).await;
+        take_snapshot(&cluster, first).await;
+        halt_only(&cluster, first, second, other).await;
+        damage_the_state(&cluster, first, is_on_disk);
+        cluster.restart(first).await.unwrap();
+        sleep(10 * SECOND).await;
+        remove(&cluster, other, second, true).await;
+        until_recovered(&cluster, other, 1).await;
+        assert_eq!(value(&cluster, other).await, Some(9));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_log_makes_up_for_a_damaged_state_before_the_order_too() {
+    for is_on_disk in [false, true] {
+        let (cluster, [survivor, .., other]) = long_log(3, is_on_disk).await;
+        take_snapshot(&cluster, survivor).await;
+        damage_the_state(&cluster, survivor, is_on_disk);
+        if !is_on_disk {
+            cluster.crash(survivor);
+            cluster.restart(survivor).await.unwrap();
+            sleep(5 * SECOND).await;
+            assert_eq!(role(&cluster, survivor, 1).as_deref(), Some("failed"));
+        }
+        let first = look(&cluster, other, 1).await;
+        sleep(SECOND).await;
+        assert_eq!(look(&cluster, other, 1).await.state, LostState::Recoverable, "{first:?}");
+        order(&cluster, other, 1, true, false).await;
+        until_recovered(&cluster, other, 1).await;
+        assert_eq!(value(&cluster, other).await, Some(9));
+    }
+}
