@@ -174,8 +174,7 @@ impl Keeper<'_> {
         let (replica, cluster_id) = (self.node.raft.replica(), self.node.cluster_id()?);
         let (id, store) = (replica.node_id, replica.store_id);
         let is_up = view.state_of(id) == Some(NodeState::Up);
-        let has_states_on_disk = self.node.raft.has_state_on_disk();
-        (view.store_of(id) == Some(store)).then_some(Me { id, store, cluster_id, is_up, has_states_on_disk })
+        (view.store_of(id) == Some(store)).then_some(Me { id, store, cluster_id, is_up })
     }
 
     fn look(&mut self, groups: &dyn AnyGroups) -> Locals {

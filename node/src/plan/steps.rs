@@ -19,7 +19,6 @@ pub(super) struct Me {
     pub(super) cluster_id: ClusterId,
     /// Whether its row lets it create replicas.
     pub(super) is_up: bool,
-    pub(super) has_states_on_disk: bool,
 }
 
 impl Me {

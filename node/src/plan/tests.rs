@@ -57,7 +57,7 @@ fn on(nodes: &[u64]) -> GroupRow {
 }
 
 fn me(id: u64) -> Me {
-    Me { id, store: store(id), cluster_id: CLUSTER, is_up: true, has_states_on_disk: false }
+    Me { id, store: store(id), cluster_id: CLUSTER, is_up: true }
 }
 
 /// The replica of node `id`, in a group with the members of `row` that `leader` leads.
@@ -513,16 +513,13 @@ fn a_survivor_that_reads_more_than_it_has_reported_says_so_and_damage_lets_no_gr
 }
 
 #[test]
-fn a_survivor_whose_state_on_disk_was_lost_does_not_count_again_after_a_restart() {
+fn a_survivor_whose_state_on_disk_was_lost_counts_again_when_it_has_read_a_sound_one() {
     let (bench, whole) = (Bench::new(1, 3, 0), Some(LogId::new(2, 1, 90)));
     let mut row = in_recovery(&[(1, LogId::new(2, 1, 90))]);
     row.recovery = row.recovery.take().map(|recovery| recovery.with_report(store(101), None));
     let halted = Halted { group_id: GROUP_ID, store: store(101), is_read: true, last: whole, reaches: whole };
-    let step = |has_states_on_disk| {
-        recovering::of_halted(&bench.view, &row, Me { has_states_on_disk, ..me(1) }, &halted)
-    };
-    assert_eq!(step(true), None);
-    assert_eq!(recorded(step(false)).recovery.unwrap().report_of(store(101)), Some(whole));
+    let row = recorded(recovering::of_halted(&bench.view, &row, me(1), &halted));
+    assert_eq!(row.recovery.unwrap().report_of(store(101)), Some(whole));
 }
 
 /// What a look finds of a group on the nodes 1 to 3, when only node 1 is left and has `checked` its replica.

@@ -106,10 +106,8 @@ pub(in crate::plan) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &H
         return Some(Step::Recover(RecoveryStep::Halt(halted.group_id)));
     }
     // After a restart, it may read more or less than it has reported. An heir's own first entry is no reason to report.
-    // A state on disk is read only while its replica runs, so a restart does not show that a lost one is sound again.
-    let may_rise =
-        |reported: Option<_>| recovery.heir.is_none() && (reported.is_some() || !me.has_states_on_disk);
-    let is_outdated = |reported| halted.last < reported || (halted.last > reported && may_rise(reported));
+    let is_outdated =
+        |reported| halted.last < reported || (halted.last > reported && recovery.heir.is_none());
     if recovery.report_of(halted.store).is_none_or(is_outdated) {
         let mut recovery = recovery.clone().with_report(halted.store, halted.last);
         // The operator has not seen this damage.
