@@ -127,7 +127,7 @@ mod upkeep;
 
 pub use error::{GroupError, MultiError};
 pub use lifecycle::checking::ReplicaCheck;
-pub use lifecycle::halting::HaltedReplica;
+pub use lifecycle::halting::{HaltedReplica, KeepCut};
 pub use multi::MultiRaft;
 pub use openraft_core::{Config, Raft, SharedBudget};
 pub use parts::{Admits, MultiNetwork, MultiParts, OnStart, REST_MS, StateMachines};

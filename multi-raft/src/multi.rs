@@ -15,7 +15,7 @@ use crate::error::{GroupError, MultiError};
 use crate::handler::GroupRequestHandler;
 use crate::lifecycle::checking::ReplicaCheck;
 use crate::lifecycle::founding::Founder;
-use crate::lifecycle::halting::{self, Halted, HaltedReplica};
+use crate::lifecycle::halting::{self, Halted, HaltedReplica, KeepCut};
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
 use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
@@ -320,7 +320,25 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         group_id: ClusterId,
         store_id: StoreId,
     ) -> Result<(), GroupError> {
-        halting::refound(&self.inner, group, old, group_id, store_id).await
+        halting::refound(&self.inner, group, old, group_id, store_id, None).await
+    }
+
+    /// Like [`refound`](Self::refound), but cuts a damaged log off only after `keep` has succeeded. That may copy the entries.
+    ///
+    /// # Errors
+    /// [`GroupError::Failed`] with the error of `keep`: then the replica stays halted. For the others, see `refound`.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the group is founded anyway.
+    pub async fn refound_keeping(
+        &self,
+        group: u64,
+        old: ClusterId,
+        group_id: ClusterId,
+        store_id: StoreId,
+        keep: KeepCut<C>,
+    ) -> Result<(), GroupError> {
+        halting::refound(&self.inner, group, old, group_id, store_id, Some(keep)).await
     }
 
     /// This node's replica of a group, if it runs.

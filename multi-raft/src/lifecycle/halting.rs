@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use openraft_adapters::{
-    GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, ReplicaOf, StorageError, flushed, recovery,
+    GroupRecord, GroupStage, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, StorageError, flushed,
+    recovery,
 };
 use openraft_engine::{ClusterId, Replica, StoreId};
 
@@ -259,12 +261,17 @@ async fn read_halted<C: RaftTypeConfig>(
     Ok(check)
 }
 
+/// Is given the log of a halted replica, and the index from which it is about to be cut off.
+pub type KeepCut<C> =
+    Box<dyn FnOnce(Arc<dyn RaftLogStorage<C>>, u64) -> BoxFuture<'static, Result<(), String>> + Send>;
+
 /// Cuts the log of a halted replica off at its damage, if another read finds that too. It keeps all up to `kept`.
 async fn cut_off<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     group_id: ClusterId,
     kept: LogIdOf<C>,
+    keep: Option<KeepCut<C>>,
 ) -> Result<(), GroupError> {
     note_check(replicas, group, None);
     let ReplicaCheck { last_log_id, damage, .. } = read_halted(replicas, group, group_id, None).await?;
@@ -272,8 +279,11 @@ async fn cut_off<C: RaftTypeConfig>(
     let Some(last) = last_log_id.filter(|last| *last >= kept) else {
         return Err(GroupError::failed(group, damage));
     };
-    tracing::warn!(group, %last, damage, "the log is cut off at its damage");
     let log = replicas.parts.store.log(group);
+    if let Some(keep) = keep {
+        keep(log.clone(), last.index + 1).await.map_err(|reason| replicas.note_failure(group, reason))?;
+    }
+    tracing::warn!(group, %last, damage, "the log is cut off at its damage");
     flushed(|io| log.truncate(last.index + 1, io)).await.map_err(|error| GroupError::failed(group, error))?;
     note_check(replicas, group, None);
     Ok(())
@@ -299,6 +309,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
     old: ClusterId,
     group_id: ClusterId,
     store_id: StoreId,
+    keep: Option<KeepCut<C>>,
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
@@ -306,7 +317,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
         let damaged = reported.filter(|check| check.damage.is_some());
         if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = damaged {
             let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
-            cut_off(&owned, group, old, last).await?;
+            cut_off(&owned, group, old, last, keep).await?;
         }
         let (parts, failed) = (&owned.parts, |error: StorageError| GroupError::failed(group, error));
         let (log, me) = (parts.store.log(group), Replica { node_id: parts.node_id, store_id });

@@ -73,6 +73,14 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
         store: StoreId,
     ) -> Result<(), GroupError>;
     #[cfg(feature = "sled")]
+    async fn refound_keeping(
+        &self,
+        copy: ReplicaCopy,
+        old: ClusterId,
+        id: ClusterId,
+        store: StoreId,
+    ) -> Result<(), GroupError>;
+    #[cfg(feature = "sled")]
     async fn discard(&self, copy: ReplicaCopy) -> Result<PathBuf, GroupError>;
     async fn shutdown(&self);
 }
@@ -146,6 +154,25 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         store: StoreId,
     ) -> Result<(), GroupError> {
         MultiRaft::refound(self, group, old, id, store).await
+    }
+
+    #[cfg(feature = "sled")]
+    async fn refound_keeping(
+        &self,
+        copy: ReplicaCopy,
+        old: ClusterId,
+        id: ClusterId,
+        store: StoreId,
+    ) -> Result<(), GroupError> {
+        let group = copy.group;
+        let keep: openraft_multi::KeepCut<C> = Box::new(move |log, since| {
+            Box::pin(async move {
+                let place = copy.of_cut(log, since).await?;
+                tracing::warn!(group, to = %place.display(), "the entries behind the damage were copied");
+                Ok(())
+            })
+        });
+        MultiRaft::refound_keeping(self, group, old, id, store, keep).await
     }
 
     #[cfg(feature = "sled")]

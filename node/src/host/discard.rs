@@ -31,16 +31,21 @@ impl Discard {
 impl Replica {
     /// See [`RaftNode::discard`](crate::RaftNode::discard).
     pub(crate) async fn discard(&self, how: Discard) -> Result<PathBuf, GroupError> {
-        let Discard { group, force } = how;
+        let group = how.group;
         let groups = self.host.groups().ok_or(GroupError::Stopped)?;
-        let Some(dir) = self.host.rejoining.dir.clone() else {
+        let Some(copy) = self.copy_for(how) else {
             let reason = DISCARDS_ITSELF.to_owned();
             return Err(GroupError::Refused { group, reason });
         };
-        let options = SledOptions::new(self.raft.replica().node_id, self.host.cluster_name.clone());
-        let node = BasicNode::new(&self.host.address);
-        let place = groups.discard(ReplicaCopy { group, dir, options, node, force }).await?;
+        let place = groups.discard(copy).await?;
         tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
         Ok(place)
+    }
+
+    /// `None` if the node has stores of its own.
+    pub(crate) fn copy_for(&self, Discard { group, force }: Discard) -> Option<ReplicaCopy> {
+        let options = SledOptions::new(self.raft.replica().node_id, self.host.cluster_name.clone());
+        let node = BasicNode::new(&self.host.address);
+        Some(ReplicaCopy { group, dir: self.host.rejoining.dir.clone()?, options, node, force })
     }
 }

@@ -1,16 +1,16 @@
-//! Keeps the data of a replica that is discarded in a subdirectory of its node.
+//! Keeps the data of a replica that is discarded, or the entries that a recovery cuts off, in a subdirectory of its node.
 //!
 //! The logs of all groups share their files, so those of one cannot be moved. They are copied into a new
 //! store, as its group 0.
 
 use std::fmt::Display;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::spawn_blocking;
-use openraft_adapters::{RaftLogStorage, Snapshot, SnapshotStore, flushed};
-use openraft_engine::{BasicNode, LogIdOptionExt};
+use openraft_adapters::{RaftLogStorage, Snapshot, SnapshotStore, StorageError, flushed};
+use openraft_engine::{BasicNode, LogIdOptionExt, LogIds};
 use openraft_storage_sled::{SledOptions, SledStore, StatePlace};
 
 use super::files::{remove, sync_dir};
@@ -41,7 +41,115 @@ impl ReplicaCopy {
         snapshots: Arc<dyn SnapshotStore<C>>,
     ) -> Result<PathBuf, String> {
         let Self { group, dir, options, node, force } = self;
-        Copying { log, snapshots, force }.keep_in(dir, group, options, node).await
+        let (copying, state) = (Copying { log, snapshots, force }, StatePlace::new(&dir, group));
+        let (store, place) = Place::begin::<C>(dir, format!("set-aside-group-{group}"), options).await?;
+        let copied = async {
+            let has_state = fs::exists(&state.dir());
+            if has_state {
+                copying.copy_state(state, StatePlace::new(&place.partial(), GROUP)).await?;
+            }
+            copying.copy_to(&store, node, has_state).await
+        };
+        let copied = copied.await;
+        place.finish(store, copied).await
+    }
+
+    /// The same for the entries from the damaged one at `since` on. A log has no gaps, so each run of entries that can be
+    /// read becomes a group of the new store, from the group 0 on.
+    pub(crate) async fn of_cut<C: NodeTypeConfig>(
+        self,
+        log: Arc<dyn RaftLogStorage<C>>,
+        since: u64,
+    ) -> Result<PathBuf, String> {
+        let name = format!("set-aside-cut-group-{}", self.group);
+        let (store, place) = Place::begin::<C>(self.dir, name, self.options).await?;
+        let copied = copy_runs(&*log, since, &store).await.map_err(not_written);
+        place.finish(store, copied).await
+    }
+}
+
+async fn copy_runs<C: NodeTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    since: u64,
+    store: &SledStore<C>,
+) -> Result<(), StorageError> {
+    let (state, reader) = (log.log_state().await?, log.reader());
+    let (end, ids) =
+        (state.last_log_id.next_index(), LogIds::new(state.purged, state.leader_starts, state.last_log_id));
+    let (mut next, mut max_bytes, mut runs, mut to) = (since, READ_BYTES, 0, None);
+    while next < end {
+        match reader.read(next..end, max_bytes).await {
+            Ok(entries) if !entries.is_empty() => {
+                let to = match &mut to {
+                    Some(to) => to,
+                    None => {
+                        let new = to.insert(store.log(runs));
+                        runs += 1;
+                        if let Some(before) = next.checked_sub(1).and_then(|index| ids.get(index)) {
+                            flushed(|io| new.purge(before, io)).await?;
+                        }
+                        new
+                    }
+                };
+                next += entries.len() as u64;
+                flushed(|io| to.append(entries, io)).await?;
+            }
+            // The fault may be in a later entry.
+            Err(_) if max_bytes > 0 => max_bytes /= 16,
+            Err(error) if !log.damaged().iter().any(|damaged| damaged.contains(&next)) => {
+                return Err(StorageError::new("reading its log", &error));
+            }
+            _ => (next, max_bytes, to) = (next + 1, READ_BYTES, None),
+        }
+    }
+    Ok(())
+}
+
+/// Where a copy is made. The store leaves subdirectories alone whose names begin with `set-aside-`.
+struct Place {
+    dir: PathBuf,
+    name: String,
+}
+
+impl Place {
+    fn partial(&self) -> PathBuf {
+        self.dir.join(format!("{}.partial", self.name))
+    }
+
+    /// Opens an empty store for the copy.
+    async fn begin<C: NodeTypeConfig>(
+        dir: PathBuf,
+        name: String,
+        options: SledOptions<u64>,
+    ) -> Result<(Arc<SledStore<C>>, Self), String> {
+        let place = Self { dir, name };
+        on_disk(move || {
+            remove(&place.partial()).map_err(not_written)?;
+            Ok((SledStore::open(&place.partial(), options).map_err(not_written)?, place))
+        })
+        .await
+    }
+
+    /// Gives the copy a name that no earlier one has, if it is complete.
+    async fn finish<C: NodeTypeConfig>(
+        self,
+        store: Arc<SledStore<C>>,
+        copied: Result<(), String>,
+    ) -> Result<PathBuf, String> {
+        on_disk(move || {
+            drop(store);
+            let kept = copied.and_then(|()| self.give_name().map_err(not_written));
+            // The replica still has its data.
+            kept.inspect_err(|_| drop(remove(&self.partial())))
+        })
+        .await
+    }
+
+    fn give_name(&self) -> std::io::Result<PathBuf> {
+        let mut places = (1..=u64::MAX).map(|number| self.dir.join(format!("{}-{number}", self.name)));
+        let place = places.find(|place| !fs::exists(place)).expect("no directory has so many entries");
+        fs::rename(&self.partial(), &place)?;
+        sync_dir(&self.dir).map(|()| place)
     }
 }
 
@@ -53,39 +161,6 @@ struct Copying<C: NodeTypeConfig> {
 }
 
 impl<C: NodeTypeConfig> Copying<C> {
-    async fn keep_in(
-        self,
-        dir: PathBuf,
-        group: u64,
-        options: SledOptions<u64>,
-        node: BasicNode,
-    ) -> Result<PathBuf, String> {
-        // The store leaves subdirectories alone whose names begin with `set-aside-`.
-        let partial = dir.join(format!("set-aside-group-{group}.partial"));
-        let path = partial.clone();
-        let store = on_disk(move || {
-            remove(&path).map_err(not_written)?;
-            SledStore::<C>::open(&path, options).map_err(not_written)
-        });
-        let store = store.await?;
-        let copied = async {
-            let state = StatePlace::new(&dir, group);
-            let has_state = fs::exists(&state.dir());
-            if has_state {
-                self.copy_state(state, StatePlace::new(&partial, GROUP)).await?;
-            }
-            self.copy_to(&store, node, has_state).await
-        };
-        let copied = copied.await;
-        on_disk(move || {
-            drop(store);
-            let kept = copied.and_then(|()| give_name(&dir, &partial, group).map_err(not_written));
-            // The replica still has its data.
-            kept.inspect_err(|_| drop(remove(&partial)))
-        })
-        .await
-    }
-
     async fn copy_state(&self, from: StatePlace, to: StatePlace) -> Result<(), String> {
         match on_disk(move || from.copy_to(&to).map_err(not_written)).await? {
             0 => Ok(()),
@@ -171,14 +246,6 @@ impl<C: NodeTypeConfig> Copying<C> {
         tracing::warn!(cause, "the copy of the replica is incomplete: {what} cannot be read");
         Ok(())
     }
-}
-
-/// Gives the complete copy `partial` a name in `dir` that no earlier one has.
-fn give_name(dir: &Path, partial: &Path, group: u64) -> std::io::Result<PathBuf> {
-    let mut places = (1..=u64::MAX).map(|number| dir.join(format!("set-aside-group-{group}-{number}")));
-    let place = places.find(|place| !fs::exists(place)).expect("no directory has so many entries");
-    fs::rename(partial, &place)?;
-    sync_dir(dir).map(|()| place)
 }
 
 fn not_written(cause: impl Display) -> String {

@@ -13,9 +13,11 @@ mod removed;
 pub(crate) mod replaced;
 pub(super) mod steps;
 
-use openraft_engine::StoreId;
+use openraft_engine::{ClusterId, StoreId};
+use openraft_multi::GroupError;
 
 use self::steps::RecoveryStep;
+use super::rows::Heir;
 use super::steps::{Held, Me, Step};
 use super::view::View;
 use crate::erased::groups::AnyGroups;
@@ -47,7 +49,7 @@ pub(super) async fn take(
         RecoveryStep::Halt(group_id) => groups.halt(group, group_id).await.map_err(|error| error.to_string()),
         RecoveryStep::Refound { halted, heir } => {
             hand_over_state(node, group, halted.store).await?;
-            let founded = groups.refound(group, halted.group_id, heir.group_id, heir.claim.store).await;
+            let founded = refound(node, groups, group, halted.group_id, heir).await;
             founded.map_err(|error| error.to_string())?;
             tracing::warn!(group, last = ?halted.last, "the group is founded again from this node's replica");
             Ok(())
@@ -55,6 +57,22 @@ pub(super) async fn take(
         RecoveryStep::SetAside => set_aside(node, group).await,
         RecoveryStep::Inherit => unreachable!("this step only changes the plan"),
     }
+}
+
+/// Only a node with a directory keeps a copy of what it cuts off.
+#[cfg_attr(not(feature = "sled"), expect(unused_variables))]
+async fn refound(
+    node: &Replica,
+    groups: &dyn AnyGroups,
+    group: u64,
+    old: ClusterId,
+    heir: Heir,
+) -> Result<(), GroupError> {
+    #[cfg(feature = "sled")]
+    if let Some(copy) = node.copy_for(crate::Discard::of(group)) {
+        return groups.refound_keeping(copy, old, heir.group_id, heir.claim.store).await;
+    }
+    groups.refound(group, old, heir.group_id, heir.claim.store).await
 }
 
 /// Lets the new store use a state on disk that names the old one.

@@ -2,12 +2,13 @@
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::{
-    Consistency, GroupPlan, GroupRecovery, LostGroup, LostState, Node, ReadPolicy, Removal, Verdict,
+    Consistency, Examination, GroupPlan, GroupRecovery, LostGroup, LostState, Node, ReadPolicy, Removal,
+    Verdict,
 };
 use openraft_node_simulation::{Ledger, Write};
 
 use crate::plans::{check, fill, health, settled, start, until};
-use crate::tools::journal;
+use crate::tools::{journal, try_tool};
 use crate::{Cluster, SECOND};
 
 pub(crate) async fn order(
@@ -675,4 +676,25 @@ async fn a_whole_log_makes_up_for_a_damaged_state_before_the_order_too() {
         until_recovered(&cluster, other, 1).await;
         assert_eq!(value(&cluster, other).await, Some(9));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_entries_behind_the_damage_are_copied_before_they_are_cut_off() {
+    let (cluster, [survivor, .., other]) = long_log(3, false).await;
+    let whole = look(&cluster, other, 1).await.survivors[&survivor];
+    cluster.shutdown(survivor).await;
+    for tenths in [3, 7] {
+        damage_an_entry(&cluster, survivor, tenths);
+    }
+    cluster.restart(survivor).await.unwrap();
+    sleep(5 * SECOND).await;
+    let kept = look(&cluster, other, 1).await.survivors[&survivor];
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    cluster.shutdown(survivor).await;
+    let read = async { Examination::read(crate::file("set-aside-cut-group-1-1")).await.unwrap().groups };
+    let runs = try_tool(&cluster, survivor, read).await.unwrap();
+    let entries: u64 = runs.iter().map(|run| run.entries).sum();
+    assert_eq!((runs.len(), entries), (2, whole.index - kept.index - 2), "{runs:?}");
+    assert_eq!(runs[1].last_log_id, Some(whole));
 }
