@@ -168,6 +168,7 @@ impl Combination {
                 outdated.extend((!members.iter().any(has_it)).then_some(group));
             }
         }
+        combination.cautions.extend(choice.doubt());
         combination.losses = choice.losses;
         let missing = missing(&combination.groups);
         let cautions = [

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::Survivor;
 use super::plan::{RecoveryPlan, entries};
+use crate::members::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault};
 
@@ -43,6 +44,9 @@ pub struct Choice {
     pub losses: Vec<String>,
     /// What else it may lack.
     pub cautions: Vec<String>,
+    /// The groups in which it has purged all that another directory has.
+    #[serde(skip)]
+    uncompared: BTreeSet<u64>,
 }
 
 /// Which directories hold most of a group.
@@ -98,6 +102,7 @@ impl Comparison {
                     holds_most.push(own.dir.clone());
                 }
             }
+            choice.cautions.extend(choice.doubt());
             choices.push(choice);
         }
         let whole =
@@ -128,7 +133,19 @@ impl Choice {
             changes: plan.describe(),
             losses: Vec::new(),
             cautions: learners.map(caution).collect(),
+            uncompared: BTreeSet::new(),
         }
+    }
+
+    /// What [`compare`](Self::compare) could not find out, if there is something.
+    pub(super) fn doubt(&self) -> Option<String> {
+        (!self.uncompared.is_empty()).then(|| {
+            format!(
+                "in {}, a shorter log ends among purged entries, which cannot be compared. It counts as a part of the same \
+                 history. If a node has gone on from an old copy of its directory, that may be wrong, and its writes are lost",
+                named("group", &self.uncompared)
+            )
+        })
     }
 
     /// Notes what `other` has of `group` that a state lacks which is made from `own` and ends with `kept`.
@@ -148,7 +165,7 @@ impl Choice {
             self.losses.push(format!("group {group}: all that {dir} has, up to entry {}; {why}", last.index));
             return;
         };
-        // Entries that `own` has purged were committed, and count as equal.
+        // Entries that `own` has purged were committed, and count as equal unless their ids are out of order.
         let lacks =
             |id: LogId<u64>| id.index > kept.index || own.log_id_at(id.index).is_some_and(|here| here != id);
         let committed = theirs.committed.filter(|id| theirs.holds(*id)).max(theirs.snapshot).min(Some(last));
@@ -165,9 +182,15 @@ impl Choice {
             format!("{} of {dir}", entries(&(Some(kept).next_index()..Some(last).next_index())))
         } else if last > kept {
             format!("the entries of {dir} up to {} (term {})", last.index, last.leader_id.term)
-        } else if committed.is_some_and(lacks) || (contradicted && !own.holds(last)) {
+        } else if committed.is_some_and(lacks)
+            || (contradicted && !own.holds(last))
+            || own.contradicts(theirs)
+        {
             format!("committed entries of {dir}: the two logs contradict each other")
         } else {
+            if own.has_purged_all_of(theirs) {
+                self.uncompared.insert(group);
+            }
             if lacks(last) {
                 self.cautions.push(format!(
                     "group {group}: a later leader has replaced the last entries of {dir}, which were not known to be committed"

@@ -5,13 +5,14 @@
 //! with the same log id are equal. At the first entry that nobody has, it cuts the log off, because the later
 //! ones would be applied to another state than they were.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use openraft_engine::{LogId, LogIdOptionExt, LogIds};
 
 use super::combination::Taken;
+use crate::members::sets::named;
 use crate::observe::report::MemberStatus;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault, StateExamination};
@@ -29,6 +30,8 @@ pub(super) struct RecoveryPlan {
     is_incomplete: bool,
     /// Two of the directories that may be of different histories.
     fork: Option<[PathBuf; 2]>,
+    /// The groups that take a snapshot from a source that has purged all that they have.
+    uncompared: BTreeSet<u64>,
     /// A group whose state on disk must be read before anything is changed, and was not.
     unexamined: Option<u64>,
 }
@@ -103,7 +106,14 @@ impl RecoveryPlan {
                 |state: &StateExamination| is_plain && !own.is_incomplete() && !state.lacks_checkpoint;
             group.state.as_ref().is_some_and(|state| !state.examined && !is_within_log(state))
         };
+        let is_uncompared = |group: &&GroupExamination| match &groups[&group.group] {
+            GroupPlan::Kept(KeptState { snapshot: SnapshotStep::TakeFrom(source), .. }) => {
+                sources[*source].group(group.group).is_some_and(|theirs| theirs.has_purged_all_of(group))
+            }
+            _ => false,
+        };
         Self {
+            uncompared: own.groups.iter().filter(is_uncompared).map(|group| group.group).collect(),
             unexamined: own.groups.iter().find(is_in_doubt).map(|group| group.group),
             groups,
             fills_from_itself: false,
@@ -214,6 +224,13 @@ impl RecoveryPlan {
                 GroupPlan::GivenUp(reason) => vec![format!("it is given up, because {reason}")],
             };
             said.extend(steps.into_iter().map(|step| format!("group {group}: {step}")));
+        }
+        if !self.uncompared.is_empty() {
+            said.push(format!(
+                "in {}, the directory of that snapshot has purged all entries that are left here, so the two cannot be compared. \
+                 Leave it out if its node has gone on from an old copy",
+                named("group", &self.uncompared)
+            ));
         }
         said
     }
@@ -369,7 +386,7 @@ impl Examination {
     fn contradicts(&self, other: &Self) -> bool {
         let differs = |own: &GroupExamination| {
             let theirs = other.group(own.group).filter(|theirs| theirs.is_of_same_group(own));
-            theirs.is_some_and(|theirs| own.denies_committed_of(theirs) || theirs.denies_committed_of(own))
+            theirs.is_some_and(|theirs| own.contradicts(theirs))
         };
         self.groups.iter().chain(&other.groups).any(|group| group.fault == Some(LogFault::Contradicted))
             || self.groups.iter().any(differs)
@@ -400,6 +417,16 @@ impl GroupExamination {
     pub(super) fn is_of_same_group(&self, other: &Self) -> bool {
         let shares = |own: &MemberStatus| other.members.iter().any(|theirs| theirs.store_id == own.store_id);
         self.id == other.id && (self.id.is_some() || self.group == GROUP || self.members.iter().any(shares))
+    }
+
+    /// Whether two replicas of one group are of different histories, as far as they show that.
+    pub(super) fn contradicts(&self, other: &Self) -> bool {
+        self.denies_committed_of(other) || other.denies_committed_of(self)
+    }
+
+    /// Whether `other` ends before the first entry of which this replica still knows the id.
+    pub(super) fn has_purged_all_of(&self, other: &Self) -> bool {
+        other.reach().is_some() && other.reach().next_index() < self.purged.next_index()
     }
 
     /// Whether the two replicas disagree about what is committed. They do if their committed ids cannot be in

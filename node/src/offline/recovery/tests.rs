@@ -458,3 +458,26 @@ fn no_source_continues_a_log_while_any_two_directories_contradict_each_other() {
         assert_eq!(RecoveryPlan::of(&own, &[&good]).last_kept(0), Some(id(1, 15)));
     }
 }
+
+#[test]
+fn a_fork_in_purged_entries_is_found_if_the_ids_are_out_of_order() {
+    // Entry 15 is of term 1 here, so entry 8 cannot be of term 2.
+    let longer = || log(0, 30).with_snapshot(15).purged(15).next_term(20);
+    let forked = GroupExamination { committed: Some(id(2, 8)), ..log(0, 9).next_term(6) };
+    let found = compare([longer()], [forked]);
+    assert!(found.best.is_none() && found.choices[0].losses[0].contains("contradict"), "{found:?}");
+}
+
+#[test]
+fn every_way_to_recover_says_which_logs_it_cannot_compare() {
+    let longer = || dir("a", [log(0, 30).with_snapshot(15).purged(15)]);
+    for (last, is_said) in [(14, true), (15, false)] {
+        let says = |sentences: &[String]| sentences.concat().contains("cannot be compared");
+        let shorter = dir("b", [log(0, last)]);
+        let found = Comparison::of_examined(&[&longer(), &shorter]);
+        assert_eq!((found.best, says(&found.choices[0].cautions)), (Some(0), is_said));
+        assert_eq!(says(&Combination::of_examined(&[&longer(), &shorter]).unwrap().cautions), is_said);
+        let set_back = dir("b", [GroupExamination { fault: Some(LogFault::SetBack), ..log(0, last) }]);
+        assert_eq!(says(&RecoveryPlan::of(&set_back, &[&longer()]).describe()), is_said);
+    }
+}
