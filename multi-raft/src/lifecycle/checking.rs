@@ -63,7 +63,6 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
     }
     let mut first_read = None;
     loop {
-        let applied = raft.metrics().borrow().applied;
         let read = read_stored(&*log, &*snapshots, raft.replica(), Base::Snapshot).await;
         let waited = env.now().since(*first_read.get_or_insert(env.now()));
         let mut check = match read {
@@ -80,12 +79,15 @@ pub(crate) async fn check_running<C: RaftTypeConfig>(
             (Some(loss), _) => (check.last_log_id, check.damage) = (None, Some(loss.to_string())),
             (None, None) => return Ok(check),
             (None, Some(damage)) => {
+                // After the read, which may have taken long: the state may have passed the damage meanwhile.
+                let applied = raft.metrics().borrow().applied;
                 check.is_unsaved = check.last_log_id.next_index() < applied.next_index();
                 repair(raft, &*log, damage, check.is_unsaved).await;
             }
         }
         let within = if check.is_unsaved { SAVED_WITHIN } else { REPAIRED_WITHIN };
-        if waited >= within {
+        // A replica that is closed applies nothing new, and its core has published how far it is by then.
+        if waited >= within + Duration::from_millis(replicas.parts.config.metrics_interval_ms) {
             return Ok(check);
         }
         replicas.changes.until_stopped(env.sleep(PAUSE)).await?;

@@ -70,8 +70,12 @@ impl<'a> FoundGroup<'a> {
             .is_some_and(|held| held.info.voters.contains(&id) || held.info.learners.contains(&id))
     }
 
-    fn has_voter(&self, id: u64) -> bool {
-        self.newest(|_, _| true).is_some_and(|held| held.info.voters.contains(&id))
+    /// The replicas whose memberships may be in force. The answers are of different moments, so the one that has applied most
+    /// may lack the last membership. And that one may never be committed.
+    fn witnesses(&self) -> impl Iterator<Item = &'a HeldReplica> {
+        let stating =
+            self.replicas.values().copied().filter(|held| held.takes_part() && held.membership.is_some());
+        self.newest(|_, _| true).into_iter().chain(stating.max_by_key(|held| held.membership))
     }
 
     pub(crate) fn has_data(&self) -> bool {
@@ -80,23 +84,32 @@ impl<'a> FoundGroup<'a> {
 
     /// Whether a majority of each voter set takes part, on nodes that `counts` accepts.
     pub(crate) fn has_majority(&self, counts: impl Fn(u64) -> bool) -> bool {
-        let (voter_sets, working) = self.voters();
+        self.has_majority_by(self.newest(|_, _| true).expect("a group that was found has a replica"), counts)
+    }
+
+    /// The same in the membership of `witness`.
+    fn has_majority_by(&self, witness: &HeldReplica, counts: impl Fn(u64) -> bool) -> bool {
+        let (voter_sets, working) = self.voters_by(witness);
         is_quorum(&voter_sets, |id| counts(id) && working.contains(&id))
     }
 
     /// The voter sets, and the voters that take part with the store that the group names.
     fn voters(&self) -> (Vec<BTreeSet<u64>>, BTreeSet<u64>) {
-        let newest = self.newest(|_, _| true).expect("a group that was found has a replica");
+        self.voters_by(self.newest(|_, _| true).expect("a group that was found has a replica"))
+    }
+
+    fn voters_by(&self, witness: &HeldReplica) -> (Vec<BTreeSet<u64>>, BTreeSet<u64>) {
         let votes = |id: &u64| {
-            let is_named = |held: &HeldReplica| match (held.store_id, newest.stores.get(id)) {
+            let is_named = |held: &HeldReplica| match (held.store_id, witness.stores.get(id)) {
                 (Some(store_id), Some(named)) => store_id == *named,
                 _ => true,
             };
             self.replicas.get(id).is_some_and(|held| held.takes_part() && is_named(held))
         };
-        let voter_sets = match newest.voter_sets.is_empty() {
-            true => vec![newest.info.voters.iter().copied().collect()],
-            false => newest.voter_sets.clone(),
+        let voter_sets = match witness.voter_sets.is_empty() {
+            // Release 0.2.0 tells no more.
+            true => vec![witness.info.voters.iter().copied().collect()],
+            false => witness.voter_sets.clone(),
         };
         let working = voter_sets.iter().flatten().copied().filter(votes).collect();
         (voter_sets, working)
@@ -154,8 +167,15 @@ impl Census {
             let copies: Vec<_> = group.replicas.iter().filter(|(_, held)| held.has_data()).collect();
             let loses_all = !copies.is_empty() && copies.iter().all(|(id, _)| leaving.contains(id));
             let is_lost = self.planned.contains_key(&group.number) && !group.has_majority(|_| true);
-            let is_needed = |id: &u64| group.has_voter(*id) && (!is_lost || group.replicas.contains_key(id));
-            loses_all || (leaving.iter().any(is_needed) && !group.has_majority(stays))
+            let loses_majority = |witness: &HeldReplica| {
+                let voter_sets = group.voters_by(witness).0;
+                let is_needed = |id: &u64| {
+                    voter_sets.iter().any(|voters| voters.contains(id))
+                        && (!is_lost || group.replicas.contains_key(id))
+                };
+                leaving.iter().any(is_needed) && !group.has_majority_by(witness, stays)
+            };
+            loses_all || group.witnesses().any(loses_majority)
         };
         let groups = self.groups();
         let unseen =

@@ -106,6 +106,20 @@ fn a_voter_counts_only_in_the_cluster_on_the_named_store_and_while_it_takes_part
 }
 
 #[test]
+fn a_group_needs_the_voters_of_its_last_membership_although_a_replica_without_it_has_answered_later() {
+    let mut census = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]);
+    for (id, index, applied) in [(1, 6, 4), (2, 3, 4), (3, 3, 5)] {
+        census = census.changed(id, |node| {
+            let held = &mut node.groups[0];
+            (held.membership, held.info.applied_index) = (Some(LogId::new(1, 1, index)), Some(applied));
+        });
+    }
+    assert!(census.needs(2).is_empty());
+    let shrinks = |node: &mut Holdings| node.groups[0].voter_sets.push(btreeset! { 1, 2 });
+    assert_eq!(census.changed(1, shrinks).needs(2), [7]);
+}
+
+#[test]
 fn during_a_change_a_group_needs_a_majority_of_both_voter_sets() {
     let joint = |node: &mut Holdings| node.groups[0].voter_sets.insert(0, btreeset! { 1 });
     assert_eq!(cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).changed(1, joint).needs(1), [7]);
