@@ -28,6 +28,8 @@ const DETAILS: &str = "\
 const IN_A_REQUEST: usize = 200;
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);
+/// How long the command waits for nodes that read their replicas.
+const READ_WITHIN: Duration = Duration::from_secs(600);
 /// The command ends if no further group is recovered for this time.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
@@ -66,7 +68,7 @@ pub(crate) fn command() -> clap::Command {
 pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), Failure> {
     let RecoverGroupsOptions { cluster, output, groups, accept_loss, empty, lost_nodes_are_off } = options;
     let cluster = Asked { client: cluster.client()?, lost_nodes_are_off };
-    let found = look(&cluster, &groups).await?;
+    let found = when_read(|| look(&cluster, &groups)).await?;
     for group in &found {
         output.show(group, fitted(describe(group)))?;
     }
@@ -95,7 +97,7 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     let mut under_way = Vec::new();
     for (groups, empty) in [(others, empty), (recoverable, false)] {
         for shown in groups.chunks(IN_A_REQUEST) {
-            under_way.extend(order(&cluster, shown, empty).await?);
+            under_way.extend(when_read(|| order(&cluster, shown, empty)).await?);
         }
     }
     left.extend(follow(&cluster, under_way).await?);
@@ -113,12 +115,33 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     }
 }
 
+/// Repeats `ask` while nodes read their replicas, and returns its last answer.
+async fn when_read<F>(ask: impl Fn() -> F) -> Result<Vec<LostGroup>, Failure>
+where
+    F: Future<Output = Result<Vec<LostGroup>, Failure>>,
+{
+    let (begun, mut said) = (Instant::now(), 0);
+    loop {
+        let found = ask().await?;
+        let pending = found.iter().filter(|group| group.is_pending).count();
+        if pending == 0 || begun.elapsed() >= READ_WITHIN {
+            return Ok(found);
+        }
+        if pending != std::mem::replace(&mut said, pending) {
+            eprintln!("groups whose replicas are being read: {pending}");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
 /// Waits while groups are being recovered. Returns those that have no majority in the end.
 async fn follow(cluster: &Asked, mut groups: Vec<LostGroup>) -> Result<Vec<LostGroup>, Failure> {
     let (mut left, mut since) = (usize::MAX, Instant::now());
     loop {
         groups.retain(|group| group.state != LostState::HasMajority);
-        let Some(waiting) = groups.iter().find(|group| group.state == LostState::UnderWay) else {
+        let Some(waiting) =
+            groups.iter().find(|group| group.state == LostState::UnderWay || group.is_pending)
+        else {
             return Ok(groups);
         };
         if groups.len() < left {

@@ -416,3 +416,31 @@ async fn health_waits_for_a_cluster_that_forms_and_the_doctor_lists_its_entries(
     }
     assert!(failed("", &["doctor", "--entries", &data]).await.contains("entries may be missing"));
 }
+
+#[tokio::test]
+async fn recover_groups_waits_while_the_survivors_read_their_replicas() {
+    let lost = |state: &str, is_pending: bool| {
+        let group = format!(r#""group":7,"state":"{state}","detail":"it is {state}","survivors":{{}}"#);
+        format!(r#"[{{{group},"is_pending":{is_pending}}}]"#)
+    };
+    // Two answers each for the look, the order and the progress.
+    let answers =
+        ["recoverable", "under_way", "has_majority"].map(|state| [lost("refused", true), lost(state, false)]);
+    let asked = Arc::new(std::sync::Mutex::new(String::new()));
+    let answer = {
+        let asked = asked.clone();
+        move |method: http::Method| {
+            let mut asked = asked.lock().unwrap();
+            let answer = answers.as_flattened()[asked.len()].clone();
+            *asked += &method.as_str()[..1];
+            std::future::ready(answer)
+        }
+    };
+    let node = Router::new().route("/node/v1/recover-groups", get(answer.clone()).post(answer));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(openraft_node::axum::serve(listener, node).into_future());
+    let said = done(&address, &["recover-groups", "--accept-loss"]).await;
+    assert!(said.contains("ok, recovered groups: 1") && !said.contains("refused"), "{said}");
+    assert_eq!(*asked.lock().unwrap(), "GGPPGG");
+}

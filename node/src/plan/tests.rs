@@ -554,5 +554,6 @@ fn no_recovery_is_ordered_while_a_survivor_has_not_read_its_replica() {
     ] {
         let found = found_with(checked);
         assert!(found.state == LostState::Refused && found.detail.contains(advice), "{found:?}");
+        assert_eq!(found.is_pending, advice == "in a moment");
     }
 }

@@ -67,9 +67,10 @@ impl Findings<'_> {
             self.what_is_left(group, &mut row, found)
         };
         let survivors = self.survivors(&row, found);
+        let is_pending = state == LostState::Refused && replicas(found).any(|(_, held)| is_busy(held));
         let named = best(&survivors).map(|(_, last)| last);
         (
-            LostGroup { group, state, detail, survivors },
+            LostGroup { group, state, detail, survivors, is_pending },
             self.ordered(row, state, may_be_empty, named).filter(|row| *row != stored),
         )
     }
@@ -355,6 +356,11 @@ fn best(survivors: &BTreeMap<u64, LogId<u64>>) -> Option<(u64, LogId<u64>)> {
 fn replicas<'a>(found: &[FoundGroup<'a>]) -> impl Iterator<Item = (u64, &'a HeldReplica)> + use<'a> {
     let all = found.iter().flat_map(|found| &found.replicas).map(|(node, held)| (*node, *held));
     all.collect::<BTreeMap<_, _>>().into_iter()
+}
+
+/// Whether its node will have more to say of a replica by itself.
+fn is_busy(held: &HeldReplica) -> bool {
+    held.role() == ReplicaRole::Changing || held.checked == Checked::NotYet
 }
 
 /// Why it is not known yet how much of a replica can be kept.

@@ -74,6 +74,10 @@ pub struct LostGroup {
     pub detail: String,
     /// The members of the cluster from whose replicas it can go on, each with the last entry that it would keep.
     pub survivors: BTreeMap<u64, LogId<u64>>,
+    /// Whether it is refused while a node is still reading, starting or stopping its replica. That may change the answer:
+    /// ask again soon.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pending: bool,
 }
 
 /// Whether a [`LostGroup`] can be recovered.
