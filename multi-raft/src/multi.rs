@@ -220,7 +220,25 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         store_id: StoreId,
         members: Vec<C::Node>,
     ) -> Result<(), GroupError> {
-        assigned::create(&self.inner, group, group_id, store_id, members).await
+        assigned::create(&self.inner, group, group_id, store_id, members, true).await
+    }
+
+    /// Like [`create_assigned`](Self::create_assigned), but a replica that joins stays a learner until the caller makes it
+    /// a voter.
+    ///
+    /// # Errors
+    /// Those of `create_assigned`.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica is created anyway.
+    pub async fn create_assigned_learner(
+        &self,
+        group: u64,
+        group_id: ClusterId,
+        store_id: StoreId,
+        members: Vec<C::Node>,
+    ) -> Result<(), GroupError> {
+        assigned::create(&self.inner, group, group_id, store_id, members, false).await
     }
 
     /// **Deletes this node's replica** if its group has the id `group_id`, without asking anybody. The number stays

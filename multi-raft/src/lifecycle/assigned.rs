@@ -15,14 +15,13 @@ pub(crate) async fn create<C: RaftTypeConfig>(
     group_id: ClusterId,
     store_id: StoreId,
     members: Vec<C::Node>,
+    promote: bool,
 ) -> Result<(), GroupError> {
     let record = match members.is_empty() {
         true => GroupRecord { store_id, group_id: Some(group_id), stage: GroupStage::Led },
-        false => GroupRecord {
-            store_id,
-            group_id: None,
-            stage: GroupStage::Asking { members, promote: true, group_id },
-        },
+        false => {
+            GroupRecord { store_id, group_id: None, stage: GroupStage::Asking { members, promote, group_id } }
+        }
     };
     let owned = replicas.clone();
     let work = async move {

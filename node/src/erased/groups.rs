@@ -58,6 +58,7 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
         id: ClusterId,
         store: StoreId,
         members: Vec<BasicNode>,
+        promote: bool,
     ) -> Result<(), GroupError>;
     async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
@@ -118,8 +119,12 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         id: ClusterId,
         store: StoreId,
         members: Vec<BasicNode>,
+        promote: bool,
     ) -> Result<(), GroupError> {
-        MultiRaft::create_assigned(self, group, id, store, members).await
+        match promote {
+            true => MultiRaft::create_assigned(self, group, id, store, members).await,
+            false => MultiRaft::create_assigned_learner(self, group, id, store, members).await,
+        }
     }
 
     async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {

@@ -156,8 +156,8 @@ impl Keeper<'_> {
         if !claimed.is_empty() {
             let after = planning.confirmed_view(node).await?.ok_or("there is no plan")?;
             for new in claimed.into_iter().filter(|new| new.is_claimed_in(&after, me)) {
-                let NewReplica { group, group_id, store, members } = new;
-                let created = groups.create_assigned(group, group_id, store, members);
+                let NewReplica { group, group_id, store, members, promote } = new;
+                let created = groups.create_assigned(group, group_id, store, members, promote);
                 actions
                     .push(created.map(move |done| (group, done.map_err(|error| error.to_string()))).boxed());
             }
@@ -280,6 +280,9 @@ struct NewReplica {
     store: StoreId,
     /// None if it is the first.
     members: Vec<BasicNode>,
+    /// Whether it gets its vote without the keeper of its leader. Only that one knows whether the cluster has removed the
+    /// node meanwhile. An incomplete group would begin anew then.
+    promote: bool,
 }
 
 impl NewReplica {
@@ -304,9 +307,10 @@ impl NewReplica {
             }
             _ => unreachable!("{step:?} is no step of a node without a replica of {row:?}"),
         };
+        let promote = !row.is_complete();
         Ok((
             view.set_group(group, &row.with_claim(me.claim(store))),
-            Self { group, group_id, store, members },
+            Self { group, group_id, store, members, promote },
         ))
     }
 

@@ -196,11 +196,13 @@ fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     }
     let stays_learner = |node: &u64| {
         let member = held.members.membership.nodes().get(node);
-        now.seat(*node).is_some_and(|seat| !seat.votes) && member.is_some_and(|member| !member.promote)
+        now.seat(*node).is_some_and(|seat| !seat.votes)
+            && member.is_some_and(|member| !member.promote)
+            && !held.unreachable.contains(node)
     };
-    let demoted: BTreeSet<u64> = now.wanted.iter().copied().filter(stays_learner).collect();
-    if !demoted.is_empty() {
-        return Some(Step::Promote(demoted));
+    let waiting: BTreeSet<u64> = now.wanted.iter().copied().filter(stays_learner).collect();
+    if !waiting.is_empty() {
+        return Some(Step::Promote(waiting));
     }
     let retirement = Retirement::of(view, &now);
     let at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me.id);

@@ -368,6 +368,23 @@ async fn a_wanted_node_that_the_program_has_made_a_learner_votes_again() {
     assert_eq!(cluster.look(leader, |node| node.groups().list().remove(0).voters), Ok(vec![1, 2, 3]));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_catches_up_after_the_cluster_has_removed_its_node_gets_no_vote() {
+    let cluster = start(3, GroupPlan::new(1, 4), false).await;
+    let leader = cluster.look(1, |node| node.groups().list()[0].leader).unwrap().unwrap();
+    let group = || cluster.look(leader, |node| node.groups().list().remove(0)).unwrap();
+    cluster.join(4).await.unwrap();
+    cluster.machine(4).disk().slow_down_syncs(SECOND / 50);
+    until(SECOND / 1_000, || group().learners == [4]).await;
+    crate::lost_groups::remove(&cluster, leader, 4, true).await;
+    assert_eq!(group().voters, [1, 2, 3], "it had not caught up yet");
+    for _ in 0..1_000 {
+        sleep(SECOND / 200).await;
+        assert_eq!(group().voters, [1, 2, 3]);
+    }
+    assert!(group().learners.is_empty());
+}
+
 /// The leader decides to remove a voter, and then waits for a slow member. Meanwhile the members change.
 #[tokio::test(start_paused = true)]
 async fn a_removal_that_was_decided_for_other_members_is_not_carried_out() {
