@@ -180,6 +180,7 @@ async fn combine(
     for dir in &options.dirs {
         survivors.push(open(dir, options, opener).await?);
     }
+    Survivor::add_copy_of_interrupted(&mut survivors).await;
     let combination = Combination::of(&survivors).map_err(failure)?;
     let recovery = Survivor::combine(survivors, options.address.as_deref()).await.map_err(failure)?;
     let (first, has_groups) = (advice::combined(&combination), !combination.groups.is_empty());

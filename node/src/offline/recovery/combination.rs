@@ -35,6 +35,9 @@ pub struct Combination {
     pub(super) target: usize,
     #[serde(skip)]
     pub(super) taken: BTreeMap<u64, Taken>,
+    /// The last entry of each group.
+    #[serde(skip)]
+    kept: BTreeMap<u64, LogId<u64>>,
     /// Whether a replica in `dir` gives way to one with another id. `losses` does not compare those.
     #[serde(skip)]
     replaces_other_id: bool,
@@ -79,6 +82,7 @@ impl Combination {
                 ],
                 target,
                 taken: BTreeMap::new(),
+                kept: BTreeMap::new(),
                 replaces_other_id: false,
             });
         }
@@ -94,6 +98,11 @@ impl Combination {
         })
     }
 
+    /// Whether it keeps later entries of some group than `other`.
+    pub(super) fn keeps_more_than(&self, other: &Self) -> bool {
+        self.kept.iter().any(|(group, last)| Some(last) > other.kept.get(group))
+    }
+
     /// Whether a replica that is replaced may have something that the new cluster lacks.
     pub(super) fn needs_a_copy(&self) -> bool {
         self.replaces_other_id || !self.losses.is_empty()
@@ -106,7 +115,11 @@ impl Combination {
         let without = |at: usize| [&found[..at], &found[at + 1..]].concat();
         let mut plans: Vec<_> =
             (0..found.len()).map(|at| RecoveryPlan::of(found[at], &without(at))).collect();
-        let usable = plans.iter().enumerate().filter(|(_, plan)| plan.obstacle().is_none());
+        let is_a_copy = |one: &Examination| {
+            found.iter().any(|other| one.dir.parent() == Some(&other.dir) && one.store_id == other.store_id)
+        };
+        let usable =
+            plans.iter().enumerate().filter(|(at, plan)| plan.obstacle().is_none() && !is_a_copy(found[*at]));
         let best = ranking::best(
             usable.filter_map(|(at, plan)| Some((at, Candidate::up_to(plan.last_kept(GROUP)?)))),
         );
@@ -115,9 +128,9 @@ impl Combination {
         let (own, others) = (found[target], without(target));
         let sources = [&others[..], &[own]].concat();
         let plans: Vec<_> = others.iter().map(|source| RecoveryPlan::of(source, &sources)).collect();
-        let (groups, losses, cautions, taken, replaces_other_id) = Default::default();
+        let (groups, losses, cautions, taken, kept, replaces_other_id) = Default::default();
         let mut combination =
-            Self { dir: own.dir.clone(), groups, losses, cautions, target, taken, replaces_other_id };
+            Self { dir: own.dir.clone(), groups, losses, cautions, target, taken, kept, replaces_other_id };
         let (mut choice, mut doubtful, mut outdated) =
             (Choice::of(own, &own_plan), BTreeSet::new(), BTreeSet::new());
         // A recovery of a group removes the lost nodes first. Their directories may hold that group under its old id.
@@ -152,6 +165,7 @@ impl Combination {
                 None => (own, &own_plan),
             };
             let (replica, kept) = (from.group(group), plan.last_kept(group));
+            combination.kept.extend(kept.map(|last| (group, last)));
             let counts = |one: &&&Examination| {
                 // The plan has given an earlier generation up.
                 one.group(group).is_some_and(|it| {

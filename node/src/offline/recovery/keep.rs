@@ -14,8 +14,16 @@ const SET_ASIDE: &str = "set-aside-";
 
 /// A name for a copy in `dir` that no earlier one has.
 pub(super) fn free_place(dir: &Path) -> PathBuf {
-    let mut places = (1..=u64::MAX).map(|number| dir.join(format!("{SET_ASIDE}before-recovery-{number}")));
-    places.find(|place| !fs::exists(place)).expect("no directory has so many entries")
+    places(dir).find(|place| !fs::exists(place)).expect("no directory has so many entries")
+}
+
+/// The copies in `dir`, the oldest first.
+pub(super) fn copies(dir: &Path) -> Vec<PathBuf> {
+    places(dir).take_while(|place| fs::exists(place)).collect()
+}
+
+fn places(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..=u64::MAX).map(move |number| dir.join(format!("{SET_ASIDE}before-recovery-{number}")))
 }
 
 /// Copies `dir` to `place`, which appears when the copy is complete and durable. Earlier copies are left out.

@@ -299,11 +299,35 @@ impl Survivor {
     /// # Errors
     /// See [`RecoveryError`].
     pub async fn combine(mut survivors: Vec<Self>, address: Option<&str>) -> Result<Recovery, RecoveryError> {
+        Self::add_copy_of_interrupted(&mut survivors).await;
         let combination = Combination::of(&survivors)?;
         let (needs_a_copy, Combination { target, taken, .. }) = (combination.needs_a_copy(), combination);
         let recovery = survivors.remove(target).prepare_with(address, survivors, taken).await?;
         let copy = recovery.copy.clone().or_else(|| needs_a_copy.then(|| keep::free_place(&recovery.dir)));
         Ok(Recovery { copy, ..recovery })
+    }
+
+    /// A [combination](Self::combine) that was interrupted may have removed a replica whose entries were to fill the damage of
+    /// its successor. It has kept a copy of the directory first. This adds that copy to `survivors`, if more is kept with it.
+    /// `combine` does so itself: call this before [`Combination::of`], so that both say the same.
+    pub async fn add_copy_of_interrupted(survivors: &mut Vec<Self>) {
+        let Ok(without) = Combination::of(survivors) else { return };
+        let target = &survivors[without.target];
+        if target.unfinished || !target.store.is_set_back() {
+            return;
+        }
+        let has_own_snapshots = target.examination.groups.iter().any(|group| group.has_own_snapshot);
+        let (store_id, opener) = (target.examination.store_id.clone(), target.opener.clone());
+        for place in keep::copies(&without.dir) {
+            // Other copies are from the recovery of an earlier cluster.
+            let copy = Self::open_with(place, opener.as_ref()).await;
+            let Some(copy) = copy.ok().filter(|copy| copy.examination.store_id == store_id) else { continue };
+            survivors.push(if has_own_snapshots { copy.with_own_snapshots() } else { copy });
+            if Combination::of(survivors).is_ok_and(|with| with.keeps_more_than(&without)) {
+                return;
+            }
+            survivors.pop();
+        }
     }
 
     async fn prepare_with(

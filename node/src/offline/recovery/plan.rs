@@ -202,7 +202,8 @@ impl RecoveryPlan {
         let mut said = Vec::new();
         if self.is_incomplete {
             said.push(
-                "a part of the store is lost, perhaps with acknowledged writes; what is left is kept"
+                "a part of the store is lost, perhaps with acknowledged writes, unless an interrupted recovery has marked it so; \
+                 what is left is kept"
                     .to_owned(),
             );
             said.extend(self.fork.iter().map(|[one, other]| {

@@ -9,6 +9,7 @@ use openraft_node::{
 use openraft_node_simulation::Write;
 
 use crate::plans::{check, fill, groups_on, settled, start};
+use crate::tools::try_tool;
 use crate::{Cluster, SECOND, file};
 
 /// A cluster with a value in each group. All its nodes have lost power. Also returns the groups of node 1.
@@ -179,4 +180,49 @@ async fn two_directories_give_every_group_from_the_one_that_has_most_of_it() {
             assert_eq!(read, Ok(Some(if ahead.contains(&group) { 100 } else { group })));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_combination_still_fills_damage_from_the_replica_that_it_replaces() {
+    let cluster = start(3, GroupPlan::new(1, 3), false).await;
+    let directory_after = async |id, write| {
+        cluster.client().group(1).write(write).await.unwrap();
+        sleep(SECOND).await;
+        cluster.machine(id).disk().write_back();
+        cluster.machine(id).disk().copy(Cluster::DIRECTORY.as_ref()).unwrap()
+    };
+    let shorter = directory_after(1, Write::filling(1, 0, 1_000)).await;
+    let longer = directory_after(2, Write::named(2)).await;
+    (1..=3).for_each(|id| cluster.crash(id));
+    let disk = cluster.machine(1).disk().clone();
+    disk.put("/second".as_ref(), &longer);
+    assert!(disk.files("/second/log".as_ref()).iter().any(|(path, _)| disk.flip_bit_in(path, &[b'x'; 100])));
+    /// Returns whether it has taken the entry from the copy of an earlier call.
+    async fn combine() -> Result<bool, RecoveryError> {
+        let both = vec![Survivor::open(Cluster::DIRECTORY).await?, Survivor::open("/second").await?];
+        if both[0].needs_no_recovery() {
+            return Ok(false);
+        }
+        assert!(both[1].examination.is_damaged());
+        let recovery = Survivor::combine(both, None).await?;
+        let uses_copy = recovery.changes.concat().contains("set-aside");
+        recovery.carry_out().await.map(|()| uses_copy)
+    }
+    let mut has_used_copy = false;
+    for calls in (0..).step_by(13) {
+        disk.put(Cluster::DIRECTORY.as_ref(), &shorter);
+        disk.cut_power_after(calls);
+        let first = try_tool(&cluster, 1, combine()).await;
+        cluster.crash(1);
+        disk.heal();
+        has_used_copy |= try_tool(&cluster, 1, combine()).await.unwrap().unwrap();
+        cluster.restart(1).await.unwrap();
+        let read = cluster.client_of([1]).group(1).read(0, Consistency::Linearizable).await;
+        assert_eq!(read, Ok(Some(2)), "after {calls} calls");
+        cluster.crash(1);
+        if first.is_some_and(|done| done.is_ok()) {
+            break;
+        }
+    }
+    assert!(has_used_copy, "no power failure came after the removal of the replica");
 }
