@@ -1,5 +1,6 @@
 //! What an examination finds of one group.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use openraft_engine::{ClusterId, LogId};
@@ -70,6 +71,9 @@ pub struct GroupExamination {
     /// The store of the replica, if the directory has a record of the group.
     #[serde(skip)]
     pub(crate) store_id: Option<String>,
+    /// The two sets of voters, while the members change.
+    #[serde(skip)]
+    pub(crate) joint_voters: Vec<BTreeSet<u64>>,
 }
 
 /// What a node has of a state on disk.

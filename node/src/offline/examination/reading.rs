@@ -48,7 +48,7 @@ pub(crate) async fn examine(
         None => {}
     }
     if let Ok(stated) = store.membership(group).await {
-        found.members = members(&stated.membership);
+        found.take_members(&stated.membership);
     }
     let log = store.log(group);
     match log.log_state().await {
@@ -86,8 +86,15 @@ fn uncovered(purged: LogId<u64>) -> String {
     format!("the log begins after entry {}, and no snapshot covers that entry", purged.index)
 }
 
+impl GroupExamination {
+    pub(super) fn take_members(&mut self, membership: &Membership<u64, BasicNode>) {
+        self.members = members(membership);
+        self.joint_voters = if membership.is_joint() { membership.voters().to_vec() } else { Vec::new() };
+    }
+}
+
 /// The members as far as a membership describes them.
-pub(super) fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
+fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
     let members = membership.nodes().iter().map(|(id, member)| MemberStatus {
         id: *id,
         address: member.node.addr.clone(),

@@ -6,7 +6,6 @@ use openraft_engine::BasicNode;
 use openraft_storage_sled::{StateOwner, StatePlace};
 
 use super::group::{GroupExamination, LogFault, StateExamination};
-use super::reading::members;
 use crate::disk::checkpoint;
 use crate::disk::database::StateOpener;
 use crate::disk::error::StateError;
@@ -84,7 +83,7 @@ impl GroupExamination {
                 (Verdict::Import, _) => {}
                 (Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp, Some(position)) => {
                     if position.applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
-                        self.members = members(&position.membership.membership);
+                        self.take_members(&position.membership.membership);
                     }
                     // A start marks the store as set back for the same reason.
                     if verdict == Verdict::Checkpoint

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::comparison::{Choice, Comparison};
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use super::{RecoveryError, Survivor};
-use crate::members::sets::named;
+use crate::members::sets::{is_quorum, named};
 use crate::observe::report::MemberStatus;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
@@ -226,7 +226,11 @@ fn has_majority(replica: &GroupExamination, found: &[&Examination]) -> bool {
         })
     };
     let voters = replica.members.iter().filter(|member| member.voter);
-    2 * voters.clone().filter(is_left).count() > voters.count()
+    let left: BTreeSet<u64> = voters.clone().filter(is_left).map(|voter| voter.id).collect();
+    let all = [voters.map(|voter| voter.id).collect()];
+    is_quorum(if replica.joint_voters.is_empty() { &all } else { &replica.joint_voters }, |id| {
+        left.contains(&id)
+    })
 }
 
 impl Taken {

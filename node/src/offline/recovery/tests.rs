@@ -481,3 +481,22 @@ fn every_way_to_recover_says_which_logs_it_cannot_compare() {
         assert_eq!(says(&RecoveryPlan::of(&set_back, &[&longer()]).describe()), is_said);
     }
 }
+
+#[test]
+fn during_a_change_of_members_the_directories_must_be_a_majority_of_both_sets() {
+    let warns = |joint_voters: Vec<_>| {
+        let members = (1..=3).map(|id| MemberStatus { id, voter: true, ..MemberStatus::default() }).collect();
+        let seven = GroupExamination { members, joint_voters, ..log(7, 9).named("7") };
+        let mut own = log(0, 5);
+        own.members[0].store_id = Some("b".to_owned());
+        let first = dir("a", [own.clone(), seven.clone()]);
+        let second = Examination { id: 2, ..dir("b", [own, seven]) };
+        Combination::of_examined(&[&first, &second])
+            .unwrap()
+            .cautions
+            .concat()
+            .contains("no majority of the group 7")
+    };
+    assert!(!warns(Vec::new()));
+    assert!(warns(vec![[1, 2, 3].into(), [2, 3].into()]));
+}
