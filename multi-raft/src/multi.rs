@@ -15,7 +15,7 @@ use crate::error::{GroupError, MultiError};
 use crate::handler::GroupRequestHandler;
 use crate::lifecycle::checking::ReplicaCheck;
 use crate::lifecycle::founding::Founder;
-use crate::lifecycle::halting::{self, Halted, HaltedReplica};
+use crate::lifecycle::halting::{self, Halted, HaltedReplica, KeepCut};
 use crate::lifecycle::joining::JoinAs;
 use crate::lifecycle::replicas::Replicas;
 use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
@@ -220,7 +220,25 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         store_id: StoreId,
         members: Vec<C::Node>,
     ) -> Result<(), GroupError> {
-        assigned::create(&self.inner, group, group_id, store_id, members).await
+        assigned::create(&self.inner, group, group_id, store_id, members, true).await
+    }
+
+    /// Like [`create_assigned`](Self::create_assigned), but a replica that joins stays a learner until the caller makes it
+    /// a voter.
+    ///
+    /// # Errors
+    /// Those of `create_assigned`.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the replica is created anyway.
+    pub async fn create_assigned_learner(
+        &self,
+        group: u64,
+        group_id: ClusterId,
+        store_id: StoreId,
+        members: Vec<C::Node>,
+    ) -> Result<(), GroupError> {
+        assigned::create(&self.inner, group, group_id, store_id, members, false).await
     }
 
     /// **Deletes this node's replica** if its group has the id `group_id`, without asking anybody. The number stays
@@ -262,7 +280,9 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
 
     /// Reads the log, the snapshot and the state on disk of this node's replica, and says how much of it a recovery can
     /// keep. The replica may run or be halted. One that runs repairs the damage that this finds, as after any read: from
-    /// other members, or with a snapshot of its state. This waits up to ten seconds for that.
+    /// other members, or with a snapshot of its state. This waits up to ten seconds for that. If its snapshot or its state
+    /// on disk is of no use, and its log is whole from the first entry on, it makes its state again from that log. It is
+    /// started again for this, also if it has waited for a snapshot.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no replica runs or is halted. For the others, see [`GroupError`].
@@ -273,10 +293,17 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         halting::check(&self.inner, group).await
     }
 
+    /// From now on, this node's replica of the group with the id `group_id` [refuses clients](Raft::refuse_clients), and
+    /// takes no messages from other members. It keeps its state, until it is [halted](Self::halt) or the node ends. This
+    /// does not wait for anything, and does nothing if no such replica runs.
+    pub fn close(&self, group: u64, group_id: ClusterId) {
+        halting::close(&self.inner, group, group_id);
+    }
+
     /// [Checks](Self::check) this node's replica of the group with the id `group_id`, and then stops it **for good**, also
     /// over restarts. It is listed as failed from then on. [`refound`](Self::refound) or [`discard`](Self::discard) it.
-    /// This is the first step in the recovery of a group, and may be repeated. From the first call on, the replica takes
-    /// no messages from other members, also if it goes on running.
+    /// This is the first step in the recovery of a group, and may be repeated. From the first call on, the replica is
+    /// [closed](Self::close), also if it goes on running.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no such replica runs or is halted. [`GroupError::Timeout`] if it goes on running,
@@ -311,7 +338,25 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         group_id: ClusterId,
         store_id: StoreId,
     ) -> Result<(), GroupError> {
-        halting::refound(&self.inner, group, old, group_id, store_id).await
+        halting::refound(&self.inner, group, old, group_id, store_id, None).await
+    }
+
+    /// Like [`refound`](Self::refound), but cuts a damaged log off only after `keep` has succeeded. That may copy the entries.
+    ///
+    /// # Errors
+    /// [`GroupError::Failed`] with the error of `keep`: then the replica stays halted. For the others, see `refound`.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the group is founded anyway.
+    pub async fn refound_keeping(
+        &self,
+        group: u64,
+        old: ClusterId,
+        group_id: ClusterId,
+        store_id: StoreId,
+        keep: KeepCut<C>,
+    ) -> Result<(), GroupError> {
+        halting::refound(&self.inner, group, old, group_id, store_id, Some(keep)).await
     }
 
     /// This node's replica of a group, if it runs.

@@ -3,12 +3,19 @@
 
 use std::sync::Arc;
 
-use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError, flushed, recovery};
+use futures::future::BoxFuture;
+use openraft_adapters::{
+    GroupRecord, GroupStage, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, StorageError, flushed,
+    recovery,
+};
 use openraft_engine::{ClusterId, Replica, StoreId};
 
 use crate::error::GroupError;
-use crate::lifecycle::checking::{ReplicaCheck, check_running, checkpoint, read_stored};
+use crate::lifecycle::checking::{
+    Base, ReplicaCheck, check_running, checkpoint, makes_up_for_state, read_state, read_stored,
+};
 use crate::lifecycle::replicas::Replicas;
+use crate::running::replica::Running;
 use crate::table::Life;
 
 /// A replica that was [halted](crate::MultiRaft::halt).
@@ -19,7 +26,7 @@ pub struct HaltedReplica<L> {
     pub group_id: ClusterId,
     /// The id of its store.
     pub store_id: StoreId,
-    /// Whether `halt` has read its log and its snapshot since the node has started.
+    /// Whether `halt` has read its log and its state since the node has started.
     pub is_read: bool,
     /// Then the last entry up to which all can be read. It is durable.
     pub last_log_id: Option<L>,
@@ -49,13 +56,29 @@ pub(crate) async fn check<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,
 ) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
-    let (running, halted, is_changing) = {
+    let (running, halted, is_changing, is_restoring) = {
         let groups = replicas.lock();
         let is_changing = matches!(groups.life(group), Some(Life::Changing { .. }));
-        (groups.running(group).cloned(), groups.halted(group).cloned(), is_changing)
+        (
+            groups.running(group).cloned(),
+            groups.halted(group).cloned(),
+            is_changing,
+            groups.restoring(group).is_some(),
+        )
     };
     match (running, halted) {
-        (Some(running), _) => check_running(replicas, &running).await,
+        (Some(running), _) => {
+            let check = check_running(replicas, &running).await?;
+            match running.raft.state_loss() {
+                Some(_) => {
+                    start_from_log(replicas, group, Some(running)).await.map(|again| again.unwrap_or(check))
+                }
+                None => Ok(check),
+            }
+        }
+        (None, None) if is_restoring => {
+            start_from_log(replicas, group, None).await?.ok_or(GroupError::NoReplica { group })
+        }
         (_, Some(Halted { check: Some(check), .. })) => Ok(check),
         (_, Some(Halted { group_id, .. })) => {
             let owned = replicas.clone();
@@ -68,6 +91,71 @@ pub(crate) async fn check<C: RaftTypeConfig>(
     }
 }
 
+/// Starts a replica again with an empty state, and checks it, if its log makes up for the state that no member has sent.
+/// It either is `running` with a lost state on disk, or waits for a snapshot.
+async fn start_from_log<C: RaftTypeConfig>(
+    replicas: &Arc<Replicas<C>>,
+    group: u64,
+    running: Option<Arc<Running<C>>>,
+) -> Result<Option<ReplicaCheck<LogIdOf<C>>>, GroupError> {
+    let (owned, replica) = (replicas.clone(), running.as_ref().map(Arc::downgrade));
+    let work = Box::pin(async move {
+        let (store, failed) = (&owned.parts.store, |error: StorageError| GroupError::failed(group, error));
+        let found = match &running {
+            Some(running) => running.log.upgrade().map(|log| (running.identity.record(), log)),
+            None => owned.lock().restoring(group).cloned().map(|record| (record, store.log(group))),
+        };
+        let (record, log) = found.ok_or(GroupError::Busy { group })?;
+        let me = Replica { node_id: owned.parts.node_id, store_id: record.store_id };
+        if !makes_up_for_state(&*log, &*store.snapshots(group), me).await.map_err(failed)? {
+            return Ok(None);
+        }
+        drop(log);
+        let mut record = record;
+        if let Some(running) = running {
+            owned.stop(&running).await;
+            record = running.identity.record();
+        }
+        let cleared = clear_state(&owned, group, me).await;
+        let running = owned.run(group, record).await;
+        cleared.map_err(failed)?;
+        running.map(Some)
+    });
+    let started = match replica {
+        Some(replica) => replicas.change(group, replica, work).await?,
+        None => replicas.carry_out(group, work).await?,
+    };
+    match started {
+        Some(running) => check_running(replicas, &running).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Clears the state of a replica that does not run, if its log makes up for that. Returns whether it has.
+async fn clear_state<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    me: ReplicaOf<C>,
+) -> Result<bool, StorageError> {
+    let store = &replicas.parts.store;
+    if !makes_up_for_state(&*store.log(group), &*store.snapshots(group), me).await? {
+        return Ok(false);
+    }
+    tracing::warn!(group, "the state is damaged, and is made again from the log");
+    store.clear_state(group).await.map(|()| true)
+}
+
+/// See [`MultiRaft::close`](crate::MultiRaft::close).
+pub(crate) fn close<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64, group_id: ClusterId) {
+    // With the lock, no replica of another id takes the mailbox meanwhile.
+    let mut groups = replicas.lock();
+    if let Some(running) = groups.running(group).filter(|it| it.identity.group_id() == Some(group_id)) {
+        running.raft.refuse_clients();
+        replicas.parts.mailboxes.close(group);
+        groups.closed.insert((group, group_id));
+    }
+}
+
 /// See [`MultiRaft::halt`](crate::MultiRaft::halt).
 pub(crate) async fn halt<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
@@ -76,12 +164,12 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
-        let mut lost_state = None;
+        let mut base = None;
         if let Some(running) =
             owned.running(group).filter(|running| running.identity.group_id() == Some(group_id))
         {
             // The check may take long, and the old group must not go on meanwhile.
-            owned.parts.mailboxes.close(group);
+            close(&owned, group, group_id);
             // A replica that has failed has nothing in memory any more.
             if running.raft.metrics().borrow().fatal.is_none() {
                 let check = check_running(&owned, &running).await?;
@@ -92,8 +180,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                     tracing::warn!(group, reason, "the replica is not stopped for the recovery of its group");
                     return Err(GroupError::Timeout { group, reason });
                 }
-                checkpoint(&running.raft, &owned.parts.env).await;
-                lost_state = running.raft.state_loss();
+                base = checkpoint(&running.raft, &owned.parts.env).await.then_some(Base::Snapshot);
             }
             owned.stop(&running).await;
             let before = running.identity.record();
@@ -109,12 +196,13 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                 return Err(GroupError::failed(group, error));
             }
             owned.advance(group, |_| Some(Life::halted(&halted)));
+            owned.lock().closed.remove(&(group, group_id));
             tracing::warn!(
                 group,
                 "the replica has stopped for the recovery of its group, and keeps its files"
             );
         }
-        match read_halted(&owned, group, group_id, lost_state).await?.damage {
+        match read_halted(&owned, group, group_id, base).await?.damage {
             None => Ok(()),
             Some(damage) => Err(owned.note_failure(
                 group,
@@ -134,38 +222,48 @@ fn find<C: RaftTypeConfig>(
     halted.filter(|halted| halted.group_id == group_id).ok_or(GroupError::NoReplica { group })
 }
 
-/// Reads a halted replica, unless that was done since the node has started. `lost_state` says why its state on disk
-/// is of no use.
+/// Reads a halted replica, unless that was done since the node has started. Its state on disk is read too,
+/// unless the caller knows the `base`.
 async fn read_halted<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     group_id: ClusterId,
-    lost_state: Option<StorageError>,
+    base: Option<Base<C>>,
 ) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
     let Halted { store_id, check, .. } = find(replicas, group, group_id)?;
     if let Some(check) = check {
         return Ok(check);
     }
     let (store, me) = (&replicas.parts.store, Replica { node_id: replicas.parts.node_id, store_id });
-    let (log, snapshots) = (store.log(group), store.snapshots(group));
     let read = async {
+        let log = store.log(group);
         let vote = log.log_state().await?.vote;
         // Completions are positions, so this makes all earlier entries durable.
         flushed(|io| log.save_vote(vote, io)).await?;
-        read_stored(&*log, &*snapshots, me).await
+        drop(log);
+        let base = match base {
+            Some(base) => base,
+            None => read_state(replicas, group).await?,
+        };
+        let check = read_stored(&*store.log(group), &*store.snapshots(group), me, base).await?;
+        if check.damage.is_some() && check.last_log_id.is_none() && clear_state(replicas, group, me).await? {
+            return Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check });
+        }
+        Ok::<_, StorageError>(check)
     };
-    let mut check = read.await.map_err(|error| {
+    let check = read.await.map_err(|error| {
         let reason = format!(
             "it was stopped for a recovery, and cannot be read ({error}): `discard --force` leaves it out"
         );
         replicas.note_failure(group, reason)
     })?;
-    if let Some(loss) = lost_state {
-        (check.last_log_id, check.damage) = (None, Some(loss.to_string()));
-    }
     note_check(replicas, group, Some(check.clone()));
     Ok(check)
 }
+
+/// Is given the log of a halted replica, and the index from which it is about to be cut off.
+pub type KeepCut<C> =
+    Box<dyn FnOnce(Arc<dyn RaftLogStorage<C>>, u64) -> BoxFuture<'static, Result<(), String>> + Send>;
 
 /// Cuts the log of a halted replica off at its damage, if another read finds that too. It keeps all up to `kept`.
 async fn cut_off<C: RaftTypeConfig>(
@@ -173,6 +271,7 @@ async fn cut_off<C: RaftTypeConfig>(
     group: u64,
     group_id: ClusterId,
     kept: LogIdOf<C>,
+    keep: Option<KeepCut<C>>,
 ) -> Result<(), GroupError> {
     note_check(replicas, group, None);
     let ReplicaCheck { last_log_id, damage, .. } = read_halted(replicas, group, group_id, None).await?;
@@ -180,8 +279,11 @@ async fn cut_off<C: RaftTypeConfig>(
     let Some(last) = last_log_id.filter(|last| *last >= kept) else {
         return Err(GroupError::failed(group, damage));
     };
-    tracing::warn!(group, %last, damage, "the log is cut off at its damage");
     let log = replicas.parts.store.log(group);
+    if let Some(keep) = keep {
+        keep(log.clone(), last.index + 1).await.map_err(|reason| replicas.note_failure(group, reason))?;
+    }
+    tracing::warn!(group, %last, damage, "the log is cut off at its damage");
     flushed(|io| log.truncate(last.index + 1, io)).await.map_err(|error| GroupError::failed(group, error))?;
     note_check(replicas, group, None);
     Ok(())
@@ -207,6 +309,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
     old: ClusterId,
     group_id: ClusterId,
     store_id: StoreId,
+    keep: Option<KeepCut<C>>,
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
@@ -214,7 +317,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
         let damaged = reported.filter(|check| check.damage.is_some());
         if let Some(ReplicaCheck { last_log_id, damage: Some(damage), .. }) = damaged {
             let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
-            cut_off(&owned, group, old, last).await?;
+            cut_off(&owned, group, old, last, keep).await?;
         }
         let (parts, failed) = (&owned.parts, |error: StorageError| GroupError::failed(group, error));
         let (log, me) = (parts.store.log(group), Replica { node_id: parts.node_id, store_id });

@@ -58,15 +58,25 @@ pub(crate) trait AnyGroups: Any + Send + Sync {
         id: ClusterId,
         store: StoreId,
         members: Vec<BasicNode>,
+        promote: bool,
     ) -> Result<(), GroupError>;
     async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn drop_empty(&self, group: u64) -> Result<(), GroupError>;
     async fn drop_if_removed(&self, group: u64);
     async fn check(&self, group: u64) -> Result<ReplicaCheck<LogId<u64>>, GroupError>;
+    fn close(&self, group: u64, id: ClusterId);
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError>;
     async fn refound(
         &self,
         group: u64,
+        old: ClusterId,
+        id: ClusterId,
+        store: StoreId,
+    ) -> Result<(), GroupError>;
+    #[cfg(feature = "sled")]
+    async fn refound_keeping(
+        &self,
+        copy: ReplicaCopy,
         old: ClusterId,
         id: ClusterId,
         store: StoreId,
@@ -109,8 +119,12 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         id: ClusterId,
         store: StoreId,
         members: Vec<BasicNode>,
+        promote: bool,
     ) -> Result<(), GroupError> {
-        MultiRaft::create_assigned(self, group, id, store, members).await
+        match promote {
+            true => MultiRaft::create_assigned(self, group, id, store, members).await,
+            false => MultiRaft::create_assigned_learner(self, group, id, store, members).await,
+        }
     }
 
     async fn drop_abandoned(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {
@@ -129,6 +143,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         MultiRaft::check(self, group).await
     }
 
+    fn close(&self, group: u64, id: ClusterId) {
+        MultiRaft::close(self, group, id);
+    }
+
     async fn halt(&self, group: u64, id: ClusterId) -> Result<(), GroupError> {
         MultiRaft::halt(self, group, id).await
     }
@@ -141,6 +159,25 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         store: StoreId,
     ) -> Result<(), GroupError> {
         MultiRaft::refound(self, group, old, id, store).await
+    }
+
+    #[cfg(feature = "sled")]
+    async fn refound_keeping(
+        &self,
+        copy: ReplicaCopy,
+        old: ClusterId,
+        id: ClusterId,
+        store: StoreId,
+    ) -> Result<(), GroupError> {
+        let group = copy.group;
+        let keep: openraft_multi::KeepCut<C> = Box::new(move |log, since| {
+            Box::pin(async move {
+                let place = copy.of_cut(log, since).await?;
+                tracing::warn!(group, to = %place.display(), "the entries behind the damage were copied");
+                Ok(())
+            })
+        });
+        MultiRaft::refound_keeping(self, group, old, id, store, keep).await
     }
 
     #[cfg(feature = "sled")]

@@ -115,6 +115,15 @@ impl Keeper<'_> {
         let Some(me) = self.me(&view) else { return Ok(true) };
         let mut edits =
             Vec::from_iter(self.own_row(&view, me, &locals).map(|row| view.set_node(me.id, &row)));
+        recovery::close_replaced(
+            groups,
+            &view,
+            me,
+            locals.iter().filter_map(|(group, local)| match local {
+                Local::Runs(held, _) => Some((*group, held)),
+                _ => None,
+            }),
+        );
         let (mut claimed, mut actions) = (Vec::new(), Vec::new());
         for (group, row, step) in self.due(&view, me, &locals).0 {
             self.last_group = group;
@@ -147,8 +156,8 @@ impl Keeper<'_> {
         if !claimed.is_empty() {
             let after = planning.confirmed_view(node).await?.ok_or("there is no plan")?;
             for new in claimed.into_iter().filter(|new| new.is_claimed_in(&after, me)) {
-                let NewReplica { group, group_id, store, members } = new;
-                let created = groups.create_assigned(group, group_id, store, members);
+                let NewReplica { group, group_id, store, members, promote } = new;
+                let created = groups.create_assigned(group, group_id, store, members, promote);
                 actions
                     .push(created.map(move |done| (group, done.map_err(|error| error.to_string()))).boxed());
             }
@@ -165,8 +174,7 @@ impl Keeper<'_> {
         let (replica, cluster_id) = (self.node.raft.replica(), self.node.cluster_id()?);
         let (id, store) = (replica.node_id, replica.store_id);
         let is_up = view.state_of(id) == Some(NodeState::Up);
-        let has_states_on_disk = self.node.raft.has_state_on_disk();
-        (view.store_of(id) == Some(store)).then_some(Me { id, store, cluster_id, is_up, has_states_on_disk })
+        (view.store_of(id) == Some(store)).then_some(Me { id, store, cluster_id, is_up })
     }
 
     fn look(&mut self, groups: &dyn AnyGroups) -> Locals {
@@ -272,6 +280,9 @@ struct NewReplica {
     store: StoreId,
     /// None if it is the first.
     members: Vec<BasicNode>,
+    /// Whether it gets its vote without the keeper of its leader. Only that one knows whether the cluster has removed the
+    /// node meanwhile. An incomplete group would begin anew then.
+    promote: bool,
 }
 
 impl NewReplica {
@@ -296,9 +307,10 @@ impl NewReplica {
             }
             _ => unreachable!("{step:?} is no step of a node without a replica of {row:?}"),
         };
+        let promote = !row.is_complete();
         Ok((
             view.set_group(group, &row.with_claim(me.claim(store))),
-            Self { group, group_id, store, members },
+            Self { group, group_id, store, members, promote },
         ))
     }
 

@@ -458,3 +458,45 @@ fn no_source_continues_a_log_while_any_two_directories_contradict_each_other() {
         assert_eq!(RecoveryPlan::of(&own, &[&good]).last_kept(0), Some(id(1, 15)));
     }
 }
+
+#[test]
+fn a_fork_in_purged_entries_is_found_if_the_ids_are_out_of_order() {
+    // Entry 15 is of term 1 here, so entry 8 cannot be of term 2.
+    let longer = || log(0, 30).with_snapshot(15).purged(15).next_term(20);
+    let forked = GroupExamination { committed: Some(id(2, 8)), ..log(0, 9).next_term(6) };
+    let found = compare([longer()], [forked]);
+    assert!(found.best.is_none() && found.choices[0].losses[0].contains("contradict"), "{found:?}");
+}
+
+#[test]
+fn every_way_to_recover_says_which_logs_it_cannot_compare() {
+    let longer = || dir("a", [log(0, 30).with_snapshot(15).purged(15)]);
+    for (last, is_said) in [(14, true), (15, false)] {
+        let says = |sentences: &[String]| sentences.concat().contains("cannot be compared");
+        let shorter = dir("b", [log(0, last)]);
+        let found = Comparison::of_examined(&[&longer(), &shorter]);
+        assert_eq!((found.best, says(&found.choices[0].cautions)), (Some(0), is_said));
+        assert_eq!(says(&Combination::of_examined(&[&longer(), &shorter]).unwrap().cautions), is_said);
+        let set_back = dir("b", [GroupExamination { fault: Some(LogFault::SetBack), ..log(0, last) }]);
+        assert_eq!(says(&RecoveryPlan::of(&set_back, &[&longer()]).describe()), is_said);
+    }
+}
+
+#[test]
+fn during_a_change_of_members_the_directories_must_be_a_majority_of_both_sets() {
+    let warns = |joint_voters: Vec<_>| {
+        let members = (1..=3).map(|id| MemberStatus { id, voter: true, ..MemberStatus::default() }).collect();
+        let seven = GroupExamination { members, joint_voters, ..log(7, 9).named("7") };
+        let mut own = log(0, 5);
+        own.members[0].store_id = Some("b".to_owned());
+        let first = dir("a", [own.clone(), seven.clone()]);
+        let second = Examination { id: 2, ..dir("b", [own, seven]) };
+        Combination::of_examined(&[&first, &second])
+            .unwrap()
+            .cautions
+            .concat()
+            .contains("no majority of the group 7")
+    };
+    assert!(!warns(Vec::new()));
+    assert!(warns(vec![[1, 2, 3].into(), [2, 3].into()]));
+}

@@ -6,26 +6,29 @@ use openraft_engine::{ClusterId, LogId};
 
 use super::order::{LostGroup, LostState};
 use super::ranking::{self, Candidate};
+use super::removed;
 use super::steps::{Choice, choice};
 use crate::members::census::{Census, FoundGroup};
 use crate::members::holdings::{Checked, HeldReplica, Holdings};
 use crate::members::misfit::Unfit;
 use crate::members::sets::named;
 use crate::observe::role::ReplicaRole;
-use crate::plan::rows::{Claim, GroupRow, Recovering, Stage};
+use crate::plan::rows::{Claim, GroupRow, Recovering, Seat, Stage};
 use crate::plan::view::View;
 
-pub(super) struct Findings<'a> {
-    pub(super) view: &'a View,
-    pub(super) cluster: ClusterId,
-    pub(super) census: &'a Census,
+pub(in crate::plan) struct Findings<'a> {
+    pub(in crate::plan) view: &'a View,
+    pub(in crate::plan) cluster: ClusterId,
+    pub(in crate::plan) census: &'a Census,
     /// What answers at the addresses of removed nodes. `None` for a process that does not say what it has.
-    pub(super) removed: &'a BTreeMap<u64, Option<Holdings>>,
+    pub(in crate::plan) removed: &'a BTreeMap<u64, Option<Holdings>>,
+    /// The operator's word for those that cannot be asked.
+    pub(in crate::plan) lost_nodes_are_off: bool,
 }
 
 impl Findings<'_> {
     /// See [`judge`](Self::judge).
-    pub(super) fn judge_all(
+    pub(in crate::plan) fn judge_all(
         &self,
         groups: &BTreeSet<u64>,
         may_be_empty: bool,
@@ -63,11 +66,11 @@ impl Findings<'_> {
         } else {
             self.what_is_left(group, &mut row, found)
         };
-        let detail = detail + &super::removed::unasked(self.view, self.census, &row, state);
         let survivors = self.survivors(&row, found);
+        let is_pending = state == LostState::Refused && replicas(found).any(|(_, held)| is_busy(held));
         let named = best(&survivors).map(|(_, last)| last);
         (
-            LostGroup { group, state, detail, survivors },
+            LostGroup { group, state, detail, survivors, is_pending },
             self.ordered(row, state, may_be_empty, named).filter(|row| *row != stored),
         )
     }
@@ -155,13 +158,18 @@ impl Findings<'_> {
     ) -> Option<(LostState, String)> {
         let heir = recovery.heir.map(|heir| heir.claim.node);
         let is_lost = heir.is_some_and(|heir| self.view.claimed(row, heir).is_none());
-        let runs = recovery
-            .heir
-            .filter(|_| is_lost)
-            .and_then(|heir| self.still_runs(heir.claim.node, group, Some(heir.group_id)));
+        let runs = recovery.heir.filter(|_| is_lost).and_then(|heir| {
+            let Claim { node, node_store, .. } = heir.claim;
+            let is_known = removed::is_in_the_plan(self.view, node, Some(node_store));
+            self.still_runs(node, group, Some(heir.group_id)).or_else(|| self.unasked(node, is_known))
+        });
         if let Some(obstacle) = runs {
             return Some((LostState::Refused, obstacle));
         }
+        let unless_unready = |detail| match replicas(found).find_map(|(node, held)| not_ready(node, held)) {
+            Some(reason) => Some((LostState::Refused, reason)),
+            None => Some((LostState::Recoverable, detail)),
+        };
         let detail = match (heir, choice(self.view, row, recovery)) {
             (Some(heir), _) if !is_lost => format!(
                 "node {heir} founds it again. If `raftctl groups` shows that its replica fails, make room on its disk and \
@@ -180,13 +188,13 @@ impl Findings<'_> {
                     named.index,
                     damage(found)
                 );
-                return Some((LostState::Recoverable, detail));
+                return unless_unready(detail);
             }
             (Some(heir), Choice::Best(node) | Choice::Less { node, .. }) => {
                 let detail = format!(
                     "node {heir} is lost in its recovery, with what only it had. Node {node} has most of the rest"
                 );
-                return Some((LostState::Recoverable, detail));
+                return unless_unready(detail);
             }
             (None, Choice::Nothing) if recovery.may_be_empty => "it begins empty".to_owned(),
             (_, Choice::Nothing) => return None,
@@ -251,7 +259,9 @@ impl Findings<'_> {
         let is_over = |id: ClusterId| row.replaced.contains(&id) || row.abandoned.contains(&id);
         for (node, held) in found.iter().flat_map(|found| &found.replicas).filter(|(_, held)| held.has_data())
         {
-            if held.role() == ReplicaRole::Changing {
+            // A check may start a replica that has waited for a snapshot.
+            let may_start = held.store_id.is_none() && held.checked == Checked::NotYet;
+            if held.role() == ReplicaRole::Changing || may_start {
                 return not_ready(*node, held);
             }
             // Such a node neither halts nor discards a replica.
@@ -275,7 +285,25 @@ impl Findings<'_> {
                 ));
             }
         }
-        row.seats.iter().find_map(|seat| self.still_runs(seat.node, group, row.id()))
+        let unasked = |seat: &Seat| {
+            let claim = row.claims.iter().find(|claim| (claim.node, claim.store) == (seat.node, seat.store));
+            let is_known = removed::is_in_the_plan(self.view, seat.node, claim.map(|claim| claim.node_store))
+                || replicas(found).any(|(_, held)| removed::is_in_a_membership(held, seat.node, seat.store));
+            self.unasked(seat.node, is_known || !self.view.is_void(row, seat))
+        };
+        let runs = row.seats.iter().find_map(|seat| self.still_runs(seat.node, group, row.id()));
+        runs.or_else(|| row.seats.iter().find_map(unasked))
+    }
+
+    /// The refusal if the address of a lost member is not known, so that nobody has asked whether it runs.
+    fn unasked(&self, node: u64, is_known: bool) -> Option<String> {
+        (!is_known && !self.lost_nodes_are_off).then(|| {
+            format!(
+                "the cluster no longer knows at which address node {node} had its replica, so it cannot ask there. If an earlier \
+                 machine with this id still runs, the group could go on there. Make sure that none does, and repeat this with \
+                 --lost-nodes-are-off (&lost_nodes_are_off=true)"
+            )
+        })
     }
 
     /// The refusal if the cluster has removed `node`, and it may still run a replica of the group with this id.
@@ -283,7 +311,7 @@ impl Findings<'_> {
         let is_it = |held: &HeldReplica| (held.info.group, held.group_id) == (group, id) && held.takes_part();
         let runs = |holdings: &Holdings| holdings.id == node && holdings.groups.iter().any(is_it);
         self.removed.get(&node)?.as_ref().is_none_or(runs).then(|| {
-            let address = super::removed::addresses_of(self.view, self.census, node).join(" or ");
+            let address = removed::addresses_of(self.view, self.census, node).join(" or ");
             format!("the removed node {node} still answers at {address}, so the group could go on there. Switch it off for good")
         })
     }
@@ -330,8 +358,14 @@ fn replicas<'a>(found: &[FoundGroup<'a>]) -> impl Iterator<Item = (u64, &'a Held
     all.collect::<BTreeMap<_, _>>().into_iter()
 }
 
+/// Whether its node will have more to say of a replica by itself.
+fn is_busy(held: &HeldReplica) -> bool {
+    held.role() == ReplicaRole::Changing || held.checked == Checked::NotYet
+}
+
 /// Why it is not known yet how much of a replica can be kept.
 fn not_ready(node: u64, held: &HeldReplica) -> Option<String> {
+    let group = held.info.group;
     match &held.checked {
         _ if held.role() == ReplicaRole::Changing => {
             Some(format!("node {node} is starting or stopping its replica. Repeat this in a moment"))
@@ -343,7 +377,16 @@ fn not_ready(node: u64, held: &HeldReplica) -> Option<String> {
             "the log of node {node} is damaged, and it could not write a snapshot of its state yet. Do not restart it: make \
              room on its disk, and repeat this"
         )),
-        Checked::Read(_) | Checked::Unknown => None,
+        Checked::Failed(reason) => Some(format!(
+            "node {node} cannot read its replica ({reason}). Mend its disk and repeat this, or leave the replica out with \
+             `raftctl discard {group} --node {node} --force`"
+        )),
+        // It would go on with less than was named, and stop a replica whose memory has the only whole copy.
+        Checked::EarlierRelease if held.has_data() => Some(format!(
+            "node {node} runs release 0.3.0 or an earlier one, which does not keep to what this command names. Upgrade it, and \
+             repeat this. If its log may be damaged, take a `backup --stale` of it before you stop it"
+        )),
+        Checked::Read(_) | Checked::EarlierRelease | Checked::Unknown => None,
     }
 }
 

@@ -1,10 +1,14 @@
 //! The recovery of groups that have lost their majority, while the rest of the cluster serves.
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Consistency, GroupPlan, GroupRecovery, LostGroup, LostState, Node, Removal, Verdict};
+use openraft_node::{
+    Consistency, Examination, GroupPlan, GroupRecovery, LostGroup, LostState, Node, ReadPolicy, Removal,
+    Verdict,
+};
 use openraft_node_simulation::{Ledger, Write};
 
 use crate::plans::{check, fill, health, settled, start, until};
+use crate::tools::{journal, try_tool};
 use crate::{Cluster, SECOND};
 
 pub(crate) async fn order(
@@ -390,6 +394,32 @@ fn damage_an_entry(cluster: &Cluster, id: u64, tenths: usize) {
     disk.flip_bit(path, block, 9_999);
 }
 
+async fn take_snapshot(cluster: &Cluster, id: u64) {
+    let take = async |node: Node<Ledger>| node.group(1).unwrap().raft().trigger().snapshot().await;
+    assert_eq!(cluster.on(id, take).await, Ok(Ok(true)));
+    sleep(SECOND).await;
+}
+
+/// From now on, the log does not make up for the state.
+async fn purge(cluster: &Cluster, id: u64) {
+    take_snapshot(cluster, id).await;
+    let purge = async |node: Node<Ledger>| node.group(1).unwrap().raft().trigger().purge().await;
+    assert_eq!(cluster.on(id, purge).await, Ok(Ok(true)));
+    sleep(SECOND).await;
+}
+
+/// Makes the state on disk unreadable, or changes a bit in the snapshot of a state in memory.
+fn damage_the_state(cluster: &Cluster, id: u64, is_on_disk: bool) {
+    let disk = cluster.machine(id).disk().clone();
+    disk.write_back();
+    if is_on_disk {
+        let journal = journal(cluster, id, 1);
+        return disk.used_blocks(&journal).into_iter().for_each(|block| disk.spoil_block(&journal, block));
+    }
+    let (path, bytes) = disk.files(&crate::file("snapshots")).pop().unwrap();
+    disk.flip_bit(&path, bytes / 2 / 4_096, bytes / 2 % 4_096 * 8);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_survivor_saves_what_only_its_state_has_before_it_stops() {
     for (is_on_disk, is_after_the_look) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -471,11 +501,8 @@ async fn two_survivors_fill_the_damage_of_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_survivor_whose_state_on_disk_is_damaged_is_neither_stopped_nor_taken_for_nothing() {
     let (cluster, [survivor, .., other]) = long_log(3, true).await;
-    let (machine, journal) = (cluster.machine(survivor), crate::file("app-states/1/1/journal"));
-    machine.disk().write_back();
-    for block in machine.disk().used_blocks(&journal) {
-        machine.disk().spoil_block(&journal, block);
-    }
+    purge(&cluster, survivor).await;
+    damage_the_state(&cluster, survivor, true);
     let found = order(&cluster, other, 1, true, true).await;
     assert!(found.state == LostState::Refused && found.detail.contains("is damaged"), "{found:?}");
     sleep(10 * SECOND).await;
@@ -521,4 +548,153 @@ async fn an_order_is_not_noted_if_less_is_left_than_its_look_has_shown() {
     sleep(10 * SECOND).await;
     assert_ne!(role(&cluster, behind, 1).as_deref(), Some("failed"));
     assert_eq!(look(&cluster, other, 1).await.state, LostState::Recoverable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_replica_confirms_nothing_while_it_is_read_before_its_stop() {
+    let (cluster, [lost, other, ..]) = one_group(1, false).await;
+    cluster.crash(lost);
+    remove(&cluster, other, lost, true).await;
+    order(&cluster, other, 1, true, true).await;
+    until_recovered(&cluster, other, 1).await;
+    cluster.partition(&[lost]);
+    cluster.restart(lost).await.unwrap();
+    sleep(5 * SECOND).await;
+    let group = cluster.look(lost, |node| node.group(1).unwrap()).unwrap();
+    let confirmed = async |name| {
+        let group = group.clone();
+        let calls = async move |_| {
+            [
+                group.write(Write::named(name)).await.is_ok(),
+                group.raft().client_write(Write::named(name + 1)).await.is_ok(),
+                group.read(0, Consistency::Linearizable).await.is_ok(),
+                group.raft().ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok(),
+            ]
+        };
+        cluster.on(lost, calls).await.unwrap()
+    };
+    assert_eq!(confirmed(2).await, [true; 4], "nobody has told it");
+    cluster.machine(lost).disk().slow_down_reads(60 * SECOND);
+    cluster.heal();
+    sleep(15 * SECOND).await;
+    assert_eq!(confirmed(4).await, [false; 4]);
+    assert_eq!(role(&cluster, lost, 1).as_deref(), Some("leader"), "it is still being read");
+    cluster.machine(lost).disk().heal();
+    sleep(70 * SECOND).await;
+    assert_eq!(role(&cluster, lost, 1).as_deref(), Some("failed"));
+}
+
+/// Starts another machine under the id of a removed one.
+async fn join_anew(cluster: &Cluster, id: u64) {
+    cluster.machine(id).disk().remove(Cluster::DIRECTORY.as_ref());
+    cluster.join(id).await.unwrap();
+    sleep(10 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_member_whose_address_nobody_knows_any_more_needs_the_word_of_the_operator() {
+    let (cluster, [lost, other, ..]) = one_group(1, false).await;
+    cluster.crash(lost);
+    remove(&cluster, other, lost, true).await;
+    join_anew(&cluster, lost).await;
+    let refused = order(&cluster, other, 1, true, true).await;
+    assert!(
+        refused.state == LostState::Refused && refused.detail.contains("--lost-nodes-are-off"),
+        "{refused:?}"
+    );
+    let mut order = GroupRecovery::of([1]);
+    (order.accepts_loss, order.may_be_empty, order.lost_nodes_are_off) = (true, true, true);
+    cluster.on(other, async |node| node.raft_node().recover_groups(order).await).await.unwrap().unwrap();
+    until_recovered(&cluster, other, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_knows_that_the_successor_of_a_lost_member_has_its_address() {
+    let (cluster, [_, lost, gone, other, _]) = one_group(3, false).await;
+    lose(&cluster, other, [lost, gone]).await;
+    join_anew(&cluster, lost).await;
+    let found = look(&cluster, other, 1).await;
+    assert!(found.state == LostState::Recoverable && !found.detail.contains("machine"), "{found:?}");
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    check(&cluster.client_of([other]), [1]).await;
+}
+
+/// Orders a recovery that `halted` has stopped for, and that waits for `late`. Both are switched off then.
+async fn halt_only(cluster: &Cluster, halted: u64, late: u64, other: u64) {
+    cluster.machine(late).disk().cut_power_after(0);
+    order(cluster, other, 1, true, false).await;
+    until(SECOND / 100, || role(cluster, halted, 1).as_deref() == Some("failed")).await;
+    cluster.shutdown(halted).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_that_has_stopped_reads_its_state_on_disk_again_after_a_restart() {
+    let (cluster, [first, second, .., other]) = long_log(4, true).await;
+    purge(&cluster, first).await;
+    halt_only(&cluster, first, second, other).await;
+    damage_the_state(&cluster, first, true);
+    cluster.restart(first).await.unwrap();
+    sleep(10 * SECOND).await;
+    assert!(!look(&cluster, other, 1).await.survivors.contains_key(&first));
+    cluster.restart(second).await.unwrap();
+    until_recovered(&cluster, other, 1).await;
+    assert_eq!(value(&cluster, other).await, Some(9));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_log_makes_up_for_the_damaged_state_of_a_survivor_that_has_stopped() {
+    for is_on_disk in [false, true] {
+        let (cluster, [first, second, .., other]) = long_log(4, is_on_disk).await;
+        take_snapshot(&cluster, first).await;
+        halt_only(&cluster, first, second, other).await;
+        damage_the_state(&cluster, first, is_on_disk);
+        cluster.restart(first).await.unwrap();
+        sleep(10 * SECOND).await;
+        remove(&cluster, other, second, true).await;
+        until_recovered(&cluster, other, 1).await;
+        assert_eq!(value(&cluster, other).await, Some(9));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_log_makes_up_for_a_damaged_state_before_the_order_too() {
+    for is_on_disk in [false, true] {
+        let (cluster, [survivor, .., other]) = long_log(3, is_on_disk).await;
+        take_snapshot(&cluster, survivor).await;
+        damage_the_state(&cluster, survivor, is_on_disk);
+        if !is_on_disk {
+            cluster.crash(survivor);
+            cluster.restart(survivor).await.unwrap();
+            sleep(5 * SECOND).await;
+            assert_eq!(role(&cluster, survivor, 1).as_deref(), Some("failed"));
+        }
+        let first = look(&cluster, other, 1).await;
+        sleep(SECOND).await;
+        assert_eq!(look(&cluster, other, 1).await.state, LostState::Recoverable, "{first:?}");
+        order(&cluster, other, 1, true, false).await;
+        until_recovered(&cluster, other, 1).await;
+        assert_eq!(value(&cluster, other).await, Some(9));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_entries_behind_the_damage_are_copied_before_they_are_cut_off() {
+    let (cluster, [survivor, .., other]) = long_log(3, false).await;
+    let whole = look(&cluster, other, 1).await.survivors[&survivor];
+    cluster.shutdown(survivor).await;
+    for tenths in [3, 7] {
+        damage_an_entry(&cluster, survivor, tenths);
+    }
+    cluster.restart(survivor).await.unwrap();
+    sleep(5 * SECOND).await;
+    let kept = look(&cluster, other, 1).await.survivors[&survivor];
+    order(&cluster, other, 1, true, false).await;
+    until_recovered(&cluster, other, 1).await;
+    cluster.shutdown(survivor).await;
+    let read = async { Examination::read(crate::file("set-aside-cut-group-1-1")).await.unwrap().groups };
+    let runs = try_tool(&cluster, survivor, read).await.unwrap();
+    let entries: u64 = runs.iter().map(|run| run.entries).sum();
+    assert_eq!((runs.len(), entries), (2, whole.index - kept.index - 2), "{runs:?}");
+    assert_eq!(runs[1].last_log_id, Some(whole));
 }
