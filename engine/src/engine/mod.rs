@@ -161,6 +161,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.membership()
     }
 
+    /// The last committed membership, if it is known, and all later ones.
+    pub fn memberships(&self) -> &[StoredMembership<NID, N>] {
+        &self.state.memberships
+    }
+
     /// The last entry of the log, durable or not.
     pub fn last_log_id(&self) -> Option<LogId<NID>> {
         self.state.log.last()

@@ -151,8 +151,12 @@ pub(crate) enum Base<C: RaftTypeConfig> {
 pub(crate) async fn read_state<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
+    me: ReplicaOf<C>,
 ) -> Result<Base<C>, StorageError> {
     let mut machine = (replicas.parts.state_machine)(group, replicas.parts.store.snapshots(group));
+    if let Some(fenced) = machine.fence(me).and_then(|fence| fence.fenced()) {
+        return Ok(Base::Lost(fenced.cause));
+    }
     let Some(state) = machine.durable_state() else { return Ok(Base::Snapshot) };
     let read = async move {
         let applied = machine.last_applied().await?;

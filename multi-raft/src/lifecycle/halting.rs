@@ -70,6 +70,16 @@ pub(crate) async fn check<C: RaftTypeConfig>(
         (Some(running), _) => {
             let check = check_running(replicas, &running).await?;
             match running.raft.state_loss() {
+                // It would be fenced again at its start. The halt clears its state, if the log makes up for that.
+                Some(_) if running.raft.state_fence().is_some_and(|fence| fence.is_raised()) => {
+                    let (log, store) =
+                        (running.log.upgrade().ok_or(GroupError::Busy { group })?, &replicas.parts.store);
+                    match makes_up_for_state(&*log, &*store.snapshots(group), running.raft.replica()).await {
+                        Ok(true) => Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check }),
+                        Ok(false) => Ok(check),
+                        Err(error) => Err(GroupError::failed(group, error)),
+                    }
+                }
                 Some(_) => {
                     start_from_log(replicas, group, Some(running)).await.map(|again| again.unwrap_or(check))
                 }
@@ -243,7 +253,7 @@ async fn read_halted<C: RaftTypeConfig>(
         drop(log);
         let base = match base {
             Some(base) => base,
-            None => read_state(replicas, group).await?,
+            None => read_state(replicas, group, me).await?,
         };
         let check = read_stored(&*store.log(group), &*store.snapshots(group), me, base).await?;
         if check.damage.is_some() && check.last_log_id.is_none() && clear_state(replicas, group, me).await? {

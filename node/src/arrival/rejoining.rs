@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::alone::Alone;
 use super::notes::read_note;
-pub(crate) use super::notes::write_note;
+use super::notes::write_note;
 use super::task::Arrival;
 use super::waiting::Waiting;
 use crate::erased::bootstrap::AnyBootstrap;

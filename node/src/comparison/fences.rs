@@ -11,7 +11,8 @@ use openraft_engine::{Replica, StoreId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::arrival::rejoining::{Rejoining, write_note};
+use crate::arrival::notes::{read_note, write_note};
+use crate::arrival::rejoining::Rejoining;
 
 /// The store leaves this file alone.
 pub(crate) const FILE: &str = "fenced-states";
@@ -60,18 +61,28 @@ impl Note {
 type Notes = BTreeMap<u64, Note>;
 
 fn read(dir: &Path) -> Result<Notes, String> {
-    let path = dir.join(FILE);
-    let notes = match fs::read(&path) {
-        Err(_) if !fs::exists(&path) => return Ok(Notes::new()),
-        bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
-    };
-    notes.map_err(|cause| {
+    read_note(dir, FILE).map(Option::unwrap_or_default).map_err(|cause| {
         format!(
             "{} says which states of this node differ from those of the others, and cannot be read ({cause}): move that file \
              aside, and the states are compared again",
-            path.display()
+            dir.join(FILE).display()
         )
     })
+}
+
+/// For the tools: why the state of a replica in `dir` must not be used, if it is fenced.
+#[cfg(feature = "sled")]
+pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<String> {
+    match read(dir).map(|mut notes| notes.remove(&group)) {
+        Ok(note) => note.filter(|note| note.store_id == store_id && note.stage != Stage::Replaced).map(|note| {
+            format!(
+                "after entry {} its state differs from that of a majority of the voters (to use it anyway, move {} aside)",
+                note.index,
+                dir.join(FILE).display()
+            )
+        }),
+        Err(unreadable) => Some(unreadable),
+    }
 }
 
 #[derive(Default)]

@@ -3,11 +3,12 @@
 //! A node whose state is lost hands over its leadership, and then asks the other members in turn for a
 //! snapshot. [`repair`](super::repair) paces the attempts, and orders the entries after the snapshot again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft_adapters::{
     EntryRange, Fenced, LogIdOf, RaftLogReader, RaftTypeConfig, SnapshotAccess, SnapshotMetaOf, StateFault,
-    StorageError,
+    StorageError, StoredMembershipOf,
 };
 use openraft_engine::{LogIdOptionExt, Timestamp};
 
@@ -67,8 +68,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// Makes one attempt to get a state.
     pub(super) fn replace_state(&mut self, now: Timestamp, cause: StorageError) -> Result<(), Fatal> {
         let members = &self.engine.membership().membership;
-        let mut others: Vec<_> =
-            members.nodes().keys().filter(|id| **id != self.me.node_id).copied().collect();
+        let mut others = possible_donors::<C>(self.engine.memberships(), self.me.node_id);
         if others.is_empty() {
             return Err(Fatal::Storage(cause));
         }
@@ -99,6 +99,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         self.execute(None)
     }
+}
+
+/// The other nodes of `memberships`. One whose removal is not known to be committed may have the last state.
+pub(crate) fn possible_donors<C: RaftTypeConfig>(
+    memberships: &[StoredMembershipOf<C>],
+    me: C::NodeId,
+) -> Vec<C::NodeId> {
+    let all: BTreeSet<_> = memberships.iter().flat_map(|stored| stored.membership.nodes().keys()).collect();
+    all.into_iter().copied().filter(|id| *id != me).collect()
 }
 
 /// Brings the snapshot of a member that is behind up to what this node had applied, before it is installed. So the

@@ -267,7 +267,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// The way to the member `id`; `None` if it is no member any more.
     fn donor(&mut self, id: C::NodeId) -> Option<Donor<C>> {
-        let member = self.engine.membership().membership.nodes().get(&id)?.clone();
+        let member =
+            self.engine.memberships().iter().rev().find_map(|it| it.membership.nodes().get(&id))?.clone();
         Some(Donor {
             me: self.me,
             replica: Replica { node_id: id, store_id: member.store_id },

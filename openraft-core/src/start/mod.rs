@@ -21,6 +21,7 @@ use crate::apply::StateMachineLane;
 use crate::apply::applier::Applier;
 use crate::apply::chunks::Chunks;
 use crate::apply::pending_writes::PendingWrites;
+use crate::core::lost_state::possible_donors;
 use crate::core::state::{Awake, Kept, Turn};
 use crate::core::{RaftCore, run_core};
 use crate::handle::HandleState;
@@ -155,7 +156,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         if membership.version() > ClusterVersion::NEWEST {
             return Err(StartError::NewerVersion { cluster: membership.version() });
         }
-        if let Some(cause) = loss().filter(|_| membership.nodes().keys().all(|id| *id == me.node_id)) {
+        if let Some(cause) =
+            loss().filter(|_| possible_donors::<C>(engine.memberships(), me.node_id).is_empty())
+        {
             return Err(cause.into());
         }
         if membership.nodes().contains_key(&me.node_id) && !membership.knows(&me) {

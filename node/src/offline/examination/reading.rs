@@ -3,15 +3,18 @@
 use std::ops::Range;
 
 use openraft_adapters::{
-    EntryPayload, EntryRange, GroupRecord, GroupStage, LogState, RaftLogStorage, Snapshot, StorageError,
+    EntryPayload, EntryRange, GroupRecord, GroupStage, IdentityStore, LogState, RaftLogStorage, Snapshot,
+    StorageError,
 };
 use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry};
 
 use super::group::{GroupExamination, LogFault};
 use crate::app::pipe::CHUNK_BYTES;
+use crate::comparison::fences::why_fenced;
 use crate::disk::database::StateOpener;
 use crate::observe::report::MemberStatus;
 use crate::offline::any_types::{AnyTypes, Store};
+use crate::parts::GROUP;
 
 /// How many entries are read at once, and how many bytes of them.
 const READ_ENTRIES: u64 = 1 << 16;
@@ -47,13 +50,18 @@ pub(crate) async fn examine(
         None if snapshots.is_lost() => found.note_damaged_snapshot("the snapshot cannot be read".to_owned()),
         None => {}
     }
+    let store_id =
+        if group == GROUP { Some(store.identity().replica.store_id) } else { record.map(|it| it.store_id) };
+    let fenced =
+        store_id.filter(|_| !found.has_ended).and_then(|store_id| why_fenced(store.dir(), group, store_id));
+    fenced.clone().into_iter().for_each(|why| found.note_damaged_snapshot(why));
     if let Ok(stated) = store.membership(group).await {
         found.take_members(&stated.membership);
     }
     let log = store.log(group);
     match log.log_state().await {
         Ok(state) => {
-            found.take_state_on_disk(store, record, &state, opener).await?;
+            found.take_state_on_disk(store, store_id, &state, opener, fenced.is_some()).await?;
             found.take_state(&state);
             found.take_entries(&*log, state.purged.next_index()..state.last_log_id.next_index()).await;
         }

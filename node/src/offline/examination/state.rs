@@ -1,8 +1,8 @@
 //! Examines a state on disk, as far as that is possible with or without the application.
 
 use openraft_adapters::system::thread::spawn_blocking;
-use openraft_adapters::{GroupRecord, IdentityStore, LogState, StorageError};
-use openraft_engine::BasicNode;
+use openraft_adapters::{LogState, StorageError};
+use openraft_engine::StoreId;
 use openraft_storage_sled::{StateOwner, StatePlace};
 
 use super::group::{GroupExamination, LogFault, StateExamination};
@@ -12,7 +12,6 @@ use crate::disk::error::StateError;
 use crate::disk::offline::{OF_ANOTHER_HISTORY, StoredState, why_lost};
 use crate::disk::verdict::{Kind, Surroundings, Verdict};
 use crate::offline::any_types::{AnyTypes, Store};
-use crate::parts::GROUP;
 
 /// The state of `group` that counts, if there is one.
 pub(crate) fn stored_state(
@@ -42,9 +41,10 @@ impl GroupExamination {
     pub(super) async fn take_state_on_disk(
         &mut self,
         store: &Store,
-        record: Option<&GroupRecord<BasicNode>>,
+        store_id: Option<StoreId>,
         log: &LogState<AnyTypes>,
         opener: Option<&StateOpener>,
+        is_fenced: bool,
     ) -> Result<(), StorageError> {
         let (group, place) = (self.group, StatePlace::new(store.dir(), self.group));
         let stored = checkpoint::kind_of(store.snapshots(group).current().as_ref()).await;
@@ -52,19 +52,19 @@ impl GroupExamination {
         if self.has_ended || (number.is_none() && kind != Some(Kind::Checkpoint)) {
             return Ok(());
         }
-        let store_id = if group == GROUP {
-            Some(store.identity().replica.store_id)
-        } else {
-            record.map(|it| it.store_id)
-        };
         let mut state = StateExamination {
             bytes: number.and_then(|number| place.bytes(number).ok()).unwrap_or(0),
-            examined: number.is_none() || opener.is_some(),
+            examined: number.is_none() || opener.is_some() || is_fenced,
             owner: store_id.map(|store_id| StateOwner { group, store_id }),
             lacks_checkpoint: place.lacks_checkpoint(),
             is_stored_whole: kind == Some(Kind::Whole),
             ..StateExamination::default()
         };
+        if is_fenced {
+            // It is not used, however well it can be read.
+            self.state = Some(state);
+            return Ok(());
+        }
         let (mut position, mut damage) = (None, None);
         if let (Some(number), Some(opener)) = (number, opener) {
             let (on_disk, owner) =

@@ -3,9 +3,14 @@
 
 use openraft_adapters::simulation::{Conditions, World, sleep};
 use openraft_adapters::system::fs::{File, Open};
-use openraft_node::{Consistency, GroupsHealth, ReadError, Verdict, serde_json};
+use openraft_node::{
+    Consistency, Examination, GroupPlan, GroupsHealth, ReadError, Survivor, Verdict, serde_json,
+};
 use openraft_node_simulation::{FLAWS, Ledger, Write, open_journal, spoil_next_write};
 
+use crate::lost_groups::{order, remove, until_recovered};
+use crate::plans::settled;
+use crate::tools::{key_on, opener, try_tool};
 use crate::{Cluster, SECOND, file};
 
 const KINDS: [bool; 2] = [false, true];
@@ -257,6 +262,81 @@ async fn a_fenced_state_is_fetched_only_from_a_donor_and_without_a_leader_too() 
         assert_eq!(read(&cluster, fenced, 0, FLAWS).await.unwrap(), None);
         assert_eq!(cluster.client().read(0, Consistency::Linearizable).await.unwrap(), Some(2));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recover_takes_the_log_of_a_fenced_replica_and_the_state_of_another() {
+    const OTHER: &str = "/simulated/other";
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, true).await;
+        let [leader, fenced, sound] = roles(&cluster).await;
+        for name in [1, 2] {
+            spoil(&cluster, fenced, name).await;
+            sleep(SECOND / 2).await;
+            for id in [fenced, sound] {
+                cluster.on(id, async |node| node.raft().trigger().snapshot().await).await.unwrap().unwrap();
+            }
+            sleep(10 * SECOND).await;
+        }
+        cluster.shutdown(sound).await;
+        cluster.client().write(Write::named(3)).await.unwrap();
+        cluster.shutdown(fenced).await;
+        cluster.crash(leader);
+        let image = cluster.machine(sound).disk().copy(Cluster::DIRECTORY.as_ref()).unwrap();
+        cluster.machine(fenced).disk().put(OTHER.as_ref(), &image);
+        let recover = async |sources: &'static [&'static str]| {
+            let mut others = Vec::new();
+            for dir in sources {
+                others.push(Survivor::open_with(dir, Some(&opener())).await?);
+            }
+            Survivor::open_with(Cluster::DIRECTORY, Some(&opener()))
+                .await?
+                .prepare(None, others)
+                .await?
+                .carry_out()
+                .await
+        };
+        let examination =
+            try_tool(&cluster, fenced, Examination::read(Cluster::DIRECTORY)).await.unwrap().unwrap();
+        assert!(
+            examination.groups[0].damage.concat().contains("differs from that of a majority"),
+            "{examination:?}"
+        );
+        try_tool(&cluster, fenced, recover(&[])).await.unwrap().unwrap_err();
+        try_tool(&cluster, fenced, recover(&[OTHER])).await.unwrap().unwrap();
+        cluster.restart(fenced).await.unwrap();
+        assert_eq!(key_on(&cluster, fenced, 0).await, Ok(Some(3)));
+        assert_eq!(key_on(&cluster, fenced, FLAWS).await, Ok(None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_group_does_not_go_on_from_a_fenced_state() {
+    let cluster = Cluster::start_on_disk(5, 1, open_journal, |_, node| {
+        node.serve_clients().plan(GroupPlan::new(1, 4)).compare_states_every(SECOND).fence_differing_states()
+    });
+    let cluster = cluster.await;
+    let voters = settled(&cluster, 1, |plan| plan.groups[0].voters.len() == 4).await.groups.remove(0).voters;
+    let [fenced, sound, lost, gone] = Vec::from_iter(voters)[..] else { unreachable!() };
+    let client = cluster.client().group(1);
+    for name in [1, 2] {
+        cluster.look(fenced, |_| spoil_next_write()).unwrap();
+        client.write(Write::named(name)).await.unwrap();
+        sleep(15 * SECOND).await;
+    }
+    cluster.crash(sound);
+    client.write(Write::named(3)).await.unwrap();
+    [lost, gone].into_iter().for_each(|id| cluster.crash(id));
+    cluster.restart(sound).await.unwrap();
+    sleep(5 * SECOND).await;
+    for id in [lost, gone] {
+        remove(&cluster, sound, id, true).await;
+    }
+    let found = order(&cluster, sound, 1, true, false).await;
+    assert!(!found.survivors.contains_key(&fenced), "{found:?}");
+    until_recovered(&cluster, sound, 1).await;
+    assert_eq!(client.read(FLAWS, Consistency::Linearizable).await, Ok(None));
+    assert_eq!(client.read(0, Consistency::Linearizable).await, Ok(Some(2)));
 }
 
 #[tokio::test(start_paused = true)]

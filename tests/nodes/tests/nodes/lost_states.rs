@@ -157,6 +157,32 @@ async fn the_last_node_with_a_state_is_not_removed() {
     assert_eq!(ask(&cluster, 3 - leader, 0, 0).await, Ok(50), "removal: {removed:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_state_is_fetched_from_a_node_whose_removal_is_not_known_to_be_committed() {
+    let cluster = sums(2, ClusterVersion::NEWEST, SECOND / 100).await;
+    let leader = cluster.leader().await;
+    let stays = 3 - leader;
+    add_50(&cluster, leader, 0).await;
+    let is_alone = |node: &Node<Sum>| node.raft().metrics().borrow().membership.membership.nodes().len() == 1;
+    let interrupting = async {
+        while cluster.look(stays, is_alone) != Ok(true) {
+            sleep(SECOND / 1_000).await;
+        }
+        cluster.partition(&[stays]);
+        sleep(SECOND / 20).await;
+        cluster.crash(stays);
+    };
+    drop(futures::join!(
+        cluster.on(leader, async move |node| node.remove_member(leader).await),
+        interrupting
+    ));
+    cluster.machine(stays).disk().remove(&file("app-states/0"));
+    cluster.heal();
+    cluster.restart(stays).await.unwrap();
+    sleep(30 * SECOND).await;
+    assert_eq!(ask(&cluster, stays, 0, 0).await, Ok(50));
+}
+
 async fn fetch_of_a_state_that_takes_4_seconds(version: ClusterVersion, per_mib: Duration) {
     let cluster = sums(3, version, per_mib).await;
     let leader = cluster.leader().await;
