@@ -202,6 +202,7 @@ pub(crate) async fn read_stored<C: RaftTypeConfig>(
     let up_to = |last_log_id, damage| {
         Ok(ReplicaCheck { store_id: me.store_id, last_log_id, reaches, damage, is_member, is_unsaved: false })
     };
+    let stored_end = covered.next_index();
     let covered = match (base, &snapshot) {
         (Base::Snapshot, Some(snapshot)) => read_snapshot(snapshot).await.map(|()| covered),
         (Base::Snapshot, None) => Ok(None),
@@ -229,6 +230,8 @@ pub(crate) async fn read_stored<C: RaftTypeConfig>(
                 let cause = failed.map_or_else(|error| error.to_string(), |_| "it is missing".to_owned());
                 let ids = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
                 let last = if next == covered.next_index() { covered } else { ids.get(next - 1) };
+                // A log that is cut off before its checkpoint would pass for one that a snapshot has replaced.
+                let last = last.filter(|_| next >= stored_end);
                 return up_to(last, Some(format!("entry {next} cannot be read ({cause})")));
             }
         }

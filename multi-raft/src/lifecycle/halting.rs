@@ -69,25 +69,20 @@ pub(crate) async fn check<C: RaftTypeConfig>(
     match (running, halted) {
         (Some(running), _) => {
             let check = check_running(replicas, &running).await?;
-            match running.raft.state_loss() {
-                // It would be fenced again at its start. The halt clears its state, if the log makes up for that.
-                Some(_) if running.raft.state_fence().is_some_and(|fence| fence.is_raised()) => {
-                    let (log, store) =
-                        (running.log.upgrade().ok_or(GroupError::Busy { group })?, &replicas.parts.store);
-                    match makes_up_for_state(&*log, &*store.snapshots(group), running.raft.replica()).await {
-                        Ok(true) => Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check }),
-                        Ok(false) => Ok(check),
-                        Err(error) => Err(GroupError::failed(group, error)),
-                    }
-                }
-                Some(_) => {
-                    start_from_log(replicas, group, Some(running)).await.map(|again| again.unwrap_or(check))
-                }
-                None => Ok(check),
+            if running.raft.state_loss().is_none() {
+                return Ok(check);
+            }
+            // The halt then clears its state.
+            let log = running.log.upgrade().ok_or(GroupError::Busy { group })?;
+            let snapshots = replicas.parts.store.snapshots(group);
+            match makes_up_for_state(&*log, &*snapshots, running.raft.replica()).await {
+                Ok(true) => Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check }),
+                Ok(false) => Ok(check),
+                Err(error) => Err(GroupError::failed(group, error)),
             }
         }
         (None, None) if is_restoring => {
-            start_from_log(replicas, group, None).await?.ok_or(GroupError::NoReplica { group })
+            start_from_log(replicas, group).await?.ok_or(GroupError::NoReplica { group })
         }
         (_, Some(Halted { check: Some(check), .. })) => Ok(check),
         (_, Some(Halted { group_id, .. })) => {
@@ -101,47 +96,28 @@ pub(crate) async fn check<C: RaftTypeConfig>(
     }
 }
 
-/// Starts a replica again with an empty state, and checks it, if its log makes up for the state that no member has sent.
-/// It either is `running` with a lost state on disk, or waits for a snapshot.
+/// Starts a replica that waits for a snapshot with an empty state, and checks it, if its log makes up for its own snapshot.
 async fn start_from_log<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,
-    running: Option<Arc<Running<C>>>,
 ) -> Result<Option<ReplicaCheck<LogIdOf<C>>>, GroupError> {
-    let (owned, replica) = (replicas.clone(), running.as_ref().map(Arc::downgrade));
+    let owned = replicas.clone();
     let work = Box::pin(async move {
-        let (store, failed) = (&owned.parts.store, |error: StorageError| GroupError::failed(group, error));
-        let found = match &running {
-            Some(running) => running.log.upgrade().map(|log| (running.identity.record(), log)),
-            None => owned.lock().restoring(group).cloned().map(|record| (record, store.log(group))),
-        };
-        let (record, log) = found.ok_or(GroupError::Busy { group })?;
+        let record = owned.lock().restoring(group).cloned().ok_or(GroupError::Busy { group })?;
         let me = Replica { node_id: owned.parts.node_id, store_id: record.store_id };
-        if !makes_up_for_state(&*log, &*store.snapshots(group), me).await.map_err(failed)? {
-            return Ok(None);
+        match clear_state(&owned, group, me).await.map_err(|error| GroupError::failed(group, error))? {
+            true => owned.run(group, record).await.map(Some),
+            false => Ok(None),
         }
-        drop(log);
-        let mut record = record;
-        if let Some(running) = running {
-            owned.stop(&running).await;
-            record = running.identity.record();
-        }
-        let cleared = clear_state(&owned, group, me).await;
-        let running = owned.run(group, record).await;
-        cleared.map_err(failed)?;
-        running.map(Some)
     });
-    let started = match replica {
-        Some(replica) => replicas.change(group, replica, work).await?,
-        None => replicas.carry_out(group, work).await?,
-    };
-    match started {
+    match replicas.carry_out(group, work).await? {
         Some(running) => check_running(replicas, &running).await.map(Some),
         None => Ok(None),
     }
 }
 
-/// Clears the state of a replica that does not run, if its log makes up for that. Returns whether it has.
+/// Clears the state of a replica that does not run, if its log makes up for that. Returns whether it has. If the store
+/// cannot do it, the replica counts as one without a state, so that the recovery can go on from another.
 async fn clear_state<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
@@ -151,8 +127,14 @@ async fn clear_state<C: RaftTypeConfig>(
     if !makes_up_for_state(&*store.log(group), &*store.snapshots(group), me).await? {
         return Ok(false);
     }
-    tracing::warn!(group, "the state is damaged, and is made again from the log");
-    store.clear_state(group).await.map(|()| true)
+    let cleared = store.clear_state(group).await;
+    match &cleared {
+        Ok(()) => tracing::warn!(group, "the state is damaged, and is made again from the log"),
+        Err(error) => {
+            tracing::warn!(group, %error, "the state is damaged, and cannot be made again from the log")
+        }
+    }
+    Ok(cleared.is_ok())
 }
 
 /// See [`MultiRaft::close`](crate::MultiRaft::close).

@@ -105,10 +105,11 @@ impl<A: App> AppMachine<A> {
         self.of_node.as_ref()?.0.settings.size
     }
 
-    /// Returns whether a snapshot has lacked room, and has it now. Stores of the program's own do not say.
+    /// Returns whether a snapshot has lacked room, and has it now. Stores of the program's own do not say. Another group
+    /// than the group 0 fails instead, because it would hold up the start and the end of all others.
     async fn wait_if_full(&mut self) -> bool {
         #[cfg(feature = "sled")]
-        if let Some((context, group)) = self.of_node.clone() {
+        if let Some((context, group @ 0)) = self.of_node.clone() {
             return super::room::wait_if_full(self.state.view().await, group, &context.disk, &context.env)
                 .await;
         }

@@ -192,8 +192,8 @@ impl Starting {
     /// is dropped.
     pub(super) fn assemble(&mut self, running: Running) -> Arc<Replica> {
         let (dialer, budget) = (running.network.dialer.clone(), OrderBudget::of(&self.settings.config));
-        let (token, metrics) = (self.settings.token.clone(), running.raft.metrics_reader());
-        let forwarder = Forwarder::of_member(self.env.clone(), dialer, token, budget, metrics);
+        let token = self.settings.token.clone();
+        let forwarder = Forwarder::of_member(self.env.clone(), dialer, token, budget, &*running.raft);
         let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
         let Running { raft, groups, bootstrap, network, disk, jobs, versions, token } = running;
         let counters = Counters::new(self.env.now());

@@ -23,7 +23,7 @@ use super::message::{Address, GROUP_QUERY, ORDER_PATH, Order, Outcome};
 use super::stores::NoTwins;
 use super::whois::{self, Found};
 use crate::dials::report::DIALS_PATH;
-use crate::erased::metrics::MetricsReader;
+use crate::erased::raft::AnyRaft;
 use crate::http::deadline;
 
 /// How much longer than the order's own time limit this node waits. The leader answers at that limit at the
@@ -69,17 +69,18 @@ impl Forwarder {
         }
     }
 
-    /// Like [`new`](Self::new), for the node whose replica of the group 0 has these `metrics`. It passes nothing on to a
+    /// Like [`new`](Self::new), for the node whose replica of the group 0 is `raft`. It passes nothing on to a
     /// twin of a member, and takes no backup from one.
     pub(crate) fn of_member(
         env: Env,
         connect: impl Connect + Clone,
         token: Option<Token>,
         budget: OrderBudget,
-        metrics: MetricsReader,
+        raft: &dyn AnyRaft,
     ) -> Self {
+        let (metrics, own) = (raft.metrics_reader(), raft.replica().store_id);
         let plain = Self::new(env.clone(), connect.clone(), token.clone(), budget.clone());
-        let connect = NoTwins { connect: Arc::new(connect), forwarder: plain.clone(), metrics };
+        let connect = NoTwins { connect: Arc::new(connect), forwarder: plain.clone(), metrics, own };
         Self { questions: plain.questions, regular: plain.regular, ..Self::new(env, connect, token, budget) }
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_client::exchange::{Connect, HttpVersion, Stream};
+use openraft_engine::StoreId;
 
 use super::forward::Forwarder;
 use super::whois::Found;
@@ -21,6 +22,8 @@ pub(super) struct NoTwins {
     pub(super) forwarder: Forwarder,
     /// Of this node's replica of the group 0.
     pub(super) metrics: MetricsReader,
+    /// Its store. An old membership may name another.
+    pub(super) own: StoreId,
 }
 
 impl NoTwins {
@@ -36,7 +39,7 @@ impl NoTwins {
         let Found::Node(status) = self.forwarder.whois(address).await else { return None };
         let NodeStatus { store_id, members: theirs, .. } = *status;
         // This node may not know yet that the member was replaced. The new store then knows this one.
-        let own = members.get(&metrics.id)?.store_id.to_string();
+        let own = self.own.to_string();
         let is_stranger =
             !theirs.is_empty() && theirs.iter().all(|other| other.store_id.as_ref() != Some(&own));
         (store_id != member.store_id.to_string() && is_stranger).then_some(*id)

@@ -42,7 +42,9 @@ impl Pace {
 
     pub(super) fn note(&mut self, group: u64, step: &Step, now: Timestamp) {
         let kind = kind_of(step);
-        let before = self.0.get(&group).filter(|taken| taken.kind == kind);
+        // A learner is refused for as long as it catches up, and should vote soon after that.
+        let before =
+            self.0.get(&group).filter(|taken| taken.kind == kind && !matches!(step, Step::Promote(_)));
         let pause = before.map_or(SHORTEST, |taken| LONGEST.min(2 * taken.pause));
         self.0.insert(group, Taken { kind, again_at: now + pause, pause });
     }

@@ -64,7 +64,7 @@ pub(super) enum Step {
     Promote(BTreeSet<u64>),
     RemoveLearners(BTreeSet<u64>),
     Retire(Retirement),
-    /// Ask this leader to hand over. It may be unable to read the plan.
+    /// Ask this leader to hand over, or first for a vote. It may be unable to read the plan.
     AskToLead(u64),
     Recover(RecoveryStep),
     /// A change of the group's members is under way, or the replica waits for the log. Look again soon.
@@ -146,7 +146,10 @@ pub(super) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> 
     match held.leader? {
         leader if leader == me.id => as_leader(view, row, me, held),
         leader => {
-            (!stays(leader) && is_wanted && view.is_in_place(row, me.id)).then_some(Step::AskToLead(leader))
+            // A leader that the cluster has removed promotes nobody, and records nothing.
+            let is_orphan = row.is_complete() && is_claimed && view.claimed(row, leader).is_none();
+            let may_lead = view.is_in_place(row, me.id) || is_orphan;
+            (!stays(leader) && is_wanted && may_lead).then_some(Step::AskToLead(leader))
         }
     }
 }
@@ -204,10 +207,13 @@ fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     if !waiting.is_empty() {
         return Some(Step::Promote(waiting));
     }
-    let retirement = Retirement::of(view, &now);
-    let at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me.id);
-    match at_best.is_empty() {
-        true => (row.is_complete() && !held.is_open).then_some(Step::Wait),
-        false => Some(Step::Retire(retirement)),
-    }
+    let waits = (row.is_complete() && !held.is_open).then_some(Step::Wait);
+    possible_retirement(view, &now, me.id, held).map(Step::Retire).or(waits)
+}
+
+/// `None` if no voter could go, even if all members that answer the leader `me` have caught up.
+pub(super) fn possible_retirement(view: &View, row: &GroupRow, me: u64, held: &Held) -> Option<Retirement> {
+    let retirement = Retirement::of(view, row);
+    let at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me);
+    (!at_best.is_empty()).then_some(retirement)
 }

@@ -1,5 +1,6 @@
 //! `Tended`: carries out a step on a replica that runs on this node.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_adapters::{PlanEdit, PlanTable};
@@ -7,7 +8,7 @@ use openraft_engine::{BasicNode, ChangePrecondition, LogId, MembershipChange};
 
 use super::retirement::Retirement;
 use super::rows::{self, OPEN};
-use super::steps::{Held, Step};
+use super::steps::{Held, Step, possible_retirement};
 use super::view::View;
 use crate::erased::groups::AnyGroups;
 use crate::erased::metrics::Metrics;
@@ -44,7 +45,7 @@ impl Tended<'_> {
                 groups.drop_if_removed(group).await;
                 Ok(())
             }
-            Step::Promote(nodes) => self.change(MembershipChange::AddVoters(nodes)).await,
+            Step::Promote(nodes) => self.promote(nodes).await,
             Step::RemoveLearners(nodes) => self.change(MembershipChange::RemoveNodes(nodes)).await,
             Step::Retire(retirement) => self.retire(&retirement).await,
             Step::AskToLead(leader) => self.ask_to_lead(leader).await,
@@ -61,6 +62,22 @@ impl Tended<'_> {
     async fn write(&self, edits: &[PlanEdit]) -> Result<LogId<u64>, String> {
         let written = self.raft.change_plan(edits, self.time_of_a_write()).await;
         written.map_err(|outcome| format!("{outcome:?}"))
+    }
+
+    /// Promotes one of `nodes`. A learner that is slow must hold up neither another one nor the removal of a lost voter.
+    async fn promote(&self, nodes: BTreeSet<u64>) -> Result<(), String> {
+        let mut refused = Ok(());
+        for node in nodes {
+            refused = self.change(MembershipChange::AddVoters([node].into())).await;
+            if refused.is_ok() {
+                return refused;
+            }
+        }
+        let (row, me) = (self.view.group(self.group), self.raft.replica().node_id);
+        match row.and_then(|row| possible_retirement(self.view, &row, me, self.held)) {
+            Some(retirement) => self.retire(&retirement).await,
+            None => refused,
+        }
     }
 
     /// A leader at rest does not know who answers. So it writes an entry, and sees who gets that.
@@ -94,7 +111,16 @@ impl Tended<'_> {
         let (me, host) = (self.raft.replica().node_id, &self.node.host);
         let in_group = self.held.members.membership.nodes().get(&to).map(|member| member.node.addr.as_str());
         let target = in_group.or(self.view.address_of(to)).ok_or("the leader is no member")?;
-        let order = postcard::to_stdvec(&Order::<()>::Transfer(Some(me))).unwrap_or_default();
+        let order: Order =
+            match self.held.members.log_id.filter(|_| !self.held.members.membership.is_voter(&me)) {
+                Some(membership) => Order::ChangeIf {
+                    change: MembershipChange::AddVoters([me].into()),
+                    force: false,
+                    membership,
+                },
+                None => Order::Transfer(Some(me)),
+            };
+        let order = postcard::to_stdvec(&order).unwrap_or_default();
         let within_ms = CAUGHT_UP_WITHIN.as_millis() as u64;
         let address = Address { to, cluster_id: self.held.group_id.unwrap_or_default(), within_ms };
         let outcome = host.forwarder.send(target, Some(self.group), address, &order).await;

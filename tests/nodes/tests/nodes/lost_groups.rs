@@ -643,6 +643,19 @@ async fn a_survivor_that_has_stopped_reads_its_state_on_disk_again_after_a_resta
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_log_is_not_cut_off_before_its_checkpoint() {
+    let (cluster, [first, second, .., other]) = long_log(4, true).await;
+    take_snapshot(&cluster, first).await;
+    halt_only(&cluster, first, second, other).await;
+    damage_the_state(&cluster, first, true);
+    damage_an_entry(&cluster, first, 5);
+    cluster.restart(first).await.unwrap();
+    sleep(10 * SECOND).await;
+    let found = look(&cluster, other, 1).await;
+    assert!(!found.survivors.contains_key(&first), "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_whole_log_makes_up_for_the_damaged_state_of_a_survivor_that_has_stopped() {
     for is_on_disk in [false, true] {
         let (cluster, [first, second, .., other]) = long_log(4, is_on_disk).await;

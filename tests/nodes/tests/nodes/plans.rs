@@ -385,6 +385,21 @@ async fn a_learner_that_catches_up_after_the_cluster_has_removed_its_node_gets_n
     assert!(group().learners.is_empty());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_learner_takes_over_from_an_only_voter_whose_node_the_cluster_has_removed() {
+    let cluster = start(3, GroupPlan::new(1, 1), false).await;
+    fill(&cluster.client(), [1]).await;
+    let old = *settled(&cluster, 1, |_| true).await.groups[0].voters.iter().next().unwrap();
+    let (asked, group) = (old % 3 + 1, || cluster.look(old, |node| node.groups().list().remove(0)).unwrap());
+    cluster.on(asked, async move |node| node.raft_node().drain(old).await).await.unwrap().unwrap();
+    until(SECOND / 1_000, || !group().learners.is_empty()).await;
+    crate::lost_groups::remove(&cluster, asked, old, true).await;
+    assert_eq!(group().voters, [old], "the learner had no vote yet");
+    settled(&cluster, asked, |plan| groups_on(plan, old).is_empty()).await;
+    cluster.crash(old);
+    check(&cluster.client_of([asked]), [1]).await;
+}
+
 /// The leader decides to remove a voter, and then waits for a slow member. Meanwhile the members change.
 #[tokio::test(start_paused = true)]
 async fn a_removal_that_was_decided_for_other_members_is_not_carried_out() {
