@@ -15,7 +15,6 @@ use crate::lifecycle::checking::{
     Base, ReplicaCheck, check_running, checkpoint, makes_up_for_state, read_state, read_stored,
 };
 use crate::lifecycle::replicas::Replicas;
-use crate::running::replica::Running;
 use crate::table::Life;
 
 /// A replica that was [halted](crate::MultiRaft::halt).

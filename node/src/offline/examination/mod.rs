@@ -116,7 +116,7 @@ impl Examination {
         numbers.extend(store.is_set_back().then_some(GROUP));
         let mut groups = Vec::new();
         for group in numbers {
-            groups.push(examine(store, group, records.get(&group), opener).await?);
+            groups.push(examine(store, group, records.get(&group), opener, true).await?);
         }
         let destroyed = |(group, record): (&u64, &GroupRecord<_>)| {
             matches!(record.stage, GroupStage::Destroyed { .. }).then_some((*group, record.group_id))

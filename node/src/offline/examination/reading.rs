@@ -22,12 +22,13 @@ const READ_BYTES: u64 = 1 << 20;
 /// How many damaged parts of a group are described. The others are only counted.
 const DESCRIBED: usize = 20;
 
-/// What `store` has of `group`.
+/// What `store` has of `group`. With `heeds_fence`, a fenced state counts as damaged.
 pub(crate) async fn examine(
     store: &Store,
     group: u64,
     record: Option<&GroupRecord<BasicNode>>,
     opener: Option<&StateOpener>,
+    heeds_fence: bool,
 ) -> Result<GroupExamination, StorageError> {
     // The records of a store that is set back may be old: the node may have joined the group again since it
     // has left it. Then it has a log.
@@ -52,8 +53,9 @@ pub(crate) async fn examine(
     }
     let store_id =
         if group == GROUP { Some(store.identity().replica.store_id) } else { record.map(|it| it.store_id) };
-    let fenced =
-        store_id.filter(|_| !found.has_ended).and_then(|store_id| why_fenced(store.dir(), group, store_id));
+    let fenced = store_id
+        .filter(|_| heeds_fence && !found.has_ended)
+        .and_then(|store_id| why_fenced(store.dir(), group, store_id));
     fenced.clone().into_iter().for_each(|why| found.note_damaged_snapshot(why));
     if let Ok(stated) = store.membership(group).await {
         found.take_members(&stated.membership);

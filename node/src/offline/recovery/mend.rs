@@ -103,7 +103,7 @@ async fn take(store: &Store, group: u64, taken: &Taken, sources: &[Survivor]) ->
 }
 
 async fn check_whole(store: &Store, group: u64, last: LogId<u64>) -> Result<(), StorageError> {
-    let found = examine(store, group, None, None).await?;
+    let found = examine(store, group, None, None, false).await?;
     if found.snapshot_is_damaged || !found.damaged_entries.is_empty() || found.reach() != Some(last) {
         let reason = format!("it should be whole up to entry {}: {}", last.index, found.damage.join("; "));
         return Err(StorageError::message(format!("reading group {group} back"), reason));

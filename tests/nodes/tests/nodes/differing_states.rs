@@ -332,8 +332,9 @@ async fn a_lost_group_does_not_go_on_from_a_fenced_state() {
     for id in [lost, gone] {
         remove(&cluster, sound, id, true).await;
     }
-    let found = order(&cluster, sound, 1, true, false).await;
+    let found = order(&cluster, sound, 1, false, false).await;
     assert!(!found.survivors.contains_key(&fenced), "{found:?}");
+    order(&cluster, sound, 1, true, false).await;
     until_recovered(&cluster, sound, 1).await;
     assert_eq!(client.read(FLAWS, Consistency::Linearizable).await, Ok(None));
     assert_eq!(client.read(0, Consistency::Linearizable).await, Ok(Some(2)));
