@@ -104,11 +104,10 @@ impl Replica {
     /// The running replicas whose states have ever been fenced.
     fn fence_stages(&self) -> impl Iterator<Item = (u64, Stage)> {
         let fences = &self.host.comparisons.fences;
-        fences.groups().into_iter().filter_map(|group| {
-            let raft = if group == 0 { self.raft.clone() } else { self.host.groups()?.replica(group)?.raft };
-            let stage = fences.note(group, raft.replica().store_id)?.stage;
-            // The note says only after the next round that the state was replaced.
-            Some((group, if raft.state_fence()?.is_raised() { stage } else { Stage::Replaced }))
+        self.noted_replicas().into_iter().filter_map(|(group, store_id, is_raised)| {
+            let stage = fences.note(group, store_id)?.stage;
+            // The note says only a moment later that the state was replaced.
+            Some((group, if is_raised { stage } else { Stage::Replaced }))
         })
     }
 }

@@ -85,6 +85,17 @@ pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<St
     }
 }
 
+/// The same for the first replica in `dir` that is noted as fenced.
+#[cfg(feature = "sled")]
+pub(crate) fn why_any_is_fenced(dir: &Path) -> Option<String> {
+    match read(dir) {
+        Ok(notes) => notes.iter().find_map(|(group, note)| {
+            why_fenced(dir, *group, note.store_id).map(|why| format!("in the group {group}, {why}"))
+        }),
+        Err(unreadable) => Some(unreadable),
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Fences {
     /// Unset if the node fences nothing.
@@ -153,12 +164,20 @@ impl Fences {
         fence.set_donors(donors.clone());
     }
 
-    /// Notes that the replica is not fenced. Returns whether it was at the last look. If the node ends before this is saved,
-    /// it only fetches the state once more.
-    pub(super) fn note_lifted(&self, group: u64, store_id: StoreId) -> bool {
+    /// Brings the note of a running replica up to date. Returns whether its state was replaced since the last call. If the
+    /// node ends before this is saved, it counts as fenced again.
+    pub(super) fn follow(&self, group: u64, store_id: StoreId, is_raised: bool) -> bool {
         let mut notes = self.notes.lock();
-        let note = notes.get_mut(&group).filter(|note| note.store_id == store_id);
-        note.is_some_and(|note| std::mem::replace(&mut note.stage, Stage::Replaced) != Stage::Replaced)
+        match notes.get_mut(&group) {
+            Some(note) if note.store_id != store_id => {
+                notes.remove(&group);
+                false
+            }
+            Some(note) if !is_raised => {
+                std::mem::replace(&mut note.stage, Stage::Replaced) != Stage::Replaced
+            }
+            _ => false,
+        }
     }
 
     /// Makes the notes durable, if they have changed.

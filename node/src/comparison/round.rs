@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
-use openraft_engine::{BasicNode, LogIdOptionExt, StateHash, StoredMembership};
+use openraft_engine::{BasicNode, LogIdOptionExt, StateHash, StoreId, StoredMembership};
 
 use super::judge::{Finding, Witnesses};
 use super::{Compared, HASHES_PATH, Told};
@@ -19,6 +19,8 @@ use crate::order::whois::{self, Found};
 const AT_ONCE: usize = 2;
 /// A hash that takes longer is used in a later round.
 const HASHED_WITHIN: Duration = Duration::from_secs(10);
+/// How often a fence is looked at while it is raised.
+const FENCE_PAUSE: Duration = Duration::from_millis(200);
 /// So that a question stays within the size that a node reads.
 const GROUPS_IN_QUESTION: usize = 2_000;
 
@@ -38,7 +40,7 @@ impl Replica {
         self.host.env.spawn("comparison", async move {
             let rounds = async {
                 loop {
-                    node.host.env.sleep(pause).await;
+                    node.follow_fences_for(pause).await;
                     node.compare_states(asks).await;
                 }
             };
@@ -48,6 +50,33 @@ impl Replica {
                 () = rounds.boxed() => {}
             }
         });
+    }
+
+    /// Returns after `pause`. Meanwhile it notes each state that is replaced, because a recovery goes by the notes.
+    async fn follow_fences_for(&self, pause: Duration) {
+        let (env, comparisons) = (&self.host.env, &self.host.comparisons);
+        let end = env.now() + pause;
+        while env.now() < end {
+            let mut is_any_raised = false;
+            for (group, store_id, is_raised) in self.noted_replicas() {
+                if comparisons.fences.follow(group, store_id, is_raised) {
+                    comparisons.replicas.lock().remove(&group);
+                    comparisons.fences.save(&self.host.rejoining).await;
+                }
+                is_any_raised |= is_raised;
+            }
+            let left = end.since(env.now());
+            env.sleep(if is_any_raised { left.min(FENCE_PAUSE) } else { left }).await;
+        }
+    }
+
+    /// The running replicas of the groups that have a note: the group, the store, and whether it is fenced now.
+    pub(super) fn noted_replicas(&self) -> Vec<(u64, StoreId, bool)> {
+        let running = |group| {
+            let raft = if group == 0 { self.raft.clone() } else { self.host.groups()?.replica(group)?.raft };
+            Some((group, raft.replica().store_id, raft.state_fence()?.is_raised()))
+        };
+        self.host.comparisons.fences.groups().into_iter().filter_map(running).collect()
     }
 
     async fn compare_states(&self, asks: bool) {
@@ -75,8 +104,9 @@ impl Replica {
             let membership = StoredMembership::clone(&metrics.membership);
             return Some(Open { group, raft, hashes: Vec::new(), membership });
         }
-        let is_replaced = fence.is_some() && comparisons.fences.note_lifted(group, store_id);
-        if is_replaced || metrics.membership.membership.nodes().len() < 2 {
+        if comparisons.fences.follow(group, store_id, false)
+            || metrics.membership.membership.nodes().len() < 2
+        {
             comparisons.replicas.lock().remove(&group);
             return None;
         }

@@ -8,6 +8,7 @@ use openraft_storage_sled::SledOptions;
 
 use super::DISCARDS_ITSELF;
 use super::replica::Replica;
+use crate::comparison::fences::why_fenced;
 use crate::offline::discarding::ReplicaCopy;
 
 /// The order to drop a node's replica of a group. For [`RaftNode::discard`](crate::RaftNode::discard).
@@ -16,7 +17,7 @@ use crate::offline::discarding::ReplicaCopy;
 pub struct Discard {
     /// The group.
     pub group: u64,
-    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the
+    /// Drop it even if its state is fenced, or its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the
     /// entries from that one on.
     pub force: bool,
 }
@@ -37,6 +38,13 @@ impl Replica {
             let reason = DISCARDS_ITSELF.to_owned();
             return Err(GroupError::Refused { group, reason });
         };
+        let held = self.holdings().groups.into_iter().find(|held| held.info.group == group);
+        let store_id = held.and_then(|held| held.store_id).filter(|_| !how.force);
+        if let Some(why) = store_id.and_then(|store_id| why_fenced(&copy.dir, group, store_id)) {
+            let reason =
+                format!("{why}. Its copy would not show that: use --force, and serve nobody from that copy");
+            return Err(GroupError::Refused { group, reason });
+        }
         let place = groups.discard(copy).await?;
         tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
         Ok(place)

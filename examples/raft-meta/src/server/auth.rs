@@ -48,6 +48,7 @@ impl Server {
         let Some(token) = Token::parse(token) else { return Ok(None) };
         // Another member has issued it, and may know a newer key.
         if self.shared.state().head.auth_revision < token.claim.login {
+            self.check_state()?;
             self.node.raft_node().confirm_read(Consistency::Linearizable).await?;
         }
         let (key, ttl) =

@@ -4,7 +4,7 @@
 use openraft_adapters::simulation::{Conditions, World, sleep};
 use openraft_adapters::system::fs::{File, Open};
 use openraft_node::{
-    Consistency, Examination, GroupPlan, GroupsHealth, ReadError, Survivor, Verdict, serde_json,
+    Consistency, Discard, Examination, GroupPlan, GroupsHealth, ReadError, Survivor, Verdict, serde_json,
 };
 use openraft_node_simulation::{FLAWS, Ledger, Write, open_journal, spoil_next_write};
 
@@ -302,6 +302,8 @@ async fn recover_takes_the_log_of_a_fenced_replica_and_the_state_of_another() {
             examination.groups[0].damage.concat().contains("differs from that of a majority"),
             "{examination:?}"
         );
+        let back = try_tool(&cluster, fenced, openraft_node::go_back(Cluster::DIRECTORY)).await.unwrap();
+        assert!(back.unwrap_err().to_string().contains("fences no state"));
         try_tool(&cluster, fenced, recover(&[])).await.unwrap().unwrap_err();
         try_tool(&cluster, fenced, recover(&[OTHER])).await.unwrap().unwrap();
         cluster.restart(fenced).await.unwrap();
@@ -324,6 +326,9 @@ async fn a_lost_group_does_not_go_on_from_a_fenced_state() {
         client.write(Write::named(name)).await.unwrap();
         sleep(15 * SECOND).await;
     }
+    let discard = async |node: openraft_node::Node<Ledger>| node.raft_node().discard(Discard::of(1)).await;
+    let refusal = cluster.on(fenced, discard).await.unwrap().unwrap_err();
+    assert!(refusal.to_string().contains("differs from that of a majority"), "{refusal}");
     cluster.crash(sound);
     client.write(Write::named(3)).await.unwrap();
     [lost, gone].into_iter().for_each(|id| cluster.crash(id));
