@@ -2,7 +2,7 @@
 //! only itself. Clients that have used the cluster live through this, and keep its address.
 //!
 //! If the others reach the node, it must form no cluster. If they do not, it forms a twin, which must serve none of these
-//! clients, and must stop for good when the lines are repaired.
+//! clients, and must stop for good when the lines are repaired. When it is replaced, it must join no other cluster.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +32,9 @@ pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
     }
     let is_whole = |status: &NodeStatus| status.members.iter().filter(|it| it.voter).count() as u64 == NODES;
     until_status(scene, &cluster, NODES, "all nodes vote", is_whole).await;
-    let connect = |_| {
-        let client = cluster.client();
+    let connect = |number| {
+        // The others have left the first node by the time that it is back.
+        let client = if number == 0 { cluster.client_of([FIRST]) } else { cluster.client() };
         cluster.as_client(|| scene.settings.credentials.give_to_client(client))
     };
     let clients: Vec<_> = (0..scene.settings.clients).map(connect).collect();
@@ -83,7 +84,8 @@ async fn use_key(scene: &Scene, client: &Client<Ledger>, key: u8, acknowledged: 
 
 async fn lose_and_replace(scene: &Scene, cluster: &Cluster) -> Result<(), String> {
     sleep(scene.millis(0, 2_000)).await;
-    let (is_cut_off, pause) = (scene.chance.one_in(2), scene.millis(0, 5_000));
+    let is_cut_off = scene.chance.one_in(2);
+    let pause = if scene.chance.one_in(3) { scene.millis(0, 3_000) } else { scene.millis(3_000, 5_000) };
     scene.tell(format_args!("its first node loses its directory for {pause:?}; it is cut off: {is_cut_off}"));
     cluster.crash(FIRST);
     cluster.machine(FIRST).disk().remove(directory());
@@ -132,16 +134,43 @@ async fn lose_and_replace(scene: &Scene, cluster: &Cluster) -> Result<(), String
         return Err(format!("the first node no longer waits after a restart: {:?}", status()?));
     }
     cluster.heal();
-    let replace = async || {
-        let address = cluster.address(FIRST).to_string();
-        let replace =
-            async move |node: Node<Ledger>| node.raft_node().replace_member(FIRST, Some(&address)).await;
-        match ask(cluster, 2, replace).await?.node {
-            ReplacedNode::TakesPart => Ok(()),
-            other => Err(format!("the answer was {other:?}")),
-        }
-    };
-    scene.until("replacing the first node", replace).await;
+    if scene.chance.one_in(2) {
+        replace_beside_stranger(scene, cluster).await?;
+    }
+    scene.until("replacing the first node", || replace(cluster, &[ReplacedNode::TakesPart])).await;
+    Ok(())
+}
+
+/// Gives node 2 the order to replace the first node. Any answer but the `wanted` ones is an error.
+async fn replace(cluster: &Cluster, wanted: &[ReplacedNode]) -> Result<(), String> {
+    let address = cluster.address(FIRST).to_string();
+    let replace =
+        async move |node: Node<Ledger>| node.raft_node().replace_member(FIRST, Some(&address)).await;
+    let answer = ask(cluster, 2, replace).await?.node;
+    if wanted.contains(&answer) { Ok(()) } else { Err(format!("the answer was {answer:?}")) }
+}
+
+/// The first node finds another cluster at the address of node 3. Once it is told to join, it reaches only that one.
+async fn replace_beside_stranger(scene: &Scene, cluster: &Cluster) -> Result<(), String> {
+    scene.tell("another cluster's node has the address of node 3");
+    let stranger = cluster_in(cluster.world(), vec![3], &scene.settings, &scene.chance, Admits::Anybody);
+    stranger.restart(3).await.map_err(|down| down.to_string())?;
+    ask(&stranger, 3, async |node| node.ready().await).await?;
+    let (lines, first) = (scene.lines(), cluster.address(FIRST).ip());
+    lines.redirect(first, cluster.address(3), stranger.address(3));
+    lines.reset(first, cluster.address(3).ip());
+    let is_told = [ReplacedNode::Joins, ReplacedNode::Restarts, ReplacedNode::TakesPart];
+    scene.until("telling the first node to join", || replace(cluster, &is_told)).await;
+    lines.cut(first, cluster.address(2).ip());
+    sleep(8 * SECOND).await;
+    let members = stranger.look(3, |node| node.status().members.len()).map_err(|down| down.to_string())?;
+    if members > 1 {
+        return Err(
+            "the first node was told to join its cluster again, and has joined another one".to_owned()
+        );
+    }
+    scene.count(Event::StrangerAtRejoin, 0);
+    cluster.heal();
     Ok(())
 }
 

@@ -17,7 +17,8 @@
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
 //! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear. `fencing`: checks that
 //!   tokens rise over restores and recoveries.
-//! - `first_node`: after an ending in order, the first node of a cluster that has grown loses its directory.
+//! - Two stories follow an ending in order. `succession`: clients live through a restore or a recovery, and the old
+//!   nodes come back. `first_node`: the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
 //! - `run`: a whole run.
 
@@ -48,6 +49,7 @@ mod service;
 mod settings;
 mod spoil;
 mod stranger;
+mod succession;
 mod supervisor;
 mod tools;
 mod twin;

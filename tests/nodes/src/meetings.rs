@@ -33,6 +33,18 @@ pub(crate) enum Event {
     WaitingFirstNode,
     /// It has formed one, and was stopped.
     StoppedTwin,
+    /// Its replacement has found another cluster at the address of a member.
+    StrangerAtRejoin,
+    /// All clients have gone on in a cluster that was restored from a backup of theirs.
+    FollowedRestore,
+    /// The same after a recovery.
+    FollowedRecovery,
+    /// The old cluster had applied a write, and its client had no reply.
+    WriteInDoubtAtCut,
+    /// A node of the old cluster has come back, and has stopped for good.
+    StoppedOldNode,
+    /// A majority has come back, and serves beside the new cluster.
+    LivingOldCluster,
     Backup,
     RefusedBackup,
     Examination,
@@ -45,6 +57,8 @@ pub(crate) enum Event {
     SlowSurvivors,
     /// A survivor has an entry only in its state, because its log is damaged.
     DamagedSurvivor,
+    /// A recovery of a group has stopped, because less was left than its order had named.
+    StoppedRecovery,
     /// A removed node has stopped a replica whose id a recovery has replaced.
     ReplacedReplica,
     InterruptedTool,
@@ -124,6 +138,12 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::Twin, During::Anything),
     (Event::WaitingFirstNode, During::Anything),
     (Event::StoppedTwin, During::Anything),
+    (Event::StrangerAtRejoin, During::Anything),
+    (Event::FollowedRestore, During::Groups),
+    (Event::FollowedRecovery, During::Groups),
+    (Event::WriteInDoubtAtCut, During::Anything),
+    (Event::StoppedOldNode, During::Groups),
+    (Event::LivingOldCluster, During::Anything),
     (Event::Join, During::Absence),
     (Event::Destruction, During::Absence),
     (Event::Failover, During::Rest),
@@ -137,6 +157,7 @@ const REQUIRED: &[(Event, During)] = &[
 /// The same for those with states on disk.
 const REQUIRED_ON_DISK: &[(Event, During)] = &[
     (Event::StateFetched, During::Anything),
+    (Event::StoppedOldNode, During::Anything),
     (Event::RepeatedWrite, During::Groups),
     (Event::PowerFailure, During::Transfer),
     (Event::Purge, During::Damage),
@@ -165,7 +186,9 @@ const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::GroupRecovery, During::Anything),
     (Event::SlowSurvivors, During::Anything),
     (Event::DamagedSurvivor, During::Anything),
+    (Event::StoppedRecovery, During::Anything),
     (Event::ReplacedReplica, During::Anything),
+    (Event::StoppedOldNode, During::Anything),
 ];
 
 /// How often each event has happened during each condition.

@@ -98,6 +98,15 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     grow(scene, &recovered, id).await
 }
 
+/// Makes a new cluster from the directory of node `id` alone, and starts it at the same address. No node may run.
+pub(crate) async fn recover_in_place(scene: &Scene, id: u64) -> Result<(), String> {
+    let (cluster, workshop) = (&scene.cluster, scene.cluster.world().machine());
+    let copy = cluster.machine(id).disk().copy(directory()).ok_or("the directory is gone")?;
+    workshop.disk().put(&place(id), &copy);
+    carry_out(scene, &workshop, id, Sources::FillFrom(Vec::new()), cluster.address(id).to_string()).await?;
+    move_in(scene, &workshop, cluster, id).await
+}
+
 /// The only node loses a block of its log, and the operator recovers it once more. Returns `false` if
 /// `recover` says that too much is lost.
 async fn recover_again(

@@ -17,7 +17,8 @@ use crate::meetings::Meetings;
 use crate::scene::{SECOND, Scene};
 use crate::settings::{Ending, Settings, States, Step};
 use crate::{
-    blackout, clients, faults, groups, operator, planned, recovery, supervisor, tools, verdict, watch,
+    blackout, clients, faults, first_node, groups, operator, planned, recovery, succession, supervisor,
+    tools, verdict, watch,
 };
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
@@ -73,8 +74,11 @@ fn run_with(options: &Options, states: States, has_plan: bool) -> Result<Outcome
 
 async fn simulate(options: &Options, states: States, has_plan: bool) -> Result<Outcome, Box<Failure>> {
     let mut plan = SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465);
-    let settings = Settings::draw(&mut plan, states);
-    let scene = Scene::new(options.seed, if has_plan { settings.with_plan(&mut plan) } else { settings });
+    let settings = Settings::draw(options.seed, &mut plan, states);
+    let scene = Scene::new(
+        options.seed,
+        if has_plan { settings.with_plan(options.seed, &mut plan) } else { settings },
+    );
     scene.tell(format_args!(
         "{} nodes, {} groups, {:?}; {:?}",
         scene.settings.nodes, scene.settings.groups, scene.settings.credentials.access, scene.settings.steps
@@ -117,6 +121,11 @@ async fn in_time(scene: &Scene, what: &str, work: impl Future<Output = ()>) {
     if Env::tokio().timeout(PATIENCE, work).await.is_err() {
         scene.fail(format!("{what} takes more than {PATIENCE:?} without faults; {}", scene.obstacle.lock()));
     }
+}
+
+/// Like [`in_time`]. An error of `story` fails the run too.
+async fn tell_story(scene: &Scene, what: &str, story: BoxFuture<'_, Result<(), String>>) {
+    in_time(scene, what, story.map(|done| done.unwrap_or_else(|cause| scene.fail(cause)))).await;
 }
 
 /// `made` gets the numbers of the steps of the plan that are carried out.
@@ -189,8 +198,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         if has_plan {
             planned::checks::note_holders(scene);
         }
-        let recovering = recovery::recover(scene).map(|done| done.unwrap_or_else(|what| scene.fail(what)));
-        return in_time(scene, "the recovery", recovering).await;
+        return tell_story(scene, "the recovery", recovery::recover(scene).boxed()).await;
     }
     scene.book().is_quiet = true;
     // A damaged node is still as it was.
@@ -200,11 +208,11 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.tell("the faults have ended; the operator finishes");
     in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
+    // These judge by one history for each group.
+    let mut of_one_history: Vec<_> = clients.into_iter().chain([watch]).chain(plan_watch).collect();
     if scene.settings.ending == Ending::LostGroups {
-        // These judge by one history for each group.
-        let of_the_old_history = clients.into_iter().chain([watch]).chain(plan_watch).collect();
-        in_time(scene, "the recovery of groups", planned::loss::lose_two_nodes(scene, of_the_old_history))
-            .await;
+        let losing = planned::loss::lose_two_nodes(scene, std::mem::take(&mut of_one_history));
+        in_time(scene, "the recovery of groups", losing).await;
     }
     if has_plan {
         in_time(scene, "the plan", planned::checks::come_to_rest(scene)).await;
@@ -216,14 +224,9 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         in_time(scene, "serving after a blackout", blackout::blackout(scene)).await;
     }
     if scene.settings.ending == Ending::Order {
-        drop(supervisor);
+        drop((supervisor, of_one_history));
+        tell_story(scene, "replacing the cluster", succession::replace_cluster(scene).boxed()).await;
         scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
-        let losing = crate::first_node::lose_directory(scene).boxed();
-        in_time(
-            scene,
-            "the loss of a first node",
-            losing.map(|done| done.unwrap_or_else(|what| scene.fail(what))),
-        )
-        .await;
+        tell_story(scene, "the loss of a first node", first_node::lose_directory(scene).boxed()).await;
     }
 }

@@ -26,14 +26,33 @@ pub(crate) enum Step {
 /// How a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// The operator finishes, and the cluster gets into order.
+    /// The operator finishes, and the cluster gets into order. Then another one replaces it.
     Order,
-    /// The same, and then blackouts.
+    /// It gets into order, and has blackouts.
     Blackout,
     /// A recovery, in the middle of whatever goes on.
     Recovery,
     /// With a plan: the operator finishes, two nodes are lost at once, and their groups are recovered.
     LostGroups,
+}
+
+impl Ending {
+    /// The endings take turns, so that a short range of seeds has each several times. Their order shifts, because the
+    /// seed's number also says where the states are.
+    fn of(seed: u64) -> Self {
+        [Self::Order, Self::Blackout, Self::Recovery, Self::Blackout][((seed % 4 + seed / 4) % 4) as usize]
+    }
+}
+
+/// The task that the operator does most of the time with this seed, if there is one. Chance alone would seldom bring
+/// these tasks together with the cluster that they need.
+fn favourite_task(seed: u64) -> Option<Task> {
+    match seed % 9 {
+        1 => Some(Task::ReplaceTwice),
+        4 => Some(Task::LeadElsewhere),
+        7 => Some(Task::Damage),
+        _ => None,
+    }
 }
 
 /// Where the nodes keep their states.
@@ -91,7 +110,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn draw(rng: &mut SmallRng, states: States) -> Self {
+    pub(crate) fn draw(seed: u64, rng: &mut SmallRng, states: States) -> Self {
         let mut conditions = Conditions::default();
         conditions.latency = Duration::from_millis(rng.random_range(0..6));
         conditions.sync = Duration::from_millis(rng.random_range(0..12));
@@ -119,7 +138,9 @@ impl Settings {
             state_hash_every: matches!(states, States::OnDisk).then_some(32),
             ..Config::default()
         };
-        let groups = if rng.random_bool(0.7) { rng.random_range(1..=3) } else { 0 };
+        let favourite = favourite_task(seed);
+        let needs_groups = favourite.is_some_and(Task::needs_groups);
+        let groups = if rng.random_bool(0.7) || needs_groups { rng.random_range(1..=3) } else { 0 };
         let access =
             [Access::Open, Access::Open, Access::Open, Access::Token, Access::Tls][rng.random_range(0..5)];
         // The proxy does not speak TLS.
@@ -131,14 +152,17 @@ impl Settings {
         let possible = Task::ALL.into_iter().filter(|task| groups > 0 || !task.needs_groups());
         let mut tasks: Vec<_> =
             possible.filter(|_| rng.random_bool(0.5)).flat_map(|task| vec![task; task.weight()]).collect();
-        let is_sparse = groups > 0 && config.rest_ms.is_none() && rng.random_bool(0.4);
+        tasks.extend(
+            favourite.into_iter().flat_map(|task| vec![task; 2 * tasks.len() + 1]).collect::<Vec<_>>(),
+        );
+        let is_sparse = favourite.is_none() && groups > 0 && config.rest_ms.is_none() && rng.random_bool(0.6);
         if is_sparse {
             tasks = Task::ALL.into_iter().filter(|task| task.has_absence()).collect();
             tasks = vec![*tasks.choose_weighted(rng, |task| task.weight()).expect("there are such tasks")];
         }
         steps.push(Step::Fault(Fault::PowerFailure));
         let nodes = match groups {
-            _ if is_sparse => [4, 5, 5, 5],
+            _ if is_sparse || needs_groups => [4, 5, 5, 5],
             0 => [3, 3, 3, 5],
             _ => [3, 4, 5, 5],
         };
@@ -150,8 +174,7 @@ impl Settings {
             clients: rng.random_range(2..6),
             is_sparse,
             heavy_one_in: [0, 10, 40][rng.random_range(0..3)],
-            ending: [Ending::Order, Ending::Blackout, Ending::Blackout, Ending::Recovery]
-                [rng.random_range(0..4)],
+            ending: Ending::of(seed),
             credentials: Credentials::new(access),
             first_version: match rng.random_range(0..8) {
                 0 => ClusterVersion::FIRST,
@@ -169,13 +192,16 @@ impl Settings {
     }
 
     /// The same faults, in a cluster with a plan.
-    pub(crate) fn with_plan(self, rng: &mut SmallRng) -> Self {
-        let planned = Planned::draw(rng);
-        let nodes = [3, 4, 5, 5, 6][rng.random_range(0..5)];
+    pub(crate) fn with_plan(self, seed: u64, rng: &mut SmallRng) -> Self {
+        let (mut planned, mut nodes) = (Planned::draw(rng), [3, 4, 5, 5, 6][rng.random_range(0..5)]);
+        if self.ending == Ending::Blackout && seed.is_multiple_of(3) {
+            // A group that loses two of four replicas has two survivors.
+            (planned.replicas, planned.groups, nodes) = (4, planned.groups.min(5), nodes.max(5));
+        }
         Self {
             nodes,
             groups: planned.groups.into(),
-            planned: Some(planned.fitted(nodes, self.ending == Ending::Blackout)),
+            planned: Some(planned),
             is_sparse: false,
             // The end of a blackout is judged by fixed members.
             ending: if self.ending == Ending::Blackout { Ending::LostGroups } else { self.ending },

@@ -91,31 +91,34 @@ async fn probe(scene: &Scene, id: u64) {
     }
 }
 
+/// The bytes of a backup, unless node `id` gives none.
+pub(crate) async fn take_backup(scene: &Scene, id: u64) -> Option<Vec<u8>> {
+    let take = async |node: Node<Ledger>| {
+        let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
+        Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
+    };
+    let taken = scene.cluster.on(id, take).await.ok()?;
+    match taken {
+        Ok(_) => scene.count(Event::Backup, 0),
+        Err(BackupError::HasGroups { .. }) => scene.count(Event::RefusedBackup, 0),
+        Err(_) => {}
+    }
+    taken.ok()
+}
+
 /// Takes a backup. With `restores`, restores it on another machine, and checks that each group has every write that
 /// was acknowledged before it was asked for.
 async fn back_up(scene: &Scene, id: u64, restores: bool) {
     let mut due: BTreeMap<_, _> =
         scene.groups().into_iter().map(|group| (group, scene.acknowledged(group))).collect();
-    let take = async |node: Node<Ledger>| {
-        let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
-        Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
-    };
-    let bytes = match scene.cluster.on(id, take).await {
-        Ok(Ok(bytes)) => bytes,
-        Ok(Err(BackupError::HasGroups { .. })) => return scene.count(Event::RefusedBackup, 0),
-        _ => return,
-    };
-    scene.count(Event::Backup, 0);
-    if !restores {
-        return;
-    }
+    let Some(bytes) = take_backup(scene, id).await.filter(|_| restores) else { return };
     // A group may have been destroyed meanwhile.
     due.retain(|group, names| scene.groups().contains(group) && (*group == 0 || !names.is_empty()));
     let earlier = fencing::highest(scene, &scene.cluster);
-    let restored = match restore(scene, bytes).await {
-        Ok(restored) => restored,
-        Err(cause) => return scene.fail(format!("the backup of node {id} cannot be restored: {cause}")),
-    };
+    let restored = cluster_in(scene.cluster.world(), vec![1], &scene.settings, &scene.chance, Admits::Nobody);
+    if let Err(cause) = restore(scene, &restored, 1, bytes).await {
+        return scene.fail(format!("the backup of node {id} cannot be restored: {cause}"));
+    }
     for (group, due) in due {
         match state_after_start(scene, &restored, group, &earlier).await {
             Ok(state) => scene.check(format_args!("the backup of node {id}"), group, &state, &due),
@@ -141,11 +144,16 @@ async fn state_after_start(
     confirmed_state(restored, 1, group).await
 }
 
-/// A new cluster that is made from a backup. The power may fail during the first attempt.
-async fn restore(scene: &Scene, bytes: Vec<u8>) -> Result<Cluster, String> {
+/// Makes a new cluster from a backup, and starts it as node `id` of `restored`, which must have no directory. The power may
+/// fail during the first attempt.
+pub(crate) async fn restore(
+    scene: &Scene,
+    restored: &Cluster,
+    id: u64,
+    bytes: Vec<u8>,
+) -> Result<(), String> {
     const FILE: &str = "/backup";
-    let restored = cluster_in(scene.cluster.world(), vec![1], &scene.settings, &scene.chance, Admits::Nobody);
-    let (machine, address) = (restored.machine(1), restored.address(1).to_string());
+    let (machine, address) = (restored.machine(id), restored.address(id).to_string());
     let save = || {
         let mut file = File::create(FILE)?;
         file.write_all(&bytes).and_then(|()| file.sync_all()).and_then(|()| fs::sync_dir(Path::new("/")))
@@ -157,7 +165,7 @@ async fn restore(scene: &Scene, bytes: Vec<u8>) -> Result<Cluster, String> {
     let mut is_repeated = false;
     loop {
         let address = address.clone();
-        let restore = async move { Backup::open(FILE).await?.restore(directory(), 1, &address, None).await };
+        let restore = async move { Backup::open(FILE).await?.restore(directory(), id, &address, None).await };
         match machine.start().run(restore).await {
             // The first attempt was complete.
             Some(Err(BackupError::Directory { reason }))
@@ -172,7 +180,6 @@ async fn restore(scene: &Scene, bytes: Vec<u8>) -> Result<Cluster, String> {
     }
     // What the tool has reported is durable.
     machine.cut_power();
-    first_start(scene, &restored, 1).await?;
-    ask(&restored, 1, async |node| node.ready().await).await?;
-    Ok(restored)
+    first_start(scene, restored, id).await?;
+    ask(restored, id, async |node| node.ready().await).await
 }

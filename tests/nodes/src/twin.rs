@@ -9,6 +9,7 @@ use crate::faults::heal_lines;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::Scene;
+use crate::tools;
 
 /// Calls `lead` once on node `id`, and writes to the twin if there is one then.
 pub(crate) async fn create(scene: &Scene, group: u64, id: u64) {
@@ -39,6 +40,10 @@ pub(crate) async fn create(scene: &Scene, group: u64, id: u64) {
         if ask_group(&scene.cluster, (id, group), async |twin| twin.write(write).await).await.is_err() {
             break;
         }
+    }
+    if scene.chance.one_in(2) {
+        // It cannot know which of the two groups to save.
+        tools::take_backup(scene, scene.any_present(0)).await;
     }
     if scene.chance.one_in(3) {
         destroy(scene).await;

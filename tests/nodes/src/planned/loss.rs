@@ -1,9 +1,10 @@
 //! Two nodes are lost at once, under load and perhaps while replicas move. The operator removes them, and recovers the
-//! groups that have no majority. Meanwhile the power fails, and survivors have slow disks or a damaged entry. Then the lost
-//! nodes come back.
+//! groups that have no majority. Meanwhile the power fails, and survivors have slow disks or a damaged entry, which
+//! may come after the order. Then the lost nodes come back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::FutureExt;
 use futures::future::join_all;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{GroupRecovery, LostGroup, LostState, Node, Removal, Verdict};
@@ -11,7 +12,7 @@ use openraft_node::{GroupRecovery, LostGroup, LostState, Node, Removal, Verdict}
 use super::checks::until_voters;
 use super::tasks::{grow, leave_out, remove, switch_off};
 use super::{replicas, until_plan};
-use crate::ask::{ask, ask_group};
+use crate::ask::{ask, ask_group, confirmed_state};
 use crate::book::Group;
 use crate::faults::heal_lines;
 use crate::fencing;
@@ -20,6 +21,7 @@ use crate::machines::LAST_NODE;
 use crate::meetings::Event;
 use crate::recovery::applied_on;
 use crate::scene::{Running, SECOND, Scene, directory};
+use crate::settings::States;
 
 /// The other faults have ended. `users` end with the two nodes.
 pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
@@ -30,14 +32,19 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
         grow(scene).await;
     }
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
-    until_plan(scene, "all groups are complete", |plan| plan.groups.iter().all(|group| group.is_complete))
-        .await;
+    let plan = until_plan(scene, "all groups are complete", |plan| {
+        plan.groups.iter().all(|group| group.is_complete)
+    })
+    .await;
     scene.book().is_quiet = false;
     sleep(scene.millis(0, 3_000)).await;
     let first = scene.any_present(0);
-    let lost =
-        [first, scene.pick(scene.members().into_iter().filter(|id| *id != first)).expect("there are others")];
-    write_last(scene, lost).await;
+    // If possible, the two have a group in common.
+    let others = || scene.members().into_iter().filter(|id| *id != first);
+    let shares = |id: &u64| plan.groups.iter().any(|it| it.voters.contains(&first) && it.voters.contains(id));
+    let second = scene.pick(others().filter(shares)).or_else(|| scene.pick(others()));
+    let lost = [first, second.expect("there are others")];
+    let last_writes = write_last(scene, lost).await;
     scene.tell(format_args!("the nodes {lost:?} are lost"));
     for id in lost {
         leave_out(scene, id);
@@ -52,7 +59,7 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
         how.despite_groups = scene.chance.one_in(2);
         remove(scene, how).await;
     }
-    let recovered = recover(scene, down).await;
+    let recovered = recover(scene, down, &last_writes).await;
     come_back(scene, lost, &recovered).await;
 }
 
@@ -61,8 +68,9 @@ fn mark(group: u64) -> String {
     format!("the last write of the group {group};")
 }
 
-/// Tries a write to each group, through a node that will be `lost`. One of the others may miss it.
-async fn write_last(scene: &Scene, lost: [u64; 2]) {
+/// Tries a write to each group, through a node that will be `lost`. One of the others may miss it. Returns the
+/// names of these writes, by group.
+async fn write_last(scene: &Scene, lost: [u64; 2]) -> BTreeMap<u64, u64> {
     let behind = scene.pick(scene.members().into_iter().filter(|id| !lost.contains(id)));
     if let Some(id) = behind.filter(|_| !scene.chance.one_in(4)) {
         scene.tell(format_args!("node {id} is cut off"));
@@ -75,21 +83,19 @@ async fn write_last(scene: &Scene, lost: [u64; 2]) {
         if ask_group(&scene.cluster, (id, group), async |replica| replica.write(write).await).await.is_ok() {
             scene.book().groups.entry(group).or_default().acknowledged.insert(name);
         }
+        (group, name)
     };
-    join_all(scene.groups().into_iter().skip(1).map(write)).await;
+    join_all(scene.groups().into_iter().skip(1).map(write)).await.into_iter().collect()
 }
 
 /// Changes a bit in the last write of `group` on node `id`, if its log has that. Returns whether it has.
 fn damage_last_write(scene: &Scene, id: u64, group: u64) -> bool {
     let disk = scene.cluster.machine(id).disk().clone();
-    let has_applied_all = scene.metrics(id, group).is_some_and(|it| it.applied == it.last_log);
     disk.write_back();
     let mut segments = disk.files(directory()).into_iter().map(|(path, _)| path);
-    has_applied_all
-        && segments.any(|path| {
-            path.extension().is_some_and(|it| it == "segment")
-                && disk.flip_bit_in(&path, mark(group).as_bytes())
-        })
+    segments.any(|path| {
+        path.extension().is_some_and(|it| it == "segment") && disk.flip_bit_in(&path, mark(group).as_bytes())
+    })
 }
 
 /// Gives the survivors of one group slow disks, and the best one of another a damaged entry. Returns the node that has
@@ -108,7 +114,8 @@ fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option
     let restarts = pair.and_then(best);
     let damaged = found.iter().find_map(|lost| {
         let id = best(lost).filter(|id| Some(*id) != restarts && !scene.chance.one_in(4))?;
-        damage_last_write(scene, id, lost.group).then(|| {
+        let has_applied_all = scene.metrics(id, lost.group).is_some_and(|it| it.applied == it.last_log);
+        (has_applied_all && damage_last_write(scene, id, lost.group)).then(|| {
             scene.tell(format_args!("on node {id}, the last write of the group {} is damaged", lost.group));
             scene.count(Event::DamagedSurvivor, 0);
             id
@@ -149,24 +156,110 @@ async fn check_refusal(scene: &Scene) -> BTreeSet<u64> {
     down
 }
 
-/// Recovers the groups that are `down`, and notes what they must have from now on. Returns those that needed it.
-async fn recover(scene: &Scene, down: BTreeSet<u64>) -> BTreeSet<u64> {
+/// Waits until all these `groups` can be recovered, and returns what is left of them.
+async fn until_recoverable(scene: &Scene, groups: &BTreeSet<u64>) -> Vec<LostGroup> {
     let is_possible = async || {
         let mut found = order(scene, &GroupRecovery::default()).await;
-        found.retain(|group| down.contains(&group.group));
+        found.retain(|group| groups.contains(&group.group));
         let is_ready = found.iter().all(|group| group.state == LostState::Recoverable);
         if is_ready { Ok(found) } else { Err(format!("{found:?}")) }
     };
-    let found = scene.until("looking at the groups", is_possible).await;
+    scene.until("looking at the groups", is_possible).await
+}
+
+/// From now on, `group` has another history, which must have the `kept` writes.
+fn begin_history(scene: &Scene, group: u64, kept: BTreeSet<u64>) {
+    let mut known = Group::default();
+    known.acknowledged = kept;
+    scene.book().groups.insert(group, known);
+}
+
+/// The only survivor of `group`, node `id`, loses power when it gets the order, and then its last write is damaged. The
+/// recovery must stop, unless it still has all the `kept` writes. Returns whether it has gone on.
+async fn damage_after_order(scene: &Scene, (id, group): (u64, u64), kept: BTreeSet<u64>) -> bool {
+    let asked =
+        scene.pick(scene.present(0).into_iter().filter(|other| *other != id)).expect("there are others");
+    let lead = || ask(&scene.cluster, asked, async move |node| node.transfer_leader(Some(asked)).await);
+    scene.until(format!("letting node {asked} lead"), lead).await;
+    sleep(SECOND).await;
+    let mut recovery = GroupRecovery::of([group]);
+    recovery.accepts_loss = true;
+    let disk = scene.cluster.machine(id).disk().clone();
+    scene.book().held.insert(id);
+    disk.cut_power_after(0);
+    let ordered =
+        ask(&scene.cluster, asked, async |node| node.raft_node().recover_groups(recovery).await).await;
+    scene.tell(format_args!("node {id} loses power at the order to recover the group {group}: {ordered:?}"));
+    sleep(SECOND).await;
+    scene.cluster.crash(id);
+    disk.heal();
+    // Another write to its disk may have come first. Then the order is refused, because the node is silent.
+    if ordered.is_ok_and(|found| found.iter().all(|lost| lost.state == LostState::UnderWay))
+        && damage_last_write(scene, id, group)
+    {
+        scene.tell(format_args!("on node {id}, the last write of the group {group} is damaged"));
+    }
+    scene.book().held.remove(&id);
+    let has_ended = async || match order(scene, &GroupRecovery::of([group])).await.pop() {
+        Some(lost) if matches!(lost.state, LostState::HasMajority | LostState::Recoverable) => Ok(lost),
+        other => Err(format!("{other:?}")),
+    };
+    let LostGroup { state, detail, .. } = scene.until("waiting for the recovery of a group", has_ended).await;
+    if state == LostState::Recoverable {
+        detail.contains("has stopped").then(|| scene.count(Event::StoppedRecovery, 0));
+        return false;
+    }
+    begin_history(scene, group, kept.clone());
+    let read = || confirmed_state(&scene.cluster, scene.pick(scene.members()).unwrap_or(id), group);
+    let state = scene.until(format!("reading the group {group}"), read).await;
+    scene.check("the recovery, which has gone on with less than its order has named,", group, &state, &kept);
+    true
+}
+
+/// Does [`damage_after_order`] with one of the groups that were `found`, if one is fit for it. Returns the group if it is
+/// recovered then.
+async fn disturb_one_order(
+    scene: &Scene,
+    found: &[LostGroup],
+    last_writes: &BTreeMap<u64, u64>,
+) -> Option<u64> {
+    // A state on disk would keep the write.
+    let in_memory = found.iter().filter(|_| matches!(scene.settings.states, States::InMemory));
+    let (id, group, kept) = in_memory.filter(|lost| lost.survivors.len() == 1).find_map(|lost| {
+        let (id, group) = (*lost.survivors.keys().next()?, lost.group);
+        let kept = applied_on(scene, id).remove(&group)?;
+        kept.contains(&last_writes[&group]).then_some((id, group, kept))
+    })?;
+    damage_after_order(scene, (id, group), kept).await.then_some(group)
+}
+
+/// Checks all the time that each group of which something was `found` is on some node's list. A node that leaves out a
+/// replica while it stops or starts it would make the others take the group for lost.
+async fn watch_lists(scene: &Scene, found: &[LostGroup]) {
+    let list = |node: &Node<Ledger>| node.closing().now_or_never().is_none().then(|| node.groups().list());
+    loop {
+        sleep(SECOND / 100).await;
+        let lists = scene.members().into_iter().map(|id| scene.cluster.look(id, list).ok().flatten());
+        let Some(lists) = lists.collect::<Option<Vec<_>>>() else { continue };
+        let is_listed = |group| lists.iter().flatten().any(|info| info.group == group);
+        if let Some(LostGroup { group, .. }) = found.iter().find(|lost| !is_listed(lost.group)) {
+            scene.fail(format!("in the recovery of the group {group}, no node lists a replica of it"));
+        }
+    }
+}
+
+/// Recovers the groups that are `down`, and notes what they must have from now on. Returns those that needed it.
+async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64, u64>) -> BTreeSet<u64> {
+    let found = until_recoverable(scene, &down).await;
     super::checks::note_holders(scene);
+    let early = Box::pin(disturb_one_order(scene, &found, last_writes)).await;
+    let left = found.iter().map(|lost| lost.group).filter(|group| Some(*group) != early).collect();
+    let found = until_recoverable(scene, &left).await;
     let applied: BTreeMap<_, _> = scene.members().into_iter().map(|id| (id, applied_on(scene, id))).collect();
     for LostGroup { group, survivors, detail, .. } in &found {
         scene.tell(format_args!("the group {group} is recovered: {detail}"));
         let kept = survivors.keys().filter_map(|id| applied[id].get(group)).flatten().copied().collect();
-        let mut book = scene.book();
-        let known = book.groups.entry(*group).or_default();
-        *known = Group::default();
-        known.acknowledged = kept;
+        begin_history(scene, *group, kept);
     }
     let earlier = fencing::highest(scene, &scene.cluster);
     let mut recovery = GroupRecovery::of(found.iter().map(|group| group.group));
@@ -189,7 +282,11 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>) -> BTreeSet<u64> {
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     };
     if !found.is_empty() {
-        scene.until("recovering the groups", is_done).await;
+        tokio::select! {
+            biased;
+            () = scene.until("recovering the groups", is_done) => {}
+            () = watch_lists(scene, &found) => {}
+        }
         scene.members().into_iter().for_each(|id| scene.cluster.machine(id).disk().heal());
         scene.count(Event::GroupRecovery, 0);
         for group in &recovery.groups {
@@ -197,7 +294,7 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>) -> BTreeSet<u64> {
             scene.until("reading the tokens", check).await;
         }
     }
-    recovery.groups
+    recovery.groups.into_iter().chain(early).collect()
 }
 
 /// The lost nodes are a majority of the old groups, and must not go on with them.

@@ -37,11 +37,6 @@ impl Planned {
         }
     }
 
-    /// In some runs that lose two nodes, the groups have four replicas. So a recovery has two survivors.
-    pub(crate) fn fitted(self, nodes: u64, loses_groups: bool) -> Self {
-        Self { replicas: if loses_groups && nodes >= 5 && self.groups <= 5 { 4 } else { 3 }, ..self }
-    }
-
     /// A node without a zone is one of its own.
     pub(crate) fn zone_of(&self, id: u64) -> u64 {
         id.checked_rem(self.zones).unwrap_or(id)
