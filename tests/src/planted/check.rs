@@ -216,6 +216,7 @@ pub const CHECKS: &[Check] = &[
             "log-store/",
             "storage-sled/",
             "network-http/",
+            "client/",
             "node/",
         ],
         programs: &[Program {
@@ -228,22 +229,24 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         name: "plan",
-        what: "whole nodes with a plan on virtual time: the tests of `tests/nodes` that have one, then `simulate-nodes --plan \
-               --seeds 0..40`, until the first violation",
+        what: "whole nodes with a plan on virtual time: `simulate-nodes --plan --seeds 0..40`, until the first violation, \
+               then the tests of `tests/nodes` that have a plan",
         runs: &[
             "adapters/src/plan.rs",
             "node/src/plan/",
             "node/src/backup/",
             "node/src/http/clients/",
+            "multi-raft/src/lifecycle/checking.rs",
             "multi-raft/src/lifecycle/halting.rs",
+            "multi-raft/src/table.rs",
         ],
         programs: &[
-            test(NODES, "nodes", &["plans::", "lost_groups::", "adopted_groups::", "group_backups::"]),
             Program {
                 package: NODES,
                 target: Target::Bin("simulate-nodes"),
                 arguments: &["--plan", "--seeds", "0..40"],
             },
+            test(NODES, "nodes", &["plans::", "lost_groups::", "adopted_groups::", "group_backups::"]),
         ],
         limit: Duration::from_secs(1_200),
         searches: false,

@@ -25,6 +25,7 @@ const CRATES: &[(&str, &str)] = &[
     ("log-store/", "openraft_adapters::engine"),
     ("storage-sled/", "openraft_adapters::engine"),
     ("network-http/", "openraft_engine"),
+    ("client/", "openraft_engine"),
     ("node/", "openraft_engine"),
     ("examples/raft-meta/", "openraft_node::engine"),
 ];
