@@ -38,8 +38,10 @@ pub(crate) async fn and_mend(scene: &Scene) {
         scene.until(format!("asking node {id} for its store"), || ask(&scene.cluster, id, store_id)).await;
     scene.tell(format_args!("the disk of node {id} will be damaged"));
     scene.book().damaged.insert(id);
+    let rots = scene.settings.has_old_disks && !scene.chance.one_in(4);
     let way = scene.below(16);
     match way {
+        3.. if rots => rot(scene, id).await,
         3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
             spoil_states(scene, id).await
         }

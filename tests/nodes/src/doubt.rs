@@ -1,5 +1,6 @@
 //! The operator gives up a `member replace` for a node that is down, while a disk or a line is slow or the asked
 //! node is paused. The node comes back, and the operator repeats the command. What that says must hold.
+//! Or the operator gives up an order that a cut line holds up. That must not be begun when the line is repaired.
 
 use std::time::Duration;
 
@@ -14,11 +15,16 @@ use tokio::sync::oneshot;
 use crate::absence::Absence;
 use crate::ask::{ask, confirmed_state};
 use crate::faults::{heal_lines, leader};
-use crate::groups::without_strays;
+use crate::groups::{remove_member, without_strays};
 use crate::ledger::Ledger;
 use crate::machines::replace_store;
 use crate::meetings::{During, Event};
 use crate::scene::{SECOND, Scene};
+use crate::service;
+
+/// An id and a simulated address that no machine of a run has.
+const NO_NODE: u64 = 99;
+const NOWHERE: &str = "198.18.9.9:7000";
 
 pub(crate) async fn replace_twice(scene: &Scene) {
     let id = scene.any_present(0);
@@ -27,7 +33,12 @@ pub(crate) async fn replace_twice(scene: &Scene) {
     scene.tell(format_args!("node {id} goes down, and is to be replaced"));
     scene.book().damaged.insert(id);
     scene.book().away = Some((id, Absence::Down));
-    scene.cluster.crash(id);
+    // A machine that runs refuses connections, so the command does not spend its time on waiting for it.
+    if scene.chance.one_in(2) {
+        scene.cluster.crash(id)
+    } else {
+        scene.cluster.machine(id).kill()
+    }
     sleep(scene.millis(0, 3_000)).await;
 
     let (asked, patience) = (scene.any_present(0), scene.millis(500, 3_000));
@@ -65,6 +76,35 @@ pub(crate) async fn replace_twice(scene: &Scene) {
     without_strays(scene, id).await;
 }
 
+/// While no other fault acts, the operator adds a learner through a node that does not reach its leader.
+pub(crate) async fn give_up_order(scene: &Scene) {
+    service::until_calm(scene).await;
+    let Some(leader) = leader(scene, 0) else { return service::let_faults_begin(scene) };
+    let asked =
+        scene.pick(scene.present(0).into_iter().filter(|id| *id != leader)).expect("there are others");
+    // This opens the connection on which the order will wait.
+    ask(&scene.cluster, asked, async move |node| node.transfer_leader(Some(leader)).await).await.ok();
+    scene.lines().cut(scene.cluster.address(asked).ip(), scene.cluster.address(leader).ip());
+    let path = format!("/node/v1/members/{NO_NODE}?address={NOWHERE}&store_id={}&learner=true", StoreId(7));
+    let answer = send(scene, asked, Request::new(Method::PUT, path), scene.millis(200, 900)).await;
+    scene.tell(format_args!(
+        "node {asked} does not reach node {leader}, and was told to add a learner: {answer:?}"
+    ));
+    let is_added = || scene.members().into_iter().any(|id| store_named_by(scene, id, NO_NODE).is_some());
+    sleep(scene.millis(0, 300)).await;
+    let before = [leader, asked].map(|id| scene.metrics(id, 0).map(|it| it.current_leader));
+    heal_lines(scene);
+    sleep(2 * SECOND).await;
+    // Another leader may have got the order in time.
+    if before[0] == Some(Some(leader)) && before[1].flatten().is_none_or(|id| id == leader) {
+        scene.count(Event::HeldUpOrder, 0);
+        is_added().then(|| scene.fail("an order was begun after its caller had given up".to_owned()));
+    } else if is_added() {
+        remove_member(scene, 0, NO_NODE).await;
+    }
+    service::let_faults_begin(scene);
+}
+
 /// Holds up an order that node `asked` is about to get, for `lasts`.
 async fn hinder(scene: Scene, asked: u64, lasts: Duration) {
     let address = |id| scene.cluster.address(id).ip();
@@ -99,18 +139,23 @@ async fn hinder(scene: Scene, asked: u64, lasts: Duration) {
 /// Sends `member replace` for node `id` to node `asked` as `raftctl` does, and gives up after `within`.
 async fn command(scene: &Scene, asked: u64, id: u64, within: Duration) -> Result<ReplacedNode, String> {
     let path = format!("/node/v1/members/{id}/replace?address={}", scene.cluster.address(id));
+    let body = send(scene, asked, Request::new(Method::POST, path), within).await?;
+    let done = serde_json::from_str::<Replacement>(&body);
+    done.map(|done| done.node).map_err(|_| format!("node {asked}: {body}"))
+}
+
+/// Sends an order to node `asked` as `raftctl` does. Returns the body of the answer.
+async fn send(scene: &Scene, asked: u64, request: Request, within: Duration) -> Result<String, String> {
     let (target, (tell, told)) = (scene.cluster.address(asked).to_string(), oneshot::channel());
     scene.cluster.as_client(|| {
         let exchange = scene.settings.credentials.exchange();
         Env::tokio().spawn("command", async move {
-            let request = Request::new(Method::POST, path);
             drop(tell.send(exchange.order(&target, request, within, Duration::ZERO).await));
         })
     });
     let answer = told.await.map_err(|_| "the command has ended".to_owned())?;
     let body = answer.map_err(|error| format!("node {asked} {error}"))?.body;
-    let done = serde_json::from_slice::<Replacement>(&body);
-    done.map(|done| done.node).map_err(|_| format!("node {asked}: {}", String::from_utf8_lossy(&body)))
+    Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
 /// The store of node `id` in the membership that node `asked` has.

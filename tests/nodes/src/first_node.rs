@@ -31,7 +31,7 @@ pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
         cluster.join(id).await.map_err(|down| down.to_string())?;
     }
     let is_whole = |status: &NodeStatus| status.members.iter().filter(|it| it.voter).count() as u64 == NODES;
-    until_status(scene, &cluster, NODES, "all nodes vote", is_whole).await;
+    until_status(scene, &cluster, NODES, "all nodes vote", is_whole).await?;
     let connect = |number| {
         // The others have left the first node by the time that it is back.
         let client = if number == 0 { cluster.client_of([FIRST]) } else { cluster.client() };
@@ -122,7 +122,7 @@ async fn lose_and_replace(scene: &Scene, cluster: &Cluster) -> Result<(), String
     }
     let is_confirmed =
         |status: &NodeStatus| waits(status) && status.waiting_for.concat().contains("on a new directory");
-    until_status(scene, cluster, FIRST, "a leader has told the first node to wait", is_confirmed).await;
+    until_status(scene, cluster, FIRST, "a leader has told the first node to wait", is_confirmed).await?;
     scene.count(if is_cut_off { Event::StoppedTwin } else { Event::WaitingFirstNode }, 0);
 
     scene.tell("the first node loses power, and starts where nobody reaches it");
@@ -180,7 +180,7 @@ async fn until_status(
     id: u64,
     what: &str,
     is_right: impl Fn(&NodeStatus) -> bool,
-) {
+) -> Result<(), String> {
     let look = async || {
         let status = cluster.look(id, Node::status).map_err(|down| down.to_string())?;
         if is_right(&status) {
@@ -189,5 +189,5 @@ async fn until_status(
             Err(format!("it is {} and waits {:?}", status.role, status.waiting_for))
         }
     };
-    scene.until(format!("waiting until {what}"), look).await;
+    scene.within(90 * SECOND, format!("waiting until {what}"), look).await
 }

@@ -11,7 +11,7 @@
 //!   `stranger` stand between them.
 //! - `operator`: does one task at a time, with `groups` and `machines`. It may create a `twin`, and a node may
 //!   miss the task (`absence`). `tools`: backups and other commands that may run at any time.
-//! - `doubt`: the operator gives up a replacement, and repeats it.
+//! - `doubt`: the operator gives up an order, and may repeat it.
 //! - `planned`: another operator, for runs in which the library places the groups.
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.

@@ -25,6 +25,8 @@ pub(crate) enum Event {
     Replacement,
     /// `member replace` has answered, after a call that had not.
     RepeatedReplacement,
+    /// A cut line has held an order up until its caller had given up.
+    HeldUpOrder,
     Join,
     Leave,
     Destruction,
@@ -122,6 +124,7 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::Purge, During::Damage),
     (Event::Misfit, During::Groups),
     (Event::RepeatedReplacement, During::Anything),
+    (Event::HeldUpOrder, During::Anything),
     (Event::Replacement, During::Groups),
     (Event::Join, During::Outage),
     (Event::Leave, During::Rest),

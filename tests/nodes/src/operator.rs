@@ -18,6 +18,8 @@ pub(crate) enum Task {
     ReplaceMachine,
     /// `member replace` ends without an answer, and is repeated when the node is back.
     ReplaceTwice,
+    /// All other faults pause, and a cut line holds an order up until the operator has given up.
+    GiveUpOrder,
     CreateGroup,
     MoveReplica,
     MoveGroup,
@@ -27,7 +29,7 @@ pub(crate) enum Task {
 }
 
 impl Task {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Damage,
         Self::Examine,
         Self::LoseNode,
@@ -38,12 +40,17 @@ impl Task {
         Self::DestroyGroup,
         Self::LeadElsewhere,
         Self::ReplaceTwice,
+        Self::GiveUpOrder,
     ];
 
     pub(crate) fn needs_groups(self) -> bool {
-        !matches!(
+        matches!(
             self,
-            Self::Damage | Self::Examine | Self::LoseNode | Self::ReplaceMachine | Self::ReplaceTwice
+            Self::CreateGroup
+                | Self::MoveReplica
+                | Self::MoveGroup
+                | Self::DestroyGroup
+                | Self::LeadElsewhere
         )
     }
 
@@ -72,6 +79,7 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
         (Task::LoseNode, _) => service::lose_a_node(scene).boxed(),
         (Task::ReplaceMachine, _) => changing(scene, machines::replace_machine(scene)).boxed(),
         (Task::ReplaceTwice, _) => changing(scene, doubt::replace_twice(scene)).boxed(),
+        (Task::GiveUpOrder, _) => doubt::give_up_order(scene).boxed(),
         (Task::CreateGroup, _) | (_, None) => changing(scene, groups::create(scene, 1, 3).map(drop)).boxed(),
         (Task::MoveReplica, Some(group)) => {
             let moving = groups::move_replica(scene, group, None);

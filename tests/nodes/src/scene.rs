@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{AbortHandle, BoxFuture, abortable};
+use openraft_adapters::Env;
 use openraft_adapters::simulation::{Chance, Lines, Program, Witness, World, sleep, start};
 use openraft_node::engine::Replica;
 use openraft_node::{Node, NodeTypes, RaftMetrics, TestCluster};
@@ -324,6 +325,20 @@ impl Scene {
 
     pub(crate) fn millis(&self, from: u64, to: u64) -> Duration {
         Duration::from_millis(from + self.below(to - from))
+    }
+
+    /// Like [`until`](Self::until), for what must not take longer than `limit`.
+    pub(crate) async fn within<T, F>(
+        &self,
+        limit: Duration,
+        what: impl Display,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, String>>,
+    {
+        let done = Env::tokio().timeout(limit, self.until(what, attempt)).await;
+        done.map_err(|_| format!("after {limit:?} of {}", self.obstacle.lock()))
     }
 
     /// Repeats `attempt` until it succeeds. `what` is its aim.

@@ -19,13 +19,23 @@ use crate::verdict::all_serve;
 /// elections, and a write that was sent to the old leader.
 const FAILOVER: Duration = Duration::from_secs(12);
 
-pub(crate) async fn lose_a_node(scene: &Scene) {
+/// Ends all faults that pass, and waits until the cluster serves. None begins until [`let_faults_begin`].
+pub(crate) async fn until_calm(scene: &Scene) {
     scene.calm_down();
     sleep(SECOND / 2).await;
     while !scene.members().into_iter().all(|id| scene.is_away(id) || scene.book().settled.contains(&id)) {
         sleep(SECOND / 2).await;
     }
     all_serve(scene).await;
+}
+
+pub(crate) fn let_faults_begin(scene: &Scene) {
+    // After the last step of a run, no fault begins anyway.
+    scene.book().is_calm = false;
+}
+
+pub(crate) async fn lose_a_node(scene: &Scene) {
+    until_calm(scene).await;
     if !scene.spares(4) {
         scene.let_rest().await;
     }

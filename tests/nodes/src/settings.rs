@@ -91,6 +91,8 @@ pub(crate) struct Settings {
     /// Clients and faults use up most steps, and keep groups from resting. A sparse run has few of both, and an
     /// operator who does one kind of task again and again, each time while a node is away.
     pub(crate) is_sparse: bool,
+    /// Most damage is to many entries at once. Threads are slow and logs are long, so reads overlap repairs.
+    pub(crate) has_old_disks: bool,
     /// One write in this many has a large ballast.
     pub(crate) heavy_one_in: u32,
     /// How long it takes to apply one write.
@@ -111,10 +113,13 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn draw(seed: u64, rng: &mut SmallRng, states: States) -> Self {
+        let favourite = favourite_task(seed);
+        let has_old_disks = matches!(favourite, Some(Task::Damage));
         let mut conditions = Conditions::default();
         conditions.latency = Duration::from_millis(rng.random_range(0..6));
         conditions.sync = Duration::from_millis(rng.random_range(0..12));
-        conditions.thread_start = Duration::from_millis([3, 3, 20, 60][rng.random_range(0..4)]);
+        let thread_ms = [3, 3, 20, 60][rng.random_range(0..4)];
+        conditions.thread_start = Duration::from_millis(if has_old_disks { 60 } else { thread_ms });
         conditions.thread_end = conditions.thread_start;
         conditions.lose_one_in = [0, 0, 300, 2_000][rng.random_range(0..4)];
         conditions.yield_one_in = [0, 2, 4, 8][rng.random_range(0..4)];
@@ -128,7 +133,8 @@ impl Settings {
             read_timeout_ms: 2_000,
             // No decision may depend on them.
             metrics_interval_ms: [1, 1, 30, 300][rng.random_range(0..4)],
-            snapshot_every_entries: rng.random_bool(0.85).then(|| rng.random_range(20..200)),
+            snapshot_every_entries: (rng.random_bool(0.85) && !has_old_disks)
+                .then(|| rng.random_range(20..200)),
             snapshot_keep_entries: [0, 5, 30][rng.random_range(0..3)],
             purge_pin_bytes: if rng.random() { rng.random_range(0..20_000) } else { 1 << 30 },
             purge_pin_absence_ms: rng.random_range(500..5_000),
@@ -138,7 +144,6 @@ impl Settings {
             state_hash_every: matches!(states, States::OnDisk).then_some(32),
             ..Config::default()
         };
-        let favourite = favourite_task(seed);
         let needs_groups = favourite.is_some_and(Task::needs_groups);
         let groups = if rng.random_bool(0.7) || needs_groups { rng.random_range(1..=3) } else { 0 };
         let access =
@@ -173,6 +178,7 @@ impl Settings {
             planned: None,
             clients: rng.random_range(2..6),
             is_sparse,
+            has_old_disks,
             heavy_one_in: [0, 10, 40][rng.random_range(0..3)],
             ending: Ending::of(seed),
             credentials: Credentials::new(access),

@@ -276,7 +276,9 @@ impl Story<'_> {
                 Err(down) => Err(down.to_string()),
                 Ok(()) => Err("it runs on, although it reaches the new cluster".to_owned()),
             };
-            scene.until(format!("waiting until the old node {id} has stopped"), has_stopped).await;
+            scene
+                .within(60 * SECOND, format!("waiting until the old node {id} has stopped"), has_stopped)
+                .await?;
             scene.cluster.crash(id);
             match scene.cluster.restart(id).await {
                 Err(down) if down.to_string().contains(REPLACED) => scene.count(Event::StoppedOldNode, 0),
@@ -292,7 +294,10 @@ impl Story<'_> {
     async fn let_old_cluster_live(&self, old: &[u64]) -> Result<(), String> {
         let scene = self.scene;
         scene.tell("all old nodes come back");
-        old.iter().for_each(|id| scene.cluster.launch(*id));
+        // The first one finds the new cluster before it has a leader.
+        scene.cluster.launch(old[0]);
+        sleep(scene.millis(0, 5_000)).await;
+        old[1..].iter().for_each(|id| scene.cluster.launch(*id));
         // That is longer than a node without a leader waits before it stops.
         sleep(20 * SECOND).await;
         for id in old {

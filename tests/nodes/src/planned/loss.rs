@@ -45,6 +45,10 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     let second = scene.pick(others().filter(shares)).or_else(|| scene.pick(others()));
     let lost = [first, second.expect("there are others")];
     let last_writes = write_last(scene, lost).await;
+    if matches!(scene.settings.states, States::InMemory) {
+        // The others learn that these are committed. Then damage to them would cost a write that a state has.
+        sleep(scene.millis(300, 600)).await;
+    }
     scene.tell(format_args!("the nodes {lost:?} are lost"));
     for id in lost {
         leave_out(scene, id);
@@ -174,32 +178,25 @@ fn begin_history(scene: &Scene, group: u64, kept: BTreeSet<u64>) {
     scene.book().groups.insert(group, known);
 }
 
-/// The only survivor of `group`, node `id`, loses power when it gets the order, and then its last write is damaged. The
+/// The only survivor of `group`, node `id`, loses power after the order, and then its last write is damaged. The
 /// recovery must stop, unless it still has all the `kept` writes. Returns whether it has gone on.
 async fn damage_after_order(scene: &Scene, (id, group): (u64, u64), kept: BTreeSet<u64>) -> bool {
-    let asked =
-        scene.pick(scene.present(0).into_iter().filter(|other| *other != id)).expect("there are others");
-    let lead = || ask(&scene.cluster, asked, async move |node| node.transfer_leader(Some(asked)).await);
-    scene.until(format!("letting node {asked} lead"), lead).await;
-    sleep(SECOND).await;
     let mut recovery = GroupRecovery::of([group]);
     recovery.accepts_loss = true;
+    // So it cannot finish the recovery before the order is answered.
     let disk = scene.cluster.machine(id).disk().clone();
-    scene.book().held.insert(id);
-    disk.cut_power_after(0);
-    let ordered =
-        ask(&scene.cluster, asked, async |node| node.raft_node().recover_groups(recovery).await).await;
-    scene.tell(format_args!("node {id} loses power at the order to recover the group {group}: {ordered:?}"));
-    sleep(SECOND).await;
+    disk.slow_down_syncs(SECOND / 4);
+    let is_noted = async || match order(scene, &recovery).await.pop() {
+        Some(lost) if matches!(lost.state, LostState::UnderWay | LostState::HasMajority) => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    scene.until("ordering the recovery of one group", is_noted).await;
+    scene.tell(format_args!("node {id} loses power after the order to recover the group {group}"));
     scene.cluster.crash(id);
     disk.heal();
-    // Another write to its disk may have come first. Then the order is refused, because the node is silent.
-    if ordered.is_ok_and(|found| found.iter().all(|lost| lost.state == LostState::UnderWay))
-        && damage_last_write(scene, id, group)
-    {
+    if damage_last_write(scene, id, group) {
         scene.tell(format_args!("on node {id}, the last write of the group {group} is damaged"));
     }
-    scene.book().held.remove(&id);
     let has_ended = async || match order(scene, &GroupRecovery::of([group])).await.pop() {
         Some(lost) if matches!(lost.state, LostState::HasMajority | LostState::Recoverable) => Ok(lost),
         other => Err(format!("{other:?}")),

@@ -17,6 +17,7 @@ use crate::machines::{LAST_NODE, give_new_store, wipe};
 use crate::meetings::Event;
 use crate::operator::changing;
 use crate::scene::{SECOND, Scene};
+use crate::service::let_faults_begin;
 
 pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     let (id, nodes) = (scene.any_present(0), scene.members().len());
@@ -47,11 +48,6 @@ async fn calm_down(scene: &Scene) -> PlanStatus {
         sleep(SECOND / 2).await;
     }
     until_final(scene, &scene.members()).await
-}
-
-fn let_faults_begin(scene: &Scene) {
-    // After the last step of a run, no fault begins anyway.
-    scene.book().is_calm = false;
 }
 
 /// Does not wait until the node has its share, so the next task meets those moves.
