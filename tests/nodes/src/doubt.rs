@@ -91,12 +91,13 @@ pub(crate) async fn give_up_order(scene: &Scene) {
         "node {asked} does not reach node {leader}, and was told to add a learner: {answer:?}"
     ));
     let is_added = || scene.members().into_iter().any(|id| store_named_by(scene, id, NO_NODE).is_some());
-    sleep(scene.millis(0, 300)).await;
+    sleep(scene.millis(0, 300) + Duration::from_millis(scene.settings.config.metrics_interval_ms)).await;
+    // The end of the faults may have repaired the line early, or another leader may have got the order in time.
+    let was_added = is_added();
     let before = [leader, asked].map(|id| scene.metrics(id, 0).map(|it| it.current_leader));
     heal_lines(scene);
     sleep(2 * SECOND).await;
-    // Another leader may have got the order in time.
-    if before[0] == Some(Some(leader)) && before[1].flatten().is_none_or(|id| id == leader) {
+    if !was_added && before[0] == Some(Some(leader)) && before[1].flatten().is_none_or(|id| id == leader) {
         scene.count(Event::HeldUpOrder, 0);
         is_added().then(|| scene.fail("an order was begun after its caller had given up".to_owned()));
     } else if is_added() {

@@ -79,9 +79,9 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
     match fault {
         Fault::PowerFailure => {
             // Transfers are short, so it waits for one now and then.
-            let end = scene.now() + if scene.chance.one_in(3) { long } else { Duration::ZERO };
+            let end = scene.now() + if scene.chance.one_in(3) { 3 * long } else { Duration::ZERO };
             while scene.now() < end && !scene.sends_snapshot() {
-                sleep(SECOND / 100).await;
+                sleep(SECOND / 200).await;
             }
             tell(format!("node {id} loses power"));
             scene.count(Event::PowerFailure, 0);

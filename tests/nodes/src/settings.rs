@@ -199,7 +199,10 @@ impl Settings {
 
     /// The same faults, in a cluster with a plan.
     pub(crate) fn with_plan(self, seed: u64, rng: &mut SmallRng) -> Self {
-        let (mut planned, mut nodes) = (Planned::draw(rng), [3, 4, 5, 5, 6][rng.random_range(0..5)]);
+        let (mut planned, mut nodes) = (Planned::draw(seed, rng), [3, 4, 5, 5, 6][rng.random_range(0..5)]);
+        if planned.first_task.is_some() {
+            nodes = nodes.max(5);
+        }
         if self.ending == Ending::Blackout && seed.is_multiple_of(3) {
             // A group that loses two of four replicas has two survivors.
             (planned.replicas, planned.groups, nodes) = (4, planned.groups.min(5), nodes.max(5));

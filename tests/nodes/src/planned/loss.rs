@@ -45,7 +45,7 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     let second = scene.pick(others().filter(shares)).or_else(|| scene.pick(others()));
     let lost = [first, second.expect("there are others")];
     let last_writes = write_last(scene, lost).await;
-    if matches!(scene.settings.states, States::InMemory) {
+    if has_states_in_memory(scene) {
         // The others learn that these are committed. Then damage to them would cost a write that a state has.
         sleep(scene.millis(300, 600)).await;
     }
@@ -67,6 +67,10 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     come_back(scene, lost, &recovered).await;
 }
 
+fn has_states_in_memory(scene: &Scene) -> bool {
+    matches!(scene.settings.states, States::InMemory)
+}
+
 /// A text that only the last write of `group` has.
 fn mark(group: u64) -> String {
     format!("the last write of the group {group};")
@@ -76,7 +80,13 @@ fn mark(group: u64) -> String {
 /// names of these writes, by group.
 async fn write_last(scene: &Scene, lost: [u64; 2]) -> BTreeMap<u64, u64> {
     let behind = scene.pick(scene.members().into_iter().filter(|id| !lost.contains(id)));
-    if let Some(id) = behind.filter(|_| !scene.chance.one_in(4)) {
+    // An only survivor needs the write, so that it can lose it after the order.
+    let is_spared = if has_states_in_memory(scene) && replicas(scene) == 3 {
+        !scene.chance.one_in(6)
+    } else {
+        scene.chance.one_in(4)
+    };
+    if let Some(id) = behind.filter(|_| !is_spared) {
         scene.tell(format_args!("node {id} is cut off"));
         scene.cluster.partition(&[id]);
     }
@@ -221,7 +231,7 @@ async fn disturb_one_order(
     last_writes: &BTreeMap<u64, u64>,
 ) -> Option<u64> {
     // A state on disk would keep the write.
-    let in_memory = found.iter().filter(|_| matches!(scene.settings.states, States::InMemory));
+    let in_memory = found.iter().filter(|_| has_states_in_memory(scene));
     let (id, group, kept) = in_memory.filter(|lost| lost.survivors.len() == 1).find_map(|lost| {
         let (id, group) = (*lost.survivors.keys().next()?, lost.group);
         let kept = applied_on(scene, id).remove(&group)?;

@@ -17,6 +17,13 @@ use crate::scene::Scene;
 
 type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
 
+/// A task that takes so long, and needs so many nodes, that chance alone would seldom see its end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FirstTask {
+    Partition,
+    Death,
+}
+
 /// The plan that a seed has drawn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Planned {
@@ -25,15 +32,21 @@ pub(crate) struct Planned {
     pub(crate) repair_after: Duration,
     /// How many zones there are; 0 if the nodes name none.
     pub(crate) zones: u64,
+    pub(crate) first_task: Option<FirstTask>,
 }
 
 impl Planned {
-    pub(crate) fn draw(rng: &mut SmallRng) -> Self {
+    pub(crate) fn draw(seed: u64, rng: &mut SmallRng) -> Self {
         Self {
             groups: rng.random_range(2..=8),
             replicas: 3,
             repair_after: Duration::from_secs(rng.random_range(4..15)),
             zones: [0, 0, 2, 3][rng.random_range(0..4)],
+            first_task: match seed % 5 {
+                0 => Some(FirstTask::Partition),
+                2 => Some(FirstTask::Death),
+                _ => None,
+            },
         }
     }
 

@@ -8,7 +8,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{Node, NodeState, PlanStatus, Removal};
 
 use super::checks::{until_final, until_voters};
-use super::{confirmed_plan, replicas, until_plan};
+use super::{FirstTask, confirmed_plan, replicas, until_plan};
 use crate::absence::Absence;
 use crate::ask::ask;
 use crate::faults::{heal_lines, leader};
@@ -22,7 +22,13 @@ use crate::service::let_faults_begin;
 pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     let (id, nodes) = (scene.any_present(0), scene.members().len());
     let may_grow = scene.cluster.ids().last() < Some(&LAST_NODE) && nodes < 7;
-    let task = match scene.below(12) {
+    let first_task = scene.settings.planned.and_then(|planned| planned.first_task).filter(|_| number == 2);
+    let drawn = match first_task {
+        Some(FirstTask::Death) => 3,
+        Some(FirstTask::Partition) => 6,
+        None => scene.below(12),
+    };
+    let task = match drawn {
         0..=2 if nodes > replicas(scene) => ("a drain", drain(scene, id).boxed()),
         3..=5 if nodes > replicas(scene) => ("a death", die(scene, id).boxed()),
         6 if nodes > replicas(scene) => ("a long partition", partition(scene).boxed()),
