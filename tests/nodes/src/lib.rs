@@ -11,13 +11,14 @@
 //!   `stranger` stand between them.
 //! - `operator`: does one task at a time, with `groups` and `machines`. It may create a `twin`, and a node may
 //!   miss the task (`absence`). `tools`: backups and other commands that may run at any time.
-//! - `doubt`: the operator gives up a replacement, and repeats it.
+//! - `doubt`: the operator gives up an order, and may repeat it.
 //! - `planned`: another operator, for runs in which the library places the groups.
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
 //! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear. `fencing`: checks that
 //!   tokens rise over restores and recoveries.
-//! - `first_node`: after an ending in order, the first node of a cluster that has grown loses its directory.
+//! - Two stories follow an ending in order. `succession`: clients live through a restore or a recovery, and the old
+//!   nodes come back. `first_node`: the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
 //! - `run`: a whole run.
 
@@ -48,6 +49,7 @@ mod service;
 mod settings;
 mod spoil;
 mod stranger;
+mod succession;
 mod supervisor;
 mod tools;
 mod twin;

@@ -8,7 +8,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{Node, NodeState, PlanStatus, Removal};
 
 use super::checks::{until_final, until_voters};
-use super::{confirmed_plan, replicas, until_plan};
+use super::{FirstTask, confirmed_plan, replicas, until_plan};
 use crate::absence::Absence;
 use crate::ask::ask;
 use crate::faults::{heal_lines, leader};
@@ -17,11 +17,18 @@ use crate::machines::{LAST_NODE, give_new_store, wipe};
 use crate::meetings::Event;
 use crate::operator::changing;
 use crate::scene::{SECOND, Scene};
+use crate::service::let_faults_begin;
 
 pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     let (id, nodes) = (scene.any_present(0), scene.members().len());
     let may_grow = scene.cluster.ids().last() < Some(&LAST_NODE) && nodes < 7;
-    let task = match scene.below(12) {
+    let first_task = scene.settings.planned.and_then(|planned| planned.first_task).filter(|_| number == 2);
+    let drawn = match first_task {
+        Some(FirstTask::Death) => 3,
+        Some(FirstTask::Partition) => 6,
+        None => scene.below(12),
+    };
+    let task = match drawn {
         0..=2 if nodes > replicas(scene) => ("a drain", drain(scene, id).boxed()),
         3..=5 if nodes > replicas(scene) => ("a death", die(scene, id).boxed()),
         6 if nodes > replicas(scene) => ("a long partition", partition(scene).boxed()),
@@ -47,11 +54,6 @@ async fn calm_down(scene: &Scene) -> PlanStatus {
         sleep(SECOND / 2).await;
     }
     until_final(scene, &scene.members()).await
-}
-
-fn let_faults_begin(scene: &Scene) {
-    // After the last step of a run, no fault begins anyway.
-    scene.book().is_calm = false;
 }
 
 /// Does not wait until the node has its share, so the next task meets those moves.
