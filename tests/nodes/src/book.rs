@@ -32,6 +32,8 @@ pub(crate) struct Book {
     pub(crate) is_calm: bool,
     /// No client begins an operation.
     pub(crate) is_quiet: bool,
+    /// Whether a replica was given another state than the others.
+    pub(crate) has_spoilt_state: bool,
     /// The highest version that `raise_version` has reported.
     pub(crate) version: Option<ClusterVersion>,
     /// An earlier copy of each node's directory.

@@ -55,6 +55,8 @@ static OPEN: Mutex<BTreeMap<usize, Journals>> = Mutex::new(BTreeMap::new());
 
 /// Notes where the caller's program keeps its states.
 pub(crate) fn note_start(is_on_disk: bool) {
+    // An earlier program may have had the same number.
+    crate::ledger::take_spoiling();
     match is_on_disk {
         true => OPEN.lock().insert(own_program(), Journals::new()),
         false => OPEN.lock().remove(&own_program()),

@@ -24,6 +24,11 @@ pub fn spoil_next_write() {
     SPOILT.lock().insert(own_program());
 }
 
+/// Whether the caller's program is to spoil a write. From now on it is not.
+pub(crate) fn take_spoiling() -> bool {
+    SPOILT.lock().remove(&own_program())
+}
+
 /// The application of the simulated nodes. A query asks for the value of a key.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Ledger {
@@ -137,7 +142,7 @@ impl App for Ledger {
 
     fn apply(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
         work_for(write.work);
-        if SPOILT.lock().remove(&own_program()) {
+        if take_spoiling() {
             self.keys.insert(FLAWS, (write.name, Ballast::default()));
         }
         self.execute(log_id, write)

@@ -14,6 +14,7 @@
 //! - `doubt`: the operator gives up an order, and may repeat it.
 //! - `planned`: another operator, for runs in which the library places the groups.
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
+//! - `differing`: when all is in order, one replica gets another state than the others.
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
 //! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear. `fencing`: checks that
 //!   tokens rise over restores and recoveries.
@@ -29,6 +30,7 @@ mod blackout;
 mod book;
 mod clients;
 mod damage;
+mod differing;
 mod doctor;
 mod doubt;
 mod faults;

@@ -22,6 +22,8 @@ pub(crate) enum Event {
     Misfit,
     /// A replica has got the state of another member in the place of its own.
     StateFetched,
+    /// A replica whose state differs is fenced.
+    Fence,
     Replacement,
     /// `member replace` has answered, after a call that had not.
     RepeatedReplacement,
@@ -139,6 +141,7 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::GatewayTimeout, During::Anything),
     (Event::Snapshot, During::Repair),
     (Event::Twin, During::Anything),
+    (Event::Fence, During::Groups),
     (Event::WaitingFirstNode, During::Anything),
     (Event::StoppedTwin, During::Anything),
     (Event::StrangerAtRejoin, During::Anything),
@@ -160,6 +163,7 @@ const REQUIRED: &[(Event, During)] = &[
 /// The same for those with states on disk.
 const REQUIRED_ON_DISK: &[(Event, During)] = &[
     (Event::StateFetched, During::Anything),
+    (Event::Fence, During::Anything),
     (Event::StoppedOldNode, During::Anything),
     (Event::RepeatedWrite, During::Groups),
     (Event::PowerFailure, During::Transfer),

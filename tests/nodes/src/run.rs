@@ -17,8 +17,8 @@ use crate::meetings::Meetings;
 use crate::scene::{SECOND, Scene};
 use crate::settings::{Ending, Settings, States, Step};
 use crate::{
-    blackout, clients, faults, first_node, groups, operator, planned, recovery, succession, supervisor,
-    tools, verdict, watch,
+    blackout, clients, differing, faults, first_node, groups, operator, planned, recovery, succession,
+    supervisor, tools, verdict, watch,
 };
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
@@ -224,6 +224,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         in_time(scene, "serving after a blackout", blackout::blackout(scene)).await;
     }
     if scene.settings.ending == Ending::Order {
+        in_time(scene, "replacing a state that differs", differing::spoil_a_state(scene)).await;
         drop((supervisor, of_one_history));
         tell_story(scene, "replacing the cluster", succession::replace_cluster(scene).boxed()).await;
         scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));

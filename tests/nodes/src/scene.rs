@@ -104,6 +104,8 @@ pub(crate) fn cluster_in(
             Admits::Nobody => builder.admit_if(|_, _, _| Err("this cluster is complete".to_owned())),
         };
         let builder = settings.credentials.give_to_node(builder).first_version(settings.first_version);
+        let builder =
+            builder.state_hash(Ledger::hash).compare_states_every(3 * SECOND).fence_differing_states();
         let builder = builder
             .serve_clients()
             .config(|config| *config = chance.draw(|rng| settings.config_of_a_start(rng)));

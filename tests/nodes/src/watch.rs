@@ -107,9 +107,16 @@ fn check_reach(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
     seen.applied = before.max(metrics.applied.map(|applied| applied.index)).map(|index| (replica, index));
 }
 
-/// Only damage may cost a replica its state on disk, and states never differ.
+/// Only damage may cost a replica its state on disk, and states never differ unless one is spoilt.
 fn check_loss(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
+    if scene.book().has_spoilt_state {
+        return;
+    }
     let id = metrics.id;
+    let is_fenced = |node: &Node<Ledger>| Some(node.group(group)?.raft().state_fence()?.is_raised());
+    if scene.cluster.look(id, is_fenced) == Ok(Some(true)) {
+        scene.fail(format!("node {id} has fenced its sound state of the group {group}"));
+    }
     let loss = scene.cluster.look(id, |node| node.group(group)?.raft().state_loss()).ok().flatten();
     match (&loss, seen.has_lost_state) {
         (Some(cause), _) if !scene.is_damaged(id) => {
