@@ -23,6 +23,8 @@ const DAMAGE: &[&str] = &[
     "being replaced",
     // The older copy of a state may be from before the node left its group and joined again.
     "belongs to another replica",
+    // So may a log that has lost its newest segment.
+    "runs on another store",
 ];
 
 /// A damaged entry is no reason to stop in this way: the state machine waits until it is repaired.
