@@ -23,7 +23,7 @@ use super::waiting::Waiting;
 use crate::erased::bootstrap::AnyBootstrap;
 
 /// The file of the note. The store leaves it alone.
-const NOTE_FILE: &str = "rejoin";
+pub(crate) const NOTE_FILE: &str = "rejoin";
 
 /// What a node must remember until it has joined again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{
     EntryRange, GroupRecord, GroupStage, GroupStore, IoFlushed, RaftLogStorage, Snapshot, SnapshotMetaOf,
     StorageError, flushed,
@@ -13,6 +14,9 @@ use super::combination::Taken;
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use super::{Survivor, states};
 use crate::app::pipe::CHUNK_BYTES;
+use crate::arrival::notes::remove_note;
+use crate::arrival::rejoining::NOTE_FILE;
+use crate::comparison::fences;
 use crate::offline::any_types::{AnyTypes, Store};
 use crate::offline::examination::reading::{examine, has_ended};
 use crate::parts::GROUP;
@@ -46,6 +50,17 @@ pub(super) async fn carry_out(
         }
     }
     forget_removed(store).await
+}
+
+/// Removes the notes that concern only the old cluster. Call this when the plan is carried out: it keeps no state that was
+/// fenced. And a node that was to join again must not ask its old members.
+pub(super) async fn forget_notes(store: &Store) -> Result<(), StorageError> {
+    let dir = store.dir().to_owned();
+    let removing = spawn_blocking(move || {
+        [fences::FILE, NOTE_FILE].into_iter().try_for_each(|name| remove_note(&dir, name))
+    });
+    let removed = removing.await.unwrap_or_else(|panic| Err(panic.into()));
+    removed.map_err(|error| StorageError::new("removing the notes of the old cluster", &error))
 }
 
 async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Survivor]) -> Result<(), StorageError> {

@@ -451,7 +451,7 @@ impl Recovery {
         mend::mark(&plan, &store).await?;
         states::prepare(&plan, &examination, &store, opener.as_ref()).await?;
         mend::carry_out(&plan, &store, &sources).await?;
-        states::forget_fences(&store).await?;
+        mend::forget_notes(&store).await?;
         store.found_new_cluster_with(BasicNode::new(address), requires_token).await?;
         if requires_token {
             token::remove_note(&store).await?;

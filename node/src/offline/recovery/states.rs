@@ -7,8 +7,6 @@ use tokio::sync::oneshot;
 
 use super::plan::{GroupPlan, RecoveryPlan, SnapshotStep};
 use crate::app::pipe;
-use crate::arrival::notes::remove_note;
-use crate::comparison::fences;
 use crate::disk::checkpoint;
 use crate::disk::database::StateOpener;
 use crate::disk::error::StateError;
@@ -61,12 +59,6 @@ pub(super) async fn prepare(
         .await?;
     }
     Ok(())
-}
-
-/// Call this when the plan is carried out: it keeps no state that was fenced.
-pub(super) async fn forget_fences(store: &Store) -> Result<(), StorageError> {
-    let dir = store.dir().to_owned();
-    blocking("removing the note of the fenced states", move || Ok(remove_note(&dir, fences::FILE)?)).await
 }
 
 /// Stores the state of `group` in `from` as a whole snapshot in `to`. The node restores that when it starts.

@@ -389,7 +389,7 @@ async fn a_learner_that_catches_up_after_the_cluster_has_removed_its_node_gets_n
 async fn a_learner_takes_over_from_an_only_voter_whose_node_the_cluster_has_removed() {
     let cluster = start(3, GroupPlan::new(1, 1), false).await;
     fill(&cluster.client(), [1]).await;
-    let old = *settled(&cluster, 1, |_| true).await.groups[0].voters.iter().next().unwrap();
+    let old = *settled(&cluster, 1, |_| true).await.groups[0].voters.first().unwrap();
     let (asked, group) = (old % 3 + 1, || cluster.look(old, |node| node.groups().list().remove(0)).unwrap());
     cluster.on(asked, async move |node| node.raft_node().drain(old).await).await.unwrap().unwrap();
     until(SECOND / 1_000, || !group().learners.is_empty()).await;

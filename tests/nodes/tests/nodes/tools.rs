@@ -109,6 +109,27 @@ async fn no_directory_is_recommended_while_an_unread_state_may_hold_more() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_recovered_node_forgets_that_it_was_to_join_again() {
+    let cluster = filled(3, |builder| builder).await;
+    (1..=3).for_each(|id| cluster.crash(id));
+    let recover = async {
+        openraft_adapters::system::fs::File::create(file("rejoin"))
+            .unwrap()
+            .write_at(b"{damaged", 0)
+            .unwrap();
+        Survivor::open_with(Cluster::DIRECTORY, Some(&opener()))
+            .await?
+            .prepare(None, Vec::new())
+            .await?
+            .carry_out()
+            .await
+    };
+    try_tool(&cluster, 1, recover).await.unwrap().unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_eq!(key_on(&cluster, 1, 50).await, Ok(Some(50)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn go_back_refuses_a_directory_whose_state_is_on_disk() {
     let cluster = filled(1, |builder| builder.first_version(ClusterVersion::SESSIONS)).await;
     cluster.shutdown(1).await;
