@@ -12,7 +12,8 @@ fn the_last_node_becomes_a_new_cluster_with_everything_that_it_holds() {
     let pairs: String = (0..500).map(|i| format!("k{i:03}\tv{i}\n")).collect();
     stdout_of(&cluster.client_with("import", &[], pairs.as_bytes()));
     eventually("node 3 to hold all entries", || {
-        (cluster.status(3)?["flushed_index"] == cluster.status(1)?["last_log_index"]).then_some(())
+        let last = [1, 2].map(|id| cluster.status(id)?["last_log_index"].as_u64()).into_iter().max()??;
+        (cluster.status(3)?["flushed_index"].as_u64()? >= last).then_some(())
     });
     let last = cluster.data(3);
     let last = last.to_str().unwrap();
