@@ -413,7 +413,8 @@ async fn health_waits_for_a_cluster_that_forms_and_the_doctor_lists_its_entries(
     // The log loses its end.
     let files = std::fs::read_dir(dir.path().join("1/log")).unwrap().map(|entry| entry.unwrap().path());
     for (file, mut bytes) in files.map(|file| (file.clone(), std::fs::read(file).unwrap())) {
-        if let Some(at) = bytes.windows(8).position(|bytes| bytes == [0xff; 8]) {
+        // The write has nine such bytes, and the stamp of a sector may split them.
+        if let Some(at) = bytes.windows(5).position(|bytes| bytes == [0xff; 5]) {
             bytes[at..].fill(0);
             std::fs::write(file, bytes).unwrap();
         }

@@ -71,7 +71,8 @@ fn a_damaged_directory_is_named_and_filled_from_the_shorter_one() {
                 .then_some(())
         });
     };
-    stdout_of(&cluster.client("put", &["early", "a value to damage"]));
+    // The stamp of a sector may split one of the two places.
+    stdout_of(&cluster.client("put", &["early", "to damage, or to damage"]));
     in_step(&cluster, &[1, 2, 3]);
     cluster.kill(2);
     eventually("a write without node 2", || {
@@ -102,5 +103,5 @@ fn a_damaged_directory_is_named_and_filled_from_the_shorter_one() {
     assert!(made.contains("is filled from") && made.contains("set-aside-before-recovery-1"), "{made}");
     cluster.start_node(3);
     eventually("node 3 to lead", || (cluster.status(3)?["role"] == "leader").then_some(()));
-    assert_eq!(cluster.export(3), "early\ta value to damage\nlate\tonly here\n");
+    assert_eq!(cluster.export(3), "early\tto damage, or to damage\nlate\tonly here\n");
 }

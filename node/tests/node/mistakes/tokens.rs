@@ -285,7 +285,8 @@ async fn a_recovery_that_cuts_off_the_entry_which_requires_the_token_still_requi
     let [node, lost] = site.two([Some(OLD); 2]).await;
     require(&node, false).await.unwrap();
     assert!(!node.status().details.contains_key(REQUIRES_TOKEN));
-    decided(async || node.write(MARK.to_owned()).await).await.unwrap();
+    // The stamp of a sector may split one of the two.
+    decided(async || node.write(MARK.repeat(2)).await).await.unwrap();
     require(&node, true).await.unwrap();
     write(&node).await;
     end([node, lost]).await;
