@@ -317,15 +317,18 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             ));
         }
         if self.settings.fences {
-            let lacking = match &self.machine.place {
-                Storage::Store(_) => Some("a directory, to remember a fence and to keep the old state"),
-                _ if self.network.is_some() => Some("the library's own network, to ask the other members"),
-                _ if settings.hash.is_none() && !kind.measures_itself() => {
-                    Some("a hash of the state: call state_hash too")
-                }
-                _ => None,
-            };
-            if let Some(lacking) = lacking {
+            let needs = [
+                (
+                    matches!(self.machine.place, Storage::Store(_)),
+                    "a directory, to remember a fence and to keep the old state",
+                ),
+                (self.network.is_some(), "the library's own network, to ask the other members"),
+                (
+                    settings.hash.is_none() && !kind.measures_itself(),
+                    "a hash of the state: call state_hash too",
+                ),
+            ];
+            if let Some((_, lacking)) = needs.into_iter().find(|(is_lacking, _)| *is_lacking) {
                 return Err(StartError::Incomplete(format!("fence_differing_states needs {lacking}")));
             }
         }
