@@ -2,7 +2,7 @@
 //! submitted together at its end.
 
 use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftTypeConfig};
-use openraft_engine::{Command, LogIdOptionExt, OwnPayload, SavedVote, Timestamp};
+use openraft_engine::{Command, LogIdOptionExt, OwnPayload, Reply, SavedVote, Timestamp};
 
 use super::RaftCore;
 use crate::Fatal;
@@ -93,6 +93,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 Command::SendHeartbeat { position } => self.awake.notices.heartbeat(position),
                 Command::SendVote { to, node, request } => self.send_vote(to, &node, request),
                 Command::SendTimeoutNow { to, node, request } => self.send_timeout_now(to, &node, request),
+                Command::Respond {
+                    token,
+                    reply:
+                        reply @ (Reply::Membership(Ok(_)) | Reply::Transfer(Ok(())) | Reply::Initialize(Ok(()))),
+                } => self.turn.changes.push((token, reply)),
                 Command::Respond { token, reply } => self.respond(token, reply),
                 Command::AbandonWrites { since } => self.abandon_writes(since, self.env.now()),
             }
@@ -143,7 +148,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         Ok(self.state_machine.apply(since, upto, tail)?)
     }
 
-    /// Submits what the turn gathered, tells the followers and publishes the metrics.
+    /// Submits what the turn gathered, tells the followers, publishes the metrics, and answers the changes that they show.
     pub(super) fn finish_turn(&mut self, now: Timestamp, load: Load) -> Result<(), Fatal> {
         self.execute(None)?;
         self.repair(now)?;
@@ -168,6 +173,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             replicated: self.engine.followers().map(|(_, matched, _)| matched.next_index()).min(),
         });
         self.publish_metrics(now);
+        self.answer_changes();
         Ok(())
     }
 

@@ -41,14 +41,14 @@ fn announce<C: RaftTypeConfig>(before: Announced<C>, now: &RaftMetrics<C>) {
 }
 
 impl<C: RaftTypeConfig> RaftCore<C> {
-    /// Publishes the metrics that have changed. A new leader or membership is published at once. The other
-    /// metrics are published at intervals, because a busy core in memory would otherwise spend much of its
-    /// time on them.
+    /// Publishes the metrics that have changed. A new leader or membership is published at once, and so is the
+    /// end of a change that a caller waits for. The other metrics are published at intervals, because a busy core in
+    /// memory would otherwise spend much of its time on them.
     pub(super) fn publish_metrics(&mut self, now: Timestamp) {
         let urgent = UrgentMetrics::of(&self.engine, self.awake.leader_view);
         let interval = Duration::from_millis(self.config.metrics_interval_ms);
         let beat = self.kept.published_at + interval;
-        if urgent == self.awake.urgent && now < beat {
+        if urgent == self.awake.urgent && now < beat && self.turn.changes.is_empty() {
             self.awake.timers.set(Timer::Metrics, Some(beat));
             return;
         }

@@ -63,6 +63,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
+    /// Call this after the metrics were published, so that a caller finds its change in them.
+    pub(super) fn answer_changes(&mut self) {
+        if !self.turn.changes.is_empty() {
+            std::mem::take(&mut self.turn.changes)
+                .into_iter()
+                .for_each(|(token, reply)| self.respond(token, reply));
+        }
+    }
+
     /// Answers a read with an error, unless it was already answered.
     pub(super) fn fail_read(&mut self, token: u64, failure: ReadFailure<C::NodeId>) {
         if let Some(Responder::Read(tx, _)) = self.awake.responders.take(token) {
@@ -120,6 +129,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn publish_end(&mut self, fatal: &Fatal) {
         self.hooks.end();
         self.publish_last_metrics(fatal);
+        self.answer_changes();
         // What was taken from the inbox is older than what is still in it.
         let taken = std::mem::take(&mut self.awake.taken);
         let queued = self.inbox.close();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use litemap::LiteMap;
 use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig};
-use openraft_engine::{Command, Timestamp};
+use openraft_engine::{Command, Reply, Timestamp};
 
 use super::batching::Batching;
 use super::campaign::Campaign;
@@ -38,6 +38,8 @@ pub(crate) struct Turn<C: RaftTypeConfig> {
     pub(super) append: Option<(u64, EntryRange<C>)>,
     /// The entries to apply that are not submitted yet: the first index and the last log id.
     pub(super) apply: Option<(u64, LogIdOf<C>)>,
+    /// The answers to changes of the members or the leader, by token. They are sent when the metrics show the change.
+    pub(super) changes: Vec<(u64, Reply<C::NodeId>)>,
     /// Whether this turn takes no further messages, because a vote, a truncation or the installation of a
     /// snapshot was submitted.
     pub(super) is_over: bool,
@@ -45,8 +47,8 @@ pub(crate) struct Turn<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Default for Turn<C> {
     fn default() -> Self {
-        let (commands, reads, lease_reads) = Default::default();
-        Self { commands, reads, lease_reads, append: None, apply: None, is_over: false }
+        let (commands, reads, lease_reads, changes) = Default::default();
+        Self { commands, reads, lease_reads, append: None, apply: None, changes, is_over: false }
     }
 }
 
@@ -57,12 +59,13 @@ impl<C: RaftTypeConfig> Turn<C> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        let Self { commands, reads, lease_reads, append, apply, is_over } = self;
+        let Self { commands, reads, lease_reads, append, apply, changes, is_over } = self;
         commands.is_empty()
             && reads.is_empty()
             && lease_reads.is_empty()
             && append.is_none()
             && apply.is_none()
+            && changes.is_empty()
             && !is_over
     }
 }

@@ -498,7 +498,8 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// The metrics of this node. A new leader or membership is published at once. Values that change with
-    /// every write are published at intervals: see [`Config::metrics_interval_ms`].
+    /// every write are published at intervals: see [`Config::metrics_interval_ms`]. When a change of the members or
+    /// a transfer has succeeded on this node, they show that.
     pub fn metrics(&self) -> watch::Receiver<RaftMetrics<C>> {
         self.shared.metrics.clone()
     }

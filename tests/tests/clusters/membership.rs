@@ -57,6 +57,16 @@ async fn a_new_node_is_caught_up_and_becomes_a_voter_by_itself() {
     assert_eq!(cluster.raft(4).metrics().borrow().state, ServerState::Follower);
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_metrics_show_a_change_as_committed_when_its_caller_is_answered() {
+    let cluster = Cluster::start(3, Config { metrics_interval_ms: 60_000, ..config() }).await;
+    let leader = cluster.raft(cluster.leader().await);
+    for id in 4..20 {
+        let changed = leader.change_membership(admit(replica(id), false)).await.expect("admitted");
+        assert_eq!(leader.metrics().borrow().committed, Some(changed));
+    }
+}
+
 /// Callers must be woken in a fixed order, so that simulations are reproducible.
 #[tokio::test(start_paused = true)]
 async fn changes_that_wait_for_a_new_leader_to_be_ready_go_on_in_the_order_in_which_they_came() {

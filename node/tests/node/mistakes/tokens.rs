@@ -284,7 +284,8 @@ async fn a_recovery_that_cuts_off_the_entry_which_requires_the_token_still_requi
     let site = Directories::new(2);
     let [node, lost] = site.two([Some(OLD); 2]).await;
     require(&node, false).await.unwrap();
-    assert!(!node.status().details.contains_key(REQUIRES_TOKEN));
+    // The other node may lead, and the task that has formed the cluster may not have seen its first raise yet.
+    until(|| !node.status().details.contains_key(REQUIRES_TOKEN)).await;
     // The stamp of a sector may split one of the two.
     decided(async || node.write(MARK.repeat(2)).await).await.unwrap();
     require(&node, true).await.unwrap();
