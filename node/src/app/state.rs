@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use openraft_adapters::{HistoryCut, PlanTable, RaftStateMachine, SnapshotStore, StateFence};
+use openraft_adapters::{Fenced, HistoryCut, PlanTable, RaftStateMachine, SnapshotStore, StateFence};
 use openraft_client::{Protocol, ReadError};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
@@ -37,6 +37,15 @@ pub(crate) fn downcast<A: Protocol, T: AnyState<A>>(state: SharedState<A>) -> Ar
 /// Only a type that implements both traits can meet this.
 pub(crate) const OTHER_KIND: &str =
     "a call for an App was made on a node of a DiskApp, or the other way round";
+
+/// Fails while `fence` is raised.
+pub(crate) fn check_fence(fence: Option<&Arc<StateFence<u64>>>) -> Result<(), ReadError> {
+    fence.and_then(|fence| fence.fenced()).map_or(Ok(()), |fenced| Err(refusal(&fenced)))
+}
+
+fn refusal(fenced: &Fenced<u64>) -> ReadError {
+    ReadError::Unavailable { reason: fenced.cause.to_string() }
+}
 
 /// How far a state is, and how large. Its state machine notes both when readers can see the change.
 #[derive(Default)]
@@ -73,14 +82,13 @@ impl Gauges {
 
     /// Fails while the state is fenced.
     pub(crate) fn check_fence(&self) -> Result<(), ReadError> {
-        let fenced = self.fence.get().and_then(|fence| fence.fenced());
-        fenced.map_or(Ok(()), |fenced| Err(ReadError::Unavailable { reason: fenced.cause.to_string() }))
+        check_fence(self.fence.get())
     }
 
     /// Waits until the state is fenced.
     pub(crate) async fn until_fenced(&self) -> ReadError {
         match self.fence.get() {
-            Some(fence) => ReadError::Unavailable { reason: fence.until_raised().await.cause.to_string() },
+            Some(fence) => refusal(&fence.until_raised().await),
             None => std::future::pending().await,
         }
     }

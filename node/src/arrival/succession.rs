@@ -17,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use super::notes::{read_note, write_note};
 use crate::dials::report::{DIALS_PATH, Report};
-use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::order::whois::Found;
 
@@ -75,11 +74,9 @@ pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>
 impl Replica {
     /// Starts the task. It ends when the node begins to close. The node does not stop for the cluster `ignored`.
     pub(crate) fn start_looking_for_successor(&self, ignored: Option<ClusterId>) {
-        let (node, closing) = (self.borrowed(), self.host.reached(Phase::Closing));
-        self.host.env.spawn("succession", async move {
+        self.run_until_closing("succession", |node| async move {
             tokio::select! {
                 biased;
-                () = closing => {}
                 _ = node.raft.wait_for_event(|_| false) => {}
                 by = node.until_replaced(ignored).boxed() => node.stop_for(by).boxed().await,
             }

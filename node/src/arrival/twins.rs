@@ -21,7 +21,6 @@ use super::alone::FirstStart;
 use super::rejoining::RejoinNote;
 use crate::dials::report::{DIALS_PATH, Report};
 use crate::erased::metrics::Metrics;
-use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::order::whois::Found;
 
@@ -59,14 +58,7 @@ pub(crate) struct Claim {
 impl Replica {
     /// Starts the task. It ends when the node begins to close.
     pub(crate) fn start_looking_for_twins(&self) {
-        let (node, closing) = (self.borrowed(), self.host.reached(Phase::Closing));
-        self.host.env.spawn("twins", async move {
-            tokio::select! {
-                biased;
-                () = closing => {}
-                () = node.look_for_twins().boxed() => {}
-            }
-        });
+        self.run_until_closing("twins", |node| async move { node.look_for_twins().await });
     }
 
     async fn look_for_twins(&self) {

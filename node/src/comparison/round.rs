@@ -11,7 +11,6 @@ use openraft_engine::{BasicNode, LogIdOptionExt, StateHash, StoreId, StoredMembe
 use super::judge::{Finding, Witnesses};
 use super::{Compared, HASHES_PATH, Told};
 use crate::erased::raft::AnyRaft;
-use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::order::whois::{self, Found};
 
@@ -36,18 +35,10 @@ struct Open {
 impl Replica {
     /// Starts the task. It ends when the node begins to close. `asks` is false on a network of the program's own.
     pub(crate) fn start_comparing(&self, pause: Duration, asks: bool) {
-        let (node, closing) = (self.borrowed(), self.host.reached(Phase::Closing));
-        self.host.env.spawn("comparison", async move {
-            let rounds = async {
-                loop {
-                    node.follow_fences_for(pause).await;
-                    node.compare_states(asks).await;
-                }
-            };
-            tokio::select! {
-                biased;
-                () = closing => {}
-                () = rounds.boxed() => {}
+        self.run_until_closing("comparison", |node| async move {
+            loop {
+                node.follow_fences_for(pause).await;
+                node.compare_states(asks).await;
             }
         });
     }

@@ -10,7 +10,7 @@ use openraft_engine::{BasicNode, ClusterId};
 use openraft_multi::Standing;
 use tokio::sync::watch;
 
-use super::Host;
+use super::{Host, Phase};
 use crate::arrival::waiting::Waiting;
 use crate::erased::groups::AnyGroupReplica;
 use crate::erased::raft::AnyRaft;
@@ -67,6 +67,21 @@ impl Replica {
     pub(crate) fn borrowed(&self) -> Self {
         let (standing, arrival) = (self.standing.clone(), self.arrival.clone());
         Self { host: self.host.clone(), raft: self.raft.clone(), standing, arrival, of: WhichGroup::Borrowed }
+    }
+
+    /// Runs `work` on a task of its own, until the node begins to close.
+    pub(crate) fn run_until_closing<F>(&self, name: &'static str, work: impl FnOnce(Self) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (work, closing) = (Box::pin(work(self.borrowed())), self.host.reached(Phase::Closing));
+        self.host.env.spawn(name, async move {
+            tokio::select! {
+                biased;
+                () = closing => {}
+                () = work => {}
+            }
+        });
     }
 
     /// `None` for another group than the group 0.

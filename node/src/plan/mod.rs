@@ -46,7 +46,6 @@ pub use self::rows::NodeState;
 #[cfg(any(feature = "sled", feature = "routes"))]
 pub(crate) use self::rows::generation;
 pub(crate) use self::silence::hears;
-use crate::host::Phase;
 use crate::host::replica::Replica;
 
 /// The most replicas of one group. More would only make writes slower.
@@ -162,24 +161,16 @@ impl Replica {
     /// Starts the driver and the keeper. They end when the node begins to close, and cost nothing without a plan.
     pub(crate) fn start_planning(&self) {
         let Some(planning) = self.host.planning.clone() else { return };
-        let (node, closing) = (self.borrowed(), self.host.reached(Phase::Closing));
-        self.host.env.spawn("plan", async move {
-            let work = async {
-                if planning.settings.wish.is_none() {
-                    planning.tables.until_filled(0).await;
-                }
-                let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
-                futures::join!(
-                    driver.boxed(),
-                    keeper.boxed(),
-                    recovery::replaced::watch(&node, &planning).boxed()
-                )
-            };
-            tokio::select! {
-                biased;
-                () = closing => {}
-                _ = work => {}
+        self.run_until_closing("plan", |node| async move {
+            if planning.settings.wish.is_none() {
+                planning.tables.until_filled(0).await;
             }
+            let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
+            futures::join!(
+                driver.boxed(),
+                keeper.boxed(),
+                recovery::replaced::watch(&node, &planning).boxed()
+            );
         });
     }
 }

@@ -7,6 +7,7 @@ use openraft_client::{Consistency, ReadError, WriteError};
 use openraft_core::WriteReply;
 
 use super::RaftNode;
+use crate::app::state::check_fence;
 use crate::backup::BackupError;
 use crate::parts::NodeTypeConfig;
 
@@ -85,13 +86,10 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn confirm_read(&self, consistency: Consistency) -> Result<(), ReadError> {
-        let check_fence = || match self.raft().state_fence().and_then(|fence| fence.fenced()) {
-            Some(fenced) => Err(ReadError::Unavailable { reason: fenced.cause.to_string() }),
-            None => Ok(()),
-        };
-        check_fence()?;
+        let fence = self.raft().state_fence();
+        check_fence(fence.as_ref())?;
         self.replica.confirmed(consistency).await?;
-        check_fence()
+        check_fence(fence.as_ref())
     }
 
     /// The state of the application as a backup, in pieces. By default it has every write that was
