@@ -147,6 +147,12 @@ impl HeldReplica {
         self.unfit.is_none() && self.role().is_member()
     }
 
+    /// Whether it has applied its whole log, and that does not say that a plan has let the group take data.
+    pub(crate) fn was_never_open(&self) -> bool {
+        let has_applied_all = self.last_log.is_some_and(|last| self.info.applied_index >= Some(last.index));
+        self.takes_part() && has_applied_all && !self.is_planned
+    }
+
     /// Whether it may have data of its group.
     pub(crate) fn has_data(&self) -> bool {
         self.role().may_have_data()
@@ -214,8 +220,10 @@ impl Replica {
         let groups = self.host.group_statuses().into_iter();
         let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
         let held = |(group, status)| {
+            // In this order, the plan's table has at least the entries that are reported as applied.
+            let held = HeldReplica::of(group, status);
             let plan_size = self.host.planning.as_ref().and_then(|planning| planning.size_known_by(group));
-            HeldReplica { is_planned: is_planned(group), plan_size, ..HeldReplica::of(group, status) }
+            HeldReplica { is_planned: is_planned(group), plan_size, ..held }
         };
         let mut groups: Vec<HeldReplica> = groups.map(held).collect();
         let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());

@@ -179,13 +179,16 @@ fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
         is_needed && view.claimed(row, claim.node).is_some()
     };
     now.claims.retain(counts);
+    // A group without the version cannot open, and gets it only while all its members answer.
+    let has_version = held.members.membership.version() >= ClusterVersion::PLAN;
     if let Stage::Created(id) = now.stage
+        && has_version
         && now.wanted.iter().all(|node| view.is_in_place(&now, *node))
     {
         now.stage = Stage::Complete(id);
     }
     // An adopted group may not have the version yet, and gets it only when its dead members are gone.
-    if row.is_complete() && !held.is_open && held.members.membership.version() >= ClusterVersion::PLAN {
+    if row.is_complete() && !held.is_open && has_version {
         return Some(Step::Open);
     }
     if (&now.seats, &now.claims, now.stage) != (&row.seats, &row.claims, row.stage) {

@@ -459,6 +459,49 @@ fn an_heir_without_the_data_does_not_pass_for_the_group_and_each_id_is_later_tha
 }
 
 #[test]
+fn a_recovery_whose_heir_has_none_of_the_data_says_so_and_goes_on_only_with_leave_to_be_empty() {
+    let mut bench = Bench::new(1, 3, 0);
+    let row = recovering::inherited(in_recovery(&[(1, LogId::new(2, 1, 4))]), me(1), 500, 1);
+    let heir = row.recovery.as_ref().and_then(|recovery| recovery.heir);
+    bench.set(1, &row);
+    bench.set_nodes([1], 0);
+    // The heir has applied the entry 5.
+    let judge = |bench: &Bench, last, is_open, may_be_empty| {
+        let census = cluster(1, &[1]).with(1, &[1]).changed(1, |node| {
+            let held = &mut node.groups[0];
+            (held.group_id, held.store_id) = (heir.map(|heir| heir.group_id), Some(store(500)));
+            (held.last_log, held.is_planned) = (Some(LogId::new(3, 1, last)), is_open);
+        });
+        let (view, removed) = (&bench.view, &BTreeMap::new());
+        let findings =
+            Findings { view, cluster: CLUSTER, census: &census, removed, lost_nodes_are_off: false };
+        let (found, order) = findings.judge_all(&btreeset! { 1 }, may_be_empty).remove(0);
+        (found.state, order)
+    };
+    assert_eq!(judge(&bench, 6, false, false), (LostState::UnderWay, None));
+    assert_eq!(judge(&bench, 5, true, false), (LostState::UnderWay, None));
+    assert_eq!(judge(&bench, 5, false, false), (LostState::NothingLeft, None));
+    let ordered = judge(&bench, 5, false, true).1.unwrap();
+    assert_eq!(ordered.recovery.as_ref().map(|it| (it.may_be_empty, it.heir)), Some((true, heir)));
+    bench.set(1, &ordered);
+    assert_eq!(judge(&bench, 5, false, false), (LostState::UnderWay, None));
+}
+
+#[test]
+fn a_new_group_is_complete_only_when_it_has_the_version_with_which_it_can_open() {
+    let (bench, created) =
+        (Bench::new(1, 3, 0), GroupRow { stage: Stage::Created(GROUP_ID), ..on(&[1, 2, 3]) });
+    let raised = Held { is_open: false, ..held(&created, 1, 1) };
+    let Members { log_id, membership, .. } = &*raised.members;
+    let first = Membership::new_initial(
+        membership.nodes().iter().map(|(id, member)| (*id, member.store_id, BasicNode::default())),
+    );
+    let behind = Held { members: Arc::new(StoredMembership::new(log_id.unwrap(), first)), ..raised.clone() };
+    let step = |held| steps::with_replica(&bench.view, &created, me(1), held);
+    assert_eq!((step(&behind), recorded(step(&raised)).stage), (None, Stage::Complete(GROUP_ID)));
+}
+
+#[test]
 fn a_recovery_that_another_cluster_has_ordered_stops_nothing() {
     let (bench, row) = (Bench::new(1, 3, 0), in_recovery(&[]));
     let step =

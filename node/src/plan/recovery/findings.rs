@@ -170,10 +170,22 @@ impl Findings<'_> {
             Some(reason) => Some((LostState::Refused, reason)),
             None => Some((LostState::Recoverable, detail)),
         };
+        let founded = recovery
+            .heir
+            .and_then(|heir| with_id(found, Some(heir.group_id))?.replicas.get(&heir.claim.node));
+        let must_be_open = !self.view.layout.is_adopted && !recovery.may_be_empty;
+        let has_no_data = must_be_open && founded.is_some_and(|held| held.was_never_open());
         let detail = match (heir, choice(self.view, row, recovery)) {
+            (Some(heir), _) if !is_lost && has_no_data => {
+                let detail = format!(
+                    "its recovery has stopped, because the log of node {heir}, which has most of it, ends before the group has \
+                     taken any data. With --empty it begins empty, and all that the lost nodes had is lost"
+                );
+                return Some((LostState::NothingLeft, detail));
+            }
             (Some(heir), _) if !is_lost => format!(
                 "node {heir} founds it again. If `raftctl groups` shows that its replica fails, make room on its disk and \
-                 restart the node. Only if the replica is damaged, leave it out with `raftctl discard`, and repeat this. If it runs and this does not end, it has none of the data"
+                 restart the node. Only if the replica is damaged, leave it out with `raftctl discard`, and repeat this"
             ),
             (_, Choice::WaitsFor(nodes)) => format!(
                 "it waits for {}, whose replicas must stop first. For that, a node must run and have room on its disk",
@@ -336,7 +348,9 @@ impl Findings<'_> {
         };
         let new = Recovering { ordered_by: self.cluster, may_be_empty, halted: Vec::new(), heir: None };
         let recovery = Recovering { may_be_empty, ..before.unwrap_or(new) };
-        if state == LostState::UnderWay {
+        // An heir that has none of the data stays the heir.
+        let has_heir = recovery.heir.is_some_and(|heir| self.view.claimed(&row, heir.claim.node).is_some());
+        if state == LostState::UnderWay || (state == LostState::NothingLeft && has_heir) {
             return Some(GroupRow { recovery: Some(recovery), ..row });
         }
         row.recovery = Some(recovery.naming(named));

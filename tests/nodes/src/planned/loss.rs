@@ -265,7 +265,11 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
     let left = found.iter().map(|lost| lost.group).filter(|group| Some(*group) != early).collect();
     let found = until_recoverable(scene, &left).await;
     let applied: BTreeMap<_, _> = scene.members().into_iter().map(|id| (id, applied_on(scene, id))).collect();
+    let mut never_served = BTreeSet::new();
     for LostGroup { group, survivors, detail, .. } in &found {
+        if survivors.keys().all(|id| scene.replica(*id, *group).is_none()) {
+            never_served.insert(*group);
+        }
         scene.tell(format_args!("the group {group} is recovered: {detail}"));
         let kept = survivors.keys().filter_map(|id| applied[id].get(group)).flatten().copied().collect();
         begin_history(scene, *group, kept);
@@ -288,6 +292,14 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
         }
         let mut left = order(scene, &recovery).await;
         left.retain(|group| group.state != LostState::HasMajority);
+        // The nodes may be lost before the others learn that a new group is open. It must still have the kept writes.
+        for LostGroup { group, .. } in left.iter().filter(|lost| lost.state == LostState::NothingLeft) {
+            if never_served.contains(group) {
+                let mut empty = GroupRecovery::of([*group]);
+                (empty.accepts_loss, empty.may_be_empty) = (true, true);
+                order(scene, &empty).await;
+            }
+        }
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     };
     if !found.is_empty() {
