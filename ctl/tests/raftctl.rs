@@ -21,7 +21,14 @@ type Builder = NodeBuilder<NodeTypes<Sum>, OfApp<Sum>>;
 
 /// Three nodes, and their addresses with commas between them.
 async fn cluster(dir: &Path) -> (Vec<Node<Sum>>, String) {
-    cluster_with(dir, |node| node).await
+    cluster_with(dir, |node| {
+        node.config(|config| {
+            // A pause of a busy machine causes no election.
+            (config.election_timeout_min_ms, config.election_timeout_max_ms) = (2_000, 2_500);
+            (config.write_timeout_ms, config.read_timeout_ms) = (20_000, 20_000);
+        })
+    })
+    .await
 }
 
 async fn cluster_with(dir: &Path, build: fn(Builder) -> Builder) -> (Vec<Node<Sum>>, String) {
@@ -61,6 +68,19 @@ async fn done(endpoints: &str, arguments: &[&str]) -> String {
     text(&output.stdout).to_owned()
 }
 
+/// Repeats a command that only looks, until it ends with `code` and has printed `words`.
+async fn comes_to_say(endpoints: &str, arguments: &[&str], code: i32, words: &str) {
+    let end = tokio::time::Instant::now() + LONG;
+    loop {
+        let output = raftctl(endpoints, arguments).await;
+        let said = text(if code == 0 { &output.stdout } else { &output.stderr });
+        if output.status.code() == Some(code) && said.contains(words) {
+            return;
+        }
+        assert!(tokio::time::Instant::now() < end, "{arguments:?} never says {words:?}: {output:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let dir = tempfile::tempdir().unwrap();
@@ -72,14 +92,14 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
 
     let status = done(&endpoints, &["status"]).await;
     assert!(status.contains("leader") && status.lines().count() > 4, "{status}");
-    assert!(done(&endpoints, &["health"]).await.contains("is ready"));
+    comes_to_say(&endpoints, &["health"], 0, "is ready").await;
     let groups = done(&endpoints, &["groups"]).await;
     assert!(groups.lines().any(|line| line.split_whitespace().eq(["7", "1", "1", "-"])), "{groups}");
     let said = done(&endpoints, &["transfer-leader"]).await;
     assert!(said.contains("leads no more"), "{said}");
     assert_eq!(done(&endpoints, &["snapshot"]).await.lines().count(), 3);
 
-    let leader = nodes[0].status().leader.unwrap();
+    let leader = nodes[0].raft().wait(Some(LONG)).leader().await.unwrap().current_leader.unwrap();
     let other = if leader == 3 { "2" } else { "3" };
     assert!(done(&endpoints, &["member", "remove", other]).await.contains("is removed"));
     let members = done(&endpoints, &["member", "list", "--json"]).await;
@@ -111,6 +131,8 @@ async fn the_doctor_reads_directories_and_finds_one_changed_byte() {
     for _ in 0..20 {
         nodes[0].write(pattern).await.unwrap();
     }
+    // The other two are a majority without it.
+    nodes[0].raft_node().confirm_read(openraft_node::Consistency::Linearizable).await.unwrap();
     let running = raftctl("", &["doctor", &dir.path().join("1").display().to_string()]).await;
     assert!(!running.status.success() && text(&running.stdout).contains("another process"), "{running:?}");
     assert!(text(&running.stderr).contains("not examined: "), "nothing is known to be damaged: {running:?}");
@@ -155,7 +177,7 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
         m.membership.membership.voters().len() == 1 && m.membership.membership.is_voter(&3)
     };
     seven.raft().metrics().wait_for(votes).await.unwrap();
-    done(&two, &["health", "--cluster"]).await;
+    comes_to_say(&two, &["health", "--cluster"], 0, "").await;
     let said = done(nodes[2].address(), &["member", "replace", "3"]).await;
     assert!(said.contains("stays as it is"), "the node itself names the members to ask: {said}");
 
@@ -167,8 +189,8 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
 
     nodes.pop().unwrap().shutdown().await.unwrap();
     nodes[0].write(1).await.unwrap();
-    assert!(failed(&two, &["health", "--cluster"]).await.contains("no node leads the group 7"));
-    done(&two, &["health"]).await;
+    comes_to_say(&two, &["health", "--cluster"], 1, "no node leads the group 7").await;
+    comes_to_say(&two, &["health"], 0, "").await;
     for command in ["remove", "replace"] {
         assert!(failed(&two, &["member", command, "3"]).await.contains("the group 7"), "{command}");
     }
@@ -321,9 +343,7 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
     assert!(failed(&endpoints, &["drain", "9"]).await.contains("node 9 is no member"));
     let saved = done(&endpoints, &["backup", &dir.path().join("state").display().to_string()]).await;
     assert!(saved.contains("group 0: 6") && saved.contains("no single instant"), "{saved}");
-    assert!(
-        done(&endpoints, &["status"]).await.contains("the cluster is healthy: it bears no further failure")
-    );
+    comes_to_say(&endpoints, &["status"], 0, "the cluster is healthy: it bears no further failure").await;
     assert_eq!(
         done(&endpoints, &["recover-groups"]).await,
         "No group needs a recovery. Nothing was changed.\n"

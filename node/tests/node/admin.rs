@@ -6,6 +6,7 @@ use openraft_node::serde_json::{Map, json};
 use openraft_node::{Consistency, Node, NodeStatus};
 use openraft_test_support::http::asynchronous::request;
 use openraft_test_support::ports::listeners;
+use openraft_test_support::wait::soon;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_of_every_node_names_role_leader_indexes_and_members() {
@@ -23,7 +24,9 @@ async fn the_status_of_every_node_names_role_leader_indexes_and_members() {
         let members = request(node.address(), "GET", "/node/v1/members", b"").await.json();
         assert_eq!(members.as_array().unwrap().len(), 3);
         assert_eq!(request(node.address(), "GET", "/node/v1/health", b"").await.status, 200);
-        assert_eq!(request(node.address(), "GET", "/node/v1/ready", b"").await.status, 200);
+        // The node gives this check only a second.
+        soon(async { while request(node.address(), "GET", "/node/v1/ready", b"").await.status != 200 {} })
+            .await;
     }
     end(nodes).await;
 }

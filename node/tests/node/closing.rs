@@ -12,7 +12,7 @@ use openraft_test_support::ports::addresses;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::shared::{Words, end};
+use crate::shared::{Words, end, steady};
 
 /// Routes that answer late: `/wait` when the test lets it, `/hold` after a write that follows this, and
 /// `/watch` when the node closes.
@@ -63,7 +63,8 @@ async fn start(dir: &Path, count: u64, polls: &Arc<Polls>) -> Vec<Node<Words>> {
     let (cluster, mut nodes) = (addresses(count), Vec::new());
     for id in 1..=count {
         let polls = polls.clone();
-        let node = Node::<Words>::builder(id, dir.join(id.to_string())).cluster(cluster.clone());
+        let node =
+            Node::<Words>::builder(id, dir.join(id.to_string())).cluster(cluster.clone()).config(steady);
         let node = node.http(|_, limits| limits.drain_timeout = Duration::from_secs(3_600));
         nodes.push(node.routes(|node| polls.routes(node)).start().await.unwrap());
     }
@@ -129,6 +130,7 @@ async fn a_leader_does_not_hand_over_to_a_node_that_shuts_down_too() {
         // It is refused until the leader has heard from node 1.
         let _ = nodes[0].transfer_leader(Some(1)).await;
     }
+    until(nodes[1].raft(), "node 1 to lead", |m| m.current_leader == Some(1)).await;
     let held = [polls.begin(&nodes[0], "/wait").await, polls.begin(&nodes[2], "/wait").await];
     let third = nodes.remove(2);
     let address = third.address().to_owned();

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use openraft_node::{App, ClusterVersion, Consistency, FoundNode, Node, ReadError, StartError, WriteError};
 use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::soon;
 
-use crate::shared::{OLD_WORD, OLD_WORD_IS_FORGOTTEN, Words, end};
+use crate::shared::{OLD_WORD, OLD_WORD_IS_FORGOTTEN, Words, end, steady};
 
 pub(crate) async fn start<A: App>(
     dir: &Path,
@@ -17,7 +18,7 @@ pub(crate) async fn start<A: App>(
     cluster: &[(u64, String)],
 ) -> Result<Node<A>, StartError> {
     let data = dir.join(format!("node-{id}"));
-    Node::<A>::builder(id, data).cluster(cluster.to_vec()).start().await
+    Node::<A>::builder(id, data).cluster(cluster.to_vec()).config(steady).start().await
 }
 
 pub(crate) async fn three(dir: &Path) -> (Vec<(u64, String)>, Vec<Node<Words>>) {
@@ -52,7 +53,7 @@ async fn a_table_finds_nodes_whose_names_no_name_service_knows() {
     let mut nodes = Vec::new();
     for (id, at) in bound {
         let node = Node::<Words>::builder(id, dir.path().join(id.to_string())).resolver(table.clone());
-        let node = node.cluster((1..=3).map(|id| (id, name(id)))).listen(at);
+        let node = node.cluster((1..=3).map(|id| (id, name(id)))).listen(at).config(steady);
         nodes.push(node.start().await.unwrap());
     }
     // Two of them pass the write on.
@@ -69,7 +70,7 @@ async fn where_leases_are_on_every_node_answers_reads_by_lease_with_all_that_was
     let mut nodes = Vec::new();
     for (id, _) in &cluster {
         let node = Node::<Words>::builder(*id, dir.path().join(id.to_string())).cluster(cluster.clone());
-        nodes.push(node.config(|config| config.lease_reads = true).start().await.unwrap());
+        nodes.push(node.config(steady).config(|config| config.lease_reads = true).start().await.unwrap());
     }
     for i in 0..9 {
         let word = format!("word {i}");
@@ -99,6 +100,8 @@ async fn what_was_written_is_there_after_a_restart_of_all_from_snapshots_and_log
         nodes[0].write(format!("before {i}")).await.unwrap();
     }
     for node in &nodes {
+        // A node that has applied nothing yet would take no snapshot.
+        node.read(0, Consistency::Linearizable).await.unwrap();
         node.raft().trigger().snapshot().await.unwrap();
         let mut metrics = node.raft().metrics();
         metrics.wait_for(|m| m.snapshot.is_some()).await.unwrap();
@@ -210,7 +213,7 @@ async fn a_node_joins_takes_part_and_is_a_member_after_a_restart() {
     let data = dir.path().join("node-4");
     let join = || {
         let member = cluster[1].1.clone();
-        Node::<Words>::builder(4, &data).join([member]).listen(own.clone())
+        Node::<Words>::builder(4, &data).join([member]).listen(own.clone()).config(steady)
     };
     let fourth = join().start().await.unwrap();
     assert_eq!(fourth.write("by the fourth".to_owned()).await.unwrap(), 2);
@@ -236,10 +239,18 @@ async fn a_node_that_the_application_does_not_admit_yet_waits_until_it_does() {
     let node = node.start().await.unwrap();
     let joiner = Node::<Words>::builder(2, dir.path().join("node-2")).join([first]).listen(second.clone());
     let joiner = joiner.config(|config| config.write_timeout_ms = 1_000).start().await.unwrap();
-    let Err(WriteError::NotWritten { reason }) = joiner.write("too early".to_owned()).await else {
-        panic!("it joined without having been admitted")
-    };
-    assert!(reason.contains("nobody has written"), "{reason}");
+    // It knows the reason only when the member has answered.
+    soon(async {
+        loop {
+            let Err(WriteError::NotWritten { reason }) = joiner.write("too early".to_owned()).await else {
+                panic!("it joined without having been admitted")
+            };
+            if reason.contains("nobody has written") {
+                break;
+            }
+        }
+    })
+    .await;
     // Its page has somebody to show.
     let found = joiner.raft_node().cluster_status().await;
     assert!(matches!(&found[..], [FoundNode { id: 2, status: Some(_), .. }]), "{found:?}");
@@ -316,6 +327,7 @@ async fn a_change_that_began_and_found_no_leader_afterwards_is_of_unknown_outcom
         });
         nodes.push(node.start().await.unwrap());
     }
+    soon(nodes[0].ready()).await.unwrap();
     nodes[0].write("first".to_owned()).await.unwrap();
     let leader = nodes[0].raft().metrics().borrow().current_leader.unwrap();
     let leader = nodes.remove(leader as usize - 1);

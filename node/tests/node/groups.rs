@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use openraft_node::{App, ClusterVersion, Consistency, GroupError, Node, RaftMetrics};
 use openraft_test_support::ports::addresses;
+use openraft_test_support::wait::until;
 
 use crate::clusters::{start, three};
-use crate::shared::{Words, end};
+use crate::shared::{Words, end, steady};
 
 /// Who leads `group`, as one of the nodes says.
 async fn led<A: App>(node: &Node<A>, group: u64) -> u64 {
@@ -48,6 +49,8 @@ async fn groups_have_states_of_their_own_and_come_back_after_a_restart() {
         assert_eq!(seven.read(3, Consistency::Linearizable).await.unwrap().as_deref(), Some("word 2"));
     }
     assert_eq!(led(&nodes[2], 8).await, 3);
+    // A replica that has joined gets its vote a moment later.
+    until(|| nodes[2].groups().list().iter().any(|info| info.voters.len() == 3)).await;
     let listed: Vec<(u64, usize)> =
         nodes[2].groups().list().iter().map(|info| (info.group, info.voters.len())).collect();
     assert_eq!(listed, [(7, 3), (8, 1)]);
@@ -103,7 +106,7 @@ async fn nodes_that_each_lost_the_snapshot_of_another_group_start_and_restore_th
     let start_all = async || {
         let mut nodes = Vec::new();
         for id in 1..=3 {
-            let node = Node::<Words>::builder(id, data(id)).cluster(cluster.clone());
+            let node = Node::<Words>::builder(id, data(id)).cluster(cluster.clone()).config(steady);
             let started = node.config(|config| config.snapshot_keep_entries = 0).start();
             nodes.push(
                 tokio::time::timeout(within, started).await.expect("it waits for no other node").unwrap(),

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::shared::{Words, end, tokio_listener};
+use crate::shared::{Words, end, steady, tokio_listener};
 use async_trait::async_trait;
 use openraft_adapters::engine::{ClusterId, Replica, StoreId};
 use openraft_adapters::memory::{MemApp, MemDisk, MemIdentity, MemSnapshots, MemStateMachine};
@@ -38,6 +38,7 @@ impl Stores {
 
     fn builder(&self) -> NodeBuilder<NodeTypes<Words>, OfApp<Words>> {
         Node::builder_on(self.identity.clone(), self.disk.open(), Arc::new(self.snapshots.clone()))
+            .config(steady)
     }
 
     async fn start(&self, cluster: &[(u64, String)]) -> Node<Words> {
@@ -198,6 +199,7 @@ async fn a_full_state_machine_a_network_and_an_env_of_the_authors_own_make_a_nod
         let spawner = Arc::new(Named { tokio: tokio.clone(), names: names.clone() });
         let node = RaftNode::builder(identity, MemDisk::new().open(), machine)
             .cluster(cluster.clone())
+            .config(steady)
             .listener(tokio_listener(listener))
             .network(Counting { network, formed: formed.clone() })
             .env(Env { clock: tokio.clock, spawner });

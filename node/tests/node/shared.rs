@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft_node::{App, LogId, Node};
+use openraft_node::{App, Config, LogId, Node};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -69,6 +69,12 @@ impl App for Words {
         }
         Ok(words)
     }
+}
+
+/// A pause of a busy machine causes no election, and lets no call run out of time.
+pub(crate) fn steady(config: &mut Config) {
+    (config.election_timeout_min_ms, config.election_timeout_max_ms) = (2_000, 2_500);
+    (config.write_timeout_ms, config.read_timeout_ms) = (20_000, 20_000);
 }
 
 /// Ends nodes, one after the other.

@@ -15,13 +15,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::nodes::{Words, end, node};
+use super::nodes::{Words, end, node, steady};
 
 /// Three nodes that serve clients.
 async fn served(dir: &Path) -> (Vec<(u64, String)>, Vec<Node<Words>>) {
     let (list, mut nodes) = (addresses(3), Vec::new());
     for id in 1..=3 {
-        nodes.push(node(dir, id).cluster(list.clone()).serve_clients().start().await.unwrap());
+        nodes.push(node(dir, id).cluster(list.clone()).config(steady).serve_clients().start().await.unwrap());
     }
     for node in &nodes {
         soon(node.ready()).await.unwrap();
@@ -223,7 +223,7 @@ async fn a_session_is_kept_over_a_restart_of_all_nodes_from_their_snapshots() {
 
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(node::<Words>(dir.path(), id).cluster(list.clone()).start().await.unwrap());
+        nodes.push(node::<Words>(dir.path(), id).cluster(list.clone()).config(steady).start().await.unwrap());
     }
     assert_eq!(write(&nodes[2], session, "one").await, Ok(1));
     session.sequence = 2;

@@ -7,7 +7,7 @@ use openraft_test_support::certificates::{Ca, Files};
 use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::soon;
 
-use super::nodes::{Builder, Words, cluster, end, lead, node, refusal, why_not_written};
+use super::nodes::{Builder, Words, cluster, end, lead, node, refusal, steady, why_not_written};
 use super::table::explained;
 
 fn open(files: Files) -> Tls {
@@ -54,7 +54,7 @@ async fn a_cluster_with_certificates_bound_to_its_nodes_forms_grows_and_takes_wr
     let start = async |(id, address): &(u64, String)| {
         let name = format!("node-{id}.openraft");
         let tls = open(ca.sign(&name, &[host(address), &name])).node_names();
-        let builder = node::<Words>(dir.path(), *id).tls(tls);
+        let builder = node::<Words>(dir.path(), *id).tls(tls).config(steady);
         match id {
             4 => builder.join([list[0].1.clone()]).listen(address.clone()).start().await.unwrap(),
             _ => builder.cluster(list[..3].to_vec()).start().await.unwrap(),

@@ -12,7 +12,7 @@ use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::{soon, until};
 use tower_service::Service;
 
-use super::nodes::{Words, cluster, end, node};
+use super::nodes::{Words, cluster, end, node, steady};
 use crate::shared::BAD_LAST_WORD;
 
 /// All names of metrics in `text`.
@@ -32,7 +32,7 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         let tls = Tls::open(TlsFiles { cert: files.cert, key: files.key, ca: files.ca }).unwrap();
         // A snapshot purges the log, so that the node shows the metrics of both.
         let builder = node::<Words>(dir.path(), id).config(|config| config.snapshot_keep_entries = 0);
-        nodes.push(builder.cluster(list.clone()).tls(tls).start().await.unwrap());
+        nodes.push(builder.config(steady).cluster(list.clone()).tls(tls).start().await.unwrap());
     }
     for node in &nodes {
         soon(node.ready()).await.unwrap();

@@ -8,7 +8,7 @@ use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::{PATIENCE, soon};
 
 use super::table;
-pub(crate) use crate::shared::{Words, end};
+pub(crate) use crate::shared::{Words, end, steady};
 
 /// An application's node that is being described.
 pub(crate) type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
@@ -26,7 +26,7 @@ pub(crate) async fn cluster<A: App>(dir: &Path, count: u64) -> (Vec<(u64, String
     let list = addresses(count);
     let mut nodes = Vec::new();
     for id in 1..=count {
-        nodes.push(node(dir, id).cluster(list.clone()).start().await.unwrap());
+        nodes.push(node(dir, id).cluster(list.clone()).config(steady).start().await.unwrap());
     }
     for node in &nodes {
         soon(node.ready()).await.unwrap();

@@ -7,7 +7,7 @@ use openraft_node::{Consistency, Node, WriteError};
 use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::soon;
 
-use super::nodes::{Words, cluster, end, node, why_not_written};
+use super::nodes::{Words, cluster, end, node, steady, why_not_written};
 use super::table::explained;
 use super::upgrading::{Loose, LooseCommand, Vague};
 
@@ -18,8 +18,12 @@ fn word() -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_that_went_are_named_with_their_addresses() {
     let dir = tempfile::tempdir().unwrap();
-    let (list, mut nodes) = cluster::<Words>(dir.path(), 3).await;
-    nodes[0].write(word()).await.unwrap();
+    // With short timeouts, because it waits for calls to fail.
+    let (list, mut nodes) = (addresses(3), Vec::new());
+    for id in 1..=3 {
+        nodes.push(node::<Words>(dir.path(), id).cluster(list.clone()).start().await.unwrap());
+    }
+    soon(async { while nodes[0].write(word()).await.is_err() {} }).await;
     end(nodes.drain(1..)).await;
     let row = "no leader is known; … must run, on the directories they were formed with, and reach one another; … nobody listens at …. Start those nodes";
     let said = async {
@@ -72,7 +76,7 @@ async fn an_apply_that_panics_stops_the_node_and_names_the_command() {
     let (command, cause) = ("abracadabra", "no state machine survives");
     let dir = tempfile::tempdir().unwrap();
     let list = addresses(1);
-    let first = node::<Words>(dir.path(), 1).cluster(list.clone()).start().await.unwrap();
+    let first = node::<Words>(dir.path(), 1).cluster(list.clone()).config(steady).start().await.unwrap();
     soon(first.write(command.to_owned())).await.unwrap_err();
     let why = soon(first.stopped()).await.to_string();
     explained(

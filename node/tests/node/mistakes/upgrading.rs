@@ -8,7 +8,7 @@ use openraft_test_support::wait::soon;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::nodes::{end, lead, node, refusal, why_not_written};
+use super::nodes::{end, lead, node, refusal, steady, why_not_written};
 use super::table::explained;
 
 /// One version of a program: what it does and replies depends on its types alone.
@@ -146,7 +146,7 @@ fn named() -> RichCommand {
 }
 
 async fn alone<A: App>(dir: &Path, list: &[(u64, String)]) -> Node<A> {
-    node(dir, 1).cluster(list.to_vec()).start().await.unwrap()
+    node(dir, 1).cluster(list.to_vec()).config(steady).start().await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
