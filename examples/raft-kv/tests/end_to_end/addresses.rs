@@ -39,7 +39,7 @@ fn refused(cluster: &Cluster, (id, member): (usize, usize), copy: &Path, address
 
 #[test]
 fn a_node_that_comes_back_elsewhere_is_found_and_a_copy_of_its_directory_is_not_taken_for_it() {
-    let (mut cluster, started) = Cluster::start(&[]);
+    let (mut cluster, started) = Cluster::start_steady(&[]);
     stdout_of(&cluster.client("put", &["k", "v"]));
     let moves = (1..=3).find(|id| *id != started.leader).unwrap();
 

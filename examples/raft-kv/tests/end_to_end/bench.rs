@@ -102,7 +102,7 @@ fn a_run_prints_one_object_and_its_history_tells_the_same_story() {
 
 #[test]
 fn without_json_the_result_is_lines_for_people() {
-    let (cluster, _) = Cluster::start(&[]);
+    let (cluster, _) = Cluster::start_steady(&[]);
     let arguments = ["--clients", "2", "--seconds", "1", "--value-size", "8", "--mix", "put=50,get=50"];
     for consistency in ["linearizable", "lease", "follower", "stale"] {
         let output = cluster.client("bench", &[&arguments[..], &["--consistency", consistency]].concat());

@@ -10,7 +10,7 @@ use crate::harness::{Cluster, assert_refused, stdout_of};
 
 #[test]
 fn a_write_with_a_condition_happens_on_exactly_the_version_it_asks_for() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let other = started.leader % 3 + 1;
     let put = cluster.http(other, "PUT", "/v1/kv/k?if_version=0", b"first");
     let version = put.json()["log_index"].as_u64().unwrap();
@@ -30,7 +30,7 @@ fn a_write_with_a_condition_happens_on_exactly_the_version_it_asks_for() {
 
 #[test]
 fn the_client_compares_and_sets_and_says_which_version_it_met() {
-    let (cluster, _) = Cluster::start(&[]);
+    let (cluster, _) = Cluster::start_steady(&[]);
     let version = |output: String| output.trim().strip_prefix("ok, version ").unwrap().to_owned();
     let first = version(stdout_of(&cluster.client("cas", &["k", "0", "a"])));
     assert_eq!(stdout_of(&cluster.client("get", &["--with-version", "k"])), format!("{first}\ta\n"));
@@ -44,7 +44,7 @@ fn the_client_compares_and_sets_and_says_which_version_it_met() {
 
 #[test]
 fn of_many_who_count_at_once_each_counts_once() {
-    let (cluster, _) = Cluster::start(&[]);
+    let (cluster, _) = Cluster::start_steady(&[]);
     stdout_of(&cluster.client("put", &["count", "0"]));
     let (clients, rounds) = (4, 5);
     thread::scope(|scope| {
@@ -73,7 +73,7 @@ fn count(cluster: &Cluster, id: usize) {
 
 #[test]
 fn of_many_clients_that_create_a_lock_at_once_one_gets_it() {
-    let (cluster, _) = Cluster::start(&[]);
+    let (cluster, _) = Cluster::start_steady(&[]);
     for round in 0..5 {
         let lock = format!("/v1/kv/lock-{round}");
         let create = |client: usize| {
@@ -95,7 +95,7 @@ fn of_many_clients_that_create_a_lock_at_once_one_gets_it() {
 
 #[test]
 fn a_request_may_state_its_condition_as_http_does() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let other = started.leader % 3 + 1;
     let ask = |method: &str, header: &str, body: &[u8]| {
         request_with(cluster.address(other), method, "/v1/kv/lock", &[header], body).unwrap()

@@ -37,5 +37,5 @@ fn a_cluster_forms_when_the_last_node_comes_and_in_whatever_order() {
     cluster.start_node(3);
     cluster.start_node(2);
     cluster.wait_for_leader();
-    assert_eq!(cluster.http(1, "PUT", "/v1/kv/k", b"v").status, 200);
+    cluster.put_until_done(1, "/v1/kv/k", b"v");
 }

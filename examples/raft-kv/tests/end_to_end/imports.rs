@@ -62,7 +62,7 @@ fn an_import_that_is_interrupted_says_what_is_written_and_ends_by_the_signal() {
 #[test]
 fn output_that_nobody_reads_any_more_is_no_error_to_speak_of() {
     let (cluster, _) = Cluster::start(&[]);
-    cluster.http(1, "PUT", "/v1/kv/large", &vec![b'x'; 1 << 20]);
+    cluster.put_until_done(1, "/v1/kv/large", &vec![b'x'; 1 << 20]);
     for command in [&["export"][..], &["get", "large"]] {
         let mut child = Command::new(PROGRAM)
             .args([&command[..1], &["--endpoints", &cluster.endpoints()], &command[1..]].concat())

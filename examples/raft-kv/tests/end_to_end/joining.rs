@@ -38,7 +38,7 @@ fn one_command_adds_a_node_which_catches_up_and_votes() {
 
 #[test]
 fn a_learner_that_was_killed_while_it_joined_continues_and_votes_only_when_it_is_promoted() {
-    let (mut cluster, _) = Cluster::start(&[]);
+    let (mut cluster, _) = Cluster::start_steady(&[]);
     stdout_of(&cluster.client("put", &["k", "v"]));
     cluster.start_joiner(4, 1, &["--learner"]);
     std::thread::sleep(std::time::Duration::from_millis(100));
@@ -66,7 +66,7 @@ fn a_learner_that_was_killed_while_it_joined_continues_and_votes_only_when_it_is
 
 #[test]
 fn whoever_may_not_join_is_told_why_and_ends() {
-    let (mut cluster, started) = Cluster::start(&[]);
+    let (mut cluster, started) = Cluster::start_steady(&[]);
     cluster.join_by(4, 1, &["--name", "other"]);
     assert_refused(&cluster.serve_to_its_end(4), 1, &["the cluster \"raft-kv\", not \"other\""]);
     // A second directory with the id of a member. If that member led, the others would redirect the new node

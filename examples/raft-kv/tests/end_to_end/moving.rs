@@ -10,7 +10,7 @@ use openraft_test_support::process::signal;
 use openraft_test_support::wait::eventually;
 use parking_lot::Mutex;
 
-use crate::harness::{Cluster, stdout_of};
+use crate::harness::{Cluster, Started, stdout_of};
 use crate::joining::becomes;
 
 /// A client that writes all the time.
@@ -92,12 +92,12 @@ fn leader(cluster: &Cluster, ids: &[usize]) -> usize {
 
 #[test]
 fn a_cluster_is_moved_to_other_nodes_while_a_client_writes_and_nothing_acknowledged_is_lost() {
-    move_a_cluster();
+    move_a_cluster(Cluster::start_steady);
 }
 
 /// Checks that nothing is lost. Returns the steps, each with its longest time without an acknowledged write.
-pub(crate) fn move_a_cluster() -> Vec<(&'static str, Duration)> {
-    let (mut cluster, started) = Cluster::start(&["--snapshot-every", "30", "--snapshot-keep", "5"]);
+pub(crate) fn move_a_cluster(start: fn(&[&str]) -> (Cluster, Started)) -> Vec<(&'static str, Duration)> {
+    let (mut cluster, started) = start(&["--snapshot-every", "30", "--snapshot-keep", "5"]);
     let addresses = |cluster: &Cluster, ids: &[usize]| -> Vec<String> {
         ids.iter().map(|id| cluster.address(*id).to_owned()).collect()
     };

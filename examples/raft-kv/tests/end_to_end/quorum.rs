@@ -50,7 +50,11 @@ fn removing_the_live_follower_while_the_other_is_dead_is_refused_unless_forced()
 #[test]
 fn a_write_that_nobody_took_is_certainly_not_done() {
     let (mut cluster, started) = Cluster::start(&["--write-timeout-ms", "1000"]);
-    assert_eq!(cluster.http(1, "PUT", "/v1/kv/k", b"v").status, 200);
+    cluster.put_until_done(1, "/v1/kv/k", b"v");
+    // Another node may lead by now.
+    eventually("the node that stays to apply the write", || {
+        (cluster.status(started.leader)?["keys"] == 1).then_some(())
+    });
     let others: Vec<usize> = (1..=3).filter(|id| *id != started.leader).collect();
     cluster.kill_at_once(&others);
     eventually("the leader to step down", || {

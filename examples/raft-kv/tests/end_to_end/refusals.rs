@@ -122,7 +122,7 @@ fn what_a_request_gets_wrong_is_said_in_json() {
 
 #[test]
 fn a_value_beyond_the_limit_is_refused_and_one_at_the_limit_is_stored() {
-    let (cluster, _) = Cluster::start(&[]);
+    let (cluster, _) = Cluster::start_steady(&[]);
     let largest = vec![b'x'; 1 << 20];
     for id in 1..=3 {
         assert_eq!(cluster.http(id, "PUT", "/v1/kv/large", &largest).status, 200);

@@ -13,7 +13,7 @@ fn results(cluster: &Cluster, command: &str, arguments: &[&str]) -> Vec<Value> {
 
 #[test]
 fn what_commands_print_for_people_they_print_as_json_for_programs() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let put = results(&cluster, "put", &["a\nb", "x\u{1b}"]);
     let version = put[0]["log_index"].as_u64().unwrap();
     assert_eq!(put, [json!({ "log_index": version, "existed": false })]);

@@ -8,7 +8,7 @@ use crate::harness::{Cluster, assert_refused, stdout_of};
 
 #[test]
 fn every_node_takes_writes_and_reads_them_back_linearizably() {
-    let (cluster, _) = Cluster::start(&[]);
+    let (cluster, _) = Cluster::start_steady(&[]);
     for id in 1..=3 {
         let key = format!("/v1/kv/from-{id}");
         let put = cluster.http(id, "PUT", &key, format!("value {id}").as_bytes());
@@ -28,7 +28,7 @@ fn every_node_takes_writes_and_reads_them_back_linearizably() {
 
 #[test]
 fn the_client_prints_bare_values_and_says_what_is_missing() {
-    let (cluster, _) = Cluster::start(&[]);
+    let (cluster, _) = Cluster::start_steady(&[]);
     stdout_of(&cluster.client("put", &["hello", "world"]));
     assert_eq!(stdout_of(&cluster.client("get", &["hello"])), "world\n");
     assert_eq!(stdout_of(&cluster.client("get", &["-n", "hello"])), "world");
@@ -41,7 +41,7 @@ fn the_client_prints_bare_values_and_says_what_is_missing() {
 
 #[test]
 fn keys_are_listed_by_prefix_in_pages_from_every_node_and_every_byte_survives() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let large = "x".repeat(400_000);
     let lines = format!("a/1\t{large}\na/2\t{large}\na/3\t{large}\na/\\n\t\\xff\x07\nb\tother\n");
     assert!(cluster.client_with("import", &[], lines.as_bytes()).status.success());
@@ -70,7 +70,7 @@ fn keys_are_listed_by_prefix_in_pages_from_every_node_and_every_byte_survives() 
 
 #[test]
 fn leadership_is_handed_over_by_request_to_whichever_node_it_goes() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let target = started.leader % 3 + 1;
     let other = target % 3 + 1;
     let output = cluster.client_of(cluster.address(other), "transfer-leader", &["--to", &target.to_string()]);
@@ -85,7 +85,7 @@ fn leadership_is_handed_over_by_request_to_whichever_node_it_goes() {
 
 #[test]
 fn one_endpoint_is_enough_and_dead_ones_are_skipped() {
-    let (mut cluster, started) = Cluster::start(&[]);
+    let (mut cluster, started) = Cluster::start_steady(&[]);
     let follower = started.leader % 3 + 1;
     stdout_of(&cluster.client_of(cluster.address(follower), "put", &["k", "v"]));
     cluster.kill(follower);
@@ -98,7 +98,7 @@ fn one_endpoint_is_enough_and_dead_ones_are_skipped() {
 
 #[test]
 fn a_node_that_hangs_is_passed_over_by_the_client() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let follower = started.leader % 3 + 1;
     signal(cluster.pid(follower), "STOP");
     let endpoints = format!("{},{}", cluster.address(follower), cluster.address(started.leader));
@@ -108,7 +108,7 @@ fn a_node_that_hangs_is_passed_over_by_the_client() {
 
 #[test]
 fn a_follower_that_must_not_forward_names_the_leader() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let follower = started.leader % 3 + 1;
     let headers = ["openraft-leader-only: 1"];
     let refused = request_with(cluster.address(follower), "PUT", "/v1/kv/k", &headers, b"v").unwrap();
@@ -121,7 +121,7 @@ fn a_follower_that_must_not_forward_names_the_leader() {
 
 #[test]
 fn a_follower_answers_linearizable_reads_itself_without_passing_them_on() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     let follower = started.leader % 3 + 1;
     for i in 0..20 {
         let value = format!("{i}");
@@ -138,7 +138,7 @@ fn a_follower_answers_linearizable_reads_itself_without_passing_them_on() {
 #[test]
 fn lease_reads_see_what_was_written_before_whether_they_are_switched_on_or_not() {
     for options in [&["--lease-reads"][..], &[]] {
-        let (cluster, _) = Cluster::start(options);
+        let (cluster, _) = Cluster::start_steady(options);
         for i in 0..10 {
             let value = format!("{i}");
             cluster.http(i % 3 + 1, "PUT", "/v1/kv/k", value.as_bytes());
@@ -151,7 +151,7 @@ fn lease_reads_see_what_was_written_before_whether_they_are_switched_on_or_not()
 
 #[test]
 fn a_snapshot_is_taken_by_request_and_not_twice_of_the_same() {
-    let (cluster, _) = Cluster::start(&["--snapshot-every", "0"]);
+    let (cluster, _) = Cluster::start_steady(&["--snapshot-every", "0"]);
     stdout_of(&cluster.client("put", &["k", "v"]));
     (1..=3).for_each(|id| drop(cluster.export(id)));
     let said = stdout_of(&cluster.client("snapshot", &[]));
@@ -169,7 +169,7 @@ fn a_snapshot_is_taken_by_request_and_not_twice_of_the_same() {
 
 #[test]
 fn the_status_names_every_index_and_member_and_the_node_is_ready() {
-    let (cluster, started) = Cluster::start(&[]);
+    let (cluster, started) = Cluster::start_steady(&[]);
     cluster.http(1, "PUT", "/v1/kv/k", b"v");
     for id in 1..=3 {
         // The followers hear of the commit a moment later, and a node's indexes are published at intervals.

@@ -11,7 +11,7 @@ use crate::moving::move_a_cluster;
 #[test]
 #[ignore = "needs a quiet machine"]
 fn writes_go_on_while_a_cluster_is_moved() {
-    for (step, gap) in move_a_cluster() {
+    for (step, gap) in move_a_cluster(Cluster::start) {
         // An election takes a second or two. Far more would be a cluster that stands still.
         assert!(gap < Duration::from_secs(20), "{step}: no write was acknowledged for {gap:?}");
     }

@@ -8,7 +8,7 @@ use crate::harness::{Cluster, stdout_of};
 #[test]
 fn two_wiped_nodes_of_three_form_no_second_cluster_and_everyone_says_what_it_waits_for() {
     let (mut cluster, _) = Cluster::start(&["--write-timeout-ms", "1000"]);
-    assert_eq!(cluster.http(1, "PUT", "/v1/kv/k", b"v").status, 200);
+    cluster.put_until_done(1, "/v1/kv/k", b"v");
     cluster.kill_at_once(&[1, 2, 3]);
     for id in [2, 3] {
         std::fs::remove_dir_all(cluster.data(id)).unwrap();
@@ -44,7 +44,7 @@ fn two_wiped_nodes_of_three_form_no_second_cluster_and_everyone_says_what_it_wai
 #[test]
 fn one_wiped_node_of_three_takes_no_part_and_the_others_go_on() {
     let (mut cluster, _) = Cluster::start(&[]);
-    assert_eq!(cluster.http(1, "PUT", "/v1/kv/k", b"v").status, 200);
+    cluster.put_until_done(1, "/v1/kv/k", b"v");
     cluster.kill(3);
     std::fs::remove_dir_all(cluster.data(3)).unwrap();
     cluster.start_node(3);
@@ -53,15 +53,13 @@ fn one_wiped_node_of_three_takes_no_part_and_the_others_go_on() {
         status["waiting_for"].to_string().contains("wiped").then_some(status)
     });
     assert_eq!(status["role"], "forming", "{status}");
-    eventually("the other two to serve", || {
-        (cluster.http(1, "PUT", "/v1/kv/k", b"w").status == 200).then_some(())
-    });
+    cluster.put_until_done(1, "/v1/kv/k", b"w");
     assert_eq!(cluster.http(2, "GET", "/v1/kv/k", b"").body, b"w");
 }
 
 #[test]
 fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so_until_it_is_replaced() {
-    let (mut cluster, started) = Cluster::start(&[]);
+    let (mut cluster, started) = Cluster::start_steady(&[]);
     let id = (1..=3).find(|id| *id != started.leader).unwrap();
     stdout_of(&cluster.client("put", &["k", "old"]));
     cluster.stop(id);

@@ -56,6 +56,13 @@ impl Cluster {
         (cluster, started)
     }
 
+    /// The same for a test that counts on its leader: a busy machine pauses no node for as long as these
+    /// election timeouts.
+    pub(crate) fn start_steady(options: &[&str]) -> (Self, Started) {
+        let timeouts = ["--election-min-ms", "3000", "--election-max-ms", "4000"];
+        Self::start(&[options, &timeouts[..]].concat())
+    }
+
     pub(crate) fn start_all(&mut self) {
         (1..=3).for_each(|id| self.start_node(id));
     }
@@ -202,6 +209,14 @@ impl Cluster {
     /// One HTTP request to node `id`.
     pub(crate) fn http(&self, id: usize, method: &str, path: &str, body: &[u8]) -> Response {
         request(self.address(id), method, path, body).unwrap()
+    }
+
+    /// Puts through node `id` until it is acknowledged: an election or a short time limit may fail an attempt.
+    #[track_caller]
+    pub(crate) fn put_until_done(&self, id: usize, path: &str, value: &[u8]) {
+        eventually("a put to be acknowledged", || {
+            (self.http(id, "PUT", path, value).status == 200).then_some(())
+        });
     }
 
     /// The status of node `id`, if it answers.

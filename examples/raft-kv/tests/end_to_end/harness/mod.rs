@@ -5,7 +5,7 @@ mod cluster;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-pub(crate) use cluster::Cluster;
+pub(crate) use cluster::{Cluster, Started};
 
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_raft-kv");
