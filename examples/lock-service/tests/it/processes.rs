@@ -63,6 +63,12 @@ fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered()
     const VALUE: &str = r#"{"Value":"a-value-to-find"}"#;
     (1..=3).for_each(|id| assert_eq!(service.value_on(id), VALUE));
     service.ok("snapshot");
+    // The order is answered at once, and only the snapshot brings the value into the database's file.
+    for (_, address) in &service.addresses {
+        eventually("the snapshot", || {
+            request(address, "GET", "/node/v1/status", b"").ok()?.json()["snapshot_index"].as_u64()
+        });
+    }
     service.ok("backup saved");
 
     service.nodes.kill(&[1, 2, 3]);
