@@ -99,8 +99,14 @@ impl Cluster {
     /// Puts until it is acknowledged: a node may be starting, or without a leader for a moment.
     #[track_caller]
     pub(crate) fn put_until_done(&self, id: usize, path: &str, value: &str) {
-        eventually(&format!("node {id} to acknowledge PUT {path}"), || {
-            self.request(id, "PUT", path, value).filter(|answer| answer.status == 204)
+        self.until_done(id, "PUT", path, value);
+    }
+
+    /// The same for any request that may be repeated.
+    #[track_caller]
+    pub(crate) fn until_done(&self, id: usize, method: &str, path: &str, body: &str) {
+        eventually(&format!("node {id} to acknowledge {method} {path}"), || {
+            self.request(id, method, path, body).filter(|answer| answer.status == 204)
         });
     }
 

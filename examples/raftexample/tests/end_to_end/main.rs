@@ -5,19 +5,19 @@
 
 mod harness;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use harness::Cluster;
 use openraft_test_support::http::{request, request_with};
-use openraft_test_support::wait::eventually;
+use openraft_test_support::wait::{PATIENCE, eventually, poll_within};
 
 #[test]
 fn a_put_is_acknowledged_once_it_is_committed_and_then_every_node_reads_it() {
     let mut cluster = Cluster::start(3, &[]);
     for id in 1..=3 {
         let value = format!("from {id}");
-        assert_eq!(cluster.status(id, "PUT", "/key", &value), 204);
+        cluster.put_until_done(id, "/key", &value);
         for reader in 1..=3 {
             assert_eq!(cluster.get(reader, "/key"), Some(value.clone()));
         }
@@ -86,21 +86,26 @@ fn what_was_acknowledged_is_there_after_stops_before_and_during_replay() {
 #[test]
 fn a_stop_with_writes_in_flight_loses_none_that_was_acknowledged() {
     let mut cluster = Cluster::start(1, &[]);
-    let ended = AtomicBool::new(false);
+    let (ended, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let address = cluster.client_address(1);
     let acknowledged: Vec<String> = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..4)
             .map(|writer| {
-                let (address, ended) = (&address, &ended);
+                let (address, ended, count) = (&address, &ended, &count);
                 scope.spawn(move || {
                     let keys = (0..).map(|i| format!("/{writer}-{i}"));
                     let going = keys.take_while(|_| !ended.load(Ordering::Relaxed));
                     let put = |key: &str| request(address, "PUT", key, key.as_bytes());
-                    going.filter(|key| put(key).is_ok_and(|answer| answer.status == 204)).collect::<Vec<_>>()
+                    let done = going.filter(|key| put(key).is_ok_and(|answer| answer.status == 204));
+                    done.inspect(|_| {
+                        count.fetch_add(1, Ordering::Relaxed);
+                    })
+                    .collect::<Vec<_>>()
                 })
             })
             .collect();
-        std::thread::sleep(Duration::from_millis(300));
+        // A panic here would leave the writers running.
+        poll_within(PATIENCE, || (count.load(Ordering::Relaxed) >= 100).then_some(()));
         cluster.stop(1);
         ended.store(true, Ordering::Relaxed);
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
@@ -120,7 +125,7 @@ fn a_node_waits_until_it_is_added_then_serves_and_is_a_member_after_a_restart() 
         cluster.log(4).contains("node 4 is not announced yet").then_some(())
     });
     let url = cluster.url(4);
-    assert_eq!(cluster.status(2, "POST", "/4", &url), 204);
+    cluster.until_done(2, "POST", "/4", &url);
     assert_eq!(cluster.get(4, "/started").as_deref(), Some("yes"));
     assert_eq!(cluster.status(1, "POST", "/4", &url), 204, "again, as a member");
     assert_eq!(cluster.status(1, "POST", "/4", &cluster.url(3)), 409, "at another address");
@@ -128,7 +133,7 @@ fn a_node_waits_until_it_is_added_then_serves_and_is_a_member_after_a_restart() 
     cluster.put_until_done(1, "/key", "while it was down");
     cluster.start_node(4);
     assert_eq!(cluster.get(4, "/key").as_deref(), Some("while it was down"));
-    assert_eq!(cluster.status(4, "PUT", "/key", "by the fourth"), 204);
+    cluster.put_until_done(4, "/key", "by the fourth");
     assert_eq!(cluster.get(1, "/key").as_deref(), Some("by the fourth"));
 }
 
@@ -136,10 +141,11 @@ fn a_node_waits_until_it_is_added_then_serves_and_is_a_member_after_a_restart() 
 fn a_node_that_is_removed_ends_by_itself_whoever_is_asked_and_the_others_go_on() {
     let mut cluster = Cluster::start(3, &[]);
     // Once by another node, once by itself; one of the three leads.
-    assert_eq!(cluster.status(1, "DELETE", "/3", ""), 204);
+    cluster.until_done(1, "DELETE", "/3", "");
     assert_eq!(cluster.wait_for_end(3).code(), Some(0));
     cluster.put_until_done(1, "/key", "two are left");
-    assert_eq!(cluster.status(1, "DELETE", "/3", ""), 204, "again");
+    // Again, when it is no member.
+    cluster.until_done(1, "DELETE", "/3", "");
     cluster.put_until_done(2, "/key", "two are left");
     assert_eq!(cluster.status(2, "DELETE", "/2", ""), 204);
     assert_eq!(cluster.wait_for_end(2).code(), Some(0));
