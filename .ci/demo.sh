@@ -47,12 +47,13 @@ start
 expect "get by the client" "$("$kv" get --endpoints "$endpoints" city)" Oslo
 for n in 0 1 2; do
     expect "get by curl on node $((n + 1))" "$(curl -fsS "http://127.0.0.1:$((base + n))/v1/kv/city")" Oslo
-    curl -fsS -X PUT --data "from node $((n + 1))" "http://127.0.0.1:$((base + n))/v1/kv/via-$n" >/dev/null
+    until_ok 30 curl -fsS -X PUT --data "from node $((n + 1))" "http://127.0.0.1:$((base + n))/v1/kv/via-$n"
 done
 "$kv" status --endpoints "$endpoints"
 
 field() { curl -fsS "http://127.0.0.1:$1/v1/status" | sed -E "s/.*\"$2\": ?\"?([0-9]+).*/\1/"; }
-leader=$(field "$base" leader)
+knows_leader() { leader=$(field "$base" leader) && [[ $leader == [1-3] ]]; }
+until_ok 30 knows_leader
 kill -KILL "$(field $((base + leader - 1)) pid)"
 # A dying process may still take a connection: the outcome of a write that it takes is unknown.
 nobody_listens() { ! curl -sS "http://127.0.0.1:$((base + leader - 1))/healthz"; }

@@ -28,9 +28,15 @@ has_share() {
     [ "$(replicas_of "$1" | wc -w)" = 6 ]
 }
 
+# Whether each of the 10 partitions has its 3 replicas. A partition serves before that.
+has_all_replicas() {
+    [ "$(for id in 1 2 3 4; do replicas_of $id; done | xargs -n 1 | grep -cvx 0)" = 30 ]
+}
+
 round=1 cluster=$(list_of 1 2 3 4)
 for id in 1 2 3 4; do start "$old" $id --cluster "$cluster" --partitions 10; done
 load_and_compare 1
+within 60 has_all_replicas
 before=$(for id in 1 2 3 4; do replicas_of $id; done)
 
 for id in 1 2 3 4; do

@@ -2,7 +2,7 @@
 # The real etcdctl on three members of raft-meta. A watch, a lease and a lock stay while the leader is killed.
 # Usage: meta-etcdctl.sh RAFT_META ETCDCTL
 set -euo pipefail
-meta=$1 etcdctl=(env -i "$2" --command-timeout 20s)
+meta=$1 etcdctl=(env -i "$2" --command-timeout 20s --dial-timeout 20s)
 # shellcheck source=.ci/meta-members.sh
 . "$(dirname "$0")/meta-members.sh"
 
@@ -43,9 +43,10 @@ now mentions "(started.*){3}" ctl member list
 now mentions "(is healthy.*){3}" ctl endpoint health --cluster
 now mentions "3\.5\.30" ctl endpoint status
 now prints "" ctl alarm list
-now mentions "(Finished defragmenting.*){3}" ctl defrag
-heir=$(($(leader) % 3 + 1))
-now mentions "Leadership transferred" ctl move-leader "$(ctl member list | grep ", m$heir," | cut -d, -f1)"
+within 30 mentions "(Finished defragmenting.*){3}" ctl defrag
+within 30 leader
+heir=$(($(cat "$dir/said") % 3 + 1))
+within 30 mentions "Leadership transferred" ctl move-leader "$(ctl member list | grep ", m$heir," | cut -d, -f1)"
 within 30 prints $heir leader
 
 say "a watch, a lease and a lock, while the leader is killed three times"

@@ -40,7 +40,6 @@ holds() { [[ $(ask "/session/$session/execute/sync" "{\"script\": \"return Boole
 
 ready() { "$program" health --endpoints "$nodes" >/dev/null 2>&1; }
 soon "the cluster is ready" ready
-"$program" transfer-leader --endpoints "$nodes" --to 2 >/dev/null
 
 driver_answers() { curl -s "$driver/status" | grep -q '"ready":true'; }
 soon "the driver answers" driver_answers
@@ -61,7 +60,9 @@ open_page
 soon "the page asks for the token" says verdict "requires a token"
 holds "(document.getElementById('token').value = '$(cat "$dir/token")', document.querySelector('button').click(), true)"
 soon "the cluster is healthy" is healthy Healthy
-soon "node 2 leads on the page" shows 2 leader
+# Only now, because the start of the browser can cause an election.
+led_by_2() { "$program" transfer-leader --endpoints "$nodes" --to 2 >/dev/null && shows 2 leader; }
+soon "node 2 leads on the page" led_by_2
 holds "document.title.includes('<i') && !document.getElementById('html')" || { echo "page: a name became HTML"; exit 1; }
 "$program" put --endpoints "$nodes" city Oslo >/dev/null
 soon "the write is on a curve" holds "document.querySelector('#times path').getAttribute('d')"

@@ -28,7 +28,9 @@ impl Upgrade<'_> {
             // The leader may run either release.
             self.requiring_is_refused(words);
             self.under_load("new leader", id, self.step_seconds(), |run| {
-                run.run_and_print(&["transfer-leader", "--to", &id.to_string()])
+                let transfer = || run.run_and_print(&["transfer-leader", "--to", &id.to_string()]);
+                // It fails if the node pauses just then. The last attempt says why.
+                poll_within(PATIENCE, || transfer().ok()).map_or_else(transfer, Ok)
             })?;
             self.requiring_is_refused(words);
         }

@@ -145,6 +145,7 @@ async fn a_recovery_raises_the_revision_once_if_it_is_told_to_and_warns_otherwis
     let kept = client.put("a", "kept").await;
     processes.ok("backup saved");
     processes.nodes.kill(&[0]);
+    processes.wait_for(1);
     let lost = processes.client(1, Form::Grpc).put("a", "lost").await;
     processes.nodes.kill(&[1, 2]);
     assert_eq!(processes.run("recover m0.etcd --bump-revision 1000").status.code(), Some(2));

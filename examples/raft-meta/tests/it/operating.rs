@@ -78,7 +78,8 @@ async fn a_learner_is_added_before_it_runs_and_is_promoted_moved_and_removed() {
 
 #[tokio::test]
 async fn a_defragmentation_shrinks_the_file_of_a_member_that_has_handed_over() {
-    let mut processes = Processes::start(RAFT_META, 2, &[]);
+    // No election may give the lead back by chance.
+    let mut processes = Processes::start(RAFT_META, 2, &["--election-timeout=3000"]);
     let clients = [0, 1].map(|member| processes.client(member, Form::Grpc));
     let status = async |client: &Client| client.ok("maintenance/status", json!({})).await;
     let leads = |status: &Value| status["leader"] == status["header"]["member_id"];
@@ -90,7 +91,7 @@ async fn a_defragmentation_shrinks_the_file_of_a_member_that_has_handed_over() {
     let client = &clients[member];
     client.ok("kv/compaction", json!({"revision": last, "physical": true})).await;
     let before = status(client).await;
-    client.ok("maintenance/defragment", json!({})).await;
+    until_done(client, "maintenance/defragment", json!({})).await;
     let after = status(client).await;
     assert!(number(&after["dbSize"]) < number(&before["dbSize"]) / 4 && !leads(&after), "{before} {after}");
     processes.nodes.kill(&[member]);

@@ -250,7 +250,9 @@ async fn a_first_member_that_waits_to_be_replaced_and_is_removed_does_not_join_b
     }
     eventually("three voters", || {
         let status = request(&processes.addresses[0][1], "GET", "/node/v1/status", b"").ok()?.json();
-        (list(&status["members"]).iter().filter(|member| member["voter"] == true).count() == 3).then_some(())
+        let voters = list(&status["members"]).iter().filter(|member| member["voter"] == true).count();
+        // A joint membership shows three voters too, and elects nobody without the first member.
+        (voters == 3 && status["committed_index"] == status["last_log_index"]).then_some(())
     });
     processes.nodes.stop(0, "TERM");
     launch_alone(&mut processes, "new");
