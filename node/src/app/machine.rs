@@ -125,6 +125,16 @@ impl<A: App> AppMachine<A> {
         }
         let is_needed = !self.is_set_aside && self.last_applied.is_some();
         if let Some((context, group)) = self.of_node.clone().filter(|_| is_needed) {
+            // An attempt that fills the disk would stop the logs of all groups.
+            #[cfg(feature = "sled")]
+            if let Some(lacking) = super::room::lack_of_room(self.state.view().await, &context.disk).await
+                && let bytes @ 1.. = lacking()
+            {
+                return Err(StorageError::message(
+                    ACTION,
+                    format!("the disk lacks {bytes} bytes: make room"),
+                ));
+            }
             let view = self.state.view().await;
             let writing = move || context.comparisons.fences.set_aside(group, |out| view.snapshot(out));
             LOOKS.run(false, writing).await.map_err(|error| StorageError::new(ACTION, &error))?;

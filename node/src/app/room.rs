@@ -1,4 +1,5 @@
-//! Waits for room for the one snapshot without which a replica cannot start: that after a cut of the history.
+//! Whether the disk has room for a state from memory: for the copy of a fenced one, and for the snapshot after a cut of the
+//! history, without which a replica cannot start.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -14,18 +15,23 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// For the sessions and the checksums in a snapshot's file.
 const MARGIN_BYTES: u64 = 1 << 20;
 
-/// Call this when a snapshot of `view` has failed. Returns `true` when there is room for it, and `false` at once if
-/// room is not what it lacks.
-pub(super) async fn wait_if_full<A: App>(view: A, group: u64, disk: &DiskCounters, env: &Env) -> bool {
+/// A function that says how many bytes the disk lacks for a snapshot of `view`. `None` if that cannot be written.
+pub(super) async fn lack_of_room<A: App>(view: A, disk: &DiskCounters) -> Option<impl Fn() -> u64> {
     let counting = spawn_blocking(move || {
         let mut counter = Counter(0);
         view.snapshot(&mut counter).map(|()| counter.0)
     });
-    let Ok(Ok(bytes)) = counting.await else { return false };
-    let lacking = || {
+    let bytes = counting.await.ok()?.ok()?;
+    Some(move || {
         let wanted = |needed_bytes| needed_bytes + bytes + MARGIN_BYTES;
         disk().map_or(0, |disk| wanted(disk.needed_bytes).saturating_sub(disk.free_bytes))
-    };
+    })
+}
+
+/// Call this when a snapshot of `view` has failed. Returns `true` when there is room for it, and `false` at once if
+/// room is not what it lacks.
+pub(super) async fn wait_if_full<A: App>(view: A, group: u64, disk: &DiskCounters, env: &Env) -> bool {
+    let Some(lacking) = lack_of_room(view, disk).await else { return false };
     let lacking_bytes @ 1.. = lacking() else { return false };
     tracing::error!(
         group,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use openraft_adapters::system::fs::{self, File, Open};
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::arrival::notes::{read_note, write_note};
 use crate::arrival::rejoining::Rejoining;
 
-/// The store leaves this file alone.
+/// The store takes this file along when it is set aside.
 pub(crate) const FILE: &str = "fenced-states";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub(super) enum Stage {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Note {
+pub(crate) struct Note {
     /// The note says nothing of a later replica of the group.
     store_id: StoreId,
     pub(super) stage: Stage,
@@ -54,6 +55,12 @@ impl Note {
         let mut fenced = Fenced::new(StorageError::message("using the state", cause), self.donors.clone());
         fenced.fetches = self.stage == Stage::Fetches;
         Some(fenced)
+    }
+
+    /// Fences a copy of the state, which is the group 0 of the store in `dir`. This call blocks.
+    #[cfg(feature = "sled")]
+    pub(crate) fn write_for_copy(self, dir: &Path, store_id: StoreId) -> io::Result<()> {
+        write_note(dir, FILE, &Notes::from([(0, Self { store_id, donors: Vec::new(), ..self })]))
     }
 }
 
@@ -85,17 +92,6 @@ pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<St
     }
 }
 
-/// The same for the first replica in `dir` that is noted as fenced.
-#[cfg(feature = "sled")]
-pub(crate) fn why_any_is_fenced(dir: &Path) -> Option<String> {
-    match read(dir) {
-        Ok(notes) => notes.iter().find_map(|(group, note)| {
-            why_fenced(dir, *group, note.store_id).map(|why| format!("in the group {group}, {why}"))
-        }),
-        Err(unreadable) => Some(unreadable),
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct Fences {
     /// Unset if the node fences nothing.
@@ -103,6 +99,8 @@ pub(crate) struct Fences {
     notes: Mutex<Notes>,
     /// What the file has.
     saved: Mutex<Notes>,
+    /// Whether the last attempt to write the file has failed.
+    has_failed: AtomicBool,
 }
 
 impl Fences {
@@ -126,6 +124,14 @@ impl Fences {
 
     pub(super) fn note(&self, group: u64, store_id: StoreId) -> Option<Note> {
         self.notes.lock().get(&group).filter(|note| note.store_id == store_id).cloned()
+    }
+
+    /// The note of a replica that is fenced. One that has failed does not tell its store: then any note of its group counts.
+    #[cfg(feature = "sled")]
+    pub(crate) fn of_fenced(&self, group: u64, store_id: Option<StoreId>) -> Option<Note> {
+        let fits =
+            |note: &&Note| note.stage != Stage::Replaced && store_id.is_none_or(|it| it == note.store_id);
+        self.notes.lock().get(&group).filter(fits).cloned()
     }
 
     pub(super) fn groups(&self) -> Vec<u64> {
@@ -187,10 +193,13 @@ impl Fences {
             return;
         }
         let written = notes.clone();
-        match rejoining.in_directory(move |dir| write_note(dir, FILE, &written)).await {
+        let result = rejoining.in_directory(move |dir| write_note(dir, FILE, &written)).await;
+        let had_failed = self.has_failed.swap(result.is_err(), Ordering::Relaxed);
+        match result {
             Ok(()) => *self.saved.lock() = notes,
+            Err(_) if had_failed => {}
             Err(error) => tracing::error!(
-                %error, "the file `{FILE}` cannot be written: after a restart, a fenced state would serve until it is compared again"
+                %error, "the file `{FILE}` cannot be written yet. Do not restart this node: a fenced state would serve until it is compared again"
             ),
         }
     }

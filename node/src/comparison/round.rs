@@ -43,7 +43,8 @@ impl Replica {
         });
     }
 
-    /// Returns after `pause`. Meanwhile it notes each state that is replaced, because a recovery goes by the notes.
+    /// Returns after `pause`. Meanwhile it notes each state that is replaced, and saves what a full disk has refused,
+    /// because a restart and a recovery go by the file.
     async fn follow_fences_for(&self, pause: Duration) {
         let (env, comparisons) = (&self.host.env, &self.host.comparisons);
         let end = env.now() + pause;
@@ -52,10 +53,10 @@ impl Replica {
             for (group, store_id, is_raised) in self.noted_replicas() {
                 if comparisons.fences.follow(group, store_id, is_raised) {
                     comparisons.replicas.lock().remove(&group);
-                    comparisons.fences.save(&self.host.rejoining).await;
                 }
                 is_any_raised |= is_raised;
             }
+            comparisons.fences.save(&self.host.rejoining).await;
             let left = end.since(env.now());
             env.sleep(if is_any_raised { left.min(FENCE_PAUSE) } else { left }).await;
         }

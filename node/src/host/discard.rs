@@ -8,7 +8,6 @@ use openraft_storage_sled::SledOptions;
 
 use super::DISCARDS_ITSELF;
 use super::replica::Replica;
-use crate::comparison::fences::why_fenced;
 use crate::offline::discarding::ReplicaCopy;
 
 /// The order to drop a node's replica of a group. For [`RaftNode::discard`](crate::RaftNode::discard).
@@ -17,8 +16,8 @@ use crate::offline::discarding::ReplicaCopy;
 pub struct Discard {
     /// The group.
     pub group: u64,
-    /// Drop it even if its state is fenced, or its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the
-    /// entries from that one on.
+    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the entries from
+    /// that one on.
     pub force: bool,
 }
 
@@ -34,17 +33,12 @@ impl Replica {
     pub(crate) async fn discard(&self, how: Discard) -> Result<PathBuf, GroupError> {
         let group = how.group;
         let groups = self.host.groups().ok_or(GroupError::Stopped)?;
-        let Some(copy) = self.copy_for(how) else {
+        let Some(mut copy) = self.copy_for(how) else {
             let reason = DISCARDS_ITSELF.to_owned();
             return Err(GroupError::Refused { group, reason });
         };
         let held = self.holdings().groups.into_iter().find(|held| held.info.group == group);
-        let store_id = held.and_then(|held| held.store_id).filter(|_| !how.force);
-        if let Some(why) = store_id.and_then(|store_id| why_fenced(&copy.dir, group, store_id)) {
-            let reason =
-                format!("{why}. Its copy would not show that: use --force, and serve nobody from that copy");
-            return Err(GroupError::Refused { group, reason });
-        }
+        copy.fence = self.host.comparisons.fences.of_fenced(group, held.and_then(|held| held.store_id));
         let place = groups.discard(copy).await?;
         tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
         Ok(place)
@@ -54,6 +48,6 @@ impl Replica {
     pub(crate) fn copy_for(&self, Discard { group, force }: Discard) -> Option<ReplicaCopy> {
         let options = SledOptions::new(self.raft.replica().node_id, self.host.cluster_name.clone());
         let node = BasicNode::new(&self.host.address);
-        Some(ReplicaCopy { group, dir: self.host.rejoining.dir.clone()?, options, node, force })
+        Some(ReplicaCopy { group, dir: self.host.rejoining.dir.clone()?, options, node, force, fence: None })
     }
 }

@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::spawn_blocking;
-use openraft_adapters::{RaftLogStorage, Snapshot, SnapshotStore, StorageError, flushed};
-use openraft_engine::{BasicNode, LogIdOptionExt, LogIds};
+use openraft_adapters::{IdentityStore, RaftLogStorage, Snapshot, SnapshotStore, StorageError, flushed};
+use openraft_engine::{BasicNode, LogIdOptionExt, LogIds, StoreId};
 use openraft_storage_sled::{SledOptions, SledStore, StatePlace};
 
 use super::files::{remove, sync_dir};
 use crate::app::pipe::CHUNK_BYTES;
+use crate::comparison::fences::Note;
 use crate::parts::{GROUP, NodeTypeConfig};
 
 /// How much of the log is read at once, in bytes.
@@ -31,6 +32,8 @@ pub(crate) struct ReplicaCopy {
     pub(crate) node: BasicNode,
     /// Whether to leave out what cannot be read.
     pub(crate) force: bool,
+    /// If the state is fenced, so is its copy.
+    pub(crate) fence: Option<Note>,
 }
 
 impl ReplicaCopy {
@@ -40,7 +43,7 @@ impl ReplicaCopy {
         log: Arc<dyn RaftLogStorage<C>>,
         snapshots: Arc<dyn SnapshotStore<C>>,
     ) -> Result<PathBuf, String> {
-        let Self { group, dir, options, node, force } = self;
+        let Self { group, dir, options, node, force, fence } = self;
         let (copying, state) = (Copying { log, snapshots, force }, StatePlace::new(&dir, group));
         let (store, place) = Place::begin::<C>(dir, format!("set-aside-group-{group}"), options).await?;
         let copied = async {
@@ -48,7 +51,10 @@ impl ReplicaCopy {
             if has_state {
                 copying.copy_state(state, StatePlace::new(&place.partial(), GROUP)).await?;
             }
-            copying.copy_to(&store, node, has_state).await
+            let store_id = copying.copy_to(&store, node, has_state).await?;
+            let Some(fence) = fence else { return Ok(()) };
+            let dir = place.partial();
+            on_disk(move || fence.write_for_copy(&dir, store_id).map_err(not_written)).await
         };
         let copied = copied.await;
         place.finish(store, copied).await
@@ -170,7 +176,14 @@ impl<C: NodeTypeConfig> Copying<C> {
         }
     }
 
-    async fn copy_to(&self, store: &SledStore<C>, node: BasicNode, has_state: bool) -> Result<(), String> {
+    /// Returns the store id that the copy has from now on.
+    async fn copy_to(
+        &self,
+        store: &SledStore<C>,
+        node: BasicNode,
+        has_state: bool,
+    ) -> Result<StoreId, String> {
+        let mut identity = store.identity();
         if let Some(snapshot) = self.snapshots.current() {
             self.copy_snapshot(snapshot, store).await?;
         }
@@ -182,13 +195,12 @@ impl<C: NodeTypeConfig> Copying<C> {
             tracing::warn!(
                 "the copy of the replica starts only after `recover` of the application's own command line"
             );
-            return store.mark_set_back().await.map_err(not_written);
+            store.mark_set_back().await.map_err(not_written)?;
+        } else if !store.membership(GROUP).await.map_err(not_written)?.membership.is_empty() {
+            // A replica that was still joining has no membership.
+            identity = store.found_new_cluster(node).await.map_err(not_written)?;
         }
-        // A replica that was still joining has no membership.
-        if !store.membership(GROUP).await.map_err(not_written)?.membership.is_empty() {
-            store.found_new_cluster(node).await.map_err(not_written)?;
-        }
-        Ok(())
+        Ok(identity.replica.store_id)
     }
 
     async fn copy_snapshot(&self, snapshot: Snapshot<C>, store: &SledStore<C>) -> Result<(), String> {

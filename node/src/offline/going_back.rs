@@ -2,12 +2,15 @@
 
 use std::path::Path;
 
-use openraft_adapters::StorageError;
+use openraft_adapters::system::fs;
+use openraft_adapters::{GroupStore, IdentityStore, StorageError};
 use openraft_storage_sled::{GoBackError, SledStore};
 
 use super::any_types::AnyTypes;
+use super::examination::open;
+use super::examination::reading::has_ended;
 use crate::arrival::versions::record::VersionRecord;
-use crate::comparison::fences::why_any_is_fenced;
+use crate::comparison::fences::{self, why_fenced};
 
 /// Makes the directory of a node that does not run ready for the oldest release that knows the version of its
 /// cluster: 0.1.0 for version 4, and 0.2.0 for versions 5 and 6.
@@ -22,11 +25,26 @@ use crate::comparison::fences::why_any_is_fenced;
 /// # Cancellation
 /// As after a crash: repeat the call.
 pub async fn go_back(dir: impl AsRef<Path>) -> Result<(), GoBackError> {
-    if let Some(why) = why_any_is_fenced(dir.as_ref()) {
+    if let Some(why) = why_any_is_fenced(dir.as_ref()).await? {
         return Err(StorageError::message("going back to a release that fences no state", why).into());
     }
     SledStore::<AnyTypes>::go_back(dir.as_ref()).await?;
     // The record says that this node knows a version which the earlier release may not know.
     VersionRecord::remove(dir.as_ref())
         .map_err(|error| StorageError::new("removing the record that the cluster is new", &error).into())
+}
+
+/// The note of a replica that the node no longer has does not count.
+async fn why_any_is_fenced(dir: &Path) -> Result<Option<String>, GoBackError> {
+    if !fs::exists(&dir.join(fences::FILE)) {
+        return Ok(None);
+    }
+    let store = open(dir, SledStore::open_read_only).await??;
+    let records = GroupStore::records(&*store)?;
+    let held = records.iter().filter(|(_, record)| !has_ended(record));
+    let mut replicas =
+        held.map(|(group, record)| (*group, record.store_id)).chain([(0, store.identity().replica.store_id)]);
+    Ok(replicas.find_map(|(group, store_id)| {
+        why_fenced(dir, group, store_id).map(|why| format!("in the group {group}, {why}"))
+    }))
 }

@@ -130,7 +130,8 @@ impl<C: RaftTypeConfig> Raft<C> {
         let mut found = match recover(&*log, &mut *state_machine).await {
             Err(error) if lacks_its_state(&error) && (durable.is_none() || loss().is_some()) => {
                 let config = &config.replication;
-                Restoring { me, env: &env, network: &*network, config, ask }
+                let donors = fence.as_ref().and_then(|fence| fence.fenced()).map(|fenced| fenced.donors);
+                Restoring { me, env: &env, network: &*network, config, ask, donors }
                     .take_over(&*log, &mut *state_machine, error)
                     .await?;
                 recover(&*log, &mut *state_machine).await?

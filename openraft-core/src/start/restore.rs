@@ -47,6 +47,8 @@ pub(super) struct Restoring<'a, C: RaftTypeConfig> {
     pub(super) network: &'a dyn RaftNetworkFactory<C>,
     pub(super) config: &'a ReplicationConfig,
     pub(super) ask: Ask,
+    /// If the state is fenced: the only members whose snapshot may replace it.
+    pub(super) donors: Option<Vec<ReplicaOf<C>>>,
 }
 
 impl<C: RaftTypeConfig> Restoring<'_, C> {
@@ -95,7 +97,11 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             found.memberships.into_iter().chain(log.last_membership()).filter(|_| installed.is_none());
         let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
         let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
-        let others: Vec<_> = members.nodes().iter().filter(|(id, _)| **id != self.me.node_id).collect();
+        let may_send = |node_id, store_id| {
+            let is_donor = |donors: &Vec<_>| donors.contains(&Replica { node_id, store_id });
+            node_id != self.me.node_id && self.donors.as_ref().is_none_or(is_donor)
+        };
+        let others: Vec<_> = members.nodes().iter().filter(|(id, it)| may_send(**id, it.store_id)).collect();
         let (mut refusals, mut pauses) = (LiteMap::<C::NodeId, String>::new(), PAUSES);
         while refusals.len() < others.len() {
             for (id, member) in &others {

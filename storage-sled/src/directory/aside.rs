@@ -59,7 +59,8 @@ pub(crate) fn finish(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, Ope
 
 fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
     // The marker goes first: without it, earlier releases refuse what is left.
-    move_all(disk, dir, files::of_store(dir)?, names::MARKER, part)?;
+    let moved = files::list(dir, |name| names::is_of_store(name) || name == names::FENCED_STATES)?;
+    move_all(disk, dir, moved, names::MARKER, part)?;
     let aside = part.with_extension("");
     disk.rename(part, &aside)?;
     disk.sync_dir(dir)?;

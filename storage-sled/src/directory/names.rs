@@ -14,6 +14,8 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 /// The directory with the states of applications that keep theirs on disk.
 pub(crate) const APP_STATES: &str = "app-states";
+/// A node's notes of the states that must not be used. The store only moves this file, when it is set aside.
+pub(crate) const FENCED_STATES: &str = "fenced-states";
 /// The evidence of how far sled's log has come.
 pub(crate) const EVIDENCE: &str = "db-evidence";
 /// The name of a subdirectory with files that were set aside begins with this.

@@ -2,13 +2,13 @@
 //! memory and for one on disk.
 
 use openraft_adapters::simulation::{Conditions, World, sleep};
-use openraft_adapters::system::fs::{File, Open};
+use openraft_adapters::system::fs::{self, File, Open};
 use openraft_node::{
-    Consistency, Discard, Examination, GroupPlan, GroupsHealth, ReadError, Survivor, Verdict, serde_json,
+    Consistency, Examination, GroupPlan, GroupsHealth, ReadError, Survivor, Verdict, serde_json,
 };
 use openraft_node_simulation::{FLAWS, Ledger, Write, open_journal, spoil_next_write};
 
-use crate::lost_groups::{order, remove, until_recovered};
+use crate::lost_groups::{has_set_aside, order, remove, until_recovered};
 use crate::plans::settled;
 use crate::tools::{key_on, opener, try_tool};
 use crate::{Cluster, SECOND, file};
@@ -61,6 +61,13 @@ fn kept(cluster: &Cluster, id: u64, group: u64) -> usize {
         files.iter().any(|(_, bytes)| *bytes > 0)
     };
     (1..).take_while(has_files).count()
+}
+
+/// Ends node `id`, and returns whether `doctor` finds a fenced state in this subdirectory of it.
+async fn is_fenced_in(cluster: &Cluster, id: u64, dir: &str) -> bool {
+    cluster.shutdown(id).await;
+    let examination = try_tool(cluster, id, Examination::read(file(dir))).await.unwrap().unwrap();
+    examination.groups[0].damage.concat().contains("differs from that of a majority")
 }
 
 async fn replace(cluster: &Cluster, by: u64, id: u64) {
@@ -188,7 +195,49 @@ async fn a_state_that_differs_again_stays_fenced_over_a_restart_and_its_node_sti
         cluster.restart(leader).await.unwrap();
         sleep(5 * SECOND).await;
         replace(&cluster, third, fenced).await;
+        assert!(is_fenced_in(&cluster, fenced, "set-aside-1").await);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fence_that_a_full_disk_has_refused_is_saved_when_there_is_room() {
+    for is_on_disk in KINDS {
+        let cluster = start(is_on_disk, true).await;
+        let [leader, fenced, _] = roles(&cluster).await;
+        let disk = cluster.machine(fenced).disk().clone();
+        spoil(&cluster, fenced, 1).await;
+        while read(&cluster, fenced, 0, FLAWS).await != Ok(Some(1)) {
+            sleep(SECOND / 1_000).await;
+        }
+        disk.set_full(true);
+        sleep(10 * SECOND).await;
+        assert!(read(&cluster, fenced, 0, FLAWS).await.is_err());
+        assert_eq!(kept(&cluster, fenced, 0), 0);
+        cluster.client().write(Write::named(2)).await.unwrap();
+
+        disk.set_full(false);
+        sleep(20 * SECOND).await;
+        assert_eq!((read(&cluster, fenced, 0, FLAWS).await, kept(&cluster, fenced, 0)), (Ok(None), 1));
+        cluster.crash(fenced);
+        cluster.restart(fenced).await.unwrap();
+        sleep(5 * SECOND).await;
+        assert_eq!(gauge(&cluster, fenced, "raft_states_replaced"), 1);
+        assert_eq!(health(&cluster, leader).await.faults(), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_note_of_a_replica_that_is_gone_does_not_keep_a_node_from_going_back() {
+    let cluster = start(false, true).await;
+    cluster.shutdown(1).await;
+    let back = async move {
+        let note = br#"{"7":{"store_id":5,"stage":"fetches","index":9,"donors":[]}}"#;
+        File::private(&file("fenced-states"), Open::New).unwrap().write_at(note, 0).unwrap();
+        openraft_node::go_back(Cluster::DIRECTORY).await
+    };
+    // Only the version of the cluster is an obstacle.
+    let refusal = try_tool(&cluster, 1, back).await.unwrap().unwrap_err().to_string();
+    assert!(refusal.contains("version") && !refusal.contains("fences"), "{refusal}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -265,6 +314,37 @@ async fn a_fenced_state_is_fetched_only_from_a_donor_and_without_a_leader_too() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fenced_node_that_has_lost_its_snapshot_starts_only_with_that_of_a_donor() {
+    let cluster = Cluster::start_with(3, 1, |_, node| {
+        let node = node.serve_clients().state_hash(Ledger::hash).fence_differing_states();
+        node.config(|config| (config.snapshot_every_entries, config.snapshot_keep_entries) = (Some(5), 0))
+    });
+    let cluster = cluster.await;
+    let [_, fenced, donor] = roles(&cluster).await;
+    let store = |id| cluster.look(id, |node| node.raft_node().replica()).unwrap();
+    let (own, donors) = (store(fenced).store_id.0, serde_json::to_string(&[store(donor)]).unwrap());
+    for name in 1..=20 {
+        cluster.client().write(Write::named(name)).await.unwrap();
+    }
+    sleep(SECOND).await;
+    cluster.shutdown(donor).await;
+    cluster.shutdown(fenced).await;
+    let note = format!(r#"{{"0":{{"store_id":{own},"stage":"fetches","index":9,"donors":{donors}}}}}"#);
+    let damage = async move {
+        File::private(&file("fenced-states"), Open::New)?.write_at(note.as_bytes(), 0)?;
+        fs::list(&file("snapshots"))?.iter().try_for_each(|snapshot| fs::remove_file(snapshot))
+    };
+    try_tool(&cluster, fenced, damage).await.unwrap().unwrap();
+    cluster.launch(fenced);
+    sleep(20 * SECOND).await;
+    assert!(cluster.look(fenced, |_| ()).is_err());
+
+    cluster.restart(donor).await.unwrap();
+    sleep(30 * SECOND).await;
+    assert_eq!(read(&cluster, fenced, 0, 0).await, Ok(Some(20)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn recover_takes_the_log_of_a_fenced_replica_and_the_state_of_another() {
     const OTHER: &str = "/simulated/other";
     for is_on_disk in KINDS {
@@ -326,9 +406,6 @@ async fn a_lost_group_does_not_go_on_from_a_fenced_state() {
         client.write(Write::named(name)).await.unwrap();
         sleep(15 * SECOND).await;
     }
-    let discard = async |node: openraft_node::Node<Ledger>| node.raft_node().discard(Discard::of(1)).await;
-    let refusal = cluster.on(fenced, discard).await.unwrap().unwrap_err();
-    assert!(refusal.to_string().contains("differs from that of a majority"), "{refusal}");
     cluster.crash(sound);
     client.write(Write::named(3)).await.unwrap();
     [lost, gone].into_iter().for_each(|id| cluster.crash(id));
@@ -343,6 +420,10 @@ async fn a_lost_group_does_not_go_on_from_a_fenced_state() {
     until_recovered(&cluster, sound, 1).await;
     assert_eq!(client.read(FLAWS, Consistency::Linearizable).await, Ok(None));
     assert_eq!(client.read(0, Consistency::Linearizable).await, Ok(Some(2)));
+
+    sleep(30 * SECOND).await;
+    assert!(has_set_aside(&cluster, fenced));
+    assert!(is_fenced_in(&cluster, fenced, "set-aside-group-1-1").await);
 }
 
 #[tokio::test(start_paused = true)]

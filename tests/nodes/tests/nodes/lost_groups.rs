@@ -57,7 +57,7 @@ fn role(cluster: &Cluster, id: u64, group: u64) -> Option<String> {
         .map(|it| it.role)
 }
 
-fn has_set_aside(cluster: &Cluster, id: u64) -> bool {
+pub(crate) fn has_set_aside(cluster: &Cluster, id: u64) -> bool {
     cluster.machine(id).disk().copy(&crate::file("set-aside-group-1-1")).is_some()
 }
 
