@@ -126,12 +126,16 @@ impl Fences {
         self.notes.lock().get(&group).filter(|note| note.store_id == store_id).cloned()
     }
 
-    /// The note of a replica that is fenced. One that has failed does not tell its store: then any note of its group counts.
+    /// The note of a fenced replica of the node in `dir`. One that has failed does not tell its store: then any note of its
+    /// group counts.
     #[cfg(feature = "sled")]
-    pub(crate) fn of_fenced(&self, group: u64, store_id: Option<StoreId>) -> Option<Note> {
-        let fits =
-            |note: &&Note| note.stage != Stage::Replaced && store_id.is_none_or(|it| it == note.store_id);
-        self.notes.lock().get(&group).filter(fits).cloned()
+    pub(crate) fn of_fenced(&self, dir: &Path, group: u64, store_id: Option<StoreId>) -> Option<Note> {
+        let note = match self.dir.get() {
+            Some(_) => self.notes.lock().get(&group).cloned(),
+            // An earlier run may have fenced states.
+            None => read(dir).ok()?.remove(&group),
+        };
+        note.filter(|note| note.stage != Stage::Replaced && store_id.is_none_or(|it| it == note.store_id))
     }
 
     pub(super) fn groups(&self) -> Vec<u64> {

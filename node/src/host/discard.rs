@@ -38,7 +38,8 @@ impl Replica {
             return Err(GroupError::Refused { group, reason });
         };
         let held = self.holdings().groups.into_iter().find(|held| held.info.group == group);
-        copy.fence = self.host.comparisons.fences.of_fenced(group, held.and_then(|held| held.store_id));
+        copy.fence =
+            self.host.comparisons.fences.of_fenced(&copy.dir, group, held.and_then(|held| held.store_id));
         let place = groups.discard(copy).await?;
         tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
         Ok(place)

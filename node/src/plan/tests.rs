@@ -481,6 +481,9 @@ fn a_recovery_whose_heir_has_none_of_the_data_says_so_and_goes_on_only_with_leav
     assert_eq!(judge(&bench, 6, false, false), (LostState::UnderWay, None));
     assert_eq!(judge(&bench, 5, true, false), (LostState::UnderWay, None));
     assert_eq!(judge(&bench, 5, false, false), (LostState::NothingLeft, None));
+    bench.set_nodes([1, 4], 0);
+    assert_eq!(judge(&bench, 5, false, true), (LostState::Refused, None), "node 4 may have an older replica");
+    bench.set_nodes([1], 0);
     let ordered = judge(&bench, 5, false, true).1.unwrap();
     assert_eq!(ordered.recovery.as_ref().map(|it| (it.may_be_empty, it.heir)), Some((true, heir)));
     bench.set(1, &ordered);

@@ -78,6 +78,13 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             StartError::Gap { .. } => "the snapshot is damaged or missing".to_owned(),
             cause => cause.to_string(),
         };
+        let reason = match &self.donors {
+            Some(donors) => {
+                let nodes: Vec<_> = donors.iter().map(|donor| donor.node_id.to_string()).collect();
+                format!("{reason}; the state is fenced, so only these nodes are asked: {}", nodes.join(", "))
+            }
+            None => reason,
+        };
         if let Ask::UntilOneSends(Some(waiting)) = &self.ask {
             waiting.send_replace(reason.clone());
         }

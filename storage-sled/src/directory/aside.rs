@@ -17,7 +17,7 @@ use super::names::{self, LOCK_FILE, SET_ASIDE, UNFINISHED};
 
 /// Moves the files of the store in `dir` into a new subdirectory `set-aside-N`, and returns its path. This is
 /// durable when it returns. The store must be closed, and may be one that does not open any more. Other files
-/// in `dir` stay where they are.
+/// in `dir` stay where they are, except for `fenced-states`, a node's notes on the states of this store.
 ///
 /// Afterwards [`SledStore::open`](crate::SledStore::open) creates a new store in `dir`, and the subdirectory
 /// opens as the old one. If a crash interrupts this call, the next one finishes it, and so does `open`.

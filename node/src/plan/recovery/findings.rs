@@ -177,11 +177,7 @@ impl Findings<'_> {
         let has_no_data = must_be_open && founded.is_some_and(|held| held.was_never_open());
         let detail = match (heir, choice(self.view, row, recovery)) {
             (Some(heir), _) if !is_lost && has_no_data => {
-                let detail = format!(
-                    "its recovery has stopped, because the log of node {heir}, which has most of it, ends before the group has \
-                     taken any data. With --empty it begins empty, and all that the lost nodes had is lost"
-                );
-                return Some((LostState::NothingLeft, detail));
+                return Some(self.heir_has_nothing(group, row, heir, found));
             }
             (Some(heir), _) if !is_lost => format!(
                 "node {heir} founds it again. If `raftctl groups` shows that its replica fails, make room on its disk and \
@@ -214,14 +210,43 @@ impl Findings<'_> {
         Some((LostState::UnderWay, detail))
     }
 
+    /// The group may begin empty only if no member can have a replica that the recovery has not counted.
+    fn heir_has_nothing(
+        &self,
+        group: u64,
+        row: &GroupRow,
+        heir: u64,
+        found: &[FoundGroup<'_>],
+    ) -> (LostState, String) {
+        if let Some(reason) = replicas(found).find_map(|(node, held)| not_ready(node, held)) {
+            return (LostState::Refused, reason);
+        }
+        let may_have_more = |(node, held): &(u64, &HeldReplica)| {
+            let is_claimed = held.store_id.is_some() && self.view.claimed(row, *node) == held.store_id;
+            let has_counted = is_claimed && held.readable().is_none_or(|read| read.damage.is_none());
+            *node != heir && !has_counted && reports_data(row, held)
+        };
+        let mut others = self.silent();
+        others.extend(replicas(found).filter(may_have_more).map(|(node, _)| node));
+        let stopped = format!(
+            "its recovery has stopped, because the log that node {heir} has kept ends before the group has taken any data{}",
+            damage(found)
+        );
+        if others.is_empty() {
+            let lost = "With --empty it begins empty, and all that the lost nodes had is lost";
+            return (LostState::NothingLeft, format!("{stopped}. {lost}"));
+        }
+        let detail = format!(
+            "{stopped}. But {} may have more. Start what can be started, leave the empty replica out with \
+             `raftctl discard {group} --node {heir}`, and repeat this",
+            named("node", &others)
+        );
+        (LostState::Refused, detail)
+    }
+
     /// Any member may have an older replica, so all must answer.
     fn nothing_left(&self, group: u64, row: &GroupRow, found: &[FoundGroup<'_>]) -> (LostState, String) {
-        let reports_data = |held: &HeldReplica| {
-            let may_have_some = held.readable().map_or(held.has_data(), |read| read.damage.is_some());
-            (may_have_some || held.last_log.is_some())
-                && !held.group_id.is_some_and(|id| row.abandoned.contains(&id))
-        };
-        if let Some((node, _)) = replicas(found).find(|(_, held)| reports_data(held)) {
+        if let Some((node, _)) = replicas(found).find(|(_, held)| reports_data(row, held)) {
             let detail = format!(
                 "node {node} has a replica, but none can be used{}. Restart the node, or move the replica aside with \
                  `raftctl discard {group} --node {node}`",
@@ -229,7 +254,7 @@ impl Findings<'_> {
             );
             return (LostState::Refused, detail);
         }
-        let silent: BTreeSet<u64> = self.view.node_ids().filter(|node| !self.answers(*node)).collect();
+        let silent = self.silent();
         if !silent.is_empty() {
             let advice = "Start what can be started, and remove what is lost with `raftctl member remove`";
             let silent = named("node", &silent);
@@ -251,6 +276,10 @@ impl Findings<'_> {
             LostState::NothingLeft,
             format!("no member of the cluster has a replica with its data. {lost}{aside}"),
         )
+    }
+
+    fn silent(&self) -> BTreeSet<u64> {
+        self.view.node_ids().filter(|node| !self.answers(*node)).collect()
     }
 
     fn answers(&self, node: u64) -> bool {
@@ -370,6 +399,11 @@ fn best(survivors: &BTreeMap<u64, LogId<u64>>) -> Option<(u64, LogId<u64>)> {
 fn replicas<'a>(found: &[FoundGroup<'a>]) -> impl Iterator<Item = (u64, &'a HeldReplica)> + use<'a> {
     let all = found.iter().flat_map(|found| &found.replicas).map(|(node, held)| (*node, *held));
     all.collect::<BTreeMap<_, _>>().into_iter()
+}
+
+fn reports_data(row: &GroupRow, held: &HeldReplica) -> bool {
+    let may_have_some = held.readable().map_or(held.has_data(), |read| read.damage.is_some());
+    (may_have_some || held.last_log.is_some()) && !held.group_id.is_some_and(|id| row.abandoned.contains(&id))
 }
 
 /// Whether its node will have more to say of a replica by itself.
