@@ -11,9 +11,9 @@ use openraft_adapters::Env;
 use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
-/// How long a node listens, unless its program says otherwise. With the default settings, a leader and a
-/// candidate both call a member that does not answer at least once a second.
-pub(crate) const LISTENS_FOR: Duration = Duration::from_millis(1_200);
+/// How long a node listens, unless its program says otherwise. With the default settings, a candidate calls a member
+/// once a second. A leader may take 1.5 s, if its last call went to a machine that was off: a time limit, and then a pause.
+pub(crate) const LISTENS_FOR: Duration = Duration::from_secs(2);
 
 /// Completes when a member calls this node. Returns the id of that member and of its cluster.
 pub(crate) type Call = BoxFuture<'static, (u64, ClusterId)>;

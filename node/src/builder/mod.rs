@@ -70,7 +70,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// Sets how long the very first start of a node that is listed alone takes. Default: 1.2 s. The node may have
+    /// Sets how long the very first start of a node that is listed alone takes. Default: 2 s. The node may have
     /// lost its directory. If a member of its cluster calls it in this time, it forms no second cluster, and waits
     /// for [`replace_member`](crate::RaftNode::replace_member). Give it more time if members pause longer between
     /// their calls, or find a new process only after a while. A test may give it none.
