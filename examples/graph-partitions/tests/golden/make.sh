@@ -8,7 +8,7 @@ graph=$(realpath "$1") raftctl=$(realpath "$2") archive=$(realpath -m "$3") addr
 cd "$(mktemp -d)"
 "$graph" serve --id 1 --data node --cluster 1=$address --partitions 3 >log 2>&1 &
 trap 'kill -9 $! 2>/dev/null || true; rm -r "$PWD"' EXIT
-sleep 2
+sleep 4
 printf 'a b\nb c\nc d\nd e\n' | "$graph" load - --nodes $address
 "$raftctl" backup backup --endpoints $address
 echo 'e f' | "$graph" load - --nodes $address

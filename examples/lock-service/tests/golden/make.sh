@@ -9,7 +9,7 @@ cd "$(mktemp -d)"
 export LOCKS_ENDPOINTS=127.0.0.1:17393
 "$program" serve 1 node "1=$LOCKS_ENDPOINTS" 2>log &
 trap 'kill -9 $! 2>/dev/null || true; rm -r "$PWD"' EXIT
-sleep 2
+sleep 4
 "$program" lock a me 1000000000000 >token
 "$program" set a synced --token "$(cat token)"
 "$program" snapshot

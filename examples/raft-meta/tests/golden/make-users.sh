@@ -9,7 +9,7 @@ cd "$(mktemp -d)"
 export ETCDCTL_ENDPOINTS=http://127.0.0.1:17394 RAFT_META_ENDPOINTS=127.0.0.1:17395
 "$program" --bcrypt-cost 4 --data-dir member --listen-client-urls $ETCDCTL_ENDPOINTS --listen-peer-urls http://$RAFT_META_ENDPOINTS 2>log &
 trap 'kill -9 $! 2>/dev/null || true; rm -r "$PWD"' EXIT
-sleep 2
+sleep 4
 for name in root ada; do
     "$etcdctl" user add $name:$name
     "$etcdctl" role add $name

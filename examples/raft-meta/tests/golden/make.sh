@@ -10,7 +10,7 @@ export ETCDCTL_ENDPOINTS=http://127.0.0.1:17394 RAFT_META_ENDPOINTS=127.0.0.1:17
 post() { curl -fsS "$ETCDCTL_ENDPOINTS/v3/$1" -d "$2"; }
 "$program" --data-dir member --listen-client-urls $ETCDCTL_ENDPOINTS --listen-peer-urls http://$RAFT_META_ENDPOINTS 2>log &
 trap 'kill -9 $! 2>/dev/null || true; rm -r "$PWD"' EXIT
-sleep 2
+sleep 4
 post lease/grant '{"ID": 7, "TTL": 1000000}'
 "$etcdctl" put a old
 "$etcdctl" put a synced
