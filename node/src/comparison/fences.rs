@@ -129,13 +129,18 @@ impl Fences {
     /// The note of a fenced replica of the node in `dir`. One that has failed does not tell its store: then any note of its
     /// group counts.
     #[cfg(feature = "sled")]
-    pub(crate) fn of_fenced(&self, dir: &Path, group: u64, store_id: Option<StoreId>) -> Option<Note> {
+    pub(crate) fn of_fenced(
+        &self,
+        dir: &Path,
+        group: u64,
+        store_id: Option<StoreId>,
+    ) -> Result<Option<Note>, String> {
         let note = match self.dir.get() {
             Some(_) => self.notes.lock().get(&group).cloned(),
             // An earlier run may have fenced states.
-            None => read(dir).ok()?.remove(&group),
+            None => read(dir)?.remove(&group),
         };
-        note.filter(|note| note.stage != Stage::Replaced && store_id.is_none_or(|it| it == note.store_id))
+        Ok(note.filter(|note| note.stage != Stage::Replaced && store_id.is_none_or(|it| it == note.store_id)))
     }
 
     pub(super) fn groups(&self) -> Vec<u64> {

@@ -38,8 +38,9 @@ impl Replica {
             return Err(GroupError::Refused { group, reason });
         };
         let held = self.holdings().groups.into_iter().find(|held| held.info.group == group);
-        copy.fence =
+        let fence =
             self.host.comparisons.fences.of_fenced(&copy.dir, group, held.and_then(|held| held.store_id));
+        copy.fence = fence.map_err(|reason| GroupError::Refused { group, reason })?;
         let place = groups.discard(copy).await?;
         tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
         Ok(place)

@@ -478,7 +478,7 @@ fn a_recovery_whose_heir_has_none_of_the_data_says_so_and_goes_on_only_with_leav
         let (found, order) = findings.judge_all(&btreeset! { 1 }, may_be_empty).remove(0);
         (found.state, order)
     };
-    assert_eq!(judge(&bench, 6, false, false), (LostState::UnderWay, None));
+    assert_eq!(judge(&bench, 6, false, true), (LostState::UnderWay, None));
     assert_eq!(judge(&bench, 5, true, false), (LostState::UnderWay, None));
     assert_eq!(judge(&bench, 5, false, false), (LostState::NothingLeft, None));
     bench.set_nodes([1, 4], 0);
@@ -488,6 +488,41 @@ fn a_recovery_whose_heir_has_none_of_the_data_says_so_and_goes_on_only_with_leav
     assert_eq!(ordered.recovery.as_ref().map(|it| (it.may_be_empty, it.heir)), Some((true, heir)));
     bench.set(1, &ordered);
     assert_eq!(judge(&bench, 5, false, false), (LostState::UnderWay, None));
+}
+
+#[test]
+fn a_survivor_that_reads_more_than_the_heir_says_so_and_keeps_its_group_from_beginning_empty() {
+    let (mut bench, [less, inherited, more]) =
+        (Bench::new(1, 3, 0), [2, 4, 500].map(|index| LogId::new(2, 1, index)));
+    let row = recovering::inherited(in_recovery(&[(1, inherited), (2, less)]), me(1), 500, 1);
+    let heir = row.recovery.as_ref().and_then(|recovery| recovery.heir).unwrap();
+    bench.set(1, &row);
+    bench.set_nodes([1, 2], 0);
+    for (last, state) in [(less, LostState::NothingLeft), (more, LostState::Refused)] {
+        let census = cluster(2, &[1, 2]).with(1, &[1]).with(1, &[2]);
+        let census = census.changed(1, |node| {
+            let held = &mut node.groups[0];
+            (held.group_id, held.store_id, held.last_log) =
+                (Some(heir.group_id), Some(store(500)), Some(LogId::new(3, 1, 5)));
+        });
+        let census = census.changed(2, |node| {
+            let held = &mut node.groups[0];
+            (held.group_id, held.store_id, held.last_log) = (Some(GROUP_ID), Some(store(102)), Some(last));
+        });
+        let (view, removed) = (&bench.view, &BTreeMap::new());
+        let findings =
+            Findings { view, cluster: CLUSTER, census: &census, removed, lost_nodes_are_off: false };
+        assert_eq!(findings.judge_all(&btreeset! { 1 }, true)[0].0.state, state);
+    }
+    let mended = Halted {
+        group_id: GROUP_ID,
+        store: store(102),
+        is_read: true,
+        last: Some(more),
+        reaches: Some(more),
+    };
+    let recovery = recorded(recovering::of_halted(&bench.view, &row, me(2), &mended)).recovery.unwrap();
+    assert_eq!((recovery.report_of(store(102)), recovery.heir), (Some(Some(more)), Some(heir)));
 }
 
 #[test]

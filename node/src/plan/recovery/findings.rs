@@ -200,7 +200,8 @@ impl Findings<'_> {
             }
             (Some(heir), Choice::Best(node) | Choice::Less { node, .. }) => {
                 let detail = format!(
-                    "node {heir} is lost in its recovery, with what only it had. Node {node} has most of the rest"
+                    "node {heir} is lost in its recovery, with what only it had. Node {node} has most of the rest{}",
+                    damage(found)
                 );
                 return unless_unready(detail);
             }
@@ -221,9 +222,12 @@ impl Findings<'_> {
         if let Some(reason) = replicas(found).find_map(|(node, held)| not_ready(node, held)) {
             return (LostState::Refused, reason);
         }
+        let inherited =
+            row.recovery.as_ref().and_then(|it| it.report_of(self.view.claimed(row, heir)?)).flatten();
         let may_have_more = |(node, held): &(u64, &HeldReplica)| {
             let is_claimed = held.store_id.is_some() && self.view.claimed(row, *node) == held.store_id;
-            let has_counted = is_claimed && held.readable().is_none_or(|read| read.damage.is_none());
+            let is_whole = held.readable().is_none_or(|read| read.damage.is_none());
+            let has_counted = is_claimed && is_whole && held.last_log <= inherited;
             *node != heir && !has_counted && reports_data(row, held)
         };
         let mut others = self.silent();
@@ -237,8 +241,8 @@ impl Findings<'_> {
             return (LostState::NothingLeft, format!("{stopped}. {lost}"));
         }
         let detail = format!(
-            "{stopped}. But {} may have more. Start what can be started, leave the empty replica out with \
-             `raftctl discard {group} --node {heir}`, and repeat this",
+            "{stopped}. But {} may have more. Start what can be started, and remove what is lost. If a replica has more, \
+             leave the empty one out with `raftctl discard {group} --node {heir}`. Then repeat this",
             named("node", &others)
         );
         (LostState::Refused, detail)
@@ -366,20 +370,16 @@ impl Findings<'_> {
         named: Option<LogId<u64>>,
     ) -> Option<GroupRow> {
         let before = row.recovery_in(self.cluster).cloned();
-        let may_be_empty = match (state, &before) {
-            (LostState::Recoverable, _) => false,
-            (LostState::NothingLeft, _) | (LostState::UnderWay, Some(Recovering { heir: Some(_), .. }))
-                if may_be_empty =>
-            {
-                true
-            }
+        let may_be_empty = match state {
+            LostState::Recoverable => false,
+            LostState::NothingLeft if may_be_empty => true,
             _ => return None,
         };
         let new = Recovering { ordered_by: self.cluster, may_be_empty, halted: Vec::new(), heir: None };
         let recovery = Recovering { may_be_empty, ..before.unwrap_or(new) };
         // An heir that has none of the data stays the heir.
         let has_heir = recovery.heir.is_some_and(|heir| self.view.claimed(&row, heir.claim.node).is_some());
-        if state == LostState::UnderWay || (state == LostState::NothingLeft && has_heir) {
+        if state == LostState::NothingLeft && has_heir {
             return Some(GroupRow { recovery: Some(recovery), ..row });
         }
         row.recovery = Some(recovery.naming(named));

@@ -106,8 +106,8 @@ pub(in crate::plan) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &H
         return Some(Step::Recover(RecoveryStep::Halt(halted.group_id)));
     }
     // After a restart, it may read more or less than it has reported. An heir's own first entry is no reason to report.
-    let is_outdated =
-        |reported| halted.last < reported || (halted.last > reported && recovery.heir.is_none());
+    let is_heir = recovery.heir.is_some_and(|heir| heir.claim.node == me.id);
+    let is_outdated = |reported| halted.last < reported || (halted.last > reported && !is_heir);
     if recovery.report_of(halted.store).is_none_or(is_outdated) {
         let mut recovery = recovery.clone().with_report(halted.store, halted.last);
         // The operator has not seen this damage.
@@ -116,7 +116,6 @@ pub(in crate::plan) fn of_halted(view: &View, row: &GroupRow, me: Me, halted: &H
         if recovery.named().is_none() && halted.last < halted.reaches {
             recovery = recovery.naming(halted.reaches);
         }
-        let is_heir = recovery.heir.is_some_and(|heir| heir.claim.node == me.id);
         let row = GroupRow { recovery: Some(recovery), ..row.clone() };
         return Some(Step::Record(if is_heir { row.without_heir() } else { row }));
     }
