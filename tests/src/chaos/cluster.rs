@@ -464,14 +464,18 @@ impl Cluster {
         leaders.max_by_key(|status| status["term"].as_u64())?["id"].as_u64()
     }
 
-    /// Why node `id` is not a voter that serves, with all its groups, if it is not.
+    /// Why node `id` is not a member that serves, with all its groups and its vote, if it is not.
     pub(super) fn why_not_ready(&self, id: u64) -> Option<String> {
+        /// With a plan, further members stay learners.
+        const VOTERS_OF_A_PLAN: usize = 5;
         let Some(status) = self.status(id) else { return Some("it does not answer".to_owned()) };
         let waiting = status["waiting_for"].as_array().cloned().unwrap_or_default();
-        let votes = status["members"].as_array().is_some_and(|members| {
-            members.iter().any(|member| member["id"] == id && member["voter"] == true)
-        });
-        match (waiting.is_empty(), votes) {
+        let members = status["members"].as_array().cloned().unwrap_or_default();
+        let voters = members.iter().filter(|member| member["voter"] == true).count();
+        let may_learn = self.groups().is_some() && voters >= VOTERS_OF_A_PLAN;
+        let has_its_place =
+            members.iter().any(|member| member["id"] == id && (member["voter"] == true || may_learn));
+        match (waiting.is_empty(), has_its_place) {
             (true, true) => self.groups()?.check_node(self, id).err(),
             (true, false) => Some(format!("it is no voter, but {}", status["role"])),
             _ => Some(format!("it waits {}", Value::Array(waiting))),
