@@ -29,6 +29,10 @@ const EXPORT_ATTEMPTS: u32 = 5;
 /// What a node logs when it meets a full disk.
 pub(super) const NO_SPACE: &str = "No space left on device";
 
+/// The error of a replica with a damaged snapshot, if no member sends one at the first attempt.
+pub(super) const WAITS_FOR_SNAPSHOT: &str =
+    "it waits for the snapshot of another member, because it cannot restore its own";
+
 /// A cluster of processes. All of them end when it is dropped.
 pub struct Cluster {
     /// The program of clients and administrator.
@@ -301,7 +305,7 @@ impl Cluster {
     /// If the files cannot be read and written.
     pub(super) fn damage_disk(&self, id: u64, files: DataFiles, place: usize) -> Result<(), String> {
         let mut node = self.node(id);
-        node.expected_words.push("damaged");
+        node.expected_words.extend(["damaged", WAITS_FOR_SNAPSHOT]);
         let changed = node.disk.damage(files, place);
         let changed = changed.map_err(|e| format!("the files of node {id} cannot be damaged: {e}"))?;
         eprintln!("chaos: node {id} is damaged in {changed}");

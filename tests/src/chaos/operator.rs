@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, WAITS_FOR_SNAPSHOT};
 use super::loss::Loss;
 use super::{PAUSE, repeat};
 
@@ -24,8 +24,8 @@ const REPLACE_IT: &str = "raftctl member replace";
 
 /// Parts of the errors about damaged files. A node that keeps its files may log them at any later time: it
 /// finds damage when it reads, and again at every start.
-const ABOUT_FILES: [&str; 3] =
-    ["damaged", "a file of the log has lost its end", "entries of the log are missing"];
+const ABOUT_FILES: [&str; 4] =
+    ["damaged", WAITS_FOR_SNAPSHOT, "a file of the log has lost its end", "entries of the log are missing"];
 
 /// Parts of the errors about what follows from a loss. They are expected only until the node is back.
 const ABOUT_THE_NODE: [&str; 3] = [
