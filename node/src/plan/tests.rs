@@ -498,7 +498,13 @@ fn a_survivor_that_reads_more_than_the_heir_says_so_and_keeps_its_group_from_beg
     let heir = row.recovery.as_ref().and_then(|recovery| recovery.heir).unwrap();
     bench.set(1, &row);
     bench.set_nodes([1, 2], 0);
-    for (last, state) in [(less, LostState::NothingLeft), (more, LostState::Refused)] {
+    for (reported, last, state) in [
+        (less, less, LostState::NothingLeft),
+        (more, less, LostState::Refused),
+        (less, more, LostState::Refused),
+    ] {
+        let recovery = row.recovery.clone().map(|recovery| recovery.with_report(store(102), Some(reported)));
+        bench.set(1, &GroupRow { recovery, ..row.clone() });
         let census = cluster(2, &[1, 2]).with(1, &[1]).with(1, &[2]);
         let census = census.changed(1, |node| {
             let held = &mut node.groups[0];
@@ -523,6 +529,23 @@ fn a_survivor_that_reads_more_than_the_heir_says_so_and_keeps_its_group_from_beg
     };
     let recovery = recorded(recovering::of_halted(&bench.view, &row, me(2), &mended)).recovery.unwrap();
     assert_eq!((recovery.report_of(store(102)), recovery.heir), (Some(Some(more)), Some(heir)));
+}
+
+#[test]
+fn an_empty_heir_takes_back_the_leave_to_be_empty_if_a_survivor_has_reported_more() {
+    let (mut bench, [less, inherited, more]) =
+        (Bench::new(1, 3, 0), [2, 4, 500].map(|index| LogId::new(2, 1, index)));
+    bench.set_nodes([1, 2], 0);
+    for (last, left) in [(less, None), (more, Some(false))] {
+        let mut row = recovering::inherited(in_recovery(&[(1, inherited), (2, last)]), me(1), 500, 1);
+        let recovery = row.recovery.as_mut().unwrap();
+        recovery.may_be_empty = true;
+        let group_id = recovery.heir.map(|heir| heir.group_id);
+        let empty = Held { group_id, store: store(500), is_open: false, ..held(&on(&[1]), 1, 1) };
+        bench.set(1, &row);
+        let next = recorded(recovering::of_running(&bench.view, &row, me(1), &empty));
+        assert_eq!(next.recovery.map(|recovery| recovery.may_be_empty), left);
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use openraft_engine::{ClusterId, LogId};
 use super::order::{LostGroup, LostState};
 use super::ranking::{self, Candidate};
 use super::removed;
-use super::steps::{Choice, choice};
+use super::steps::{Choice, ahead_of_heir, choice};
 use crate::members::census::{Census, FoundGroup};
 use crate::members::holdings::{Checked, HeldReplica, Holdings};
 use crate::members::misfit::Unfit;
@@ -232,17 +232,20 @@ impl Findings<'_> {
         };
         let mut others = self.silent();
         others.extend(replicas(found).filter(may_have_more).map(|(node, _)| node));
+        others.extend(row.recovery.iter().flat_map(|recovery| ahead_of_heir(self.view, row, recovery)));
         let stopped = format!(
             "its recovery has stopped, because the log that node {heir} has kept ends before the group has taken any data{}",
             damage(found)
         );
         if others.is_empty() {
             let lost = "With --empty it begins empty, and all that the lost nodes had is lost";
-            return (LostState::NothingLeft, format!("{stopped}. {lost}"));
+            let cut =
+                format!("If a damaged log was cut, its later entries are in set-aside-cut-group-{group}-N");
+            return (LostState::NothingLeft, format!("{stopped}. {lost}. {cut}{}", older_data(group, row)));
         }
         let detail = format!(
             "{stopped}. But {} may have more. Start what can be started, and remove what is lost. If a replica has more, \
-             leave the empty one out with `raftctl discard {group} --node {heir}`. Then repeat this",
+             or all members answer, leave the empty one out with `raftctl discard {group} --node {heir}`. Then repeat this",
             named("node", &others)
         );
         (LostState::Refused, detail)
@@ -269,13 +272,7 @@ impl Findings<'_> {
                 ),
             );
         }
-        let aside = match row.replaced.is_empty() {
-            true => String::new(),
-            false => format!(
-                ". An earlier recovery may have left older data in directories set-aside-group-{group}-N"
-            ),
-        };
-        let lost = "If it begins empty, all of that is lost";
+        let (lost, aside) = ("If it begins empty, all of that is lost", older_data(group, row));
         (
             LostState::NothingLeft,
             format!("no member of the cluster has a replica with its data. {lost}{aside}"),
@@ -448,4 +445,14 @@ fn damage(found: &[FoundGroup<'_>]) -> String {
         Some(format!(". The replica of node {node} is damaged, and {counts}: {}", read.damage.as_ref()?))
     };
     replicas(found).filter_map(sentence).collect()
+}
+
+/// A sentence that follows another one, if `group` was recovered before.
+fn older_data(group: u64, row: &GroupRow) -> String {
+    match row.replaced.is_empty() {
+        true => String::new(),
+        false => {
+            format!(". An earlier recovery may have left older data in directories set-aside-group-{group}-N")
+        }
+    }
 }

@@ -73,6 +73,17 @@ pub(in crate::plan) fn choice(view: &View, row: &GroupRow, recovery: &Recovering
     }
 }
 
+/// The survivors that have reported more than the heir.
+pub(super) fn ahead_of_heir(view: &View, row: &GroupRow, recovery: &Recovering) -> Vec<u64> {
+    let report = |store| recovery.report_of(store).flatten();
+    let inherited = recovery.heir.and_then(|heir| report(view.claimed(row, heir.claim.node)?));
+    view.claimants(row)
+        .into_iter()
+        .filter(|(_, store)| report(*store) > inherited)
+        .map(|(node, _)| node)
+        .collect()
+}
+
 /// The step of a node whose replica runs. `None` if no recovery concerns it.
 pub(in crate::plan) fn of_running(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     let (group_id, recovery) = (held.group_id?, row.recovery_in(me.cluster_id));
@@ -81,6 +92,11 @@ pub(in crate::plan) fn of_running(view: &View, row: &GroupRow, me: Me, held: &He
     }
     let recovery = recovery?;
     let heir = recovery.heir.filter(|heir| heir.group_id == group_id && heir.claim == me.claim(held.store));
+    // A node of release 0.3.0 takes an order with `--empty` without this check.
+    if heir.is_some() && recovery.may_be_empty && !ahead_of_heir(view, row, recovery).is_empty() {
+        let recovery = Some(Recovering { may_be_empty: false, ..recovery.clone() });
+        return Some(Step::Record(GroupRow { recovery, ..row.clone() }));
+    }
     // A replica that never becomes open has none of the data.
     let may_serve = held.is_open || view.layout.is_adopted || recovery.may_be_empty;
     let founded = heir.filter(|_| view.claimed(row, me.id).is_some() && may_serve);
