@@ -11,6 +11,7 @@ use openraft_node::{App, Consistency, Node};
 use crate::ask::{ask, confirmed_state};
 use crate::ledger::{FLAWS, Ledger, spoil_next_write};
 use crate::meetings::Event;
+use crate::planned::checks::{come_to_rest, forget_holders};
 use crate::scene::{SECOND, Scene};
 use crate::verdict;
 
@@ -41,8 +42,7 @@ pub(crate) async fn spoil_a_state(scene: &Scene) {
             check_refusal(scene, id, *group).await;
             if scene.chance.one_in(2) {
                 sleep(scene.millis(0, 1_000)).await;
-                scene.tell(format_args!("node {id} loses its power"));
-                scene.cluster.crash(id);
+                lose_power(scene, id).await;
             }
             break;
         }
@@ -61,6 +61,18 @@ pub(crate) async fn spoil_a_state(scene: &Scene) {
     }
     verdict::all_in_order(scene).await;
     scene.book().is_quiet = was_quiet;
+}
+
+/// A plan may move the node's replicas before it is back.
+async fn lose_power(scene: &Scene, id: u64) {
+    scene.tell(format_args!("node {id} loses its power"));
+    scene.cluster.crash(id);
+    if scene.settings.planned.is_some() {
+        forget_holders(scene);
+        let runs = async || scene.cluster.look(id, |_| ()).map_err(|down| down.to_string());
+        scene.until(format!("waiting for node {id}"), runs).await;
+        come_to_rest(scene).await;
+    }
 }
 
 fn is_fenced(scene: &Scene, id: u64, group: u64) -> bool {

@@ -32,6 +32,9 @@ pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
     }
     let is_whole = |status: &NodeStatus| status.members.iter().filter(|it| it.voter).count() as u64 == NODES;
     until_status(scene, &cluster, NODES, "all nodes vote", is_whole).await?;
+    if scene.settings.planned.is_some() {
+        until_groups_have_grown(scene, &cluster).await;
+    }
     let connect = |number| {
         // The others have left the first node by the time that it is back.
         let client = if number == 0 { cluster.client_of([FIRST]) } else { cluster.client() };
@@ -55,6 +58,17 @@ pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
     let state = scene.until("reading on the first node", || confirmed_state(&cluster, FIRST, 0)).await;
     let checked = Group::default().check(&state, &acknowledged.into_inner());
     checked.map_err(|what| format!("after its replacement, the first node has {what}"))
+}
+
+/// The plan creates its groups on the first node. If that has their only copy, `member replace` rightly refuses.
+async fn until_groups_have_grown(scene: &Scene, cluster: &Cluster) {
+    let look = async || {
+        let plan = cluster.look(NODES, |node| node.raft_node().plan()).map_err(|down| down.to_string())?;
+        let groups = plan.ok_or("there is no plan")?.groups;
+        let is_grown = groups.iter().all(|group| group.voters.len() as u64 == NODES);
+        if is_grown { Ok(()) } else { Err(format!("{groups:?}")) }
+    };
+    scene.until("waiting until all nodes vote in all groups", look).await;
 }
 
 /// Writes and reads a key that no other client uses. A read must find the last acknowledged write, or one whose

@@ -97,6 +97,11 @@ pub(crate) fn note_holders(scene: &Scene) {
     }
 }
 
+/// From now on, the plan may move the groups again.
+pub(crate) fn forget_holders(scene: &Scene) {
+    scene.book().groups.values_mut().skip(1).for_each(|known| known.holders.clear());
+}
+
 /// Waits until the plan has nothing left to do, and notes where the groups must be from now on.
 pub(crate) async fn come_to_rest(scene: &Scene) {
     let nodes = scene.members();
