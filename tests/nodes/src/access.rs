@@ -8,6 +8,7 @@ use openraft_node::exchange::{Connections, Dialer, Exchange, env_of_caller};
 use openraft_node::{Client, NodeBuilder, NodeTypes, OfApp, Tls, TlsFiles, Token};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use tempfile::TempDir;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
 use crate::ledger::Ledger;
 use crate::scene::SECOND;
@@ -34,6 +35,10 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub(crate) fn new(access: Access) -> Self {
+        // The default key exchange, P-384, takes most of the time of a run with TLS. An earlier run may have done this.
+        #[expect(deprecated, reason = "the library uses this provider too")]
+        let _ = CryptoProvider { kx_groups: vec![ring::kx_group::X25519], ..ring::default_provider() }
+            .install_default();
         let credentials = Self { access, dir: tempfile::tempdir().expect("there is a directory for tests") };
         match access {
             Access::Open => {}
