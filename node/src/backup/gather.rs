@@ -10,8 +10,8 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http_body_util::BodyExt;
 use openraft_adapters::system::unix_seconds;
 use openraft_adapters::{Env, StorageError};
-use openraft_client::Consistency;
 use openraft_client::api::{BACKUP_PATH, ErrorBody, GROUP_HEADER};
+use openraft_client::{Consistency, ReadError};
 use openraft_engine::ClusterId;
 use parking_lot::Mutex;
 
@@ -19,7 +19,7 @@ use super::BackupError;
 use super::bundle::{self, EMPTY_LINE, Pieces};
 use crate::host::replica::Replica;
 use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
-use crate::members::sets::named;
+use crate::members::sets::{is_quorum, named};
 use crate::observe::counters::Counters;
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.
@@ -43,11 +43,17 @@ pub(crate) struct Source {
 }
 
 impl Census {
-    /// The source of each group, or why a backup would not have all.
-    pub(crate) fn sources(&self, consistency: Consistency) -> Result<BTreeMap<u64, Source>, String> {
+    /// The source of each group, or why a backup would not have all. `has_own_groups` is set once a census of this backup
+    /// has found a group outside a plan. Only its nodes know it, so a later census lacks it if they fall silent.
+    pub(crate) fn sources(
+        &self,
+        consistency: Consistency,
+        has_own_groups: &mut bool,
+    ) -> Result<BTreeMap<u64, Source>, String> {
         let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
         let numbers: BTreeSet<u64> =
             groups.iter().map(|it| it.number).chain(self.planned.keys().copied()).collect();
+        *has_own_groups |= numbers.iter().any(|group| !self.planned.contains_key(group));
         if let Some(twin) = number_of_twins(&groups) {
             return Err(format!("there are two groups with the number {twin}: destroy one of them first"));
         }
@@ -62,15 +68,34 @@ impl Census {
                 named("group", &missing)
             ));
         }
-        let silent = self.silent();
-        if !is_stale && !silent.is_empty() && numbers.iter().any(|group| !self.planned.contains_key(group)) {
+        let silent = self.unheard();
+        if !is_stale && !silent.is_empty() && *has_own_groups {
             return Err(format!(
                 "the program creates groups itself, and one that is only on {} would be missing from a backup. Start what \
-                 does not answer, or remove it, or take a stale backup",
+                 does not answer with its directory, or remove it, or take a stale backup",
                 named("node", &silent)
             ));
         }
         Ok(sources)
+    }
+
+    /// A node that is cut off would take its cluster for one without groups.
+    pub(crate) fn check_majority(&self) -> Result<(), String> {
+        let unheard = self.unheard();
+        match is_quorum(&self.voter_sets, |id| !unheard.contains(&id)) {
+            true => Ok(()),
+            false => Err(format!(
+                "without an answer from {}, this node cannot tell which groups the cluster has. Ask another node, or take a \
+                 stale backup",
+                named("node", &unheard)
+            )),
+        }
+    }
+
+    /// The members that do not answer with their stores. One with an empty directory may only lack its volume.
+    fn unheard(&self) -> BTreeSet<u64> {
+        let unheard = self.members.iter().filter(|(id, (store, _))| !self.answers_with(**id, Some(*store)));
+        unheard.map(|(id, _)| *id).collect()
     }
 
     fn source(&self, group: &FoundGroup<'_>, is_stale: bool) -> Option<Source> {
@@ -91,8 +116,7 @@ impl Replica {
             let taken_at = unix_seconds();
             // This comes first, so that the census knows the members and the plan.
             let confirmed = self.confirmed(consistency).await?;
-            let sources = self.until_there(|census| census.sources(consistency)).await;
-            let sources = sources.map_err(|reason| BackupError::HasGroups { reason })?;
+            let sources = self.find_sources(consistency).await?;
             let own = self.backup_up_to(confirmed, taken_at).await?;
             let counts_from = confirmed.map(|_| taken_at);
             if sources.is_empty() {
@@ -124,14 +148,23 @@ impl Replica {
         stream::try_unfold(noting, next).boxed()
     }
 
-    /// Asks the members until `look` accepts their answers, for as long as a group may be missing.
-    async fn until_there<T>(&self, look: impl Fn(&Census) -> Result<T, String>) -> Result<T, String> {
-        let end = self.host.env.now() + MISSING_FOR;
+    /// Asks the members until each group has a source, for as long as one may be missing.
+    async fn find_sources(&self, consistency: Consistency) -> Result<BTreeMap<u64, Source>, BackupError> {
+        let needs_majority = consistency != Consistency::Stale && self.host.groups().is_some();
+        let (end, mut has_own_groups) = (self.host.env.now() + MISSING_FOR, false);
         loop {
-            match look(&self.census(None, CENSUS_WITHIN).await) {
-                Err(_) if self.host.env.now() < end => self.host.env.sleep(PAUSE).await,
-                found => return found,
+            let census = self.census(None, CENSUS_WITHIN).await;
+            let error = match (census.sources(consistency, &mut has_own_groups), census.check_majority()) {
+                (Err(reason), _) => BackupError::HasGroups { reason },
+                (Ok(_), Err(reason)) if needs_majority => {
+                    BackupError::Read(ReadError::Unavailable { reason })
+                }
+                (Ok(sources), _) => return Ok(sources),
+            };
+            if self.host.env.now() >= end {
+                return Err(error);
             }
+            self.host.env.sleep(PAUSE).await;
         }
     }
 

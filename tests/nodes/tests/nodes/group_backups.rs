@@ -113,3 +113,20 @@ async fn a_backup_fails_if_a_group_is_lost_on_the_way_and_no_part_of_a_file_is_r
         assert!(matches!(restore(&cluster, part).await, Err(BackupError::Damaged { .. })));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_waits_for_a_group_is_refused_when_the_last_node_of_that_falls_silent() {
+    let cluster = Cluster::start(5, 1).await;
+    cluster.on(4, async |node| node.groups().lead(7).await.map(drop)).await.unwrap().unwrap();
+    let join = async |node: Node<Ledger>| node.groups().join(7, Vec::<String>::new()).await.map(drop);
+    cluster.on(5, join).await.unwrap().unwrap();
+    cluster.crash(5);
+    sleep(5 * SECOND).await;
+    let second_crash = async {
+        sleep(3 * SECOND).await;
+        cluster.crash(4);
+    };
+    let (taken, ()) = tokio::join!(biased; backup(&cluster, 1, Consistency::Linearizable), second_crash);
+    let refusal = taken.map(|bytes| bytes.len()).unwrap_err().to_string();
+    assert!(refusal.contains("only on the nodes 4, 5"), "{refusal}");
+}
