@@ -7,7 +7,7 @@ use openraft_engine::{ClusterId, LogId};
 use super::order::{LostGroup, LostState};
 use super::ranking::{self, Candidate};
 use super::removed;
-use super::steps::{Choice, ahead_of_heir, choice};
+use super::steps::{Choice, ahead_of_heir, choice, reported_by};
 use crate::members::census::{Census, FoundGroup};
 use crate::members::holdings::{Checked, HeldReplica, Holdings};
 use crate::members::misfit::Unfit;
@@ -223,7 +223,7 @@ impl Findings<'_> {
             return (LostState::Refused, reason);
         }
         let inherited =
-            row.recovery.as_ref().and_then(|it| it.report_of(self.view.claimed(row, heir)?)).flatten();
+            row.recovery.as_ref().and_then(|recovery| reported_by(self.view, row, recovery, heir));
         let may_have_more = |(node, held): &(u64, &HeldReplica)| {
             let is_claimed = held.store_id.is_some() && self.view.claimed(row, *node) == held.store_id;
             let is_whole = held.readable().is_none_or(|read| read.damage.is_none());

@@ -73,15 +73,21 @@ pub(in crate::plan) fn choice(view: &View, row: &GroupRow, recovery: &Recovering
     }
 }
 
+/// The last entry that `node` has reported.
+pub(super) fn reported_by(
+    view: &View,
+    row: &GroupRow,
+    recovery: &Recovering,
+    node: u64,
+) -> Option<LogId<u64>> {
+    recovery.report_of(view.claimed(row, node)?).flatten()
+}
+
 /// The survivors that have reported more than the heir.
 pub(super) fn ahead_of_heir(view: &View, row: &GroupRow, recovery: &Recovering) -> Vec<u64> {
-    let report = |store| recovery.report_of(store).flatten();
-    let inherited = recovery.heir.and_then(|heir| report(view.claimed(row, heir.claim.node)?));
-    view.claimants(row)
-        .into_iter()
-        .filter(|(_, store)| report(*store) > inherited)
-        .map(|(node, _)| node)
-        .collect()
+    let report = |node| reported_by(view, row, recovery, node);
+    let inherited = recovery.heir.and_then(|heir| report(heir.claim.node));
+    view.claimants(row).into_iter().map(|(node, _)| node).filter(|node| report(*node) > inherited).collect()
 }
 
 /// The step of a node whose replica runs. `None` if no recovery concerns it.
@@ -92,7 +98,7 @@ pub(in crate::plan) fn of_running(view: &View, row: &GroupRow, me: Me, held: &He
     }
     let recovery = recovery?;
     let heir = recovery.heir.filter(|heir| heir.group_id == group_id && heir.claim == me.claim(held.store));
-    // A node of release 0.3.0 takes an order with `--empty` without this check.
+    // A node of release 0.3.0 takes an order with `--empty` also if a survivor has reported more than the heir.
     if heir.is_some() && recovery.may_be_empty && !ahead_of_heir(view, row, recovery).is_empty() {
         let recovery = Some(Recovering { may_be_empty: false, ..recovery.clone() });
         return Some(Step::Record(GroupRow { recovery, ..row.clone() }));
