@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use litemap::LiteMap;
-use openraft_adapters::PlanTable;
+use openraft_adapters::{PlanKey, PlanTable};
 use openraft_client::Protocol;
 use openraft_engine::BasicNode;
 use openraft_multi::{GroupError, MultiRaft, StateMachines};
@@ -74,9 +74,9 @@ impl<A: Protocol> Tables for GroupStates<A> {
         self.get(group).map(|state| state.gauges().plan()).unwrap_or_default()
     }
 
-    async fn until_filled(&self, group: u64) {
+    async fn until_row(&self, group: u64, key: PlanKey) {
         match self.get(group) {
-            Some(state) => state.gauges().until_plan().await,
+            Some(state) => state.gauges().until_row(key).await,
             None => std::future::pending().await,
         }
     }
@@ -103,6 +103,10 @@ impl<A: Protocol> Tables for GroupStates<A> {
 /// A node must have formed or joined its cluster before other nodes can join its groups, and they admit only members
 /// of the cluster. With a [plan](crate::NodeBuilder::plan), the library creates and moves the groups, and these calls
 /// refuse their numbers.
+///
+/// A node records in the group 0 that it has groups, so that no backup succeeds without them while it is silent. The call
+/// that gives it its first group waits for that, for two seconds at most. If the record is not made by then, the node warns
+/// in its log, and makes it as soon as it can.
 pub struct Groups<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
     states: GroupStates<A>,
@@ -123,8 +127,15 @@ impl<A: Protocol> Groups<A> {
         self.node.groups().ok_or(GroupError::Stopped)
     }
 
-    fn check_may_have(&self, group: u64) -> Result<(), GroupError> {
-        if self.get(group).is_some() { Ok(()) } else { self.node.replica.check_may_create(group) }
+    /// Returns whether the replica would be a new one.
+    fn check_may_have(&self, group: u64) -> Result<bool, GroupError> {
+        let is_new = self.get(group).is_none();
+        if is_new { self.node.replica.check_may_create(group).map(|()| true) } else { Ok(false) }
+    }
+
+    async fn obtained(&self, group: u64, is_new: bool) -> Result<Group<A>, GroupError> {
+        self.node.replica.record_own_groups(is_new).await;
+        self.found(group)
     }
 
     /// Creates a group with this node as its only member. If this node has a replica of the group already,
@@ -142,9 +153,9 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Group<A>, GroupError> {
-        self.check_may_have(group)?;
+        let is_new = self.check_may_have(group)?;
         self.multi()?.lead(group).await?;
-        self.found(group)
+        self.obtained(group, is_new).await
     }
 
     /// Joins a group. `members` are addresses of nodes, `"host:port"`, of which one that has a replica is
@@ -163,7 +174,7 @@ impl<A: Protocol> Groups<A> {
         group: u64,
         members: impl IntoIterator<Item = S>,
     ) -> Result<Group<A>, GroupError> {
-        self.check_may_have(group)?;
+        let is_new = self.check_may_have(group)?;
         let mut members: Vec<BasicNode> = members.into_iter().map(BasicNode::new).collect();
         for member in &members {
             check::reachable("a member", &member.addr)
@@ -176,7 +187,7 @@ impl<A: Protocol> Groups<A> {
             members = nodes.filter(|(id, _)| **id != metrics.id).map(|(_, node)| node.node.clone()).collect();
         }
         self.multi()?.join(group, members).await?;
-        self.found(group)
+        self.obtained(group, is_new).await
     }
 
     /// Removes this node from a group, with all data of its replica. It may join again. The last voter cannot

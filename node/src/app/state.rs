@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use openraft_adapters::{Fenced, HistoryCut, PlanTable, RaftStateMachine, SnapshotStore, StateFence};
+use openraft_adapters::{
+    Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SnapshotStore, StateFence,
+};
 use openraft_client::{Protocol, ReadError};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
@@ -56,8 +58,8 @@ pub(crate) struct Gauges {
     size: AtomicU64,
     changed: Notify,
     plan: Mutex<PlanTable>,
-    /// Is told when `plan` gets its first row.
-    has_plan: Notify,
+    /// Is told when `plan` changes.
+    plan_changed: Notify,
     cuts: Mutex<Box<[HistoryCut]>>,
     /// Unset if the node fences nothing.
     fence: OnceLock<Arc<StateFence<u64>>>,
@@ -105,9 +107,9 @@ impl Gauges {
     /// Call this before [`note`](Self::note). A table never loses its last row.
     pub(crate) fn note_plan(&self, plan: &PlanTable) {
         if !plan.rows().is_empty()
-            && std::mem::replace(&mut *self.plan.lock(), plan.clone()).rows().is_empty()
+            && !std::mem::replace(&mut *self.plan.lock(), plan.clone()).is_same_as(plan)
         {
-            self.has_plan.notify_waiters();
+            self.plan_changed.notify_waiters();
         }
     }
 
@@ -124,11 +126,14 @@ impl Gauges {
         self.plan.lock().clone()
     }
 
-    /// Waits until the table of the plan has a row.
-    pub(crate) async fn until_plan(&self) {
-        let has_plan = self.has_plan.notified();
-        if self.plan().rows().is_empty() {
-            has_plan.await;
+    /// Waits until the table of the plan has this row.
+    pub(crate) async fn until_row(&self, key: PlanKey) {
+        loop {
+            let changed = self.plan_changed.notified();
+            if self.plan().get(key).is_some() {
+                return;
+            }
+            changed.await;
         }
     }
 

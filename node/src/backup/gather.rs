@@ -43,17 +43,21 @@ pub(crate) struct Source {
 }
 
 impl Census {
-    /// The source of each group, or why a backup would not have all. `has_own_groups` is set once a census of this backup
-    /// has found a group outside a plan. Only its nodes know it, so a later census lacks it if they fall silent.
+    /// Whether a node that answers has a group outside a plan.
+    pub(crate) fn has_own_groups(&self) -> bool {
+        self.living_groups().iter().any(|group| !self.planned.contains_key(&group.number))
+    }
+
+    /// The source of each group, or why a backup would not have all. If the cluster `has_own_groups`, a silent node may
+    /// have one that no other knows.
     pub(crate) fn sources(
         &self,
         consistency: Consistency,
-        has_own_groups: &mut bool,
+        has_own_groups: bool,
     ) -> Result<BTreeMap<u64, Source>, String> {
         let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
         let numbers: BTreeSet<u64> =
             groups.iter().map(|it| it.number).chain(self.planned.keys().copied()).collect();
-        *has_own_groups |= numbers.iter().any(|group| !self.planned.contains_key(group));
         if let Some(twin) = number_of_twins(&groups) {
             return Err(format!("there are two groups with the number {twin}: destroy one of them first"));
         }
@@ -69,7 +73,7 @@ impl Census {
             ));
         }
         let silent = self.unheard();
-        if !is_stale && !silent.is_empty() && *has_own_groups {
+        if !is_stale && !silent.is_empty() && has_own_groups {
             return Err(format!(
                 "the program creates groups itself, and one that is only on {} would be missing from a backup. Start what \
                  does not answer with its directory, or remove it, or take a stale backup",
@@ -90,12 +94,6 @@ impl Census {
                 named("node", &unheard)
             )),
         }
-    }
-
-    /// The members that do not answer with their stores. One with an empty directory may only lack its volume.
-    fn unheard(&self) -> BTreeSet<u64> {
-        let unheard = self.members.iter().filter(|(id, (store, _))| !self.answers_with(**id, Some(*store)));
-        unheard.map(|(id, _)| *id).collect()
     }
 
     fn source(&self, group: &FoundGroup<'_>, is_stale: bool) -> Option<Source> {
@@ -154,7 +152,10 @@ impl Replica {
         let (end, mut has_own_groups) = (self.host.env.now() + MISSING_FOR, false);
         loop {
             let census = self.census(None, CENSUS_WITHIN).await;
-            let error = match (census.sources(consistency, &mut has_own_groups), census.check_majority()) {
+            // A group that an earlier census has found counts too: its nodes may have fallen silent.
+            has_own_groups |= census.has_own_groups();
+            let sources = census.sources(consistency, has_own_groups || self.may_have_own_groups());
+            let error = match (sources, census.check_majority()) {
                 (Err(reason), _) => BackupError::HasGroups { reason },
                 (Ok(_), Err(reason)) if needs_majority => {
                     BackupError::Read(ReadError::Unavailable { reason })

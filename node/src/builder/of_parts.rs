@@ -47,7 +47,8 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     }
 
     /// Lets the node have [other groups](RaftNode::groups), which it keeps in `store`. `state_machines` makes
-    /// the state machine of each.
+    /// the state machine of each. Such a node gives a [backup](RaftNode::backup) only while all members answer, because
+    /// it keeps no record of who has groups.
     pub fn with_groups(mut self, store: Arc<dyn GroupStore<C>>, state_machines: StateMachines<C>) -> Self {
         self.machine.groups = Some(GroupParts { store, state_machines });
         self

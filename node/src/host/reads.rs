@@ -32,7 +32,8 @@ impl Replica {
         }
     }
 
-    fn confirm(&self, consistency: Consistency) -> BoxFuture<'_, Result<LogId<u64>, ReadError>> {
+    /// The same without a count, for the node's own reads.
+    pub(crate) fn confirm(&self, consistency: Consistency) -> BoxFuture<'_, Result<LogId<u64>, ReadError>> {
         Box::pin(async move {
             let env = &self.host.env;
             let within = deadline::time_for(self.host.config.read_timeout_ms);

@@ -6,7 +6,6 @@ use openraft_adapters::{PlanEdit, PlanTable};
 use openraft_client::{Consistency, SlotMap, WriteError};
 use openraft_engine::{ClusterId, ClusterVersion};
 
-use super::pace::pause_of_a_round;
 use super::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Layout, Seat, Stage};
 use super::view::submit;
 use super::{Planning, Size};
@@ -22,11 +21,8 @@ pub(crate) enum Existing {
 }
 
 impl Planning {
-    pub(super) async fn until_begun(&self, node: &Replica) {
-        self.tables.until_filled(0).await;
-        while self.present_view(node).is_none() {
-            node.host.env.sleep(pause_of_a_round(0)).await;
-        }
+    pub(super) async fn until_begun(&self) {
+        self.tables.until_row(0, LAYOUT).await;
     }
 }
 
@@ -73,8 +69,7 @@ impl Replica {
             ));
         }
         let census = self.census(None, CENSUS_WITHIN).await;
-        let answers = |id: &u64| census.answers_with(*id, Some(census.members[id].0));
-        let silent: BTreeSet<u64> = census.members.keys().copied().filter(|id| !answers(id)).collect();
+        let silent = census.unheard();
         if !silent.is_empty() {
             return Err(format!("{} must answer first", named("node", &silent)));
         }

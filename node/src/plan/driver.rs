@@ -61,7 +61,7 @@ async fn begin(node: &Replica, planning: &Planning) -> Option<(Option<LogId<u64>
     match (planning.present_view(node), planning.settings.size()) {
         // The status shows why this fails.
         (None, Some(size)) => node.begin_plan(size, Existing::Refused).await.ok()?,
-        (None, None) => planning.until_begun(node).await,
+        (None, None) => planning.until_begun().await,
         (Some(_), _) => {}
     }
     let first = node.confirmed(Consistency::Linearizable).await.ok()?;

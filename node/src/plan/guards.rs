@@ -36,7 +36,7 @@ impl Planning {
     /// Waits until it may.
     pub(crate) async fn until_it_serves(&self, group: u64, group_id: Option<ClusterId>) {
         if !self.lets_serve(group, group_id) {
-            self.tables.until_filled(group).await;
+            self.tables.until_row(group, OPEN).await;
         }
     }
 

@@ -53,7 +53,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
 }
 
 async fn follow_plan(node: &Replica, planning: &Planning) {
-    planning.until_begun(node).await;
+    planning.until_begun().await;
     let mut keeper =
         Keeper { node, planning, pace: Pace::default(), waiting_since: BTreeMap::new(), last_group: 0 };
     let (mut seen, mut rounds_left) = (None::<(View, u64)>, 0_u32);

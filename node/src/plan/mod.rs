@@ -9,6 +9,7 @@
 //!   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
 //! - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
 //!   `earlier_history`: which new groups must begin above the terms of a lost one.
+//! - `own_groups`: which nodes have groups outside the plan.
 //! - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
 
 pub(crate) mod beginning;
@@ -17,6 +18,7 @@ mod driver;
 mod earlier_history;
 mod guards;
 mod keeper;
+mod own_groups;
 mod pace;
 mod placing;
 pub(crate) mod recovery;
@@ -38,7 +40,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use openraft_adapters::PlanTable;
+use openraft_adapters::{PlanKey, PlanTable};
 use openraft_client::SLOTS;
 use parking_lot::Mutex;
 
@@ -128,8 +130,8 @@ pub(crate) trait Tables: Send + Sync {
     /// That of a group. Empty if no replica runs.
     fn table(&self, group: u64) -> PlanTable;
 
-    /// Waits until that of a group has a row.
-    async fn until_filled(&self, group: u64);
+    /// Waits until that of a group has this row.
+    async fn until_row(&self, group: u64, key: PlanKey);
 }
 
 /// A node's part in the plan. Every node with an application and a store for groups has one, so that it follows
@@ -142,6 +144,7 @@ pub(crate) struct Planning {
     replaced: Mutex<recovery::replaced::LastAnswer>,
     heard: recovery::replaced::Heard,
     checks: recovery::checks::Checks,
+    own_groups: own_groups::Record,
 }
 
 impl Planning {
@@ -153,17 +156,20 @@ impl Planning {
             replaced: Mutex::default(),
             heard: Default::default(),
             checks: Default::default(),
+            own_groups: Default::default(),
         })
     }
 }
 
 impl Replica {
-    /// Starts the driver and the keeper. They end when the node begins to close, and cost nothing without a plan.
+    /// Starts the tasks, which end when the node begins to close. Driver and keeper cost nothing without a plan.
     pub(crate) fn start_planning(&self) {
         let Some(planning) = self.host.planning.clone() else { return };
+        let recording = planning.clone();
+        self.run_until_closing("own-groups", |node| async move { own_groups::run(&node, &recording).await });
         self.run_until_closing("plan", |node| async move {
             if planning.settings.wish.is_none() {
-                planning.tables.until_filled(0).await;
+                planning.until_begun().await;
             }
             let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
             futures::join!(

@@ -13,6 +13,9 @@ pub(super) const GROUP: u8 = 2;
 /// A row in the table of a planned group itself: the plan has committed that the group is complete. It has the number of
 /// groups in that plan, or nothing.
 pub(super) const OPEN: PlanKey = (3, 0);
+/// The kind of a row whose number is that of a node. While that has groups outside the plan, the row has its store in the
+/// group 0, and later `None`: a table never loses its last row. Release 0.3.0 keeps such rows, and does not read them.
+pub(super) const OWN_GROUPS: u8 = 4;
 
 /// The id of a group that the plan creates has these low bits. So a replica knows without the plan that it must
 /// take no data before its group is [`OPEN`].

@@ -218,6 +218,12 @@ impl Census {
     pub(crate) fn silent(&self) -> BTreeSet<u64> {
         self.members.keys().filter(|id| !self.answers.contains_key(id)).copied().collect()
     }
+
+    /// Those, and the members that answer with another store.
+    pub(crate) fn unheard(&self) -> BTreeSet<u64> {
+        let unheard = self.members.iter().filter(|(id, (store, _))| !self.answers_with(**id, Some(*store)));
+        unheard.map(|(id, _)| *id).collect()
+    }
 }
 
 impl Replica {

@@ -159,7 +159,7 @@ fn a_misfit_in_a_group_is_a_fault_although_the_group_has_a_leader() {
 #[test]
 fn a_backup_takes_every_group_that_has_not_ended_or_is_refused() {
     let groups = |census: &Census, consistency| {
-        census.sources(consistency, &mut false).map(|all| Vec::from_iter(all.into_keys()))
+        census.sources(consistency, census.has_own_groups()).map(|all| Vec::from_iter(all.into_keys()))
     };
     let refusal = |census: Census| groups(&census, Consistency::Linearizable).unwrap_err();
     let census = cluster(2, &[1, 2]).with(7, &[2]).with(8, &[1]);
@@ -187,9 +187,9 @@ fn a_backup_does_not_take_the_groups_of_silent_nodes_for_absent() {
     assert_eq!(cluster(5, &[1, 2, 3]).check_majority(), Ok(()));
     assert!(cluster(5, &[1, 2]).check_majority().unwrap_err().contains("from the nodes 3, 4, 5"));
 
-    let mut has_own_groups = false;
-    let mut take = |census: Census| census.sources(Consistency::Linearizable, &mut has_own_groups).map(drop);
-    assert_eq!(take(cluster(5, &[1, 2, 3])), Ok(()));
+    assert!(!cluster(5, &[1, 2, 3]).has_own_groups());
+    assert_eq!(cluster(5, &[1, 2, 3]).sources(Consistency::Linearizable, false).map(drop), Ok(()));
+    let take = |census: Census| census.sources(Consistency::Linearizable, true).map(drop);
     assert!(take(cluster(5, &[1, 2, 3, 4]).with(7, &[4, 5])).is_err());
     assert!(take(cluster(5, &[1, 2, 3])).unwrap_err().contains("only on the nodes 4, 5"));
     let all = || cluster(5, &[1, 2, 3, 4, 5]);

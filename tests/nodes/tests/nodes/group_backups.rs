@@ -130,3 +130,50 @@ async fn a_backup_that_waits_for_a_group_is_refused_when_the_last_node_of_that_f
     let refusal = taken.map(|bytes| bytes.len()).unwrap_err().to_string();
     assert!(refusal.contains("only on the nodes 4, 5"), "{refusal}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_is_refused_while_the_only_node_with_a_group_is_down_but_not_after_that_group_has_ended() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.on(3, async |node| node.groups().lead(7).await.map(drop)).await.unwrap().unwrap();
+    for id in cluster.ids() {
+        cluster.crash(id);
+    }
+    let (first, second) = tokio::join!(biased; cluster.restart(1), cluster.restart(2));
+    first.and(second).unwrap();
+    sleep(5 * SECOND).await;
+    let taken = backup(&cluster, 1, Consistency::Linearizable).await;
+    let refusal = taken.map(|bytes| bytes.len()).unwrap_err().to_string();
+    assert!(refusal.contains("only on the node 3"), "{refusal}");
+
+    cluster.restart(3).await.unwrap();
+    sleep(5 * SECOND).await;
+    cluster.on(3, async |node| node.groups().destroy(7).await).await.unwrap().unwrap();
+    sleep(5 * SECOND).await;
+    cluster.crash(3);
+    sleep(5 * SECOND).await;
+    backup(&cluster, 1, Consistency::Linearizable).await.unwrap();
+
+    cluster.restart(3).await.unwrap();
+    sleep(5 * SECOND).await;
+    cluster.on(3, async |node| node.groups().lead(8).await.map(drop)).await.unwrap().unwrap();
+    cluster.crash(3);
+    sleep(5 * SECOND).await;
+    assert!(backup(&cluster, 1, Consistency::Linearizable).await.is_err(), "it has a group again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_is_created_while_the_cluster_has_no_majority_and_is_recorded_when_it_has_one_again() {
+    let cluster = Cluster::start(3, 1).await;
+    cluster.crash(1);
+    cluster.crash(2);
+    cluster.on(3, async |node| node.groups().lead(7).await.map(drop)).await.unwrap().unwrap();
+    for id in [1, 2] {
+        cluster.restart(id).await.unwrap();
+    }
+    sleep(15 * SECOND).await;
+    cluster.crash(3);
+    sleep(5 * SECOND).await;
+    let taken = backup(&cluster, 1, Consistency::Linearizable).await;
+    let refusal = taken.map(|bytes| bytes.len()).unwrap_err().to_string();
+    assert!(refusal.contains("only on the node 3"), "{refusal}");
+}
