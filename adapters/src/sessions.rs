@@ -21,6 +21,7 @@ use openraft_engine::ClusterVersion;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::system::simulated;
 use crate::{ClientSession, Entry, EntryPayload, LogIdOf, PlanKey, PlanTable, RaftTypeConfig, codec};
 
 /// A session expires after this time without a write.
@@ -170,13 +171,14 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
     }
 
     fn with(replies: ReplyCodec<C::R>) -> Self {
+        let sessions = simulated().and_then(|program| program.client_sessions()).unwrap_or(MAX_SESSIONS);
         Self {
             by_use: BTreeMap::new(),
             by_client: BTreeMap::new(),
             time_ms: 0,
             reply_bytes: 0,
             replies_from: 0,
-            limits: Limits { sessions: MAX_SESSIONS, reply_bytes: MAX_KEPT_REPLY_BYTES },
+            limits: Limits { sessions, reply_bytes: MAX_KEPT_REPLY_BYTES },
             replies,
             changed: None,
             plan: PlanTable::default(),

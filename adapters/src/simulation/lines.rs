@@ -137,6 +137,14 @@ impl Lines {
         });
     }
 
+    /// Whether a cut, a firewall or a redirection stands between two machines.
+    pub fn is_obstructed(&self, one: IpAddr, other: IpAddr) -> bool {
+        let state = self.0.state.lock();
+        let redirected = state.redirected.keys().map(|(from, to)| (*from, to.ip()));
+        let mut ends = state.cut.iter().chain(&state.firewalls).copied().chain(redirected);
+        ends.any(|(from, to)| pair(from, to) == pair(one, other))
+    }
+
     pub(super) fn set_power(&self, machine: IpAddr, is_on: bool) {
         self.change(|state| {
             let switches = state.switches.entry(machine).or_default();

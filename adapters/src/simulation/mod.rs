@@ -25,8 +25,8 @@ mod world;
 
 pub use chance::Chance;
 pub use clock::{NodeClock, sleep, sleep_until, virtual_now};
-pub use disk::{BLOCK_BYTES, Disk, DiskCounts, Image};
+pub use disk::{BLOCK_BYTES, Disk, DiskCall, DiskCallKind, DiskCounts, Image, Strike};
 pub use lines::Lines;
 pub use process::{Process, Witness, start};
 pub use program::Program;
-pub use world::{Conditions, Machine, World};
+pub use world::{Conditions, Machine, Shown, World};

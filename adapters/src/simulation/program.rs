@@ -1,5 +1,6 @@
 //! `Program`: the tasks and threads that run on a machine, from their start to their end.
 
+use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
@@ -25,7 +26,7 @@ use super::disk::{Access, Disk};
 use super::process::{Process, Witness};
 use super::threads::{self, SimulatedThread};
 use super::wakes::Wakes;
-use super::world::{Record, World};
+use super::world::{Record, Shown, World};
 use crate::runtime::{Env, Spawn, TaskHandle, panic_text};
 use crate::system::fs::{Entry, Open, SimulatedFile, SimulatedFiles};
 use crate::system::net::{SimulatedListener, SimulatedNetwork, SimulatedSocket};
@@ -147,6 +148,14 @@ impl Program {
             self.0.block_on(pin!(self.0.pause(duration)));
         }
     }
+
+    /// Now and then, other threads and tasks run before the caller uses the result of a call to the disk.
+    pub(super) fn delay_result(&self) {
+        let World { chance, conditions, .. } = &self.0.world;
+        if !conditions.thread_end.is_zero() && !self.has_ended() && chance.one_in(16) {
+            self.delay_thread(chance.micros(0, 1 + conditions.thread_end.as_micros() as u64));
+        }
+    }
 }
 
 impl Running {
@@ -195,6 +204,17 @@ impl Simulated for Running {
 
     fn age_of_world(&self) -> std::time::Duration {
         self.world.age()
+    }
+
+    fn client_sessions(&self) -> Option<usize> {
+        self.world.conditions.client_sessions
+    }
+
+    fn show(&self, group: u64, replica: &dyn Any, what: &dyn Any) {
+        // Nothing that a program does after its end has an effect.
+        if let Some(observer) = self.world.observer.get().filter(|_| !self.process.is_dead()) {
+            observer(Shown { machine: self.address, disk: &self.disk, group, replica, what });
+        }
     }
 }
 

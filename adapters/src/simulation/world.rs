@@ -1,10 +1,11 @@
 //! `World` and `Machine`: what stays when programs end.
 
+use std::any::Any;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,8 +32,8 @@ pub struct Conditions {
     pub sync: Duration,
     /// The longest usual time until a thread begins its work. Default 3 ms.
     pub thread_start: Duration,
-    /// The longest usual time until the result of a thread's work is used. Other tasks run meanwhile. Default
-    /// 0: none.
+    /// The longest usual time until the result of a thread's work is used, or of one of its calls to the disk.
+    /// Other tasks run meanwhile. Default 0: none.
     pub thread_end: Duration,
     /// One time in this many, a task that could run lets others run first. Default 4; 0: never.
     pub yield_one_in: u32,
@@ -40,6 +41,9 @@ pub struct Conditions {
     pub drift_ppm: u32,
     /// Segments of the log are this many times smaller than on a real disk, from 1 to 32. Default 16.
     pub scale: u64,
+    /// How many client sessions a state keeps. With a few, they end while their writes are in doubt. Default:
+    /// as many as on a real node.
+    pub client_sessions: Option<usize>,
 }
 
 impl Default for Conditions {
@@ -54,9 +58,29 @@ impl Default for Conditions {
             yield_one_in: 4,
             drift_ppm: 10_000,
             scale: 16,
+            client_sessions: None,
         }
     }
 }
+
+/// What a replica is about to do. Not a public interface.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Shown<'a> {
+    /// The address of its machine.
+    pub machine: IpAddr,
+    /// The disk of that.
+    pub disk: &'a Disk,
+    /// The number of its group.
+    pub group: u64,
+    /// Its `Replica`.
+    pub replica: &'a dyn Any,
+    /// Its `Engine` at the start, and later a `Command`.
+    pub what: &'a dyn Any,
+}
+
+type Observer = Box<dyn Fn(Shown<'_>) + Send + Sync>;
 
 /// All machines of one simulation. It is cheap to clone.
 #[derive(Clone)]
@@ -65,6 +89,7 @@ pub struct World {
     pub(super) conditions: Arc<Conditions>,
     pub(super) record: Record,
     pub(super) idle: IdleThreads,
+    pub(super) observer: Arc<OnceLock<Observer>>,
     lines: Lines,
     machines: Arc<AtomicU32>,
 }
@@ -90,7 +115,17 @@ impl World {
         let (chance, conditions) = (Chance::new(seed), Arc::new(conditions));
         let record = Record { begin: virtual_now(), events: Arc::default() };
         let lines = Lines::new(chance.clone(), conditions.clone(), record.clone());
-        Self { chance, conditions, record, idle: IdleThreads::default(), lines, machines: Arc::default() }
+        let (idle, observer, machines) = Default::default();
+        Self { chance, conditions, record, idle, observer, lines, machines }
+    }
+
+    /// Shows `observer` the starts and commands of all replicas, before they are carried out. Not a public interface.
+    ///
+    /// # Panics
+    /// If this world has an observer already.
+    #[doc(hidden)]
+    pub fn observe(&self, observer: impl Fn(Shown<'_>) + Send + Sync + 'static) {
+        assert!(self.observer.set(Box::new(observer)).is_ok(), "a world has one observer");
     }
 
     /// A new machine with an empty disk. The addresses are 198.18.0.1, 198.18.0.2 and so on, which are reserved

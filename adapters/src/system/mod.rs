@@ -15,6 +15,7 @@ pub mod fs;
 pub mod net;
 pub mod thread;
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
@@ -44,6 +45,14 @@ pub trait Simulated: fs::SimulatedFiles + net::SimulatedNetwork + thread::Simula
     fn age_of_world(&self) -> Duration {
         Duration::ZERO
     }
+
+    /// How many client sessions a state keeps, if not the usual number.
+    fn client_sessions(&self) -> Option<usize> {
+        None
+    }
+
+    /// See [`show`].
+    fn show(&self, _group: u64, _replica: &dyn Any, _what: &dyn Any) {}
 }
 
 thread_local! {
@@ -61,6 +70,15 @@ pub fn simulated() -> Option<Arc<dyn Simulated>> {
 #[inline]
 pub fn is_simulated() -> bool {
     simulated().is_some()
+}
+
+/// Shows the simulation what a replica is about to do, so that it can check this against the disk as it is now.
+/// `what` is the replica's engine at its start, and later each command.
+#[inline]
+pub fn show(group: u64, replica: &dyn Any, what: &dyn Any) {
+    if let Some(program) = simulated() {
+        program.show(group, replica, what);
+    }
 }
 
 /// Runs `work` as a part of `program`.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError};
-use openraft_core::{Raft, Sleepers, StartError};
+use openraft_core::{Raft, Sleepers, StartError, StartOptions};
 use openraft_engine::{ClusterId, StoreId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -222,7 +222,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         crate::running::start::begin_after_cut(parts, group, identity.replica(), start).await?;
         let core_parts = core_parts(parts, group, identity.replica())?;
         let log = Arc::downgrade(&core_parts.log);
-        let started = Raft::try_start_group(core_parts, &parts.budget, &self.sleepers).await;
+        let options = StartOptions::default().group(group).budget(&parts.budget).sleepers(&self.sleepers);
+        let started = Raft::start_with(core_parts, options.ask_for_snapshot_once()).await;
         *lacks_snapshot = matches!(started, Err(StartError::NoSnapshotYet { .. }));
         let raft = started.map_err(|error| GroupError::failed(group, error))?;
         if identity.group_id().is_some_and(|id| self.lock().closed.contains(&(group, id))) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -223,6 +223,11 @@ impl<A: Protocol> TestCluster<A> {
     /// the test goes on: elsewhere its connections close in a random order.
     pub fn as_client<T>(&self, work: impl FnOnce() -> T) -> T {
         self.0.clients.program().unwrap_or_else(|| self.0.clients.start()).call(work)
+    }
+
+    /// The address of the machine of the clients: cut or slow down its lines.
+    pub fn address_of_clients(&self) -> IpAddr {
+        self.0.clients.address()
     }
 
     /// Runs `work` in the program of a node, and returns its result. Do not keep the handle that it gets.

@@ -1,6 +1,7 @@
 //! Carries out the engine's commands, in order within each lane. The appends and applies of a turn are
 //! submitted together at its end.
 
+use openraft_adapters::system::show;
 use openraft_adapters::{Entry, EntryPayload, EntryRange, IoFlushed, RaftTypeConfig};
 use openraft_engine::{Command, LogIdOptionExt, OwnPayload, Reply, SavedVote, Timestamp};
 
@@ -30,6 +31,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let mut commands = std::mem::take(&mut self.turn.commands);
         self.engine.take_commands_into(&mut commands);
         for command in commands.drain(..) {
+            show(self.group, &self.me, &command);
             match command {
                 Command::SaveVote { io, vote, promise_cap } => {
                     self.submit_append();

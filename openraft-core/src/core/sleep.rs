@@ -19,6 +19,7 @@ impl<C: RaftTypeConfig, T, A> RaftCore<C, T, A> {
         RaftCore {
             config: self.config,
             me: self.me,
+            group: self.group,
             env: self.env,
             engine: self.engine,
             budget: self.budget,

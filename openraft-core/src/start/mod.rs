@@ -123,7 +123,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         durable: Option<Arc<dyn DurableState>>,
     ) -> Result<Raft<C>, StartError<C>> {
         let loss = || durable.as_ref()?.loss();
-        let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms } = options;
+        let StartOptions { budget: shared, sleepers, ask, spare_follower_lag_ms, group } = options;
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
         let fence = state_machine.fence(me);
@@ -151,6 +151,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         if log.is_set_back() {
             engine.handle_set_back(env.now());
         }
+        openraft_adapters::system::show(group, &me, &engine);
         engine.allow_rest(config.rest_ms.map(Duration::from_millis));
         // The engine takes the membership from the log or the snapshot: a purged log may contain none.
         let membership = &engine.membership().membership;
@@ -226,6 +227,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let core = Box::new(RaftCore {
             config: config.clone(),
             me,
+            group,
             env: env.clone(),
             engine,
             budget: budget.clone(),

@@ -18,11 +18,18 @@ pub struct StartOptions {
     pub(super) sleepers: Option<Sleepers>,
     pub(super) ask: Ask,
     pub(super) spare_follower_lag_ms: Option<u64>,
+    pub(super) group: u64,
 }
 
 impl Default for StartOptions {
     fn default() -> Self {
-        Self { budget: None, sleepers: None, ask: Ask::UntilOneSends(None), spare_follower_lag_ms: None }
+        Self {
+            budget: None,
+            sleepers: None,
+            ask: Ask::UntilOneSends(None),
+            spare_follower_lag_ms: None,
+            group: 0,
+        }
     }
 }
 
@@ -62,5 +69,11 @@ impl StartOptions {
     /// heartbeats](Sleepers::with_limits), any lag but 0 becomes that long.
     pub fn spare_follower_lag_ms(self, lag_ms: u64) -> Self {
         Self { spare_follower_lag_ms: Some(lag_ms), ..self }
+    }
+
+    /// The number under which the replica shows itself to a simulation. Not a public interface.
+    #[doc(hidden)]
+    pub fn group(self, group: u64) -> Self {
+        Self { group, ..self }
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::content::Content;
 use super::names::{Change, Node};
-use super::{Disk, State};
+use super::{Disk, DiskCall, DiskCallKind, State, Strike};
 use crate::simulation::clock::virtual_now;
 use crate::simulation::program::Program;
 use crate::system::fs::{Entry, LockKind, Open, SimulatedFile};
@@ -62,36 +62,53 @@ impl Access {
         Ok(self.disk.0.state.lock())
     }
 
-    /// Begins a change.
-    fn begin_change(&self) -> io::Result<MutexGuard<'_, State>> {
-        match self.meet_faults(self.begin()?)? {
-            (state, false) => Ok(state),
+    /// Makes a change, unless a fault prevents it.
+    fn change<T>(
+        &self,
+        (kind, path): (DiskCallKind, &Path),
+        change: impl FnOnce(&mut State) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let result = match self.meet_faults(self.begin()?, DiskCall { kind, path })? {
+            (mut state, false) => change(&mut state),
             (_, true) => Err(device_error()),
-        }
+        };
+        self.program.delay_result();
+        result
     }
 
     /// Counts a change or a sync, and says whether the device fails it.
-    fn meet_faults<'a>(&self, mut state: MutexGuard<'a, State>) -> io::Result<(MutexGuard<'a, State>, bool)> {
-        if is_due(&mut state.power_failure_after) {
+    fn meet_faults<'a>(
+        &self,
+        mut state: MutexGuard<'a, State>,
+        call: DiskCall<'_>,
+    ) -> io::Result<(MutexGuard<'a, State>, bool)> {
+        let strike = state.aim.as_mut().and_then(|aim| aim(call));
+        if is_due(&mut state.power_failure_after) || strike == Some(Strike::PowerFailure) {
             drop(state);
             self.program.cut_power();
             return Err(io::Error::other("the power is off"));
         }
-        let fails = is_due(&mut state.failure_after);
+        if strike == Some(Strike::Kill) {
+            drop(state);
+            self.program.kill();
+            return Err(io::Error::other("the program has ended"));
+        }
+        let fails = is_due(&mut state.failure_after) || strike == Some(Strike::Failure);
         state.counts.failures += u64::from(fails);
         Ok((state, fails))
     }
 
     fn create(&self, path: &Path, file: Option<Content>) -> io::Result<Node> {
-        let mut state = self.begin_change()?;
-        let name = state.names.name(path)?;
-        if state.names.find(path).is_ok() {
-            return Err(ErrorKind::AlreadyExists.into());
-        }
-        state.check_room(path.starts_with("/tmp"))?;
-        let node = state.names.new_node(file);
-        state.names.change(Change { removed: None, added: Some((name, node.clone())) });
-        Ok(node)
+        self.change((DiskCallKind::Create, path), |state| {
+            let name = state.names.name(path)?;
+            if state.names.find(path).is_ok() {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
+            state.check_room(path.starts_with("/tmp"))?;
+            let node = state.names.new_node(file);
+            state.names.change(Change { removed: None, added: Some((name, node.clone())) });
+            Ok(node)
+        })
     }
 
     pub(in crate::simulation) fn open(self, path: &Path, how: Open) -> io::Result<Box<dyn SimulatedFile>> {
@@ -109,8 +126,8 @@ impl Access {
             locks.last_opened += 1;
             locks.last_opened
         };
-        let (may_write, is_temporary) = (how != Open::Read, path.starts_with("/tmp"));
-        let file = OpenFile { access: self, node, number, may_write, is_temporary };
+        let file =
+            OpenFile { access: self, node, number, may_write: how != Open::Read, path: path.to_owned() };
         if how == Open::Emptied {
             file.set_len(0)?;
         }
@@ -141,21 +158,23 @@ impl Access {
     }
 
     pub(in crate::simulation) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.begin_change()?;
-        state.check_empty(to)?;
-        let names = &mut state.names;
-        let (removed, added) = (names.name(from)?, (names.name(to)?, names.find(from)?));
-        names.change(Change { removed: Some(removed), added: Some(added) });
-        Ok(())
+        self.change((DiskCallKind::Rename, to), |state| {
+            state.check_empty(to)?;
+            let names = &mut state.names;
+            let (removed, added) = (names.name(from)?, (names.name(to)?, names.find(from)?));
+            names.change(Change { removed: Some(removed), added: Some(added) });
+            Ok(())
+        })
     }
 
     pub(in crate::simulation) fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.begin_change()?;
-        state.names.find(path)?;
-        state.check_empty(path)?;
-        let removed = Some(state.names.name(path)?);
-        state.names.change(Change { removed, added: None });
-        Ok(())
+        self.change((DiskCallKind::Remove, path), |state| {
+            state.names.find(path)?;
+            state.check_empty(path)?;
+            let removed = Some(state.names.name(path)?);
+            state.names.change(Change { removed, added: None });
+            Ok(())
+        })
     }
 }
 
@@ -185,7 +204,7 @@ struct OpenFile {
     node: Node,
     number: u64,
     may_write: bool,
-    is_temporary: bool,
+    path: PathBuf,
 }
 
 impl OpenFile {
@@ -198,13 +217,14 @@ impl OpenFile {
         if !self.may_write {
             return Err(ErrorKind::PermissionDenied.into());
         }
-        let mut state = self.access.begin_change()?;
-        let mut content = self.content()?.lock();
-        if len > content.cached.len {
-            state.check_room(self.is_temporary)?;
-        }
-        change(&mut content);
-        Ok(())
+        self.access.change((DiskCallKind::Write, &self.path), |state| {
+            let mut content = self.content()?.lock();
+            if len > content.cached.len {
+                state.check_room(self.path.starts_with("/tmp"))?;
+            }
+            change(&mut content);
+            Ok(())
+        })
     }
 }
 
@@ -221,6 +241,8 @@ impl SimulatedFile for OpenFile {
         let mut state = self.access.begin()?;
         let read = self.content()?.lock().read(bytes, at);
         state.counts.failed_reads += u64::from(read.is_none());
+        drop(state);
+        self.access.program.delay_result();
         read.ok_or_else(device_error)
     }
 
@@ -240,7 +262,8 @@ impl SimulatedFile for OpenFile {
         let usual = disk.chance.micros(0, disk.sync.as_micros() as u64 + 1_000).as_millis() as u64;
         let slow = access.state()?.sync_time;
         access.program.delay_thread(stall + slow + Duration::from_millis(usual));
-        let (mut state, fails) = access.meet_faults(access.state()?)?;
+        let (mut state, fails) =
+            access.meet_faults(access.state()?, DiskCall { kind: DiskCallKind::Sync, path: &self.path })?;
         disk.record.step(self.node.number);
         match (&self.node.file, fails) {
             (Some(content), false) => content.lock().sync(),
@@ -248,6 +271,8 @@ impl SimulatedFile for OpenFile {
             (None, false) => state.names.sync(self.node.number),
             (None, true) => {}
         }
+        drop(state);
+        access.program.delay_result();
         if fails { Err(device_error()) } else { Ok(()) }
     }
 

@@ -66,7 +66,7 @@ enum Unsynced {
 pub(super) struct Content {
     /// What is read.
     pub(super) cached: Blocks,
-    durable: Blocks,
+    pub(super) durable: Blocks,
     unsynced: Vec<Unsynced>,
     /// A read of these blocks fails until they are written.
     pub(super) unreadable: BTreeSet<u64>,

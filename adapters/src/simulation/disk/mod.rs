@@ -55,7 +55,48 @@ struct State {
     /// How many more changes and syncs succeed before one fails, and before the power does.
     failure_after: Option<u32>,
     power_failure_after: Option<u32>,
+    aim: Option<Aim>,
     counts: DiskCounts,
+}
+
+type Aim = Box<dyn FnMut(DiskCall<'_>) -> Option<Strike> + Send>;
+
+/// A change or a sync that a program is about to make.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct DiskCall<'a> {
+    /// What it does.
+    pub kind: DiskCallKind,
+    /// The new name of a rename. Of an open file, the name with which it was opened.
+    pub path: &'a Path,
+}
+
+/// What a [`DiskCall`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DiskCallKind {
+    /// It creates a file or a directory.
+    Create,
+    /// It writes to a file, or changes its length.
+    Write,
+    /// It syncs a file or a directory.
+    Sync,
+    /// It renames one.
+    Rename,
+    /// It removes one.
+    Remove,
+}
+
+/// What happens in the place of a call that a fault has [aimed](Disk::aim) at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Strike {
+    /// The machine loses power.
+    PowerFailure,
+    /// The program is killed, and the page cache keeps its writes.
+    Kill,
+    /// The call fails, as with [`Disk::fail_after`].
+    Failure,
 }
 
 /// How often the faults of a disk have had an effect.
@@ -85,6 +126,16 @@ impl fmt::Debug for Image {
 }
 
 impl Image {
+    fn of(names: &Names, path: &Path, bytes: fn(&Content) -> &Blocks) -> Option<Self> {
+        let readable = |content: &Content| {
+            let mut blocks = bytes(content).clone();
+            blocks.blocks.retain(|number, _| !content.unreadable.contains(number));
+            blocks
+        };
+        let all = names.below(PathBuf::new(), &names.find(path).ok()?).into_iter();
+        Some(Self(all.map(|(path, node)| (path, node.file.map(|file| readable(&file.lock())))).collect()))
+    }
+
     /// A hash of all names and bytes.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
@@ -135,9 +186,23 @@ impl Disk {
         self.0.state.lock().power_failure_after = Some(calls);
     }
 
-    /// Ends the six faults above. Damage stays.
+    /// Shows `aim` each change and sync before it is made, so that it can strike that one. This replaces an earlier aim.
+    /// It must not call this disk.
+    pub fn aim(&self, aim: impl FnMut(DiskCall<'_>) -> Option<Strike> + Send + 'static) {
+        self.0.state.lock().aim = Some(Box::new(aim));
+    }
+
+    /// Whether the disk is full, stands still, or was slowed down.
+    pub fn is_impaired(&self) -> bool {
+        let state = self.0.state.lock();
+        let is_slow = !(state.read_time + state.sync_time).is_zero();
+        state.is_full || is_slow || state.stalled_until > Some(virtual_now())
+    }
+
+    /// Ends the faults above. Damage stays.
     pub fn heal(&self) {
         let state = &mut *self.0.state.lock();
+        state.aim = None;
         (state.is_full, state.stalled_until, state.read_time) = (false, None, Duration::ZERO);
         (state.sync_time, state.failure_after, state.power_failure_after) = (Duration::ZERO, None, None);
     }
@@ -171,9 +236,15 @@ impl Disk {
 
     /// Changes one bit in a block, before the zeros at its end. `pick` says which.
     pub fn flip_bit(&self, file: &Path, block: u64, pick: u64) {
+        self.flip_late_bit(file, block, BLOCK_BYTES, pick);
+    }
+
+    /// The same, in one of the last `bytes` before those zeros.
+    pub fn flip_late_bit(&self, file: &Path, block: u64, bytes: u64, pick: u64) {
         self.with_content(file, |content| {
             let Some(last) = content.cached.block(block).iter().rposition(|byte| *byte != 0) else { return };
-            let (at, bit) = ((pick / 8 % (last as u64 + 1)) as usize, 1 << (pick % 8));
+            let among = bytes.clamp(1, last as u64 + 1);
+            let (at, bit) = (last + 1 - (among - pick / 8 % among) as usize, 1 << (pick % 8));
             content.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= bit)));
         });
     }
@@ -215,14 +286,12 @@ impl Disk {
 
     /// Copies a file or a directory. Unreadable blocks are copied as zeros.
     pub fn copy(&self, path: &Path) -> Option<Image> {
-        let names = &self.0.state.lock().names;
-        let readable = |content: &Content| {
-            let mut blocks = content.cached.clone();
-            blocks.blocks.retain(|number, _| !content.unreadable.contains(number));
-            blocks
-        };
-        let all = names.below(PathBuf::new(), &names.find(path).ok()?).into_iter();
-        Some(Image(all.map(|(path, node)| (path, node.file.map(|file| readable(&file.lock())))).collect()))
+        Image::of(&self.0.state.lock().names, path, |content| &content.cached)
+    }
+
+    /// Like [`copy`](Self::copy), after a power failure that keeps nothing which was not synced. The disk stays as it is.
+    pub fn durable_copy(&self, path: &Path) -> Option<Image> {
+        Image::of(&self.0.state.lock().names.on_the_device(), path, |content| &content.durable)
     }
 
     /// Puts a copy in the place of what has this path, durably. Missing parents are created.

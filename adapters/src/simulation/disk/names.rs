@@ -57,6 +57,11 @@ impl Names {
         Node { number: self.last_number, file: file.map(|content| Arc::new(Mutex::new(content))) }
     }
 
+    /// The names that are durable.
+    pub(super) fn on_the_device(&self) -> Self {
+        Self { cached: self.durable.clone(), ..Self::default() }
+    }
+
     pub(super) fn find(&self, path: &Path) -> io::Result<Node> {
         let mut way = vec![ROOT];
         for component in path.components() {
