@@ -7,6 +7,7 @@ mod group_backups;
 mod identity;
 mod lost_groups;
 mod lost_states;
+mod moments;
 mod older_programs;
 mod on_disk;
 mod orders;

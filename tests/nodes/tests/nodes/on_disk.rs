@@ -26,14 +26,17 @@ fn purging(builder: Builder) -> Builder {
 }
 
 /// A cluster whose logs no longer have the first of its 50 writes.
-async fn filled(nodes: u64, build: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> Cluster {
+pub(crate) async fn filled(
+    nodes: u64,
+    build: impl Fn(Builder) -> Builder + Send + Sync + 'static,
+) -> Cluster {
     let cluster =
         Cluster::start_on_disk(nodes, 1, open_journal, move |_, builder| build(purging(builder))).await;
     fill(&cluster, 1..=50).await;
     cluster
 }
 
-async fn fill(cluster: &Cluster, names: impl Iterator<Item = u64>) {
+pub(crate) async fn fill(cluster: &Cluster, names: impl Iterator<Item = u64>) {
     let client = cluster.client();
     for name in names {
         client.write(Write::filling(name, name as u8, 50_000)).await.unwrap();
@@ -41,7 +44,7 @@ async fn fill(cluster: &Cluster, names: impl Iterator<Item = u64>) {
     sleep(SECOND).await;
 }
 
-async fn key_on(cluster: &Cluster, id: u64, key: u8) -> Result<Option<u64>, ReadError> {
+pub(crate) async fn key_on(cluster: &Cluster, id: u64, key: u8) -> Result<Option<u64>, ReadError> {
     cluster.on(id, async move |node| node.read(key, Consistency::Linearizable).await).await.unwrap()
 }
 
@@ -58,7 +61,7 @@ fn has_lost_state(cluster: &Cluster, id: u64) -> bool {
     cluster.look(id, |node| node.raft().state_loss().is_some()).unwrap()
 }
 
-async fn follower(cluster: &Cluster) -> u64 {
+pub(crate) async fn follower(cluster: &Cluster) -> u64 {
     cluster.leader().await % 3 + 1
 }
 

@@ -1,0 +1,161 @@
+//! One fault at the one moment at which it can lose or double a write.
+
+use std::io::Write as _;
+use std::net::IpAddr;
+use std::path::Path;
+
+use futures::TryStreamExt;
+use openraft_adapters::simulation::{Conditions, Disk, DiskCallKind, Strike, World, sleep};
+use openraft_adapters::system::fs::File;
+use openraft_node::{Backup, BackupError, Consistency, GroupPlan, Node, WriteError};
+use openraft_node_simulation::{Ledger, Write};
+
+use crate::group_backups::{backup, restore};
+use crate::on_disk::{fill, filled, follower, key_on};
+use crate::plans::{self, groups_on, settled, until};
+use crate::{Cluster, SECOND, file};
+
+/// Like a power failure that keeps nothing which was not synced.
+fn keep_only_what_is_durable(disk: &Disk) {
+    let directory = Path::new(Cluster::DIRECTORY);
+    disk.put(directory, &disk.durable_copy(directory).unwrap());
+}
+
+/// Lets `write` take effect in `group` on node `holder`, and then breaks the connections from `from` to all other machines,
+/// with the reply on its way. No new ones can be made.
+async fn take_reply(cluster: &Cluster, from: IpAddr, (holder, group): (u64, u64), name: u64) {
+    let (lines, nodes) =
+        (cluster.world().lines(), cluster.ids().into_iter().map(|id| cluster.address(id).ip()));
+    let others: Vec<_> = nodes.filter(|other| *other != from).collect();
+    others.iter().for_each(|other| lines.slow_down(from, *other, SECOND / 3));
+    let value =
+        |node: &Node<Ledger>| node.group(group).unwrap().peek(|state| openraft_node::App::query(state, 0));
+    until(SECOND / 100, || cluster.look(holder, value) == Ok(Some(name))).await;
+    for other in others {
+        lines.block_dials(from, other);
+        lines.reset(from, other);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_whose_sync_has_failed_is_not_synced_again() {
+    let cluster = filled(3, |builder| builder).await;
+    let id = follower(&cluster).await;
+    let mut has_failed = false;
+    cluster.machine(id).disk().aim(move |call| {
+        let is_sync = call.kind == DiskCallKind::Sync && call.path.ends_with("journal");
+        (is_sync && !std::mem::replace(&mut has_failed, true)).then_some(Strike::Failure)
+    });
+    fill(&cluster, 51..=80).await;
+    let down = cluster.look(id, |_| ()).unwrap_err().to_string();
+    assert!(down.contains("syncing the state"), "{down}");
+
+    cluster.crash(id);
+    cluster.restart(id).await.unwrap();
+    for key in 1..=80 {
+        assert_eq!(key_on(&cluster, id, key).await, Ok(Some(key.into())));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_name_of_an_installed_state_is_durable_before_anything_else_changes() {
+    let cluster = filled(3, |builder| builder).await;
+    let id = follower(&cluster).await;
+    let disk = cluster.machine(id).disk().clone();
+    cluster.crash(id);
+    fill(&cluster, 51..=100).await;
+    let mut is_renamed = false;
+    disk.aim(move |call| {
+        let is_change = call.kind != DiskCallKind::Sync && !call.path.starts_with(file("log"));
+        let strike = (is_renamed && is_change).then_some(Strike::Kill);
+        is_renamed |= call.kind == DiskCallKind::Rename && call.path.starts_with(file("app-states"));
+        strike
+    });
+    cluster.launch(id);
+    until(SECOND / 10, || cluster.machine(id).program().is_none()).await;
+    keep_only_what_is_durable(&disk);
+    assert!(disk.copy(&file("app-states/0/2/journal")).is_some(), "{:?}", disk.files(&file("app-states")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_files_of_a_restored_store_are_durable_before_its_marker_is_moved() {
+    let cluster = Cluster::start(1, 1).await;
+    let bytes = backup(&cluster, 1, Consistency::Linearizable).await.unwrap();
+    let machine = cluster.world().machine();
+    machine.disk().aim(|call| (call.path == file("openraft-store")).then_some(Strike::Kill));
+    let program = machine.start();
+    program.call(|| File::create("/backup")?.write_all(&bytes)).unwrap();
+    let restoring =
+        async { Backup::open("/backup").await?.restore(Cluster::DIRECTORY, 1, "a:1", None).await };
+    assert!(program.run(restoring).await.is_none_or(|done| done.is_err()));
+    keep_only_what_is_durable(machine.disk());
+    for part in ["db", "log", "snapshots"] {
+        assert!(!machine.disk().files(&file(part)).is_empty(), "{part}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_in_doubt_is_not_sent_again_when_its_session_has_ended() {
+    let mut conditions = Conditions::default();
+    conditions.client_sessions = Some(1);
+    let cluster = Cluster::new(World::new(1, conditions), [1], |_, builder| builder.serve_clients());
+    cluster.restart(1).await.unwrap();
+    let client = cluster.client();
+    client.write(Write::named(1)).await.unwrap();
+    let faults = async {
+        take_reply(&cluster, cluster.address_of_clients(), (1, 0), 2).await;
+        cluster.on(1, async |node| node.open_session().await).await.unwrap().unwrap();
+        cluster.heal();
+    };
+    let ((), written) = tokio::join!(biased; faults, client.write(Write::named(2)));
+    assert!(matches!(written, Err(WriteError::OutcomeUnknown { .. })), "{written:?}");
+}
+
+/// A cluster with a plan, a group of which node 1 has no replica, and the voters of that.
+async fn group_beside_node_1() -> (Cluster, u64, Vec<u64>) {
+    let cluster = plans::start(4, GroupPlan::new(4, 3), false).await;
+    let plan = settled(&cluster, 1, |plan| groups_on(plan, 1).len() == 3).await;
+    let group = plan.groups.into_iter().find(|group| !group.voters.contains(&1)).unwrap();
+    (cluster, group.group, group.voters)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_passed_a_write_on_stays_in_doubt_when_it_reaches_no_other_replica() {
+    let (cluster, group, voters) = group_beside_node_1().await;
+    for id in &voters {
+        cluster.world().lines().block_dials(cluster.address_of_clients(), cluster.address(*id).ip());
+    }
+    let client = cluster.client_of([1]).group(group);
+    for name in 1..=2 {
+        client.write(Write::named(name)).await.unwrap();
+    }
+    let faults = take_reply(&cluster, cluster.address(1).ip(), (voters[0], group), 3);
+    let ((), written) = tokio::join!(biased; faults, client.write(Write::named(3)));
+    assert!(matches!(written, Err(WriteError::OutcomeUnknown { .. })), "{written:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_source_of_a_backup_that_is_behind_catches_up_first() {
+    let (cluster, group, mut voters) = group_beside_node_1().await;
+    let leads =
+        |id: &u64| cluster.look(*id, |node| node.group(group).unwrap().status().leader) == Ok(Some(*id));
+    voters.sort_by_key(leads);
+    cluster.machine(voters[0]).disk().stall(4 * SECOND);
+    cluster.client_of([voters[2]]).group(group).write(Write::named(7)).await.unwrap();
+    let (lines, own) = (cluster.world().lines().clone(), cluster.address(1).ip());
+    let ahead = [voters[1], voters[2]].map(|id| cluster.address(id).ip());
+    let take = async move |node: Node<Ledger>| {
+        let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
+        for other in ahead {
+            lines.block_dials(own, other);
+            lines.reset(own, other);
+        }
+        let healing = async {
+            sleep(6 * SECOND).await;
+            lines.heal();
+        };
+        Ok::<_, BackupError>(tokio::join!(biased; pieces.try_collect::<Vec<_>>(), healing).0?.concat())
+    };
+    restore(&cluster, &cluster.on(1, take).await.unwrap().unwrap()).await.unwrap();
+    assert_eq!(cluster.client_of([1]).group(group).read(0, Consistency::Linearizable).await, Ok(Some(7)));
+}
