@@ -134,20 +134,21 @@ fn claim(dir: &Path) -> Result<File, BackupError> {
 }
 
 /// Removes the store that is being built, and the files that were moved out of it. With the marker, these are
-/// a whole store, and stay.
+/// a whole store, and stay. The list of these files goes last, when their removal or the marker is durable.
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     let unfinished = dir.join(UNFINISHED);
     match fs::read_to_string(&unfinished.join(MOVED)) {
-        Ok(names) if !fs::exists(&dir.join(MARKER)) => {
+        Ok(names) => {
+            let is_whole = fs::exists(&dir.join(MARKER));
             for path in fs::list(dir)? {
-                if names.lines().any(|name| name_of(&path) == name) {
+                if !is_whole && names.lines().any(|name| name_of(&path) == name) {
                     remove(&path)?;
                 }
             }
             sync_dir(dir)?;
         }
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
+        Err(_) => {}
     }
     remove(&unfinished)
 }

@@ -95,6 +95,24 @@ async fn the_files_of_a_restored_store_are_durable_before_its_marker_is_moved() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restore_whose_last_sync_has_failed_leaves_a_whole_store() {
+    let cluster = Cluster::start(1, 1).await;
+    let bytes = backup(&cluster, 1, Consistency::Linearizable).await.unwrap();
+    let (machine, mut follows_marker) = (cluster.world().machine(), false);
+    machine.disk().aim(move |call| {
+        std::mem::replace(&mut follows_marker, call.path == file("openraft-store")).then_some(Strike::Failure)
+    });
+    let program = machine.start();
+    program.call(|| File::create("/backup")?.write_all(&bytes)).unwrap();
+    let restoring =
+        async { Backup::open("/backup").await?.restore(Cluster::DIRECTORY, 1, "a:1", None).await };
+    assert!(program.run(restoring).await.unwrap().is_err());
+    // Without the marker and without the list of moved files, neither a node nor a restore would take the directory.
+    keep_only_what_is_durable(machine.disk());
+    assert!(machine.disk().copy(&file("openraft-store")).is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_in_doubt_is_not_sent_again_when_its_session_has_ended() {
     let mut conditions = Conditions::default();
     conditions.client_sessions = Some(1);
