@@ -139,16 +139,25 @@ impl ArrivalContext {
         }
     }
 
-    /// Does not return if the node is refused permanently.
+    /// Does not return if the node is refused, unless its cluster takes it as a member anyway.
     async fn arrive_by(&self, arrival: &Arrival, standing: &watch::Sender<Standing>) {
         let arrived = match arrival {
             Arrival::Forming => self.form().await,
             Arrival::Joining(joining, wanted) => self.join(&**joining, *wanted).await,
         };
-        if let Err(reason) = arrived {
+        let Err(reason) = arrived else { return };
+        // A node that was admitted and has no log yet asks again, after a crash or at the word of `member replace`. Another
+        // cluster may refuse it at a member's address, while its own leader sends it the log.
+        let was_admitted =
+            matches!(arrival, Arrival::Joining(..)) && self.bootstrap.identity().cluster_id.is_some();
+        let me = self.raft.replica();
+        let is_member = |metrics: &Metrics| was_admitted && metrics.membership.membership.knows(&me);
+        if !is_member(&self.raft.metrics()) {
             tracing::error!(%reason, "the node cannot become a member of its cluster");
             standing.send_replace(Standing::Excluded(reason));
-            std::future::pending::<()>().await;
+            if self.raft.wait_for(is_member).await.is_none() {
+                std::future::pending::<()>().await;
+            }
         }
     }
 

@@ -302,6 +302,27 @@ async fn a_node_that_is_replaced_joins_no_other_cluster_at_a_members_address() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_was_admitted_takes_part_although_another_cluster_has_refused_it_since() {
+    let cluster = grown(3).await;
+    let backup = backup_of(&cluster, 1).await;
+    cluster.join(4).await.unwrap();
+    while status(&cluster, 4).cluster_id.is_none() {
+        sleep(SECOND / 1_000).await;
+    }
+    cluster.crash(4);
+    restore(&cluster, 1, backup).await;
+    for id in [2, 3] {
+        cluster.world().lines().block_dials(cluster.address(id).ip(), cluster.address(4).ip());
+    }
+    cluster.restart(4).await.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(status(&cluster, 4).role, "excluded");
+    cluster.heal();
+    sleep(10 * SECOND).await;
+    assert_eq!(value_on(&cluster, 4).await, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_node_waits_while_its_addresses_are_in_different_clusters() {
     let cluster = grown(2).await;
     form_twin(&cluster).await;
