@@ -229,7 +229,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     pub(super) fn send_vote(&mut self, to: C::NodeId, node: &C::Node, request: VoteRequest<C::NodeId>) {
         let network = self.network(to, node);
         let inbox = self.inbox.clone();
-        let within = Duration::from_millis(self.config.election_timeout_min_ms);
+        // The answer waits for the voter's disk. It counts for as long as a campaign can last.
+        let within = Duration::from_millis(self.config.election_timeout_max_ms);
         self.env.spawn("vote", async move {
             match network.vote(request, within).await {
                 // Only an answer from the node that was asked counts.

@@ -177,3 +177,15 @@ async fn a_source_of_a_backup_that_is_behind_catches_up_first() {
     restore(&cluster, &cluster.on(1, take).await.unwrap().unwrap()).await.unwrap();
     assert_eq!(cluster.client_of([1]).group(group).read(0, Consistency::Linearizable).await, Ok(Some(7)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_vote_counts_although_a_slow_disk_has_held_it_up_for_the_shortest_election_timeout() {
+    let cluster = Cluster::start(3, 1).await;
+    let old = cluster.leader().await;
+    for id in cluster.ids() {
+        cluster.machine(id).disk().slow_down_syncs(SECOND * 3 / 10);
+    }
+    cluster.crash(old);
+    let leads = |id: u64| cluster.look(id, |node| node.status().leader) == Ok(Some(id));
+    until(SECOND / 10, || cluster.ids().into_iter().any(leads)).await;
+}
