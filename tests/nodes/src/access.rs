@@ -5,15 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft_node::exchange::{Connections, Dialer, Exchange, env_of_caller};
-use openraft_node::{Client, NodeBuilder, NodeTypes, OfApp, Tls, TlsFiles, Token};
+use openraft_node::{Client, Tls, TlsFiles, Token};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use tempfile::TempDir;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
 use crate::ledger::Ledger;
-use crate::scene::SECOND;
-
-type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
+use crate::scene::{Builder, SECOND};
 
 /// The certificate names the addresses of so many machines.
 const MACHINES: u8 = 200;

@@ -1,6 +1,7 @@
 //! `Book`: what the simulation knows to be true, and what the operator intends.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use openraft_adapters::simulation::Image;
@@ -8,7 +9,8 @@ use openraft_node::ClusterVersion;
 use openraft_simulation::history::Operation;
 
 use crate::absence::Absence;
-use crate::ledger::{Ledger, Position};
+use crate::excuses::Excuses;
+use crate::ledger::{Ledger, Position, Written};
 use crate::meetings::{During, Meetings};
 
 #[derive(Default)]
@@ -24,6 +26,13 @@ pub(crate) struct Book {
     /// The nodes whose disks may have lost data. Before the ending of a run, there is never more than one, and
     /// then every group has at least three voters, so the cluster can bear it.
     pub(crate) damaged: BTreeSet<u64>,
+    /// The machines, of any cluster, in whose directories the simulation has changed or removed something.
+    pub(crate) harmed: BTreeSet<IpAddr>,
+    /// For each node, when it has last suffered from a fault, and until when its disk is full.
+    pub(crate) last_faults: BTreeMap<u64, Duration>,
+    pub(crate) full_until: BTreeMap<u64, Duration>,
+    /// The groups whose recovery the operator has ordered.
+    pub(crate) recovered: BTreeSet<u64>,
     /// The node that has an older copy of its whole directory, and cannot know it.
     pub(crate) older: Option<u64>,
     /// Planned groups may have members whose disks are lost, and remove them before they have a successor.
@@ -36,12 +45,20 @@ pub(crate) struct Book {
     pub(crate) has_spoilt_state: bool,
     /// The highest version that `raise_version` has reported.
     pub(crate) version: Option<ClusterVersion>,
+    /// The highest version of the application that was ordered, and that was reported.
+    pub(crate) app_version_ordered: u16,
+    pub(crate) app_version: u16,
+    /// The founders that have not got the new program yet, and those that were started once.
+    pub(crate) old_programs: BTreeSet<u64>,
+    pub(crate) started: BTreeSet<u64>,
+    /// The groups were created by hand, and the plan has not adopted them yet.
+    pub(crate) awaits_adoption: bool,
     /// An earlier copy of each node's directory.
     pub(crate) copies: BTreeMap<u64, Image>,
     /// The group 0, and the groups that clients may use.
     pub(crate) groups: BTreeMap<u64, Group>,
-    /// The groups whose destruction was ordered.
-    pub(crate) destroyed: BTreeSet<u64>,
+    /// The groups whose destruction was ordered, each with the time at which that has ended.
+    pub(crate) destroyed: BTreeMap<u64, Option<Duration>>,
     pub(crate) last_group: u64,
     /// A group and a node that may have a second group with this number.
     pub(crate) twin: Option<(u64, u64)>,
@@ -53,6 +70,7 @@ pub(crate) struct Book {
     /// The conditions that faults have caused, each with its end.
     pub(crate) lasting: BTreeMap<During, Duration>,
     pub(crate) meetings: Meetings,
+    pub(crate) excuses: Excuses,
     pub(crate) elections: u64,
     pub(crate) story: Vec<String>,
     /// The first violation, with the step in which it was noticed.
@@ -68,12 +86,26 @@ pub(crate) struct Group {
     /// The names of the writes that have certainly taken effect, and of those that certainly never will.
     pub(crate) acknowledged: BTreeSet<u64>,
     pub(crate) refused: BTreeSet<u64>,
+    /// The index of each acknowledged write whose reply is known.
+    pub(crate) indexes: BTreeMap<u64, u64>,
+    /// For each key of the clients, the index of the last of these that has set it.
+    pub(crate) last_sets: BTreeMap<u8, u64>,
+    /// The index of the last write that some replica is known to have applied.
+    pub(crate) last_applied: u64,
     /// The hash of all writes up to each index at which a state was seen.
     chains: BTreeMap<u64, u64>,
     pub(crate) last_used: Duration,
 }
 
 impl Book {
+    /// Notes a start of node `id`. Returns whether it gets the old program.
+    pub(crate) fn starts_old_program(&mut self, id: u64) -> bool {
+        if !self.started.insert(id) {
+            self.old_programs.remove(&id);
+        }
+        self.old_programs.contains(&id)
+    }
+
     /// The node that is away and runs.
     pub(crate) fn cut_off(&self) -> Option<u64> {
         self.away.as_ref().filter(|(_, how)| matches!(how, Absence::CutOff(_))).map(|(id, _)| *id)
@@ -81,6 +113,15 @@ impl Book {
 }
 
 impl Group {
+    /// Notes that the write `name` has taken effect, and checks its reply if that is known.
+    pub(crate) fn acknowledge(&mut self, name: u64, reply: Option<Written>) -> Result<(), String> {
+        self.acknowledged.insert(name);
+        let Some(Written { position, .. }) = reply else { return Ok(()) };
+        self.indexes.insert(name, position.index);
+        self.last_applied = self.last_applied.max(position.index);
+        self.compare(position)
+    }
+
     /// Checks that every state at this index is the same.
     pub(crate) fn compare(&mut self, Position { index, chain }: Position) -> Result<(), String> {
         match *self.chains.entry(index).or_insert(chain) == chain {
@@ -95,8 +136,8 @@ impl Group {
         if let Some(first) = lacking.first() {
             return Err(format!("lost {} acknowledged writes, the first of them {first}", lacking.len()));
         }
-        if let Some(name) = state.twice {
-            return Err(format!("applied the write {name} twice"));
+        if let Some(wrong) = &state.wrong {
+            return Err(wrong.clone());
         }
         if let Some(name) = self.refused.intersection(&state.names).next() {
             return Err(format!("applied the write {name}, which was refused"));

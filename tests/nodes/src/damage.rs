@@ -8,7 +8,7 @@ use openraft_node::{Misfit, Node};
 
 use crate::absence::{self, Absence};
 use crate::ask::{ask, peek};
-use crate::doctor::{Stopped, damage_in};
+use crate::doctor::{Stop, Stopped, damage_in};
 use crate::faults::{heal_lines, leader, victim};
 use crate::ledger::Ledger;
 use crate::machines::{replace_store, wipe};
@@ -17,7 +17,7 @@ use crate::operator::changing;
 use crate::scene::{SECOND, Scene, directory};
 use crate::settings::States;
 use crate::spoil::{Files, Harm, Target};
-use crate::{groups, tools, twin};
+use crate::{aims, groups, planned, tools, twin};
 
 /// Keeps copies of some directories, to put them back later. Every group must have three voters.
 pub(crate) fn copy_directories(scene: &Scene) {
@@ -39,7 +39,8 @@ pub(crate) async fn and_mend(scene: &Scene) {
     scene.tell(format_args!("the disk of node {id} will be damaged"));
     scene.book().damaged.insert(id);
     let rots = scene.settings.has_old_disks && !scene.chance.one_in(4);
-    let way = scene.below(16);
+    // With a plan, a lost disk is a task of its own, and nobody knows which replicas must have everything.
+    let way = if scene.settings.planned.is_some() { 3 + scene.below(13) } else { scene.below(16) };
     match way {
         3.. if rots => rot(scene, id).await,
         3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
@@ -48,7 +49,8 @@ pub(crate) async fn and_mend(scene: &Scene) {
         0 => lose_disk(scene, id).await,
         1 | 2 => put_back_directory(scene, id).await,
         3..6 => spoil_running(scene, id),
-        6..10 => rot(scene, id).await,
+        6..9 => rot(scene, id).await,
+        9..11 => spoil_vote(scene, id).await,
         _ => spoil_stopped(scene, id).await,
     }
     sleep(scene.millis(1_000, 8_000)).await;
@@ -57,13 +59,20 @@ pub(crate) async fn and_mend(scene: &Scene) {
     let takes_part = |group| scene.metrics(id, group).is_none_or(|metrics| metrics.misfit.is_none());
     let is_lost = way <= 2 || !scene.groups().into_iter().all(takes_part);
     if is_lost || !damage_in(&Stopped::somehow(scene, id).await.examine().await).is_empty() {
-        changing(scene, replace_store(scene, id, &store)).await;
+        match scene.settings.planned {
+            Some(_) => changing(scene, planned::tasks::replace_store(scene, id, &store)).await,
+            None => changing(scene, replace_store(scene, id, &store)).await,
+        }
         scene.book().copies.remove(&id);
     }
     scene.tell(format_args!("node {id} is sound"));
     scene.book().damaged.remove(&id);
+    let machine = scene.cluster.address(id).ip();
+    scene.book().harmed.remove(&machine);
     scene.book().older = None;
-    groups::without_strays(scene, id).await;
+    if scene.settings.planned.is_none() {
+        groups::without_strays(scene, id).await;
+    }
 }
 
 /// The program on the new disk may call `lead` for a group that the node had.
@@ -142,6 +151,14 @@ async fn rot(scene: &Scene, id: u64) {
     target.disk.slow_down_reads(Duration::ZERO);
 }
 
+/// A later entry would tell the node of its vote too. So there is none.
+async fn spoil_vote(scene: &Scene, id: u64) {
+    scene.book().held.insert(id);
+    aims::kill_after_vote(scene, id).await;
+    let _stopped = Stopped::by(scene, id, Stop::Kill).await;
+    Target::of(scene, id).spoil_last_round();
+}
+
 async fn spoil_stopped(scene: &Scene, id: u64) {
     let (stopped, target) = (Stopped::somehow(scene, id).await, Target::of(scene, id));
     match scene.below(6) {
@@ -181,7 +198,7 @@ async fn put_back_directory(scene: &Scene, id: u64) {
     }
     scene.tell(format_args!("node {id} gets an older copy of its directory"));
     scene.book().older = Some(id);
-    scene.cluster.machine(id).disk().put(directory(), &copy);
+    Target::of(scene, id).put_back(&copy);
 }
 
 /// A node that has learnt that it was set back must still know it after a restart, without anybody's help.

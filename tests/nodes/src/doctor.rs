@@ -72,6 +72,8 @@ impl<'a> Stopped<'a> {
         if how == Stop::IdlePowerFailure {
             machine.cut_power();
         }
+        // A plan may give it a replica at any time.
+        listed.take_if(|_| scene.settings.planned.is_some());
         listed.take_if(|_| how != Stop::Shutdown || is_torn || machine.disk().counts() != counts);
         Self { scene, id, is_torn, applied, listed }
     }

@@ -8,9 +8,10 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::ServerState;
 
 use crate::absence::Absence;
+use crate::aims::{self, Moment};
 use crate::meetings::{During, Event};
 use crate::scene::{SECOND, Scene};
-use crate::{proxy, stranger};
+use crate::{proxy, replies, stranger};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
@@ -32,10 +33,16 @@ pub(crate) enum Fault {
     StalledDisk,
     FullDisk,
     FailingDisk,
+    Aimed(Moment),
+    /// The clients lose their connections while replies are on their way.
+    LostReplies,
+    /// So does a node that passes their writes on.
+    LostGateway,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 16] = [
+    /// Besides the aimed ones.
+    pub(crate) const ALL: [Self; 18] = [
         Self::PowerFailure,
         Self::PowerFailureAtDisk,
         Self::PowerFailureEverywhere,
@@ -52,6 +59,8 @@ impl Fault {
         Self::StalledDisk,
         Self::FullDisk,
         Self::FailingDisk,
+        Self::LostReplies,
+        Self::LostGateway,
     ];
 }
 
@@ -77,6 +86,12 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
     let (long, calls) = (scene.millis(200, 7_000), scene.below(25) as u32);
     let tell = |what: String| scene.tell(format_args!("{number}: {what}"));
     match fault {
+        Fault::Aimed(moment) => return aims::cause(&scene, number, id, moment).await,
+        Fault::LostReplies => return replies::cut_off_clients(&scene, number).await,
+        Fault::LostGateway => {
+            scene.note_fault_until(id, scene.now() + 6 * SECOND);
+            return replies::cut_off_gateway(&scene, number, id).await;
+        }
         Fault::PowerFailure => {
             // Transfers are short, so it waits for one now and then.
             let end = scene.now() + if scene.chance.one_in(3) { 3 * long } else { Duration::ZERO };
@@ -113,6 +128,7 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
         }
         Fault::ResetConnections => {
             tell(format!("the connections between the nodes {id} and {other} are reset"));
+            scene.note_fault(id);
             return lines.reset(address(id), address(other));
         }
         Fault::StalledDisk => {
@@ -126,6 +142,8 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
             let left =
                 scene.book().lasting.get(&During::FullDisk).map(|until| until.saturating_sub(scene.now()));
             scene.lasts(During::FullDisk, long.max(left.unwrap_or_default()));
+            let until = scene.now() + long;
+            scene.book().full_until.entry(id).and_modify(|end| *end = until.max(*end)).or_insert(until);
             machine.disk().set_full(true);
             sleep(long).await;
             return machine.disk().set_full(false);
@@ -160,6 +178,7 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
         Fault::SlowLine => {
             let more = scene.millis(20, 600);
             tell(format!("the line between the nodes {id} and {other} takes {more:?} more, for {long:?}"));
+            scene.note_fault_until(id, scene.now() + long);
             lines.slow_down(address(id), address(other), more);
         }
     }
@@ -189,6 +208,7 @@ pub(crate) fn heal_lines(scene: &Scene) {
 /// Ends all faults that last.
 pub(crate) fn heal_all(scene: &Scene) {
     heal_lines(scene);
+    scene.lasts(During::SlowDisks, Duration::ZERO);
     for id in scene.cluster.ids() {
         scene.cluster.machine(id).disk().heal();
         resume(scene, id);

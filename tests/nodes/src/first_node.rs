@@ -16,7 +16,7 @@ use crate::ask::{ask, confirmed_state};
 use crate::book::Group;
 use crate::ledger::{Ledger, Write};
 use crate::meetings::Event;
-use crate::scene::{Admits, Cluster, SECOND, Scene, cluster_in, directory};
+use crate::scene::{Admits, Cluster, SECOND, Scene, directory};
 
 const FIRST: u64 = 1;
 const NODES: u64 = 3;
@@ -24,15 +24,14 @@ const NODES: u64 = 3;
 /// The run's own cluster is not used, and should be switched off.
 pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
     scene.tell("another cluster grows from one node");
-    let cluster =
-        cluster_in(scene.cluster.world(), vec![FIRST], &scene.settings, &scene.chance, Admits::Anybody);
+    let cluster = scene.other_cluster(FIRST, Admits::Anybody);
     cluster.restart(FIRST).await.map_err(|down| down.to_string())?;
     for id in 2..=NODES {
         cluster.join(id).await.map_err(|down| down.to_string())?;
     }
     let is_whole = |status: &NodeStatus| status.members.iter().filter(|it| it.voter).count() as u64 == NODES;
     until_status(scene, &cluster, NODES, "all nodes vote", is_whole).await?;
-    if scene.settings.planned.is_some() {
+    if scene.settings.planned.is_some_and(|planned| !planned.adopts) {
         until_groups_have_grown(scene, &cluster).await;
     }
     let connect = |number| {
@@ -167,7 +166,7 @@ async fn replace(cluster: &Cluster, wanted: &[ReplacedNode]) -> Result<(), Strin
 /// The first node finds another cluster at the address of node 3. Once it is told to join, it reaches only that one.
 async fn replace_beside_stranger(scene: &Scene, cluster: &Cluster) -> Result<(), String> {
     scene.tell("another cluster's node has the address of node 3");
-    let stranger = cluster_in(cluster.world(), vec![3], &scene.settings, &scene.chance, Admits::Anybody);
+    let stranger = scene.other_cluster(3, Admits::Anybody);
     stranger.restart(3).await.map_err(|down| down.to_string())?;
     ask(&stranger, 3, async |node| node.ready().await).await?;
     let (lines, first) = (scene.lines(), cluster.address(FIRST).ip());

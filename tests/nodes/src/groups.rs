@@ -191,7 +191,7 @@ pub(crate) async fn without_strays(scene: &Scene, id: u64) {
     let destroyed = scene.book().destroyed.clone();
     let twin = scene.book().twin;
     let is_stray = |group: &u64| !scene.holders(*group).contains(&id) && twin != Some((*group, id));
-    for group in scene.groups().into_iter().skip(1).filter(is_stray).chain(destroyed) {
+    for group in scene.groups().into_iter().skip(1).filter(is_stray).chain(destroyed.into_keys()) {
         without_replica(scene, group, id).await;
     }
 }
@@ -215,7 +215,7 @@ async fn destroy_one(scene: &Scene, group: u64) {
     scene.count(Event::Destruction, group);
     let holders = scene.present(group);
     scene.book().groups.remove(&group);
-    scene.book().destroyed.insert(group);
+    scene.book().destroyed.insert(group, None);
     let destroy = async move |node: Node<Ledger>| match node.groups().destroy(group).await {
         Err(GroupError::Destroyed { .. }) => Ok(()),
         result => result,
@@ -225,4 +225,5 @@ async fn destroy_one(scene: &Scene, group: u64) {
     for id in holders {
         without_replica(scene, group, id).await;
     }
+    scene.book().destroyed.insert(group, Some(scene.now()));
 }

@@ -4,11 +4,13 @@
 //! So most damage only makes the state older, and the library must notice that.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use openraft_adapters::codec::{decode_value, encode_value};
-use openraft_adapters::system::fs::{File, Open};
+use openraft_adapters::system::fs::{self, File, Open};
 use openraft_node::{App, Batch, DiskApp, LogId, Opening, StateError, StateOpener};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -106,6 +108,20 @@ pub fn open(opening: &Opening) -> Result<Ledger, StateError> {
     Ok(Ledger::in_journal(journal))
 }
 
+/// The index of the last write up to `upto` that the state in the directory `state` has.
+pub(crate) fn last_write(state: &Path, upto: u64) -> Option<u64> {
+    let bytes = fs::read(&state.join("journal")).ok()?;
+    let (mut end, mut last) = (End::default(), None);
+    while let Some((frame, next)) = next_frame(&bytes[end.offset as usize..], end) {
+        let indexes = match decode_value(frame).ok()? {
+            Frame::Restored(ledger) | Frame::Spoilt(ledger, _) => vec![ledger.position.index.min(upto)],
+            Frame::Batch { writes, .. } => writes.iter().map(|(log_id, _)| log_id.index).collect(),
+        };
+        (end, last) = (next, last.max(indexes.into_iter().filter(|index| *index <= upto).max()));
+    }
+    last
+}
+
 /// The frame at the beginning of `bytes`, if it is whole and follows `before`.
 fn next_frame(bytes: &[u8], before: End) -> Option<(&[u8], End)> {
     let ([length @ .., a, b, c, d], rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
@@ -115,10 +131,12 @@ fn next_frame(bytes: &[u8], before: End) -> Option<(&[u8], End)> {
 
 impl End {
     fn after(self, frame: &[u8]) -> Self {
-        let mut hasher = crc32fast::Hasher::new_with_initial(self.checksum);
-        hasher.update(frame);
+        // Not a CRC-32: records end with their own, so all frames of one length would have the same. Then a frame that an
+        // earlier life has left behind the end would count again.
+        let mut hasher = DefaultHasher::new();
+        (self.checksum, frame).hash(&mut hasher);
         let offset = self.offset + (HEAD_BYTES + frame.len()) as u64;
-        Self { begin: self.offset, offset, checksum: hasher.finalize(), checksum_before: self.checksum }
+        Self { begin: self.offset, offset, checksum: hasher.finish() as u32, checksum_before: self.checksum }
     }
 }
 

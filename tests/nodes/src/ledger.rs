@@ -15,6 +15,9 @@ use crate::journal::Journal;
 /// The key that only a [spoilt](spoil_next_write) write sets: to its name.
 pub const FLAWS: u8 = u8::MAX - 1;
 
+/// The key whose value is the index of the last write.
+pub(crate) const POSITION: u8 = u8::MAX - 2;
+
 /// The programs whose next write is spoilt.
 static SPOILT: Mutex<BTreeSet<usize>> = Mutex::new(BTreeSet::new());
 
@@ -37,8 +40,8 @@ pub struct Ledger {
     /// The names of all writes that were applied.
     pub(crate) names: BTreeSet<u64>,
     pub(crate) position: Position,
-    /// A write that was applied twice.
-    pub(crate) twice: Option<u64>,
+    /// The first write that should not have been applied, in words.
+    pub(crate) wrong: Option<String>,
     /// The database, if this value is a state on disk. Its other fields are empty then.
     #[serde(skip)]
     journal: Option<Arc<Journal>>,
@@ -73,6 +76,10 @@ pub struct Write {
     pub(crate) ballast: Ballast,
     /// How long it takes to apply.
     pub(crate) work: Duration,
+    /// The only term in which it may be proposed, if a leader's job writes it.
+    pub(crate) term: Option<u64>,
+    /// The version of the application that it needs.
+    pub(crate) version: u16,
 }
 
 impl Write {
@@ -122,7 +129,10 @@ impl Ledger {
     /// Applies a write in no time.
     pub(crate) fn execute(&mut self, log_id: LogId<u64>, write: &Write) -> Written {
         if !self.names.insert(write.name) {
-            self.twice = Some(write.name);
+            self.wrong.get_or_insert(format!("applied the write {} twice", write.name));
+        }
+        if let Some(term) = write.term.filter(|term| *term != log_id.leader_id.term) {
+            self.wrong.get_or_insert(format!("applied the write {} of term {term} as {log_id}", write.name));
         }
         let chain = (self.position.chain.rotate_left(23) ^ write.name).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.position = Position { index: log_id.index, chain };
@@ -149,7 +159,7 @@ impl App for Ledger {
     }
 
     fn query(&self, key: u8) -> Option<u64> {
-        self.keys.get(&key).map(|(name, _)| *name)
+        if key == POSITION { Some(self.position.index) } else { self.keys.get(&key).map(|(name, _)| *name) }
     }
 }
 

@@ -6,15 +6,17 @@
 //! - `settings`: the sizes, configurations, features and faults that a seed switches on. `access`: its token or
 //!   certificates.
 //! - `ledger`: the application, and `journal` its database on disk. `clients`: who writes to it and reads from it.
+//!   `features`: a leader's job, a limit on the state, and versions of the application.
 //! - `scene`: what all parts share. `book`: what they know to be true. `ask`: how they call a node.
 //! - `faults`: what happens to processes, lines and disks, and passes. `supervisor` restarts nodes. `proxy` and
-//!   `stranger` stand between them.
+//!   `stranger` stand between them. `aims`: faults that wait for their moment. `replies`: those that keep writes in doubt.
 //! - `operator`: does one task at a time, with `groups` and `machines`. It may create a `twin`, and a node may
-//!   miss the task (`absence`). `tools`: backups and other commands that may run at any time.
+//!   miss the task (`absence`). `tools`: `backups` and other commands that may run at any time.
 //! - `doubt`: the operator gives up an order, and may repeat it.
 //! - `planned`: another operator, for runs in which the library places the groups.
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
 //! - `differing`: when all is in order, one replica gets another state than the others.
+//! - `promises`: checks each replica at the moment of a promise, against what is `durable`. `excuses`: what passes, and why.
 //! - `watch`: checks all replicas all along. `service`: checks a failover. `verdict`: the checks at the end.
 //! - `blackout` and `recovery`: two endings that go beyond what the cluster can bear. `fencing`: checks that
 //!   tokens rise over restores and recoveries.
@@ -25,7 +27,9 @@
 
 mod absence;
 mod access;
+mod aims;
 mod ask;
+mod backups;
 mod blackout;
 mod book;
 mod clients;
@@ -33,7 +37,10 @@ mod damage;
 mod differing;
 mod doctor;
 mod doubt;
+mod durable;
+mod excuses;
 mod faults;
+mod features;
 mod fencing;
 mod first_node;
 mod groups;
@@ -43,8 +50,10 @@ mod machines;
 mod meetings;
 mod operator;
 mod planned;
+mod promises;
 mod proxy;
 mod recovery;
+mod replies;
 mod run;
 mod scene;
 mod service;
@@ -58,6 +67,7 @@ mod twin;
 mod verdict;
 mod watch;
 
+pub use excuses::Excuses;
 pub use journal::{open as open_journal, opener};
 pub use ledger::{FLAWS, Ledger, Write, Written, spoil_next_write};
 pub use meetings::Meetings;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::Parser;
-use openraft_node_simulation::{Meetings, run, run_on_disk, run_with_plan};
+use openraft_node_simulation::{Excuses, Meetings, run, run_on_disk, run_with_plan};
 use openraft_simulation::sim::seeds::{self, Sums};
 use openraft_simulation::sim::{Chosen, Options, ranges, shrink_by};
 
@@ -77,6 +77,9 @@ fn main() -> ExitCode {
     if arguments.coverage {
         print!("{meetings}");
     }
+    let mut excuses = Excuses::default();
+    outcomes.iter().for_each(|outcome| excuses += &outcome.excuses);
+    println!("{excuses}");
     let seconds: u64 = outcomes.iter().map(|outcome| outcome.time.as_secs()).sum();
     println!(
         "{} seconds={seconds}",

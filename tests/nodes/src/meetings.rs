@@ -4,12 +4,29 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
 
+use crate::aims::Moment;
+
 /// Something that happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Event {
     Acknowledgement,
     UnknownOutcome,
     RepeatedWrite,
+    /// All sessions of a group have ended while the clients were cut off.
+    EndOfSessions,
+    /// A write was in doubt, and its session has ended.
+    SessionEndsInDoubt,
+    WriteAndApply,
+    Watch,
+    Stream,
+    ReadOnDeposedLeader,
+    /// A leader's job has written and read.
+    Job,
+    /// A state at its limit has refused a write.
+    FullState,
+    RaisedAppVersion,
+    /// An aimed fault has met its moment.
+    Struck(Moment),
     PowerFailure,
     TornWrite,
     LostName,
@@ -51,6 +68,10 @@ pub(crate) enum Event {
     LivingOldCluster,
     Backup,
     RefusedBackup,
+    /// A backup has succeeded although one source was behind, and the others were cut off.
+    BackupBesideCut,
+    /// A node has joined a restored cluster, and its groups.
+    GrownRestore,
     Examination,
     Recovery,
     RecoveryOfOnlyVoter,
@@ -65,13 +86,18 @@ pub(crate) enum Event {
     StoppedRecovery,
     /// A removed node has stopped a replica whose id a recovery has replaced.
     ReplacedReplica,
+    /// A client of a recovered group has reached only the lost nodes.
+    ClientOfRecoveredGroup,
     InterruptedTool,
     GatewayTimeout,
     RaisedVersion,
     Failover,
     Blackout,
+    /// One in which the simulation knows the damaged entries.
+    AimedBlackout,
     /// A group serves although its running replicas without damage are no majority.
     DamagedMajority,
+    Adoption,
     Drain,
     /// The plan has made the replicas of a dead node again, and then those of another one.
     Healing,
@@ -97,6 +123,8 @@ pub(crate) enum During {
     Partition,
     FullDisk,
     StalledDisk,
+    /// Disks are slow for a whole task of the operator.
+    SlowDisks,
     Pause,
     Outage,
     Stranger,
@@ -158,11 +186,36 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::RaisedVersion, During::Anything),
     (Event::Replacement, During::Token),
     (Event::Join, During::Tls),
+    (Event::Join, During::SlowDisks),
+    (Event::Struck(Moment::Vote), During::Anything),
+    (Event::Struck(Moment::AfterVote), During::Damage),
+    (Event::Struck(Moment::StartAfterKill), During::Anything),
+    (Event::Struck(Moment::Purge), During::Anything),
+    (Event::Struck(Moment::Checkpoint), During::Anything),
+    (Event::Struck(Moment::Installation), During::Anything),
+    (Event::Struck(Moment::Restore), During::Anything),
+    (Event::EndOfSessions, During::Anything),
+    (Event::SessionEndsInDoubt, During::Anything),
+    (Event::WriteAndApply, During::Partition),
+    (Event::Watch, During::Partition),
+    (Event::ReadOnDeposedLeader, During::Anything),
+    (Event::Job, During::Groups),
+    (Event::FullState, During::Groups),
+    (Event::RaisedAppVersion, During::Groups),
+    (Event::BackupBesideCut, During::Anything),
+    (Event::GrownRestore, During::Groups),
+    (Event::AimedBlackout, During::Groups),
 ];
 
 /// The same for those with states on disk.
 const REQUIRED_ON_DISK: &[(Event, During)] = &[
     (Event::StateFetched, During::Anything),
+    (Event::Struck(Moment::StateSync), During::Anything),
+    (Event::Struck(Moment::Installation), During::Anything),
+    (Event::Struck(Moment::Migration), During::Anything),
+    (Event::Stream, During::Anything),
+    (Event::FullState, During::Anything),
+    (Event::GrownRestore, During::Groups),
     (Event::Fence, During::Anything),
     (Event::StoppedOldNode, During::Anything),
     (Event::RepeatedWrite, During::Groups),
@@ -177,6 +230,13 @@ const REQUIRED_ON_DISK: &[(Event, During)] = &[
 
 /// The same for those with a plan.
 const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
+    (Event::Adoption, During::Anything),
+    (Event::BackupBesideCut, During::Anything),
+    (Event::Examination, During::Damage),
+    (Event::Blackout, During::Anything),
+    (Event::Struck(Moment::Halt), During::Anything),
+    (Event::ClientOfRecoveredGroup, During::Anything),
+    (Event::GrownRestore, During::Groups),
     (Event::Drain, During::Anything),
     (Event::Healing, During::Anything),
     (Event::SecondHealing, During::Anything),

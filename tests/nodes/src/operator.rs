@@ -1,8 +1,12 @@
 //! An operator who follows the manual, and slips. It does one task at a time, and repeats each step until that
 //! has succeeded. After every task, each group has at least three voters with sound disks.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use futures::FutureExt;
 
+use crate::faults::victim;
 use crate::meetings::During;
 use crate::scene::{SECOND, Scene};
 use crate::{absence, damage, doctor, doubt, groups, machines, service, twin};
@@ -94,6 +98,22 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
     };
     work.await;
     twin::destroy(scene).await;
+}
+
+/// Now and then, one or two disks are slow for the whole `task`.
+pub(crate) async fn perhaps_on_slow_disks(scene: &Scene, task: impl Future<Output = ()>) {
+    if !scene.chance.one_in(5) {
+        return task.await;
+    }
+    let slow: BTreeSet<u64> = [victim(scene), victim(scene)].into();
+    let set = |syncs| slow.iter().for_each(|id| scene.cluster.machine(*id).disk().slow_down_syncs(syncs));
+    let syncs = scene.millis(30, 200);
+    scene.tell(format_args!("during the next task, each sync of the nodes {slow:?} takes {syncs:?} longer"));
+    set(syncs);
+    scene.lasts(During::SlowDisks, 86_400 * SECOND);
+    task.await;
+    scene.lasts(During::SlowDisks, Duration::ZERO);
+    set(Duration::ZERO);
 }
 
 /// Notes that members change while `change` runs.

@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use openraft_adapters::simulation::Machine;
-use openraft_node::{Combination, Comparison, RecoveryError, Survivor};
+use openraft_node::{Combination, Comparison, Node, RecoveryError, Survivor};
 
 use crate::ask::{ask, confirmed_state, peek};
-use crate::fencing;
+use crate::excuses::Case;
 use crate::journal::opener;
+use crate::ledger::Ledger;
 use crate::meetings::Event;
-use crate::scene::{Admits, Cluster, Scene, cluster_in, directory};
+use crate::scene::{Admits, Cluster, Scene, directory};
 use crate::spoil::{Files, Harm, Target};
+use crate::{fencing, promises};
 
-/// The writes that a node had applied, by group.
+/// The writes that a node had, by group.
 type Applied = BTreeMap<u64, BTreeSet<u64>>;
 
 fn place(id: u64) -> PathBuf {
@@ -33,7 +35,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     survivors.extend(&scene.book().damaged);
     let spoilt = scene.pick(survivors.iter().copied().filter(|id| *id != sound && scene.chance.one_in(2)));
     scene.book().damaged.extend(spoilt);
-    let applied: BTreeMap<_, _> = survivors.iter().map(|id| (*id, applied_on(scene, *id))).collect();
+    let applied: BTreeMap<_, _> = survivors.iter().map(|id| (*id, writes_on(scene, *id))).collect();
     let earlier = fencing::highest(scene, &scene.cluster);
     scene.tell(format_args!("all nodes lose power, and only the disks of {survivors:?} are left"));
     scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
@@ -62,8 +64,8 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
         };
     };
     scene.tell(format_args!("node {id} is recovered, with {sources:?}; it is advised: {loses_nothing}"));
-    let recovered =
-        cluster_in(scene.cluster.world(), vec![id], &scene.settings, &scene.chance, Admits::Anybody);
+    judge_advice(scene, &survivors, combines, loses_nothing);
+    let recovered = scene.other_cluster(id, Admits::Anybody);
     let is_combined = matches!(sources, Sources::Combine(_));
     carry_out(scene, &workshop, id, sources, recovered.address(id).to_string()).await?;
     move_in(scene, &workshop, &recovered, id).await?;
@@ -86,7 +88,7 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     }
     scene.count(Event::Recovery, 0);
     (is_combined && loses_nothing).then(|| scene.count(Event::Combination, 0));
-    let target = Target { scene, id, disk: recovered.machine(id).disk().clone(), older: None };
+    let target = Target::in_cluster(scene, &recovered, id);
     if scene.chance.one_in(2) && !recover_again(scene, &recovered, &workshop, &target).await? {
         return Ok(());
     }
@@ -95,7 +97,23 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     }
     // The state stays whole.
     (0..scene.below(8)).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
-    grow(scene, &recovered, id).await
+    grow(scene, &recovered, id, []).await
+}
+
+/// Of each group, the best sound directory has all that the others have. Only `--combine` takes groups from several.
+fn judge_advice(scene: &Scene, survivors: &BTreeSet<u64>, combines: bool, loses_nothing: bool) {
+    if loses_nothing {
+        return scene.judge(Case::Recovery);
+    }
+    let has_groups = scene.groups().len() > 1 || scene.book().last_group > 0;
+    let causes = [
+        (survivors.iter().any(|id| scene.is_damaged(*id)), "a survivor was damaged"),
+        (has_groups && *survivors != scene.members(), "machines with replicas of several groups are lost"),
+        (has_groups && !combines, "the operator takes all groups from one directory"),
+        ({ scene.book().twin }.is_some(), "the operator has made a twin"),
+    ];
+    let cause = causes.into_iter().find_map(|(is_so, cause)| is_so.then_some(cause));
+    scene.excuse_if(cause, Case::Recovery, "`recover` finds no way without a loss");
 }
 
 /// Makes a new cluster from the directory of node `id` alone, and starts it at the same address. No node may run.
@@ -163,13 +181,7 @@ pub(crate) async fn first_start(scene: &Scene, cluster: &Cluster, id: u64) -> Re
 
 /// The recovery makes entries count that were never committed, so the state is not compared with others,
 /// and may have writes that were refused.
-fn check(
-    scene: &Scene,
-    id: u64,
-    group: u64,
-    state: &crate::ledger::Ledger,
-    due: &BTreeSet<u64>,
-) -> Result<(), String> {
+fn check(scene: &Scene, id: u64, group: u64, state: &Ledger, due: &BTreeSet<u64>) -> Result<(), String> {
     let checked = crate::book::Group::default().check(state, due);
     scene.tell(format_args!("the group {group} has {} writes", state.names.len()));
     checked.map_err(|what| format!("in the group {group}, the recovered node {id} has {what}"))
@@ -180,6 +192,17 @@ pub(crate) fn applied_on(scene: &Scene, id: u64) -> Applied {
     let groups = scene.groups_of(id).into_iter().filter(|_| !scene.is_damaged(id));
     let names = |group| peek(&scene.cluster, (id, group), |state| state.names.clone());
     groups.filter_map(|group| Some((group, names(group)?))).collect()
+}
+
+/// Also the acknowledged writes that it has only in its log, and those of a node that is down.
+pub(crate) fn writes_on(scene: &Scene, id: u64) -> Applied {
+    let mut writes = applied_on(scene, id);
+    let machine = scene.cluster.address(id).ip();
+    let is_sound = !scene.is_damaged(id) && !scene.book().harmed.contains(&machine);
+    for group in scene.groups_of(id).into_iter().filter(|_| is_sound) {
+        writes.entry(group).or_default().extend(promises::writes_on(scene, id, group));
+    }
+    writes
 }
 
 /// The directories that the command names.
@@ -290,13 +313,32 @@ async fn carry_out(
     }
 }
 
-/// A new node joins the recovered one, and gets all that it has.
-async fn grow(scene: &Scene, recovered: &Cluster, id: u64) -> Result<(), String> {
-    let due = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await.names;
-    recovered.join(id + 1).await.map_err(|down| down.to_string())?;
-    scene.until("writing through a new node", || write_through(scene, recovered, id + 1)).await;
-    let state = scene.until("reading on a new node", || confirmed_state(recovered, id + 1, 0)).await;
-    check(scene, id + 1, 0, &state, &due)
+/// A new node joins the only one of a restored or recovered cluster, and gets all that it has of the group 0 and of
+/// these other `groups`.
+pub(crate) async fn grow(
+    scene: &Scene,
+    cluster: &Cluster,
+    id: u64,
+    groups: impl IntoIterator<Item = u64>,
+) -> Result<(), String> {
+    let (new, has_plan) = (id + 1, cluster.look(id, |node| node.raft_node().plan().is_some()) == Ok(true));
+    for group in [0].into_iter().chain(groups) {
+        let what = format!("reading the group {group}");
+        let due = scene.until(&what, || confirmed_state(cluster, id, group)).await.names;
+        if group == 0 {
+            cluster.join(new).await.map_err(|down| down.to_string())?;
+            scene.until("writing through a new node", || write_through(scene, cluster, new)).await;
+        } else if !has_plan {
+            let join = async move |node: Node<Ledger>| {
+                node.groups().join(group, Vec::<String>::new()).await.map(drop)
+            };
+            scene.until(format!("joining the group {group}"), || ask(cluster, new, join)).await;
+        }
+        let state =
+            scene.until(format!("{what} on a new node"), || confirmed_state(cluster, new, group)).await;
+        check(scene, new, group, &state, &due)?;
+    }
+    Ok(())
 }
 
 async fn write_through(scene: &Scene, recovered: &Cluster, id: u64) -> Result<(), String> {

@@ -13,19 +13,20 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
+use crate::excuses::Excuses;
 use crate::meetings::Meetings;
 use crate::scene::{SECOND, Scene};
 use crate::settings::{Ending, Settings, States, Step};
 use crate::{
-    blackout, clients, differing, faults, first_node, groups, operator, planned, recovery, succession,
-    supervisor, tools, verdict, watch,
+    backups, blackout, clients, differing, faults, features, first_node, groups, operator, planned, recovery,
+    succession, supervisor, tools, verdict, watch,
 };
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// How many follow each other at the end of a run.
-const BLACKOUTS: u32 = 3;
+/// How many with random damage follow each other at the end of a run.
+const BLACKOUTS: u64 = 3;
 
 /// What happened in a run that did not fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub struct Outcome {
     pub report: Report,
     /// Which features and faults have met.
     pub meetings: Meetings,
+    /// What it has let pass because of its own faults.
+    pub excuses: Excuses,
     /// The virtual time of the run.
     pub time: Duration,
 }
@@ -113,7 +116,7 @@ async fn simulate(options: &Options, states: States, has_plan: bool) -> Result<O
         digest: world.digest(),
         ..Report::default()
     };
-    Ok(Outcome { report, meetings: book.meetings.clone(), time: scene.now() })
+    Ok(Outcome { report, meetings: book.meetings.clone(), excuses: book.excuses.clone(), time: scene.now() })
 }
 
 /// Fails the run if `work` takes too long.
@@ -136,7 +139,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     let plan_watch = has_plan.then(|| scene.begin(planned::checks::watch(scene.clone())));
     let founding = async {
         faults::heal_lines(scene);
-        if has_plan {
+        if scene.settings.planned.is_some_and(|planned| !planned.adopts) {
             // The faults begin while the groups are created.
             scene.book().groups.extend((1..=scene.settings.groups).map(|group| (group, Default::default())));
             let has_formed =
@@ -148,8 +151,9 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         }
         groups::settle(scene, 0).await;
         for _ in 0..scene.settings.groups {
-            groups::create(scene, 1, 3).await;
+            groups::create(scene, 1, scene.settings.planned.map_or(3, |planned| planned.replicas)).await;
         }
+        scene.book().awaits_adoption = has_plan;
     };
     in_time(scene, "the founding", founding).await;
     let client = |id| scene.begin(clients::work(scene.clone(), id, options.seed));
@@ -189,6 +193,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
                 true => Some(planned::tasks::carry_out(scene, number + 1).boxed()),
                 false => next.map(|next| operator::carry_out(scene, number + 1, *next).boxed()),
             };
+            task = task.map(|task| operator::perhaps_on_slow_disks(scene, task).boxed());
             made.extend(task.is_some().then_some(number + 1));
         }
     }
@@ -208,6 +213,8 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.tell("the faults have ended; the operator finishes");
     in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
+    in_time(scene, "the adoption", planned::adopt(scene)).await;
+    in_time(scene, "the upgrade", features::finish_upgrade(scene)).await;
     // These judge by one history for each group.
     let mut of_one_history: Vec<_> = clients.into_iter().chain([watch]).chain(plan_watch).collect();
     if scene.settings.ending == Ending::LostGroups {
@@ -219,9 +226,19 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     in_time(scene, "serving", verdict::all_serve(scene)).await;
     in_time(scene, "getting into order", verdict::all_in_order(scene)).await;
-    for _ in 0..if scene.settings.ending == Ending::Blackout { BLACKOUTS } else { 0 } {
-        scene.book().is_quiet = false;
-        in_time(scene, "serving after a blackout", blackout::blackout(scene)).await;
+    in_time(scene, "using the features", features::check(scene)).await;
+    in_time(scene, "a backup and its restore", backups::without_faults(scene).boxed()).await;
+    if scene.settings.ending == Ending::Blackout {
+        // A plan moves replicas after the first one.
+        let (aimed, random) =
+            if has_plan { (options.seed % 4 / 2, 1 - options.seed % 4 / 2) } else { (1, BLACKOUTS) };
+        for _ in 0..aimed {
+            in_time(scene, "serving after a blackout", blackout::with_known_entries(scene)).await;
+        }
+        for _ in 0..random {
+            scene.book().is_quiet = false;
+            in_time(scene, "serving after a blackout", blackout::with_random_bits(scene)).await;
+        }
     }
     if scene.settings.ending == Ending::Order {
         in_time(scene, "replacing a state that differs", differing::spoil_a_state(scene)).await;

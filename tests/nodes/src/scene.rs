@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -11,21 +11,25 @@ use futures::future::{AbortHandle, BoxFuture, abortable};
 use openraft_adapters::Env;
 use openraft_adapters::simulation::{Chance, Lines, Program, Witness, World, sleep, start};
 use openraft_node::engine::Replica;
-use openraft_node::{Node, NodeTypes, RaftMetrics, TestCluster};
+use openraft_node::{Node, NodeBuilder, NodeTypes, OfApp, RaftMetrics, TestCluster};
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
 use crate::access::Access;
+use crate::aims::Aims;
 use crate::ask::ask_group;
 use crate::book::Book;
+use crate::durable::Reader;
 use crate::faults::heal_all;
 use crate::journal;
 use crate::ledger::{Ledger, Write, Written};
 use crate::meetings::{During, Event};
+use crate::promises::{self, Promises};
 use crate::settings::Settings;
 
 pub(crate) type Cluster = TestCluster<Ledger>;
+pub(crate) type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
 pub(crate) type Metrics = RaftMetrics<NodeTypes<Ledger>>;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -42,6 +46,9 @@ pub(crate) struct Parts {
     pub(crate) settings: Arc<Settings>,
     pub(crate) chance: Chance,
     book: Mutex<Book>,
+    pub(crate) promises: Mutex<Promises>,
+    pub(crate) reader: Reader,
+    pub(crate) aims: Aims,
     /// The faults and commands that may still be under way.
     pub(crate) lasting: Mutex<Vec<Running>>,
     /// Why the operator's last attempt has failed.
@@ -78,31 +85,54 @@ pub(crate) enum Admits {
     Nobody,
 }
 
-/// Machines for a cluster with the configuration of this run.
-pub(crate) fn cluster_in(
-    world: &World,
-    founders: Vec<u64>,
-    settings: &Arc<Settings>,
-    chance: &Chance,
+/// A scene that may have ended. Nodes have only this, so that they do not keep their own cluster alive.
+#[derive(Clone)]
+pub(crate) struct WeakScene(Weak<Parts>);
+
+impl WeakScene {
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&Scene) -> T) -> Option<T> {
+        self.0.upgrade().map(|parts| work(&Scene(parts)))
+    }
+}
+
+/// Makes the builders of the nodes of one cluster, with the configuration of this run.
+#[derive(Clone)]
+struct Blueprint {
+    scene: WeakScene,
+    settings: Arc<Settings>,
+    chance: Chance,
     admits: Admits,
-) -> Cluster {
-    let (settings, chance) = (settings.clone(), chance.clone());
-    let (of_start, coin) = (settings.clone(), chance.clone());
-    let create = move |id| {
+    /// Whether it is the run's own cluster.
+    is_own: bool,
+}
+
+impl Blueprint {
+    fn cluster(self, world: &World, founders: Vec<u64>) -> Cluster {
+        let same = self.clone();
+        let build = move |id, builder| self.configure(id, builder);
+        Cluster::of_builders(world.clone(), founders, move |id| same.create(id), build)
+    }
+
+    fn create(&self, id: u64) -> Builder {
         // Only a state in memory has `admit_if`.
-        let is_on_disk = matches!(admits, Admits::Anybody) && of_start.states.are_on_disk(id, &coin);
+        let is_on_disk =
+            matches!(self.admits, Admits::Anybody) && self.settings.states.are_on_disk(id, &self.chance);
         journal::note_start(is_on_disk);
         if is_on_disk {
             Node::builder_on_disk(id, directory(), journal::open)
         } else {
             Node::builder(id, directory())
         }
-    };
-    Cluster::of_builders(world.clone(), founders, create, move |id, builder| {
+    }
+
+    fn configure(&self, id: u64, builder: Builder) -> Builder {
+        let Self { scene, settings, chance, admits, is_own } = self;
         let builder = match admits {
             Admits::Anybody => builder,
             Admits::Nobody => builder.admit_if(|_, _, _| Err("this cluster is complete".to_owned())),
         };
+        let is_old = *is_own && scene.with(|scene| scene.book().starts_old_program(id)) == Some(true);
+        let builder = settings.features.give_to_node(scene, is_old, builder);
         let builder = settings.credentials.give_to_node(builder).first_version(settings.first_version);
         let builder =
             builder.state_hash(Ledger::hash).compare_states_every(3 * SECOND).fence_differing_states();
@@ -113,24 +143,52 @@ pub(crate) fn cluster_in(
             return planned.give_to_node(id, builder);
         }
         if settings.spreads_leaders { builder.spread_leaders() } else { builder }
-    })
+    }
 }
 
 impl Scene {
     pub(crate) fn new(seed: u64, settings: Settings) -> Self {
         let (world, chance) = (World::new(seed, settings.conditions.clone()), Chance::new(!seed));
         let settings = Arc::new(settings);
-        let cluster = cluster_in(&world, (1..=settings.nodes).collect(), &settings, &chance, Admits::Anybody);
         let mut book = Book { members: (1..=settings.nodes).collect(), ..Book::default() };
         book.groups.entry(0).or_default().holders = book.members.clone();
-        Self(Arc::new(Parts {
-            cluster,
-            settings,
-            chance,
-            book: Mutex::new(book),
-            lasting: Mutex::default(),
-            obstacle: Mutex::default(),
+        book.old_programs.extend(book.members.iter().filter(|_| settings.features.has_versions));
+        Self(Arc::new_cyclic(|parts| {
+            let scene = WeakScene(parts.clone());
+            let observer = scene.clone();
+            world.observe(move |shown| {
+                observer.with(|scene| {
+                    scene.aims.observe(&shown);
+                    promises::observe(scene, &shown);
+                });
+            });
+            let blueprint = Blueprint {
+                scene,
+                settings: settings.clone(),
+                chance: chance.clone(),
+                admits: Admits::Anybody,
+                is_own: true,
+            };
+            Parts {
+                cluster: blueprint.cluster(&world, (1..=settings.nodes).collect()),
+                settings,
+                chance,
+                book: Mutex::new(book),
+                promises: Mutex::default(),
+                reader: Reader::start(),
+                aims: Aims::default(),
+                lasting: Mutex::default(),
+                obstacle: Mutex::default(),
+            }
         }))
+    }
+
+    /// The machine for the only founder of another cluster.
+    pub(crate) fn other_cluster(&self, founder: u64, admits: Admits) -> Cluster {
+        let (scene, settings, chance) =
+            (WeakScene(Arc::downgrade(&self.0)), self.settings.clone(), self.chance.clone());
+        Blueprint { scene, settings, chance, admits, is_own: false }
+            .cluster(self.cluster.world(), vec![founder])
     }
 
     pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
@@ -290,17 +348,39 @@ impl Scene {
 
     /// Gives such a write to a replica.
     pub(crate) fn write(&self, id: u64, group: u64) -> BoxFuture<'_, Result<Written, String>> {
-        let write = self.new_write();
+        self.send(id, group, self.new_write())
+    }
+
+    /// Gives `write` to a replica, and notes it if it is acknowledged.
+    pub(crate) fn send(&self, id: u64, group: u64, write: Write) -> BoxFuture<'_, Result<Written, String>> {
         let name = write.name;
         self.uses(group);
         let note = move |written: &Result<Written, String>| {
-            if let (Ok(_), Some(known)) = (written, self.book().groups.get_mut(&group)) {
-                known.acknowledged.insert(name);
-            }
+            written.iter().for_each(|written| self.acknowledge(group, name, Some(*written)));
         };
         ask_group(&self.cluster, (id, group), async |replica| replica.write(write).await)
             .inspect(note)
             .boxed()
+    }
+
+    /// Notes that the write `name` has taken effect.
+    pub(crate) fn acknowledge(&self, group: u64, name: u64, reply: Option<Written>) {
+        let noted = self.book().groups.get_mut(&group).map(|known| known.acknowledge(name, reply));
+        if let Some(Err(what)) = noted {
+            self.fail(format!("in the group {group}, the reply to the write {name} shows {what}"));
+        }
+    }
+
+    /// The index of the last write that some replica of `group` is known to have applied.
+    pub(crate) fn last_applied(&self, group: u64) -> u64 {
+        self.book().groups.get(&group).map_or(0, |known| known.last_applied)
+    }
+
+    pub(crate) fn note_applied(&self, group: u64, index: u64) {
+        self.book()
+            .groups
+            .entry(group)
+            .and_modify(|known| known.last_applied = known.last_applied.max(index));
     }
 
     pub(crate) fn metrics(&self, id: u64, group: u64) -> Option<Metrics> {

@@ -11,7 +11,9 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
 use crate::access::{Access, Credentials};
+use crate::aims::Moment;
 use crate::faults::Fault;
+use crate::features::Features;
 use crate::operator::Task;
 use crate::planned::Planned;
 use crate::tools::Tool;
@@ -99,6 +101,7 @@ pub(crate) struct Settings {
     pub(crate) apply_time: Duration,
     pub(crate) ending: Ending,
     pub(crate) credentials: Credentials,
+    pub(crate) features: Features,
     pub(crate) first_version: ClusterVersion,
     /// How much longer the line between the nodes 1 and 2 takes than the others.
     pub(crate) distance: Duration,
@@ -125,6 +128,7 @@ impl Settings {
         conditions.yield_one_in = [0, 2, 4, 8][rng.random_range(0..4)];
         conditions.drift_ppm = rng.random_range(0..100_000);
         conditions.scale = [8, 16, 32][rng.random_range(0..3)];
+        conditions.client_sessions = rng.random_ratio(1, 3).then(|| rng.random_range(4..16));
         let config = Config {
             heartbeat_interval_ms: rng.random_range(100..=200),
             lease_reads: rng.random(),
@@ -154,6 +158,23 @@ impl Settings {
         let share = [0.15, 0.3, 0.5][rng.random_range(0..3)];
         let mut steps: Vec<_> = faults.map(Step::Fault).filter(|_| rng.random_bool(share)).collect();
         steps.extend(Tool::ALL.into_iter().map(Step::Tool).filter(|_| rng.random_bool(0.5)));
+        let first_version = match rng.random_range(0..8) {
+            0 => ClusterVersion::FIRST,
+            1 => ClusterVersion::SESSIONS,
+            _ => ClusterVersion::NEWEST,
+        };
+        let comes = |moment: &Moment| match moment {
+            Moment::StateSync => !matches!(states, States::InMemory),
+            Moment::Migration => {
+                matches!(states, States::Moving(_)) || first_version < ClusterVersion::NEWEST
+            }
+            _ => true,
+        };
+        let aimed = Moment::OF_NODES.into_iter().filter(comes).map(Fault::Aimed);
+        steps.extend(aimed.map(Step::Fault).filter(|_| rng.random_bool(0.15 + share / 2.0)));
+        let features = Features::draw(rng);
+        steps.extend(features.has_versions.then_some(Step::Tool(Tool::RaiseAppVersion)));
+        steps.extend(conditions.client_sessions.map(|_| Step::Fault(Fault::LostReplies)));
         let possible = Task::ALL.into_iter().filter(|task| groups > 0 || !task.needs_groups());
         let mut tasks: Vec<_> =
             possible.filter(|_| rng.random_bool(0.5)).flat_map(|task| vec![task; task.weight()]).collect();
@@ -182,11 +203,8 @@ impl Settings {
             heavy_one_in: [0, 10, 40][rng.random_range(0..3)],
             ending: Ending::of(seed),
             credentials: Credentials::new(access),
-            first_version: match rng.random_range(0..8) {
-                0 => ClusterVersion::FIRST,
-                1 => ClusterVersion::SESSIONS,
-                _ => ClusterVersion::NEWEST,
-            },
+            features,
+            first_version,
             distance: Duration::from_millis(if rng.random_bool(0.4) { rng.random_range(10..80) } else { 0 }),
             spreads_leaders: rng.random(),
             apply_time: Duration::from_millis([0, 0, 5, 20][rng.random_range(0..4)]),
@@ -207,14 +225,29 @@ impl Settings {
             // A group that loses two of four replicas has two survivors.
             (planned.replicas, planned.groups, nodes) = (4, planned.groups.min(5), nodes.max(5));
         }
+        // These need a node that lacks a group and knows where it is. A run with a plan has time for only a few faults.
+        let of_plans = [Step::Fault(Fault::LostGateway), Step::Tool(Tool::BackupBesideCut)];
+        let mut steps = self.steps;
+        let weight = steps.len().div_ceil(4);
+        steps.extend(
+            of_plans.into_iter().filter(|_| rng.random_ratio(1, 3)).flat_map(|step| vec![step; weight]),
+        );
         Self {
+            steps,
             nodes,
             groups: planned.groups.into(),
             planned: Some(planned),
             is_sparse: false,
-            // The end of a blackout is judged by fixed members.
-            ending: if self.ending == Ending::Blackout { Ending::LostGroups } else { self.ending },
-            first_version: ClusterVersion::NEWEST,
+            ending: if self.ending == Ending::Blackout && seed % 3 != 1 {
+                Ending::LostGroups
+            } else {
+                self.ending
+            },
+            first_version: if planned.adopts {
+                Planned::VERSION_WITHOUT_PLANS
+            } else {
+                ClusterVersion::NEWEST
+            },
             ..self
         }
     }

@@ -1,11 +1,12 @@
 //! What a disk does to the files of a node, without telling anybody.
 
 use std::fmt::Display;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::simulation::{BLOCK_BYTES, Disk, Image};
 
-use crate::scene::{Scene, directory};
+use crate::scene::{Cluster, Scene, directory};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Harm {
@@ -76,15 +77,43 @@ pub(crate) struct Target<'a> {
     pub(crate) scene: &'a Scene,
     pub(crate) id: u64,
     pub(crate) disk: Disk,
+    machine: IpAddr,
     /// An earlier copy of it.
-    pub(crate) older: Option<Image>,
+    older: Option<Image>,
 }
 
 impl<'a> Target<'a> {
     /// The directory of a node of the cluster.
     pub(crate) fn of(scene: &'a Scene, id: u64) -> Self {
         let older = scene.book().copies.get(&id).cloned();
-        Self { scene, id, disk: scene.cluster.machine(id).disk().clone(), older }
+        Self { older, ..Self::in_cluster(scene, &scene.cluster, id) }
+    }
+
+    /// The directory of a node of any cluster.
+    pub(crate) fn in_cluster(scene: &'a Scene, cluster: &Cluster, id: u64) -> Self {
+        let machine = cluster.machine(id);
+        Self { scene, id, disk: machine.disk().clone(), machine: machine.address(), older: None }
+    }
+
+    /// From now on, the directory need not have all that was written to it.
+    fn note_harm(&self) {
+        self.scene.book().harmed.insert(self.machine);
+    }
+
+    /// Puts an older copy in the place of the whole directory.
+    pub(crate) fn put_back(&self, copy: &Image) {
+        self.note_harm();
+        self.disk.put(directory(), copy);
+    }
+
+    /// Changes a bit in the entry that has `mark` in its ballast. Returns whether the log has that.
+    pub(crate) fn spoil_entry(&self, mark: &str) -> bool {
+        self.disk.write_back();
+        let mut segments =
+            self.disk.files(directory()).into_iter().filter(|(path, _)| Files::Segments.weight(path) > 0);
+        let is_spoilt = segments.any(|(path, _)| self.disk.flip_bit_in(&path, mark.as_bytes()));
+        is_spoilt.then(|| self.note_harm());
+        is_spoilt
     }
 
     /// Does one of these `harms` to one of these `files`.
@@ -102,6 +131,7 @@ impl<'a> Target<'a> {
         let block = last.or_else(|| scene.pick(disk.used_blocks(&file))).unwrap_or(0);
         let tell =
             |what: &dyn Display| scene.tell(format_args!("node {}, {}: {what}", self.id, file.display()));
+        self.note_harm();
         match harm {
             Harm::Bit => disk.flip_bit(&file, block, scene.below(u64::MAX)),
             Harm::UnreadableBlock => disk.spoil_block(&file, block),
@@ -117,14 +147,33 @@ impl<'a> Target<'a> {
         tell(&format_args!("{harm:?}, block {block}"));
     }
 
+    /// The segment and the block that were written last.
+    fn end_of_log(&self) -> Option<(PathBuf, u64)> {
+        let files = self.disk.files(directory()).into_iter().map(|(path, _)| path);
+        let file = files
+            .filter(|path| Files::Segments.weight(path) > 0)
+            .max_by_key(|path| self.disk.last_write(path))?;
+        self.disk.last_write(&file).map(|(_, block)| (file, block))
+    }
+
+    /// Changes a bit in what the log has written last.
+    pub(crate) fn spoil_last_round(&self) {
+        let Some((file, block)) = self.end_of_log() else { return };
+        self.note_harm();
+        self.disk.flip_late_bit(&file, block, 200, self.scene.below(u64::MAX));
+        self.scene.tell(format_args!(
+            "node {}, {}: Bit, at the end of block {block}",
+            self.id,
+            file.display()
+        ));
+    }
+
     /// Changes a bit in each of up to `count` blocks of the newest segment, whose entries a start applies again.
     pub(crate) fn spoil_last_entries(&self, count: u64) {
-        let files = self.disk.files(directory()).into_iter().map(|(path, _)| path);
-        let segments = files.filter(|path| Files::Segments.weight(path) > 0);
-        let Some(file) = segments.max_by_key(|path| self.disk.last_write(path)) else { return };
-        let Some((_, last)) = self.disk.last_write(&file) else { return };
+        let Some((file, last)) = self.end_of_log() else { return };
         let blocks = self.disk.used_blocks(&file).into_iter().rev().filter(|block| *block < last);
         for block in blocks.filter(|_| !self.scene.chance.one_in(3)).take(count as usize) {
+            self.note_harm();
             self.disk.flip_bit(&file, block, self.scene.below(u64::MAX));
             self.scene.tell(format_args!("node {}, {}: Bit, block {block}", self.id, file.display()));
         }

@@ -13,12 +13,11 @@ use crate::faults::heal_lines;
 use crate::ledger::Ledger;
 use crate::meetings::During;
 use crate::proxy::divert;
-use crate::scene::{Admits, Scene, cluster_in};
+use crate::scene::{Admits, Scene};
 
 /// Lets the other nodes find a stranger where node `id` was.
 pub(crate) async fn take_address(scene: &Scene, number: u64, id: u64, duration: Duration) {
-    let stranger =
-        cluster_in(scene.cluster.world(), vec![id], &scene.settings, &scene.chance, Admits::Nobody);
+    let stranger = scene.other_cluster(id, Admits::Nobody);
     let groups: Vec<_> =
         scene.groups().into_iter().skip(1).map(|group| (group, scene.chance.one_in(2))).collect();
     let prepare = async move |node: Node<Ledger>| {

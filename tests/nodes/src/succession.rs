@@ -21,7 +21,7 @@ use crate::ledger::{Ledger, Write};
 use crate::meetings::Event;
 use crate::proxy::Borrowed;
 use crate::scene::{SECOND, Scene, directory};
-use crate::{fencing, recovery, tools};
+use crate::{backups, fencing, recovery};
 
 /// One for each client. The other clients of a run do not use these.
 const KEYS: [u8; 4] = [10, 11, 12, 13];
@@ -172,7 +172,7 @@ impl Story<'_> {
         let Self { scene, heir, .. } = *self;
         sleep(scene.millis(1_000, 2_000)).await;
         let backup = match scene.chance.one_in(2) {
-            true => tools::take_backup(scene, heir).await,
+            true => backups::take(scene, heir).await,
             false => None,
         };
         if backup.is_none() && !scene.chance.one_in(4) {
@@ -186,7 +186,7 @@ impl Story<'_> {
         let event = if let Some(backup) = backup {
             scene.tell(format_args!("a backup is restored on the machine of node {heir}"));
             scene.cluster.machine(heir).disk().remove(directory());
-            tools::restore(scene, &scene.cluster, heir, backup).await?;
+            backups::restore(scene, &scene.cluster, heir, backup).await?;
             Event::FollowedRestore
         } else {
             scene.tell(format_args!("node {heir} is recovered on its machine"));

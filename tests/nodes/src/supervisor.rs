@@ -1,16 +1,17 @@
 //! Starts the members that do not run, as systemd would. A node must not end by itself without a reason.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_adapters::simulation::{DiskCounts, sleep};
 use openraft_node::GroupInfo;
 
 use crate::absence::Absence;
-use crate::meetings::{During, Event};
+use crate::excuses::Case;
+use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
 
-/// A node that stops must name the fault of its disk, in one of these words.
+/// A node may stop only for a fault that the simulation has done to its disk. It must also name that, in one of these words.
 const FAILURE: &[&str] = &["Input/output error"];
 const NO_ROOM: &[&str] = &["No space left", "no storage space", "MiB left"];
 const DAMAGE: &[&str] = &[
@@ -45,9 +46,23 @@ pub(crate) async fn supervise(scene: Scene) {
     loop {
         for id in scene.members() {
             tend(&scene, id, units.entry(id).or_default());
+            has_fault(&scene, id).then(|| scene.note_fault(id));
         }
         sleep(SECOND / 10).await;
     }
+}
+
+/// Whether the simulation keeps node `id` from its work now. A node that stops without a fault has failed the run.
+fn has_fault(scene: &Scene, id: u64) -> bool {
+    let machine = scene.cluster.machine(id);
+    let is_settled = scene.book().settled.contains(&id);
+    let is_obstructed =
+        |other| scene.lines().is_obstructed(machine.address(), scene.cluster.address(other).ip());
+    !is_settled
+        || scene.is_damaged(id)
+        || machine.program().is_some_and(|program| program.is_paused())
+        || machine.disk().is_impaired()
+        || scene.members().into_iter().any(is_obstructed)
 }
 
 fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
@@ -69,7 +84,10 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     let (has_failed, was_full) =
         (counts.failures > unit.at_start.failures, counts.refusals > unit.at_start.refusals);
     // A store also asks how much room there is.
-    let was_full = was_full || scene.book().lasting.get(&During::FullDisk) >= Some(&unit.started);
+    let was_full = was_full || scene.book().full_until.get(&id) >= Some(&unit.started);
+    // The order to recover a group stops its replicas.
+    let recovered = scene.book().recovered.clone();
+    let has_failed_in_group = |info: &GroupInfo| info.role == "failed" && !is_halted(info, &recovered);
     let failed_group =
         scene.cluster.look(id, |node| node.groups().list().into_iter().find(has_failed_in_group));
     let cause = match failed_group {
@@ -78,12 +96,15 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
         Err(down) => down.cause,
     };
     if let Some(cause) = cause.as_ref().filter(|_| unit.due.is_none()) {
-        scene.tell(format_args!("node {id}: {cause}"));
         let is_damaged = scene.is_damaged(id) && !cause.contains(WHILE_APPLYING);
-        let reasons = [(has_failed, FAILURE), (was_full, NO_ROOM), (is_damaged, DAMAGE)];
-        if !reasons.iter().any(|(is_so, words)| *is_so && words.iter().any(|word| cause.contains(word))) {
-            scene.fail(format!("node {id} stops for a reason that no fault has caused: {cause}"));
-        }
+        let faults = [
+            (has_failed, FAILURE, "a call of its disk has failed"),
+            (was_full, NO_ROOM, "its disk was full"),
+            (is_damaged, DAMAGE, "its disk was damaged"),
+        ];
+        let named =
+            faults.iter().find(|(is_so, words, _)| *is_so && words.iter().any(|word| cause.contains(word)));
+        scene.excuse_if(named.map(|(.., fault)| fault), Case::Life, format_args!("node {id} stops: {cause}"));
     }
     // After a failure of its disk, an alert makes the operator restart the node.
     let runs = scene.program(id).is_some();
@@ -99,11 +120,22 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     if scene.now() >= *unit.due.get_or_insert_with(|| scene.now() + pause()) {
         scene.tell(format_args!("node {id} is started"));
         (unit.at_start, unit.started, unit.due) = (counts, scene.now(), None);
+        check_directory(scene, id);
+        scene.judge(Case::Life);
         scene.cluster.launch(id);
     }
 }
 
-/// An operator's order has stopped a replica that is halted.
-fn has_failed_in_group(info: &GroupInfo) -> bool {
-    info.role == "failed" && !info.waiting_for.contains("stopped for the recovery of its group")
+fn is_halted(info: &GroupInfo, recovered: &BTreeSet<u64>) -> bool {
+    recovered.contains(&info.group) && info.waiting_for.contains("stopped for the recovery of its group")
+}
+
+/// However a node has ended, it has left nothing damaged. A start would often mend that before anybody sees it.
+fn check_directory(scene: &Scene, id: u64) {
+    let machine = scene.cluster.machine(id);
+    // A state that is fenced counts as damaged.
+    let is_sound = !{ scene.book().has_spoilt_state } && !scene.book().harmed.contains(&machine.address());
+    if let Some(damage) = is_sound.then(|| scene.reader.damage(machine.disk())).flatten() {
+        scene.fail(format!("a power failure leaves damage on the sound disk of node {id}: {damage}"));
+    }
 }

@@ -5,11 +5,11 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{GroupError, Node};
 
 use crate::ask::{ask, ask_group};
+use crate::backups;
 use crate::faults::heal_lines;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::Scene;
-use crate::tools;
 
 /// Calls `lead` once on node `id`, and writes to the twin if there is one then.
 pub(crate) async fn create(scene: &Scene, group: u64, id: u64) {
@@ -43,7 +43,7 @@ pub(crate) async fn create(scene: &Scene, group: u64, id: u64) {
     }
     if scene.chance.one_in(2) {
         // It cannot know which of the two groups to save.
-        tools::take_backup(scene, scene.any_present(0)).await;
+        backups::take(scene, scene.any_present(0)).await;
     }
     if scene.chance.one_in(3) {
         destroy(scene).await;

@@ -8,6 +8,7 @@ use openraft_node::engine::Replica;
 use openraft_node::{LogId, Misfit, Node, ServerState};
 
 use crate::ask::peek;
+use crate::clients::ask_deposed_leader;
 use crate::ledger::Ledger;
 use crate::meetings::{During, Event};
 use crate::scene::{Metrics, SECOND, Scene};
@@ -28,6 +29,7 @@ pub(crate) async fn watch(scene: Scene) {
     let mut replicas = BTreeMap::<(u64, u64), Seen>::new();
     // By group and term.
     let mut leaders = BTreeMap::new();
+    let mut reads = Vec::new();
     loop {
         sleep(SECOND / 5).await;
         if let Some(panic) = scene.cluster.world().take_panics().first() {
@@ -54,6 +56,8 @@ pub(crate) async fn watch(scene: Scene) {
                         scene.tell(format_args!("node {id} leads the group {group} in term {term}"));
                         scene.book().elections += 1;
                         scene.count(Event::Election, group);
+                        let read = |old| scene.begin(ask_deposed_leader(scene.clone(), group, old, id));
+                        reads.extend(deposed_leader(&scene, group, term).map(read));
                     }
                     Some(other) if other != id => {
                         scene.fail(format!(
@@ -67,11 +71,18 @@ pub(crate) async fn watch(scene: Scene) {
     }
 }
 
+/// A node that takes itself for the leader of `group`, in a term before `term`.
+fn deposed_leader(scene: &Scene, group: u64, term: u64) -> Option<u64> {
+    let is_deposed = |metrics: Metrics| metrics.state == ServerState::Leader && metrics.vote.term < term;
+    scene.members().into_iter().find(|id| scene.metrics(*id, group).is_some_and(is_deposed))
+}
+
 fn check_state(scene: &Scene, id: u64, group: u64) {
-    let found = peek(&scene.cluster, (id, group), |state| (state.position, state.twice));
-    let Some((position, twice)) = found else { return };
+    let found = peek(&scene.cluster, (id, group), |state| (state.position, state.wrong.clone()));
+    let Some((position, wrong)) = found else { return };
+    scene.note_applied(group, position.index);
     let compared = scene.book().groups.get_mut(&group).and_then(|known| known.compare(position).err());
-    if let Some(what) = twice.map(|name| format!("applied the write {name} twice")).or(compared) {
+    if let Some(what) = wrong.or(compared) {
         scene.fail(format!("in the group {group}, node {id} has {what}"));
     }
 }

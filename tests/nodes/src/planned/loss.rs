@@ -1,6 +1,6 @@
 //! Two nodes are lost at once, under load and perhaps while replicas move. The operator removes them, and recovers the
 //! groups that have no majority. Meanwhile the power fails, and survivors have slow disks or a damaged entry, which
-//! may come after the order. Then the lost nodes come back.
+//! may come after the order. Then the lost nodes come back (`returning`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +11,19 @@ use openraft_node::{GroupRecovery, LostGroup, LostState, Node, Removal, Verdict}
 
 use super::checks::until_voters;
 use super::tasks::{grow, leave_out, remove, switch_off};
-use super::{replicas, until_plan};
-use crate::ask::{ask, ask_group, confirmed_state};
+use super::{replicas, returning, until_plan};
+use crate::aims::{Aim, Moment};
+use crate::ask::{ask, confirmed_state};
 use crate::book::Group;
 use crate::faults::heal_lines;
 use crate::fencing;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::machines::LAST_NODE;
 use crate::meetings::Event;
-use crate::recovery::applied_on;
-use crate::scene::{Running, SECOND, Scene, directory};
+use crate::recovery::{applied_on, writes_on};
+use crate::scene::{Running, SECOND, Scene};
 use crate::settings::States;
+use crate::spoil::Target;
 
 /// The other faults have ended. `users` end with the two nodes.
 pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
@@ -36,6 +38,7 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
         plan.groups.iter().all(|group| group.is_complete)
     })
     .await;
+    let client = returning::connect(scene).await;
     scene.book().is_quiet = false;
     sleep(scene.millis(0, 3_000)).await;
     let first = scene.any_present(0);
@@ -64,7 +67,7 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
         remove(scene, how).await;
     }
     let recovered = recover(scene, down, &last_writes).await;
-    come_back(scene, lost, &recovered).await;
+    returning::come_back(scene, &client, lost, &recovered).await;
 }
 
 fn has_states_in_memory(scene: &Scene) -> bool {
@@ -94,9 +97,7 @@ async fn write_last(scene: &Scene, lost: [u64; 2]) -> BTreeMap<u64, u64> {
         let write = Write { ballast: Ballast(mark(group).repeat(2)), ..scene.new_write() };
         let name = write.name;
         let id = lost.into_iter().find(|id| scene.replica(*id, group).is_some()).unwrap_or(lost[0]);
-        if ask_group(&scene.cluster, (id, group), async |replica| replica.write(write).await).await.is_ok() {
-            scene.book().groups.entry(group).or_default().acknowledged.insert(name);
-        }
+        scene.send(id, group, write).await.ok();
         (group, name)
     };
     join_all(scene.groups().into_iter().skip(1).map(write)).await.into_iter().collect()
@@ -104,12 +105,7 @@ async fn write_last(scene: &Scene, lost: [u64; 2]) -> BTreeMap<u64, u64> {
 
 /// Changes a bit in the last write of `group` on node `id`, if its log has that. Returns whether it has.
 fn damage_last_write(scene: &Scene, id: u64, group: u64) -> bool {
-    let disk = scene.cluster.machine(id).disk().clone();
-    disk.write_back();
-    let mut segments = disk.files(directory()).into_iter().map(|(path, _)| path);
-    segments.any(|path| {
-        path.extension().is_some_and(|it| it == "segment") && disk.flip_bit_in(&path, mark(group).as_bytes())
-    })
+    Target::of(scene, id).spoil_entry(&mark(group))
 }
 
 /// Gives the survivors of one group slow disks, and the best one of another a damaged entry. Returns the node that has
@@ -139,6 +135,7 @@ fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option
 }
 
 async fn order(scene: &Scene, order: &GroupRecovery) -> Vec<LostGroup> {
+    scene.book().recovered.extend(order.groups.iter().filter(|_| order.accepts_loss));
     let attempt = || {
         let mut order = order.clone();
         // A node that was replaced before may still be a member of a group.
@@ -264,7 +261,7 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
     let early = Box::pin(disturb_one_order(scene, &found, last_writes)).await;
     let left = found.iter().map(|lost| lost.group).filter(|group| Some(*group) != early).collect();
     let found = until_recoverable(scene, &left).await;
-    let applied: BTreeMap<_, _> = scene.members().into_iter().map(|id| (id, applied_on(scene, id))).collect();
+    let applied: BTreeMap<_, _> = scene.members().into_iter().map(|id| (id, writes_on(scene, id))).collect();
     let mut never_served = BTreeSet::new();
     for LostGroup { group, survivors, detail, .. } in &found {
         if survivors.keys().all(|id| scene.replica(*id, *group).is_none()) {
@@ -284,8 +281,11 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
         // It gets the order and the word of other members at the same time, when it is back.
         scene.cluster.machine(id).disk().cut_power_after(0);
     }
+    // A node with a damaged entry would lose the only copy of its effect.
+    let survivors: BTreeSet<u64> = found.iter().flat_map(|lost| lost.survivors.keys().copied()).collect();
+    let targets = survivors.into_iter().filter(|id| Some(*id) != damaged && !scene.chance.one_in(3));
+    let aims: Vec<_> = targets.map(|id| Aim::at(scene, &[scene.cluster.machine(id)], Moment::Halt)).collect();
     let is_done = async || {
-        // A node with a damaged entry would lose the only copy of its effect.
         let id = scene.any_present(0);
         if scene.chance.one_in(3) && Some(id) != damaged {
             scene.cluster.machine(id).disk().cut_power_after(scene.below(30) as u32);
@@ -309,6 +309,7 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
             () = watch_lists(scene, &found) => {}
         }
         scene.members().into_iter().for_each(|id| scene.cluster.machine(id).disk().heal());
+        drop(aims);
         scene.count(Event::GroupRecovery, 0);
         for group in &recovery.groups {
             let check = || fencing::check(scene, &scene.cluster, (scene.any_present(0), *group), &earlier);
@@ -316,29 +317,4 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
         }
     }
     recovery.groups.into_iter().chain(early).collect()
-}
-
-/// The lost nodes are a majority of the old groups, and must not go on with them.
-async fn come_back(scene: &Scene, lost: [u64; 2], recovered: &BTreeSet<u64>) {
-    for id in lost {
-        scene.cluster.launch(id);
-    }
-    for id in lost {
-        let have_stopped = async || {
-            let list =
-                scene.cluster.look(id, |node| node.groups().list()).map_err(|down| down.to_string())?;
-            let replaced = list.iter().filter(|info| recovered.contains(&info.group));
-            match replaced.clone().find(|info| info.role != "failed") {
-                Some(info) => Err(format!("node {id} has {info:?}")),
-                None => Ok(replaced.count()),
-            }
-        };
-        if scene.until("waiting until the replaced replicas have stopped", have_stopped).await > 0 {
-            scene.count(Event::ReplacedReplica, 0);
-        }
-    }
-    // One that was still joining a group may have become its voter now. Then it must get a successor first.
-    until_plan(scene, "all groups are settled", |plan| plan.groups.iter().all(|group| group.is_settled))
-        .await;
-    lost.into_iter().for_each(|id| scene.cluster.crash(id));
 }

@@ -3,19 +3,19 @@
 
 pub(crate) mod checks;
 pub(crate) mod loss;
+mod returning;
 pub(crate) mod tasks;
 
 use std::time::Duration;
 
-use openraft_node::{GroupPlan, Node, NodeBuilder, NodeTypes, OfApp, PlanStatus};
+use openraft_node::{ClusterVersion, GroupPlan, Node, PlanStatus};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use crate::ask::ask;
 use crate::ledger::Ledger;
-use crate::scene::Scene;
-
-type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
+use crate::meetings::Event;
+use crate::scene::{Builder, Scene};
 
 /// A task that takes so long, and needs so many nodes, that chance alone would seldom see its end.
 #[derive(Clone, Copy, Debug)]
@@ -33,9 +33,14 @@ pub(crate) struct Planned {
     /// How many zones there are; 0 if the nodes name none.
     pub(crate) zones: u64,
     pub(crate) first_task: Option<FirstTask>,
+    /// The groups are created by hand, in an older version, and the operator lets the plan adopt them.
+    pub(crate) adopts: bool,
 }
 
 impl Planned {
+    /// That of release 0.2.0.
+    pub(crate) const VERSION_WITHOUT_PLANS: ClusterVersion = ClusterVersion(6);
+
     pub(crate) fn draw(seed: u64, rng: &mut SmallRng) -> Self {
         Self {
             groups: rng.random_range(2..=8),
@@ -47,6 +52,7 @@ impl Planned {
                 2 => Some(FirstTask::Death),
                 _ => None,
             },
+            adopts: seed % 5 == 3,
         }
     }
 
@@ -56,10 +62,32 @@ impl Planned {
     }
 
     pub(crate) fn give_to_node(&self, id: u64, builder: Builder) -> Builder {
-        let builder =
-            builder.plan(GroupPlan::new(self.groups, self.replicas as u8).repair_after(self.repair_after));
+        let plan = if self.adopts {
+            GroupPlan::deferred()
+        } else {
+            GroupPlan::new(self.groups, self.replicas as u8)
+        };
+        let builder = builder.plan(plan.repair_after(self.repair_after));
         if self.zones > 0 { builder.zone(self.zone_of(id).to_string()) } else { builder }
     }
+}
+
+/// Raises the version, and lets the plan adopt the groups, if they still wait for that.
+pub(crate) async fn adopt(scene: &Scene) {
+    let Some(Planned { groups, replicas, .. }) =
+        scene.settings.planned.filter(|_| scene.book().awaits_adoption)
+    else {
+        return;
+    };
+    scene.tell("the plan adopts the groups");
+    checks::forget_holders(scene);
+    let order = async move |node: Node<Ledger>| {
+        node.raft_node().raise_version(None).await?;
+        node.raft_node().adopt_groups(groups, replicas as u8).await
+    };
+    scene.until("adopting the groups", || ask(&scene.cluster, scene.any_present(0), order)).await;
+    scene.count(Event::Adoption, 0);
+    scene.book().awaits_adoption = false;
 }
 
 /// How many replicas each group should have.

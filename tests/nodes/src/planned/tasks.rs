@@ -11,6 +11,7 @@ use super::checks::{until_final, until_voters};
 use super::{FirstTask, confirmed_plan, replicas, until_plan};
 use crate::absence::Absence;
 use crate::ask::ask;
+use crate::damage;
 use crate::faults::{heal_lines, leader};
 use crate::ledger::Ledger;
 use crate::machines::{LAST_NODE, give_new_store, wipe};
@@ -20,13 +21,14 @@ use crate::scene::{SECOND, Scene};
 use crate::service::let_faults_begin;
 
 pub(crate) async fn carry_out(scene: &Scene, number: u64) {
+    super::adopt(scene).await;
     let (id, nodes) = (scene.any_present(0), scene.members().len());
     let may_grow = scene.cluster.ids().last() < Some(&LAST_NODE) && nodes < 7;
     let first_task = scene.settings.planned.and_then(|planned| planned.first_task).filter(|_| number == 2);
     let drawn = match first_task {
         Some(FirstTask::Death) => 3,
         Some(FirstTask::Partition) => 6,
-        None => scene.below(12),
+        None => scene.below(15),
     };
     let task = match drawn {
         0..=2 if nodes > replicas(scene) => ("a drain", drain(scene, id).boxed()),
@@ -36,6 +38,7 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64) {
             ("a removal without a drain", remove_running(scene, id).boxed())
         }
         0..=9 if may_grow => ("a new node", grow(scene).boxed()),
+        12.. => ("a damaged disk", damage_disk(scene).boxed()),
         _ => ("a lost disk", lose_disk(scene, id).boxed()),
     };
     scene.tell(format_args!("{number}: {}", task.0));
@@ -232,11 +235,29 @@ async fn lose_disk(scene: &Scene, id: u64) {
         scene.count(Event::DiskLostInAMove, 0);
     }
     sleep(scene.millis(0, 6_000)).await;
-    give_new_store(scene, id, &old_store).await;
-    let is_whole =
-        |plan: &PlanStatus| has_all_voters(scene, plan) && plan.groups.iter().all(|group| group.is_settled);
-    until_plan(scene, "all groups are whole again", is_whole).await;
+    replace_store(scene, id, &old_store).await;
     let mut book = scene.book();
     book.damaged.remove(&id);
     book.has_void_replicas = false;
+}
+
+async fn damage_disk(scene: &Scene) {
+    until_voters(scene, &scene.members(), &BTreeSet::new()).await;
+    until_whole(scene).await;
+    scene.book().has_void_replicas = true;
+    damage::and_mend(scene).await;
+    until_whole(scene).await;
+    scene.book().has_void_replicas = false;
+}
+
+/// Gives node `id` a new store, and waits until the plan has made its replicas again.
+pub(crate) async fn replace_store(scene: &Scene, id: u64, old_store: &str) {
+    give_new_store(scene, id, old_store).await;
+    until_whole(scene).await;
+}
+
+async fn until_whole(scene: &Scene) {
+    let is_whole =
+        |plan: &PlanStatus| has_all_voters(scene, plan) && plan.groups.iter().all(|group| group.is_settled);
+    until_plan(scene, "all groups are whole again", is_whole).await;
 }

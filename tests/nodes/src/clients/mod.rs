@@ -1,20 +1,25 @@
-//! The clients: they write and read, and note each call with its outcome.
+//! The clients: they write, read (`reads`), and note each call with its outcome.
+
+mod reads;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::join_all;
 use openraft_adapters::simulation::sleep;
 use openraft_node::api::Effect;
 use openraft_node::{Client, ClientSession, Consistency, Group, Node, SlotMap, WriteError, slot_of};
 use openraft_simulation::history::{Op, Operation, Outcome};
 
+pub(crate) use self::reads::ask_deposed_leader;
 use crate::ask::ask_group;
-use crate::ledger::{Ballast, Ledger, Write, Written};
+use crate::features;
+use crate::ledger::{Ballast, Ledger, POSITION, Write, Written};
 use crate::meetings::Event;
 use crate::scene::Scene;
 
 /// Few, so that clients often use the same one.
-const KEYS: u64 = 3;
+pub(crate) const KEYS: u64 = 3;
 /// How often a write in a session is sent at most.
 const ATTEMPTS: u32 = 4;
 /// Each group has clients in some of these periods, and can rest in the others.
@@ -37,21 +42,40 @@ impl Fate {
             Err(_) => Self::Unknown,
         }
     }
+
+    fn note(&self, scene: &Scene, group: u64, name: u64) {
+        match self {
+            Self::Applied(reply) => {
+                scene.acknowledge(group, name, *reply);
+                scene.count(Event::Acknowledgement, group);
+            }
+            Self::Refused => {
+                _ = scene.book().groups.entry(group).and_modify(|it| _ = it.refused.insert(name))
+            }
+            Self::Unknown => {}
+        }
+    }
 }
 
 /// A client of the present members. It is made and dropped on its own machine.
-struct Connected(Option<Client<Ledger>>, Scene);
+pub(crate) struct Connected(Option<Client<Ledger>>, Scene);
 
 impl Connected {
-    fn new(scene: &Scene) -> Self {
-        let client = scene.cluster.client_of(scene.members());
+    pub(crate) fn new(scene: &Scene) -> Self {
+        Self::to(scene, scene.members(), scene.chance.one_in(2))
+    }
+
+    /// An impatient one gives up while a fault lasts.
+    fn to(scene: &Scene, ids: impl IntoIterator<Item = u64>, is_impatient: bool) -> Self {
+        let client = scene.cluster.client_of(ids);
+        let client = if is_impatient { client.within(scene.millis(2_000, 6_000)) } else { client };
         Self(
             Some(scene.cluster.as_client(|| scene.settings.credentials.give_to_client(client))),
             scene.clone(),
         )
     }
 
-    fn get(&self) -> &Client<Ledger> {
+    pub(crate) fn get(&self) -> &Client<Ledger> {
         self.0.as_ref().expect("only `drop` takes it")
     }
 }
@@ -95,9 +119,29 @@ pub(crate) async fn work(scene: Scene, id: u64, seed: u64) {
     }
 }
 
+/// Keeps a write under way to each of some groups, through the nodes `ids`, for ever.
+pub(crate) async fn keep_writing(scene: &Scene, ids: &[u64]) {
+    let write_to = async |group| {
+        let client = Connected::to(scene, ids.iter().copied(), true);
+        loop {
+            let write = scene.new_write();
+            let name = write.name;
+            scene.uses(group);
+            Fate::of(&client.get().group(group).write(write).await).note(scene, group, name);
+            sleep(scene.millis(20, 100)).await;
+        }
+    };
+    join_all(scene.groups().into_iter().filter(|group| has_client(scene, *group)).take(6).map(write_to))
+        .await;
+}
+
+fn has_client(scene: &Scene, group: u64) -> bool {
+    group == 0 || scene.settings.planned.is_some()
+}
+
 impl User {
     fn has_client(&self, group: u64) -> bool {
-        group == 0 || self.scene.settings.planned.is_some()
+        has_client(&self.scene, group)
     }
 
     /// A client of `group`. Of a planned one, it names the number or a key.
@@ -162,33 +206,19 @@ impl User {
         }
     }
 
-    async fn read(&mut self, group: u64, key: u8) {
-        let scene = self.scene.clone();
-        let by_lease = scene.settings.config.lease_reads && scene.chance.one_in(2);
-        let consistency = if by_lease { Consistency::Lease } else { Consistency::Linearizable };
-        let Some(id) = self.node_for(group) else { return };
-        let at = self.call(Op::Get, group, key, None);
-        let found = match self.has_client(group) && scene.chance.one_in(2) {
-            true => self.client(group).read(key, consistency).await.ok(),
-            false => {
-                let read = async move |replica: Group<Ledger>| replica.read(key, consistency).await;
-                ask_group(&scene.cluster, (id, group), read).await.ok()
-            }
-        };
-        self.finish(at, if found.is_some() { Outcome::Ok } else { Outcome::Fail }, found);
-        self.seen.extend(found.map(|found| ((group, key), found)));
-    }
-
     async fn write(&mut self, group: u64, key: u8) {
         let scene = self.scene.clone();
         let expect = scene.chance.one_in(3).then(|| self.seen.get(&(group, key)).copied().flatten());
         let bytes = scene.below(if scene.chance.one_in(scene.settings.heavy_one_in) { 90_000 } else { 600 });
-        let write = Write { key, expect, ballast: Ballast("x".repeat(bytes as usize)), ..scene.new_write() };
+        let is_new_command = scene.settings.features.has_versions && scene.chance.one_in(8);
+        let version = if is_new_command { 1 + scene.below(features::NEW.into()) as u16 } else { 0 };
+        let write =
+            Write { key, expect, version, ballast: Ballast("x".repeat(bytes as usize)), ..scene.new_write() };
         let (name, op) = (write.name, if expect.is_some() { Op::Cas } else { Op::Put });
         let at = self.call(op, group, key, Some(&write));
-        let fate = match scene.below(3) {
-            0 if self.has_client(group) => Fate::of(&self.client(group).write(write).await),
-            1 => self.send(group, None, write).await.map_or(Fate::Unknown, |result| Fate::of(&result)),
+        let fate = match scene.below(4) {
+            0 | 1 if self.has_client(group) => Fate::of(&self.client(group).write(write).await),
+            1 | 2 => self.send(group, None, write).await.map_or(Fate::Unknown, |result| Fate::of(&result)),
             _ => self.write_in_session(group, write).await,
         };
         match fate {
@@ -200,37 +230,24 @@ impl User {
             }
             // Without the reply, it is not known whether the condition has held.
             Fate::Applied(None) if expect.is_some() => {}
-            Fate::Applied(_) => {
+            Fate::Applied(reply) => {
                 self.finish(at, Outcome::Ok, None);
+                scene.book().groups.entry(group).and_modify(|known| {
+                    let last = known.last_sets.entry(key).or_default();
+                    *last = reply.map_or(0, |reply| reply.position.index).max(*last);
+                });
                 self.seen.insert((group, key), Some(name));
             }
             Fate::Refused => self.finish(at, Outcome::Fail, None),
             Fate::Unknown => scene.count(Event::UnknownOutcome, group),
         }
-        self.note(group, name, &fate);
-    }
-
-    fn note(&self, group: u64, name: u64, fate: &Fate) {
-        let compared = self.scene.book().groups.get_mut(&group).map(|known| match fate {
-            Fate::Applied(written) => {
-                known.acknowledged.insert(name);
-                written.map_or(Ok(()), |written| known.compare(written.position))
-            }
-            Fate::Refused => {
-                known.refused.insert(name);
-                Ok(())
-            }
-            Fate::Unknown => Ok(()),
-        });
-        if let Some(Err(what)) = compared {
-            self.scene.fail(format!("in the group {group}, the reply to the write {name} shows {what}"));
-        }
         if let Fate::Applied(_) = fate {
-            self.scene.count(Event::Acknowledgement, group);
+            features::check_version(&scene, name, version);
         }
+        fate.note(&scene, group, name);
     }
 
-    /// Gives a write to some node. `None` if that ends before it answers.
+    /// Gives a write to some node, which may wait until it has applied it itself. `None` if that ends before it answers.
     async fn send(
         &self,
         group: u64,
@@ -239,14 +256,23 @@ impl User {
     ) -> Option<Result<Written, WriteError>> {
         let not_written = |reason| WriteError::NotWritten { reason };
         let Some(id) = self.node_for(group) else { return Some(Err(not_written("no node".to_owned()))) };
+        let waits = self.scene.chance.one_in(4);
         let work = async move |node: Node<Ledger>| {
             let replica = node.group(group).ok_or_else(|| not_written("no replica".to_owned()))?;
-            match session {
-                None => replica.write(write).await,
-                Some(session) => replica.write_in_session(session, write).await,
-            }
+            let written = match (session, waits) {
+                (None, false) => replica.write(write).await,
+                (None, true) => replica.write_and_apply(write).await,
+                (Some(session), false) => replica.write_in_session(session, write).await,
+                (Some(session), true) => replica.write_and_apply_in_session(session, write).await,
+            }?;
+            Ok((written, if waits { replica.read(POSITION, Consistency::Stale).await.ok() } else { None }))
         };
-        self.scene.cluster.on(id, work).await.ok()
+        let check = |(written, position): (Written, Option<Option<u64>>)| {
+            position.inspect(|_| self.scene.count(Event::WriteAndApply, group));
+            reads::check_position(&self.scene, group, written.position.index, position);
+            written
+        };
+        Some(self.scene.cluster.on(id, work).await.ok()?.map(check))
     }
 
     /// Repeats a write on other nodes while its outcome is unknown.
@@ -258,7 +284,11 @@ impl User {
             let result = self.send(group, Some(session), write.clone()).await;
             match result.as_ref().map_or(Fate::Unknown, Fate::of) {
                 Fate::Unknown => in_doubt = true,
-                Fate::Refused if in_doubt => {}
+                Fate::Refused if in_doubt => {
+                    if let Some(Err(WriteError::SessionOver { .. })) = result {
+                        self.scene.count(Event::SessionEndsInDoubt, group);
+                    }
+                }
                 Fate::Refused if matches!(result, Some(Err(WriteError::SessionOver { .. }))) => {
                     return Fate::Refused;
                 }

@@ -1,0 +1,273 @@
+//! Power failures, kills and failed calls that choose their moment by what a node is doing. Among the calls of a
+//! disk, those of these moments are so few that chance alone hardly ever meets one.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use openraft_adapters::simulation::{DiskCall, DiskCallKind, Machine, Shown, Strike, sleep};
+use parking_lot::Mutex;
+
+use crate::ask::ask_group;
+use crate::faults::{heal_lines, leader};
+use crate::meetings::{During, Event};
+use crate::promises::{Command, gives_vote};
+use crate::scene::{SECOND, Scene};
+use crate::settings::States;
+use crate::tools;
+
+/// How long a fault waits for its moment.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// What a node or a tool is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Moment {
+    /// It stores a vote.
+    Vote,
+    /// It has given its vote, and has stored nothing since.
+    AfterVote,
+    /// The sync of a round of the log.
+    LogSync,
+    /// A start after a kill at such a sync. It finds writes that are only in the page cache.
+    StartAfterKill,
+    Purge,
+    /// It stores a snapshot or a checkpoint of its own.
+    Checkpoint,
+    /// It installs the snapshot of another node.
+    Installation,
+    /// The sync of a state on disk.
+    StateSync,
+    /// It moves its states from memory to disk, or raises the format of its directory.
+    Migration,
+    /// It stops a replica for the recovery of its group, or makes it the first member of the new one.
+    Halt,
+    /// A restore moves the finished store into its directory.
+    Restore,
+}
+
+impl Moment {
+    /// Those that may come at any time.
+    pub(crate) const OF_NODES: [Self; 8] = [
+        Self::Vote,
+        Self::LogSync,
+        Self::StartAfterKill,
+        Self::Purge,
+        Self::Checkpoint,
+        Self::Installation,
+        Self::StateSync,
+        Self::Migration,
+    ];
+
+    fn begins_with_command(self, command: &Command) -> bool {
+        matches!(
+            (self, command),
+            (Self::Vote, Command::SaveVote { .. })
+                | (Self::Purge, Command::PurgeLog { .. })
+                | (Self::Checkpoint, Command::BuildSnapshot)
+                | (Self::Installation, Command::InstallSnapshot { .. })
+        ) || self == Self::AfterVote && gives_vote(command)
+    }
+
+    fn begins_with_call(self, DiskCall { kind, path, .. }: DiskCall<'_>) -> bool {
+        match self {
+            Self::Vote | Self::AfterVote | Self::Purge | Self::Checkpoint | Self::Installation => false,
+            Self::StartAfterKill | Self::Halt => true,
+            Self::LogSync => kind == DiskCallKind::Sync && path.extension().is_some_and(|it| it == "segment"),
+            Self::StateSync => kind == DiskCallKind::Sync && path.ends_with("journal"),
+            Self::Migration => {
+                kind == DiskCallKind::Create
+                    && (path.ends_with("app-states") || path.ends_with("openraft-store.new"))
+            }
+            Self::Restore => kind == DiskCallKind::Rename && path.parent() == Some(crate::scene::directory()),
+        }
+    }
+
+    /// Whether `call` belongs to it. The log's writer goes on beside all other work.
+    fn includes(self, call: DiskCall<'_>) -> bool {
+        let is_of_log = call.path.iter().any(|name| name == "log");
+        match self {
+            Self::Vote | Self::AfterVote | Self::LogSync | Self::Purge => is_of_log,
+            Self::Checkpoint | Self::Installation | Self::StateSync | Self::Halt => !is_of_log,
+            Self::StartAfterKill | Self::Migration | Self::Restore => true,
+        }
+    }
+
+    /// About how many calls it has.
+    fn calls(self) -> u64 {
+        match self {
+            Self::AfterVote | Self::LogSync | Self::StateSync => 1,
+            Self::Vote | Self::Purge => 5,
+            Self::Checkpoint | Self::Restore => 10,
+            Self::Installation | Self::Halt => 16,
+            Self::Migration => 30,
+            Self::StartAfterKill => 50,
+        }
+    }
+}
+
+/// The faults that wait for their moments.
+#[derive(Clone, Default)]
+pub(crate) struct Aims(Arc<Mutex<Vec<Weak<Mutex<Waiting>>>>>);
+
+struct Waiting {
+    moment: Moment,
+    strike: Strike,
+    /// The machines that may be struck. Once the moment has begun on one, only that.
+    machines: Vec<IpAddr>,
+    has_begun: bool,
+    /// How many calls are left until it strikes. `None` once it has.
+    calls: Option<u64>,
+}
+
+impl Waiting {
+    fn begin(&mut self, machine: IpAddr) {
+        (self.machines, self.has_begun) = (vec![machine], true);
+    }
+
+    fn meet(&mut self, machine: IpAddr, call: DiskCall<'_>) -> Option<Strike> {
+        if !self.has_begun && self.moment.begins_with_call(call) {
+            self.begin(machine);
+        }
+        let left = self.calls.filter(|_| self.has_begun && self.moment.includes(call))?;
+        self.calls = left.checked_sub(1);
+        (left == 0).then_some(self.strike)
+    }
+}
+
+impl Aims {
+    fn find_on<T>(&self, machine: IpAddr, mut look: impl FnMut(&mut Waiting) -> Option<T>) -> Option<T> {
+        let mut all = self.0.lock();
+        all.retain(|aim| aim.strong_count() > 0);
+        all.iter().filter_map(Weak::upgrade).find_map(|aim| {
+            let mut aim = aim.lock();
+            aim.machines.contains(&machine).then(|| look(&mut aim))?
+        })
+    }
+
+    /// Lets the moments begin that begin with this command.
+    pub(crate) fn observe(&self, shown: &Shown<'_>) {
+        let Some(command) = shown.what.downcast_ref() else { return };
+        self.find_on(shown.machine, |aim| {
+            aim.moment.begins_with_command(command).then(|| aim.begin(shown.machine))
+        });
+    }
+}
+
+/// One fault that waits for its moment, until this is dropped or the disks are healed.
+pub(crate) struct Aim<'a> {
+    scene: &'a Scene,
+    waiting: Arc<Mutex<Waiting>>,
+}
+
+impl<'a> Aim<'a> {
+    /// Strikes the first of `machines` that reaches `moment`, in any way.
+    pub(crate) fn at(scene: &'a Scene, machines: &[Machine], moment: Moment) -> Self {
+        let strikes = match moment {
+            // Its other faults are like those of any moment.
+            Moment::StateSync => [Strike::Failure, Strike::Failure, Strike::Kill, Strike::PowerFailure],
+            _ => [Strike::PowerFailure, Strike::PowerFailure, Strike::Kill, Strike::Failure],
+        };
+        Self::with(scene, machines, moment, scene.pick(strikes).expect("there are strikes"))
+    }
+
+    fn with(scene: &'a Scene, machines: &[Machine], moment: Moment, strike: Strike) -> Self {
+        let (calls, addresses) = (Some(scene.below(moment.calls())), machines.iter().map(Machine::address));
+        let waiting = Waiting { moment, strike, machines: addresses.collect(), has_begun: false, calls };
+        let waiting = Arc::new(Mutex::new(waiting));
+        scene.aims.0.lock().push(Arc::downgrade(&waiting));
+        for machine in machines {
+            let (aims, address) = (scene.aims.clone(), machine.address());
+            machine.disk().aim(move |call| aims.find_on(address, |aim| aim.meet(address, call)));
+        }
+        Self { scene, waiting }
+    }
+
+    /// How it has struck, if it has.
+    pub(crate) fn strike(&self) -> Option<Strike> {
+        let waiting = self.waiting.lock();
+        waiting.calls.is_none().then_some(waiting.strike)
+    }
+
+    /// Waits until it has struck, but not for long. Returns whether it has.
+    async fn wait(self) -> bool {
+        let end = self.scene.now() + PATIENCE;
+        while self.strike().is_none() && self.scene.now() < end {
+            sleep(SECOND / 50).await;
+        }
+        self.strike().is_some()
+    }
+}
+
+impl Drop for Aim<'_> {
+    fn drop(&mut self) {
+        let Some(strike) = self.strike() else { return };
+        let (moment, machine) = {
+            let waiting = self.waiting.lock();
+            (waiting.moment, waiting.machines[0])
+        };
+        self.scene.tell(format_args!("{machine} was struck: {strike:?} at {moment:?}"));
+        self.scene.count(Event::Struck(moment), 0);
+    }
+}
+
+/// Aims a fault at all members, and lets node `id` or another one reach the moment.
+pub(crate) async fn cause(scene: &Scene, number: u64, id: u64, moment: Moment) {
+    scene.tell(format_args!("{number}: a fault waits for {moment:?}"));
+    let own = [scene.cluster.machine(id)];
+    if moment == Moment::StartAfterKill {
+        if Aim::with(scene, &own, Moment::LogSync, Strike::Kill).wait().await {
+            Aim::at(scene, &own, moment).wait().await;
+        }
+        return;
+    }
+    let all: Vec<_> = scene.members().into_iter().map(|id| scene.cluster.machine(id)).collect();
+    let has_replica =
+        |group: &u64| scene.replica(id, *group).is_some() && scene.book().twin != Some((*group, id));
+    let group = scene.pick(scene.groups().into_iter().filter(has_replica)).unwrap_or(0);
+    if moment == Moment::Installation {
+        leave_behind(scene, id, group).await;
+    }
+    let aim = Aim::at(scene, &all, moment);
+    match moment {
+        Moment::Vote => cause_election(scene, id, group).await,
+        Moment::Purge | Moment::Checkpoint | Moment::StateSync => {
+            tools::take_snapshot(scene.clone(), id, group).await;
+        }
+        Moment::Migration if matches!(scene.settings.states, States::Moving(_)) => {
+            scene.cluster.shutdown(id).await
+        }
+        Moment::Migration => tools::raise_version(scene, id).await,
+        _ => {}
+    }
+    aim.wait().await;
+}
+
+async fn cause_election(scene: &Scene, id: u64, group: u64) {
+    ask_group(&scene.cluster, (id, group), async |replica| replica.transfer_leader(None).await).await.ok();
+}
+
+/// Kills node `id` directly after its next vote, if an election can be had.
+pub(crate) async fn kill_after_vote(scene: &Scene, id: u64) {
+    let aim = Aim::with(scene, &[scene.cluster.machine(id)], Moment::AfterVote, Strike::Kill);
+    cause_election(scene, id, scene.pick(scene.groups_of(id)).unwrap_or(0)).await;
+    aim.wait().await;
+}
+
+/// Cuts node `id` off until the leader of `group` has purged entries that it lacks, if the configuration allows that.
+async fn leave_behind(scene: &Scene, id: u64, group: u64) {
+    let long = Duration::from_millis(scene.settings.config.purge_pin_absence_ms) + 2 * SECOND;
+    scene.tell(format_args!("node {id} is cut off for {long:?}"));
+    scene.lasts(During::Partition, long);
+    scene.cluster.partition(&[id]);
+    sleep(long).await;
+    if let Some(leader) = leader(scene, group).filter(|leader| *leader != id) {
+        for _ in 0..=scene.settings.config.snapshot_keep_entries {
+            if { scene.book().twin } != Some((group, leader)) {
+                scene.write(leader, group).await.ok();
+            }
+        }
+        tools::take_snapshot(scene.clone(), leader, group).await;
+        sleep(SECOND / 2).await;
+    }
+    heal_lines(scene);
+}

@@ -1,0 +1,232 @@
+//! Takes backups, also from sources that are behind or cut off, and restores them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use openraft_adapters::simulation::{Strike, sleep};
+use openraft_adapters::system::fs::{self, File};
+use openraft_node::{Backup, BackupError, Consistency, Node};
+
+use crate::aims::{Aim, Moment};
+use crate::ask::{ask, confirmed_state};
+use crate::excuses::Case;
+use crate::faults::heal_lines;
+use crate::fencing::{self, Highest};
+use crate::ledger::Ledger;
+use crate::meetings::Event;
+use crate::recovery::{first_start, grow};
+use crate::scene::{Admits, Cluster, SECOND, Scene, directory};
+
+/// Names of writes, by group.
+type Due = BTreeMap<u64, BTreeSet<u64>>;
+
+/// Like a script that saves the state after each of its changes. The last backup is restored.
+pub(crate) async fn after_each_write(scene: &Scene, id: u64) {
+    for _ in 0..scene.below(3) {
+        scene.write(id, 0).await.ok();
+        take(scene, id).await;
+    }
+    scene.write(id, 0).await.ok();
+    let due = acknowledged(scene);
+    if let Some(bytes) = take(scene, id).await {
+        check(scene, id, bytes, due, scene.chance.one_in(4)).await;
+    }
+}
+
+/// One replica of a group lacks a write, and the node that gathers the backup loses its lines to all others.
+pub(crate) async fn from_a_source_that_is_behind(scene: &Scene, group: u64) {
+    let (holders, others): (Vec<u64>, Vec<u64>) =
+        scene.members().into_iter().partition(|id| scene.replica(*id, group).is_some());
+    let (Some(behind), None) = (scene.pick(holders.clone()), { scene.book().twin }) else { return };
+    let (id, ahead) = (scene.pick(others).unwrap_or(behind), holders.into_iter().filter(|id| *id != behind));
+    let ahead: Vec<u64> = ahead.collect();
+    scene.tell(format_args!("node {id} gathers a backup, and node {behind} is behind in the group {group}"));
+    let (writer, address) = (ahead.first().copied().unwrap_or(behind), |id| scene.cluster.address(id).ip());
+    let ahead: Vec<_> = ahead.into_iter().map(address).collect();
+    if id == behind || scene.chance.one_in(4) {
+        scene.cluster.machine(behind).disk().stall(scene.millis(2_000, 8_000));
+    } else {
+        ahead.iter().for_each(|other| scene.lines().cut(address(behind), *other));
+    }
+    scene.within(6 * SECOND, "writing before a backup", || scene.write(writer, group)).await.ok();
+    let (due, own) = (acknowledged(scene), address(id));
+    // The node goes on with the backup if this fault is ended. Then nobody would heal the lines.
+    let lines = Arc::new(scene.lines().clone());
+    let while_it_lasts = Arc::downgrade(&lines);
+    let cut = move || {
+        let Some(lines) = while_it_lasts.upgrade() else { return };
+        for other in ahead {
+            lines.block_dials(own, other);
+            lines.reset(own, other);
+        }
+    };
+    let healing = async {
+        sleep(scene.millis(3_000, 9_000)).await;
+        heal_lines(scene);
+    };
+    let (taken, ()) = tokio::join!(biased; take_with(scene, id, cut), healing);
+    // It may have found the sources only after that.
+    heal_lines(scene);
+    if let Some(bytes) = taken {
+        scene.count(Event::BackupBesideCut, group);
+        check(scene, id, bytes, due, false).await;
+    }
+}
+
+/// No fault has happened for a while, so this backup has no excuse. The cluster that is made from it grows.
+pub(crate) async fn without_faults(scene: &Scene) {
+    let (id, due) = (scene.any_present(0), acknowledged(scene));
+    match attempt(scene, id, || {}).await {
+        Ok(bytes) => check(scene, id, bytes, due, true).await,
+        Err(cause) => scene.fail(format!("after the end of all faults, a backup fails: {cause}")),
+    }
+}
+
+fn acknowledged(scene: &Scene) -> Due {
+    scene.groups().into_iter().map(|group| (group, scene.acknowledged(group))).collect()
+}
+
+/// The bytes of a backup, unless node `id` gives none.
+pub(crate) async fn take(scene: &Scene, id: u64) -> Option<Vec<u8>> {
+    take_with(scene, id, || {}).await
+}
+
+/// A backup needs all groups, and every node is a member of the group 0. So a fault of any node excuses it.
+async fn take_with(scene: &Scene, id: u64, meanwhile: impl FnOnce() + Send + 'static) -> Option<Vec<u8>> {
+    let has_twin = || scene.book().twin.is_some();
+    let (begin, had_twin) = (scene.now(), has_twin());
+    let failure = match attempt(scene, id, meanwhile).await {
+        Ok(bytes) => return Some(bytes),
+        Err(failure) => failure,
+    };
+    // The supervisor notes the faults.
+    sleep(SECOND / 5).await;
+    let cause = match scene.node_with_fault(begin) {
+        Some(id) => Some(format!("node {id} has had a fault")),
+        None if had_twin || has_twin() => Some("the operator has made a twin".to_owned()),
+        None => {
+            let destroyed = scene
+                .book()
+                .destroyed
+                .clone()
+                .into_iter()
+                .find(|(_, end)| end.is_none_or(|end| end >= begin));
+            destroyed.map(|(group, _)| format!("the operator has destroyed the group {group}"))
+        }
+    };
+    scene.excuse_if(cause, Case::Backup, format_args!("a backup fails: {failure}"));
+    None
+}
+
+/// `meanwhile` is called when the node has found the sources of all groups, and has asked none yet.
+async fn attempt(
+    scene: &Scene,
+    id: u64,
+    meanwhile: impl FnOnce() + Send + 'static,
+) -> Result<Vec<u8>, String> {
+    let take = async |node: Node<Ledger>| {
+        let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
+        meanwhile();
+        Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
+    };
+    let taken = scene.cluster.on(id, take).await.map_err(|down| down.to_string())?;
+    match taken {
+        Ok(_) => {
+            scene.count(Event::Backup, 0);
+            scene.judge(Case::Backup);
+        }
+        Err(BackupError::HasGroups { .. }) => scene.count(Event::RefusedBackup, 0),
+        Err(_) => {}
+    }
+    taken.map_err(|error| format!("node {id}: {error}"))
+}
+
+/// Restores the backup of node `id` on another machine, and checks that each group has the `due` writes. With
+/// `grows`, another node joins, and must get them too.
+async fn check(scene: &Scene, id: u64, bytes: Vec<u8>, mut due: Due, grows: bool) {
+    // A group may have been destroyed meanwhile.
+    due.retain(|group, names| scene.groups().contains(group) && (*group == 0 || !names.is_empty()));
+    let earlier = fencing::highest(scene, &scene.cluster);
+    let restored = scene.other_cluster(1, Admits::Anybody);
+    if let Err(cause) = restore(scene, &restored, 1, bytes).await {
+        return scene.fail(format!("the backup of node {id} cannot be restored: {cause}"));
+    }
+    for (&group, due) in &due {
+        match state_after_start(scene, &restored, group, &earlier).await {
+            Ok(state) => scene.check(format_args!("the backup of node {id}"), group, &state, due),
+            Err(cause) => scene.fail(format!("the backup of node {id} lacks the group {group}: {cause}")),
+        }
+    }
+    if grows && !scene.has_failed() {
+        match grow(scene, &restored, 1, due.keys().copied().skip(1).take(3)).await {
+            Ok(()) => scene.count(Event::GrownRestore, 0),
+            Err(cause) => scene.fail(format!("the restored cluster cannot grow: {cause}")),
+        }
+    }
+}
+
+/// A group may need a moment to elect its only member.
+async fn state_after_start(
+    scene: &Scene,
+    restored: &Cluster,
+    group: u64,
+    earlier: &Highest,
+) -> Result<Ledger, String> {
+    let read_tokens = || fencing::check(scene, restored, (1, group), earlier);
+    scene.within(6 * SECOND, "reading the tokens", read_tokens).await?;
+    confirmed_state(restored, 1, group).await
+}
+
+/// Makes a new cluster from a backup, and starts it as node `id` of `restored`, which must have no directory. A fault may
+/// strike each attempt.
+pub(crate) async fn restore(
+    scene: &Scene,
+    restored: &Cluster,
+    id: u64,
+    bytes: Vec<u8>,
+) -> Result<(), String> {
+    const FILE: &str = "/backup";
+    let (machine, address) = (restored.machine(id), restored.address(id).to_string());
+    let save = || {
+        let mut file = File::create(FILE)?;
+        file.write_all(&bytes).and_then(|()| file.sync_all()).and_then(|()| fs::sync_dir(Path::new("/")))
+    };
+    machine.start().call(save).map_err(|error| error.to_string())?;
+    if scene.chance.one_in(2) {
+        machine.disk().cut_power_after(scene.below(110) as u32);
+    }
+    let mut is_repeated = false;
+    loop {
+        let aim = (!scene.chance.one_in(3))
+            .then(|| Aim::at(scene, std::slice::from_ref(&machine), Moment::Restore));
+        let address = address.clone();
+        let restore = async move { Backup::open(FILE).await?.restore(directory(), id, &address, None).await };
+        match machine.start().run(restore).await {
+            Some(Ok(())) => {
+                // What the tool has reported is durable.
+                machine.cut_power();
+                break;
+            }
+            Some(Err(_)) if aim.is_some_and(|aim| aim.strike() == Some(Strike::Failure)) => {}
+            // The directory has a store. If that outlasts a power failure, the operator starts the node.
+            Some(Err(BackupError::Directory { .. })) if is_repeated => {
+                machine.cut_power();
+                if machine.disk().copy(&directory().join("openraft-store")).is_some() {
+                    break;
+                }
+                is_repeated = false;
+                continue;
+            }
+            Some(Err(error)) => return Err(error.to_string()),
+            None => {}
+        }
+        scene.count(Event::InterruptedTool, 0);
+        is_repeated = true;
+    }
+    machine.disk().heal();
+    first_start(scene, restored, id).await?;
+    ask(restored, id, async |node| node.ready().await).await
+}

@@ -1,0 +1,141 @@
+//! Reads what a power failure would leave of a node's directory. This happens on a thread and in a world of its own,
+//! so the run stands still meanwhile, and is not changed by it.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft_adapters::simulation::{Conditions, Disk, Image, World};
+use openraft_adapters::{GroupStore, IdentityStore, LogState, StorageError};
+use openraft_node::engine::{LogIdOptionExt, StoreId, Vote};
+use openraft_node::storage_sled::{SledStore, StatePlace};
+use openraft_node::{ClusterId, Examination, LogId, NodeTypes};
+
+use crate::journal;
+use crate::ledger::Ledger;
+use crate::scene::directory;
+
+/// What a start would find of one replica.
+pub(crate) struct Found {
+    pub(crate) group_id: Option<ClusterId>,
+    log: LogState<NodeTypes<Ledger>>,
+    /// The last entry that its snapshot or checkpoint covers.
+    snapshot: Option<LogId<u64>>,
+}
+
+impl Found {
+    pub(crate) fn vote(&self) -> Vote<u64> {
+        self.log.vote.vote
+    }
+
+    pub(crate) fn last(&self) -> Option<LogId<u64>> {
+        self.log.last_log_id.max(self.snapshot)
+    }
+
+    pub(crate) fn snapshot_covers(&self, entry: LogId<u64>) -> bool {
+        entry.index < self.snapshot.next_index()
+    }
+
+    /// Whether the log or the snapshot has `entry`.
+    pub(crate) fn has(&self, entry: LogId<u64>) -> bool {
+        let start = self.log.leader_starts.iter().rfind(|start| start.index <= entry.index);
+        let is_in_log = entry.index < self.log.last_log_id.next_index()
+            && start.or(self.log.purged.as_ref()).is_some_and(|start| start.leader_id == entry.leader_id);
+        is_in_log || self.snapshot_covers(entry)
+    }
+}
+
+impl std::fmt::Display for Found {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { log, snapshot, .. } = self;
+        write!(f, "the vote {}, a log up to {:?}", self.vote(), log.last_log_id)?;
+        write!(f, " and a snapshot up to {snapshot:?}")
+    }
+}
+
+pub(crate) type Replicas = BTreeMap<(u64, StoreId), Found>;
+
+type Job = Box<dyn FnOnce(&World) -> BoxFuture<'static, ()> + Send>;
+
+/// Its thread ends when it is dropped.
+pub(crate) struct Reader(Sender<Job>);
+
+impl Reader {
+    pub(crate) fn start() -> Self {
+        let (jobs, queue) = channel();
+        std::thread::Builder::new().spawn(move || work(&queue)).expect("the system starts a thread");
+        Self(jobs)
+    }
+
+    /// The durable part of each replica on `disk`, by its group and the id of its store.
+    pub(crate) fn replicas(&self, disk: &Disk) -> Result<Replicas, String> {
+        self.read(disk.durable_copy(directory()), async {
+            let store = SledStore::open_read_only(directory()).map_err(|error| error.to_string())?;
+            replicas_in(&store).await.map_err(|error| error.to_string())
+        })
+    }
+
+    /// The first damage that `doctor` finds in the durable part of a directory, if that has a store.
+    pub(crate) fn damage(&self, disk: &Disk) -> Option<String> {
+        let examine = async { Examination::read_with(directory(), Some(&journal::opener())).await.ok() };
+        let found = self.read(disk.durable_copy(directory()), examine)?;
+        let of_group = found.groups.iter().find(|group| !group.damage.is_empty());
+        found.damage.first().cloned().or(of_group.map(|group| format!("{group:?}")))
+    }
+
+    /// The index of a write up to `upto` that the state on disk of `group` has only in the page cache.
+    pub(crate) fn unsynced_write(&self, disk: &Disk, group: u64, upto: u64) -> Option<u64> {
+        let (state, durable) = self.read(disk.durable_copy(directory()), async move {
+            let place = StatePlace::new(directory(), group);
+            let state = place.state(place.numbers().ok()?.pop()?);
+            Some((state.clone(), journal::last_write(&state, upto)))
+        })?;
+        let cached = self.read(disk.copy(directory()), async move { journal::last_write(&state, upto) });
+        cached.filter(|_| cached > durable)
+    }
+
+    /// Runs `read` on a machine that has `image` as its node's directory.
+    fn read<T: Send + 'static>(
+        &self,
+        image: Option<Image>,
+        read: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        let (tell, told) = channel();
+        let job = move |world: &World| {
+            let machine = world.machine();
+            image.inspect(|image| machine.disk().put(directory(), image));
+            let finish = machine.start().run(read).map(move |result| {
+                machine.kill();
+                tell.send(result).expect("the caller waits");
+            });
+            finish.boxed()
+        };
+        self.0.send(Box::new(job)).expect("the thread runs");
+        told.recv().ok().flatten().expect("reading a directory does not panic")
+    }
+}
+
+fn work(queue: &Receiver<Job>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime of one thread").block_on(async {
+        let world = World::new(0, Conditions::default());
+        for job in queue {
+            job(&world).await;
+        }
+    });
+}
+
+async fn replicas_in(store: &SledStore<NodeTypes<Ledger>>) -> Result<Replicas, StorageError> {
+    let identity = store.identity();
+    let others = store.records()?.into_iter().map(|(group, it)| (group, it.store_id, it.named_group()));
+    let mut replicas = BTreeMap::new();
+    for (group, store_id, group_id) in others.chain([(0, identity.replica.store_id, identity.cluster_id)]) {
+        let snapshot = store.snapshots(group).current().and_then(|snapshot| snapshot.meta.last_log_id);
+        replicas.insert(
+            (group, store_id),
+            Found { group_id, log: store.log(group).log_state().await?, snapshot },
+        );
+    }
+    Ok(replicas)
+}

@@ -1,0 +1,73 @@
+//! Faults that take the replies to writes away, and keep their callers from asking again for a while. So writes stay in
+//! doubt, in clients and in nodes that pass them on.
+
+use std::net::IpAddr;
+
+use futures::future::join_all;
+use openraft_adapters::simulation::sleep;
+use openraft_node::Group;
+
+use crate::ask::ask_group;
+use crate::clients::keep_writing;
+use crate::faults::heal_lines;
+use crate::ledger::Ledger;
+use crate::meetings::Event;
+use crate::scene::{SECOND, Scene};
+
+fn addresses(scene: &Scene, ids: impl IntoIterator<Item = u64>) -> Vec<IpAddr> {
+    ids.into_iter().map(|id| scene.cluster.address(id).ip()).collect()
+}
+
+/// `from` loses its connections to `others`, and cannot make new ones.
+fn disconnect(scene: &Scene, from: IpAddr, others: &[IpAddr]) {
+    for other in others {
+        scene.lines().block_dials(from, *other);
+        scene.lines().reset(from, *other);
+    }
+}
+
+/// The same, while replies are on their way.
+async fn take_replies(scene: &Scene, from: IpAddr, others: &[IpAddr]) {
+    others.iter().for_each(|other| scene.lines().slow_down(from, *other, scene.millis(100, 400)));
+    sleep(scene.millis(1_000, 3_000)).await;
+    disconnect(scene, from, others);
+}
+
+/// The clients lose their replies. If a state keeps only a few sessions, all of theirs end before they can ask again.
+pub(crate) async fn cut_off_clients(scene: &Scene, number: u64) {
+    scene.tell(format_args!("{number}: the clients will lose their connections"));
+    take_replies(scene, scene.cluster.address_of_clients(), &addresses(scene, scene.members())).await;
+    let end_sessions = async |group| {
+        let id = scene.pick(scene.members().into_iter().filter(|id| scene.replica(*id, group).is_some()))?;
+        let open = async |replica: Group<Ledger>| replica.open_session().await;
+        let sessions = 0..scene.settings.conditions.client_sessions?;
+        let opened = join_all(sessions.map(|_| ask_group(&scene.cluster, (id, group), open))).await;
+        opened.iter().all(Result::is_ok).then(|| scene.count(Event::EndOfSessions, group))
+    };
+    join_all(scene.groups().into_iter().take(10).map(end_sessions)).await;
+    sleep(scene.millis(0, 1_000)).await;
+    heal_lines(scene);
+}
+
+/// The clients reach only node `id`, which passes their writes on, and then loses the replies.
+pub(crate) async fn cut_off_gateway(scene: &Scene, number: u64, id: u64) {
+    scene.tell(format_args!("{number}: the clients reach only node {id}, which will lose its connections"));
+    let others = addresses(scene, scene.members().into_iter().filter(|other| *other != id));
+    disconnect(scene, scene.cluster.address_of_clients(), &others);
+    let losing = async {
+        let own = scene.cluster.address(id).ip();
+        take_replies(scene, own, &others).await;
+        // The end of any other fault heals all lines.
+        for _ in 0..20 + scene.below(80) {
+            sleep(SECOND / 10).await;
+            others.iter().for_each(|other| scene.lines().block_dials(own, *other));
+        }
+    };
+    let gateway = [id];
+    tokio::select! {
+        biased;
+        () = losing => {}
+        () = keep_writing(scene, &gateway) => {}
+    }
+    heal_lines(scene);
+}
