@@ -1,11 +1,11 @@
 //! Checks a `History`. Its events are replayed in a model, and then all else must agree with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft_meta::api::Error;
 use serde_json::{Value, json};
 
-use super::load::{Call, History};
+use super::load::{Call, History, Lease};
 use crate::plain::{list, number, revision, written};
 
 type Keys<'a> = BTreeMap<&'a str, &'a Value>;
@@ -66,11 +66,26 @@ impl<'a> Model<'a> {
         Ok(self.at(revision)?.0.iter().filter(|(key, _)| is_in(span, key)).map(|(_, kv)| *kv).collect())
     }
 
+    /// Whether the revision `at` deletes exactly the keys that `span` had before it.
+    fn deletes(&self, span: &Value, at: i64) -> Result<bool, String> {
+        let deletion = |kv: &Value| json!(["DELETE", {"key": kv["key"], "mod_revision": at}]);
+        let deletions = self.range(span, at - 1)?.into_iter().map(deletion);
+        Ok(deletions.eq(self.at(at)?.1.iter().map(|it| json!(bare(it)))))
+    }
+
+    /// Whether the condition of a transaction holds after the revision `at`.
+    fn holds(&self, transaction: &Value, at: i64) -> Result<bool, String> {
+        let condition = &transaction["compare"][0];
+        let stored = self.range(condition, at)?.first().map_or(0, |kv| number(&kv["mod_revision"]));
+        Ok(condition["mod_revision"] == stored)
+    }
+
     /// Returns whether the call has made its revision.
     fn check_answer(&self, call: &Call, answer: &Value) -> Result<bool, String> {
         let (Call { path, request, .. }, at) = (call, revision(answer));
         let is_write = *path == "kv/put" || answer["succeeded"] == true || answer["deleted"].is_number();
-        let (before, events) = (at - i64::from(is_write), self.at(at)?.1);
+        let before = at - i64::from(is_write);
+        self.at(at)?;
         let is_right = match *path {
             "kv/range" => {
                 let kvs = self
@@ -79,18 +94,10 @@ impl<'a> Model<'a> {
                     && number(&answer["count"]) == kvs.len() as i64
             }
             "kv/deleterange" => {
-                let doomed = self.range(request, before)?;
-                let deletions =
-                    doomed.iter().map(|kv| json!(["DELETE", {"key": kv["key"], "mod_revision": at}]));
-                number(&answer["deleted"]) == doomed.len() as i64
-                    && (!is_write || deletions.eq(events.iter().map(|it| json!(bare(it)))))
+                number(&answer["deleted"]) == self.range(request, before)?.len() as i64
+                    && (!is_write || self.deletes(request, at)?)
             }
-            "kv/txn" => {
-                let condition = &request["compare"][0];
-                let stored =
-                    self.range(condition, before)?.first().map_or(0, |kv| number(&kv["mod_revision"]));
-                is_write == (condition["mod_revision"] == stored)
-            }
+            "kv/txn" => is_write == self.holds(request, before)?,
             _ => true,
         };
         ensure!(is_right, "{path} {request} is answered with {answer}");
@@ -103,6 +110,10 @@ fn puts_of(call: &Call) -> Vec<&Value> {
         "kv/put" => vec![&call.request],
         _ => list(&call.request["success"]).iter().map(|op| &op["request_put"]).collect(),
     }
+}
+
+fn is_unknown(error: &Error) -> bool {
+    *error == Error::TIMED_OUT || error.code == tonic::Code::Unknown
 }
 
 /// Each put that has happened was asked for, once, and not refused. Each answered one has happened.
@@ -123,8 +134,11 @@ fn check_puts(history: &History, model: &Model<'_>) -> Result<(), String> {
             puts_of(call).into_iter().map(pair).eq(events.iter().map(|it| pair(&it["kv"]))),
             "revision {at} is not {call:?}"
         );
+        ensure!(
+            call.path == "kv/put" || model.holds(&call.request, at - 1)?,
+            "the condition of {call:?} is false"
+        );
         ensure!(made.insert(value, *at).is_none(), "{value} was written twice");
-        let is_unknown = |error: &Error| *error == Error::TIMED_OUT || error.code == tonic::Code::Unknown;
         ensure!(call.answer.as_ref().err().is_none_or(is_unknown), "{call:?} was refused, and has happened");
     }
     for (value, call) in asked {
@@ -133,6 +147,51 @@ fn check_puts(history: &History, model: &Model<'_>) -> Result<(), String> {
         ensure!(made.get(value).copied() == expected, "{call:?} was not written as it says");
     }
     Ok(())
+}
+
+/// Each deletion that has happened was asked for by a call of its own that was not refused, or has ended a lease.
+fn check_deletions(history: &History, model: &Model<'_>) -> Result<(), String> {
+    let calls = || history.calls.iter().filter(|call| call.path == "kv/deleterange");
+    let mut answered = BTreeSet::new();
+    for answer in calls().filter_map(|call| call.answer.as_ref().ok()).filter(|it| it["deleted"].is_number())
+    {
+        ensure!(answered.insert(revision(answer)), "two calls have made the deletion {answer}");
+    }
+    let in_doubt: Vec<_> = calls().filter(|call| call.answer.as_ref().is_err_and(is_unknown)).collect();
+    let (mut fitting, mut made) = (BTreeMap::new(), BTreeMap::new());
+    for (&at, (_, events)) in &model.0 {
+        let ends_lease = |event: &Value| history.leases.iter().any(|lease| lease.key == key_of(event));
+        if events.iter().all(|it| it["type"] != "DELETE")
+            || answered.contains(&at)
+            || events.iter().all(ends_lease)
+        {
+            continue;
+        }
+        let fits =
+            |call: &Call| call.start <= history.seen_at[&at] && model.deletes(&call.request, at) == Ok(true);
+        fitting.insert(at, (0..in_doubt.len()).filter(|call| fits(in_doubt[*call])).collect());
+        ensure!(assign(at, &fitting, &mut made, &mut BTreeSet::new()), "nobody has asked for {events:?}");
+    }
+    Ok(())
+}
+
+/// Finds one of the `fitting` calls for the revision `at`. Other revisions may get other calls for that. `made` has the
+/// revision of each call.
+fn assign(
+    at: i64,
+    fitting: &BTreeMap<i64, Vec<usize>>,
+    made: &mut BTreeMap<usize, i64>,
+    tried: &mut BTreeSet<usize>,
+) -> bool {
+    for &call in &fitting[&at] {
+        if tried.insert(call)
+            && made.get(&call).copied().is_none_or(|other| assign(other, fitting, made, tried))
+        {
+            made.insert(call, at);
+            return true;
+        }
+    }
+    false
 }
 
 /// A call sees all that was answered before it began, and a write comes after all that.
@@ -188,24 +247,28 @@ fn check_watches(history: &History, model: &Model<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// What was checked, or what is wrong.
-pub(crate) fn judge(history: &History) -> Result<String, String> {
+/// The key of each lease goes, and not too early. Returns how many there were.
+fn check_leases(history: &History) -> Result<usize, String> {
+    let mut expired = 0;
+    for Lease { key, lasts_until } in &history.leases {
+        let Some(last) = history.events.iter().rfind(|it| key_of(it) == key) else { continue };
+        ensure!(last["type"] == "DELETE", "the lease of {key} never ends");
+        ensure!(history.seen_at[&written(last)] >= *lasts_until, "the lease of {key} has ended too early");
+        expired += 1;
+    }
+    Ok(expired)
+}
+
+/// What was checked, or what is wrong. The clients must have made `least_revisions`: a cluster that refuses all
+/// would pass the other checks.
+pub(crate) fn judge(history: &History, least_revisions: usize) -> Result<String, String> {
     let model = Model::of(&history.events)?;
+    ensure!(model.0.len() > least_revisions, "there are only {} revisions", model.0.len());
     check_puts(history, &model)?;
     let answers = check_calls(history, &model)?;
+    check_deletions(history, &model)?;
     check_watches(history, &model)?;
-    let mut expired = 0;
-    for lease in &history.leases {
-        if let Some(end) = history.events.iter().find(|it| it["type"] == "DELETE" && key_of(it) == lease.key)
-        {
-            ensure!(
-                history.seen_at[&written(end)] >= lease.lasts_until,
-                "the lease of {} has ended too early",
-                lease.key
-            );
-            expired += 1;
-        }
-    }
+    let expired = check_leases(history)?;
     let (revisions, failed) = (model.0.len(), history.calls.len() - answers);
     let events: usize = history.watches.iter().map(|watch| watch.events.len()).sum();
     Ok(format!(

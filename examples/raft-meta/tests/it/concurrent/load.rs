@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use openraft_test_support::wait::{soon, until};
 use raft_meta::api::Error;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -72,7 +73,8 @@ fn all() -> Value {
     json!({"key": "\0", "range_end": "\0"})
 }
 
-/// Runs clients until `faults` has ended. Then it reads all keys on every member.
+/// Runs clients until `faults` has ended. Then each member must take a write, the leases must end, and it
+/// reads all keys on every member.
 pub(crate) async fn run(members: &[Client], seed: u64, faults: impl Future<Output = ()>) -> History {
     let dice = RefCell::new(SmallRng::seed_from_u64(!seed));
     let load = Load {
@@ -90,11 +92,21 @@ pub(crate) async fn run(members: &[Client], seed: u64, faults: impl Future<Outpu
         let (callers, watchers) =
             (join_all((0..4).map(|_| load.call_at_random())), join_all((0..3).map(|_| load.watch())));
         tokio::join!(biased; ending, callers, watchers, load.hold_leases(), load.compact());
+        for member in members {
+            soon(load.insist(member, "kv/put", || json!({"key": KEYS[0], "value": load.unique()}))).await;
+        }
+        let leased = || json!({"key": "lease-", "range_end": "lease."});
+        soon(async {
+            while load.insist(&members[0], "kv/range", leased).await["count"].is_number() {
+                load.pause(500).await;
+            }
+        })
+        .await;
         let mut last = 0;
         for member in members {
-            last = openraft_test_support::wait::soon(load.read_all(member)).await;
+            last = revision(&soon(load.insist(member, "kv/range", all)).await);
         }
-        openraft_test_support::wait::until(|| load.audited() >= last).await;
+        until(|| load.audited() >= last).await;
     };
     tokio::select! {
         biased;
@@ -142,10 +154,11 @@ impl Load<'_> {
         answer.ok()
     }
 
-    async fn read_all(&self, member: &Client) -> i64 {
+    /// Sends new requests until one is answered.
+    async fn insist(&self, member: &Client, path: &'static str, request: impl Fn() -> Value) -> Value {
         loop {
-            match self.call(member, "kv/range", all()).await {
-                Some(answer) => return revision(&answer),
+            match self.call(member, path, request()).await {
+                Some(answer) => return answer,
                 None => self.pause(100).await,
             }
         }

@@ -2,11 +2,13 @@
 //! each answer can be checked against that order.
 //!
 //! - `load`: the clients, and the `History` of what they have seen.
+//! - `faults`: what happens to simulated members.
 //! - `judge`: checks a history.
 //!
 //! `SEEDS=FIRST..END` chooses other seeds, and `CHAOS_SECONDS` how long real processes are tormented.
 //! `EARLIER_RAFT_META` is the program of an earlier release.
 
+mod faults;
 mod judge;
 mod load;
 
@@ -20,48 +22,23 @@ use rand::{Rng, SeedableRng};
 use serde_json::json;
 use tokio::time::sleep;
 
+use self::faults::a_moment;
 use self::load::History;
 use crate::members::{IDS, Members, simulate};
 use crate::plain::Form;
 use crate::processes::{Processes, RAFT_META};
 use crate::seeds;
 
-async fn a_moment(dice: &mut SmallRng) {
-    sleep(Duration::from_millis(dice.random_range(100..2_500))).await;
-}
+/// So many revisions are far fewer than any run makes: in the simulator, and in real processes on a busy machine.
+const LEAST_SIMULATED: usize = 100;
+const LEAST_REAL: usize = 5;
 
 async fn simulated(seed: u64) -> History {
     let ring_bytes = [0, 3_000, 1 << 20][seed as usize % 3];
     let settings =
         Settings { ring_bytes, progress_interval: Duration::from_millis(700), ..Settings::default() };
-    let (members, mut dice) = (Members::start_with(seed, settings).await, SmallRng::seed_from_u64(seed));
-    let cluster = &members.cluster;
-    let faults = async {
-        for _ in 0..8 {
-            let id = if dice.random() { cluster.leader().await } else { dice.random_range(1..=3) };
-            let (machine, fault) = (cluster.machine(id), dice.random_range(0..7));
-            let program = machine.program().unwrap();
-            match fault {
-                0 => machine.disk().cut_power_after(dice.random_range(0..9)),
-                1 => IDS.into_iter().for_each(|id| cluster.crash(id)),
-                2 | 3 => cluster.partition(&[id]),
-                4 => program.pause(),
-                5 => machine.disk().stall(Duration::from_secs(1)),
-                _ => drop(cluster.on(id, async |node| drop(node.transfer_leader(None).await)).await),
-            }
-            a_moment(&mut dice).await;
-            cluster.heal();
-            program.resume();
-            if fault <= 1 {
-                let down = if fault == 0 { &[id][..] } else { &IDS };
-                cluster.crash(id);
-                machine.disk().heal();
-                futures::future::join_all(down.iter().map(|id| members.restart(*id))).await;
-            }
-            a_moment(&mut dice).await;
-        }
-    };
-    let history = load::run(&IDS.map(|id| members.client(id)), seed, faults).await;
+    let members = Members::start_with(seed, settings).await;
+    let history = load::run(&IDS.map(|id| members.client(id)), seed, faults::cause(&members, seed)).await;
     members.check_hashes();
     history
 }
@@ -69,7 +46,7 @@ async fn simulated(seed: u64) -> History {
 #[test]
 fn simulated_clients_see_one_order_of_revisions() {
     for seed in seeds(0..3) {
-        let verdict = judge::judge(&simulate(simulated(seed)));
+        let verdict = judge::judge(&simulate(simulated(seed)), LEAST_SIMULATED);
         eprintln!("seed {seed}: {}", verdict.unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}")));
     }
 }
@@ -97,7 +74,7 @@ async fn chaos_of_real_processes_leaves_one_order_of_revisions() {
             a_moment(&mut dice).await;
         }
     };
-    let verdict = judge::judge(&load::run(&clients, seed, faults).await);
+    let verdict = judge::judge(&load::run(&clients, seed, faults).await, LEAST_REAL);
     eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
 }
 
@@ -132,7 +109,7 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
         }
         a_moment(&mut dice).await;
     };
-    let verdict = judge::judge(&load::run(&clients, seed, steps).await);
+    let verdict = judge::judge(&load::run(&clients, seed, steps).await, LEAST_REAL);
     eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
 }
 
@@ -142,11 +119,20 @@ fn the_judge_notices_a_history_that_is_altered() {
     fn find<'a>(history: &'a mut History, path: &str) -> &'a mut load::Call {
         history.calls.iter_mut().rfind(|call| call.path == path && call.answer.is_ok()).unwrap()
     }
+    fn deletion(history: &mut History) -> &mut load::Call {
+        // A call in doubt could have made it too.
+        history.calls.retain(|call| call.path != "kv/deleterange" || call.answer.is_ok());
+        history
+            .calls
+            .iter_mut()
+            .find(|call| call.answer.as_ref().is_ok_and(|it| it["deleted"].is_number()))
+            .unwrap()
+    }
     fn longest(history: &mut History) -> &mut Vec<serde_json::Value> {
         &mut history.watches.iter_mut().max_by_key(|watch| watch.events.len()).unwrap().events
     }
     let history = simulate(simulated(2));
-    let alterations: [(&str, Alter); 8] = [
+    let alterations: [(&str, Alter); 12] = [
         ("has no events", |it| drop(it.events.drain(..1))),
         ("was not written", |it| find(it, "kv/put").request["value"] = "other".into()),
         ("was refused", |it| find(it, "kv/put").answer = Err(raft_meta::api::Error::NO_LEADER)),
@@ -155,6 +141,16 @@ fn the_judge_notices_a_history_that_is_altered() {
             let end = find(it, "kv/put").end;
             it.calls.iter_mut().find(|call| call.answer.is_ok()).unwrap().start =
                 end + Duration::from_secs(1);
+        }),
+        ("nobody has asked", |it| deletion(it).answer = Err(raft_meta::api::Error::NO_LEADER)),
+        ("two calls", |it| {
+            let same = deletion(it).clone();
+            it.calls.push(same);
+        }),
+        ("there are only", |it| it.events.truncate(20)),
+        ("never ends", |it| {
+            let key = "k1".to_owned();
+            it.leases.push(load::Lease { key, ..it.leases[0].clone() });
         }),
         ("the watcher", |it| drop(longest(it).remove(1))),
         ("the watcher", |it| longest(it).extend_from_within(..1)),
@@ -165,7 +161,7 @@ fn the_judge_notices_a_history_that_is_altered() {
     for (words, alter) in alterations {
         let mut altered = history.clone();
         alter(&mut altered);
-        let wrong = judge::judge(&altered).expect_err(words);
+        let wrong = judge::judge(&altered, LEAST_SIMULATED).expect_err(words);
         assert!(wrong.contains(words), "{words}: {wrong}");
     }
 }

@@ -1,0 +1,155 @@
+//! What happens to simulated members: faults of machines, lines and disks, and changes of the members.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft_node::{Node, ReplacedNode, TestCluster};
+use openraft_test_support::wait::soon;
+use raft_meta::store::Store;
+use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{Rng, SeedableRng};
+use tokio::time::sleep;
+
+use crate::members::{IDS, Members};
+
+/// A member that comes and goes. No client asks it.
+const GUEST: u64 = 4;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    PowerFailureAtDisk,
+    PowerFailureEverywhere,
+    Partition,
+    Pause,
+    StalledDisk,
+    FullDisk,
+    DamagedLog,
+    DamagedState,
+    Transfer,
+    LostDisk,
+    Guest,
+}
+
+impl Fault {
+    const ALL: [Self; 12] = [
+        Self::PowerFailureAtDisk,
+        Self::PowerFailureEverywhere,
+        Self::Partition,
+        Self::Partition,
+        Self::Pause,
+        Self::StalledDisk,
+        Self::FullDisk,
+        Self::DamagedLog,
+        Self::DamagedState,
+        Self::Transfer,
+        Self::LostDisk,
+        Self::Guest,
+    ];
+}
+
+pub(super) async fn a_moment(dice: &mut SmallRng) {
+    sleep(Duration::from_millis(dice.random_range(100..2_500))).await;
+}
+
+/// Causes each fault, in an order that `seed` decides. After each, all members must take writes again.
+pub(super) async fn cause(members: &Members, seed: u64) {
+    let (cluster, mut dice, mut faults) = (&members.cluster, SmallRng::seed_from_u64(seed), Fault::ALL);
+    faults.shuffle(&mut dice);
+    for fault in faults {
+        let id = if dice.random() { cluster.leader().await } else { dice.random_range(1..=3) };
+        let (machine, program) = (cluster.machine(id), cluster.machine(id).program().unwrap());
+        match fault {
+            Fault::PowerFailureAtDisk => machine.disk().cut_power_after(dice.random_range(0..9)),
+            Fault::PowerFailureEverywhere => IDS.into_iter().for_each(|id| cluster.crash(id)),
+            Fault::Partition => cluster.partition(&[id]),
+            Fault::Pause => program.pause(),
+            Fault::StalledDisk => machine.disk().stall(Duration::from_secs(1)),
+            Fault::FullDisk => machine.disk().set_full(true),
+            Fault::DamagedLog => flip_bit(cluster, id, "log", &mut dice),
+            Fault::DamagedState => flip_bit(cluster, id, "app-states", &mut dice),
+            Fault::Transfer => {
+                drop(cluster.on(id, async |node| drop(node.transfer_leader(None).await)).await)
+            }
+            Fault::LostDisk => replace(members, id, &mut dice).await,
+            Fault::Guest => visit(members, &mut dice).await,
+        }
+        a_moment(&mut dice).await;
+        cluster.heal();
+        program.resume();
+        machine.disk().heal();
+        // A member ends when it cannot write its state.
+        a_moment(&mut dice).await;
+        let down = IDS.into_iter().filter(|id| cluster.machine(*id).program().is_none());
+        join_all(down.map(|id| members.restart(id))).await;
+        members.settle().await;
+        a_moment(&mut dice).await;
+    }
+}
+
+/// Kills a member, and changes a bit in one of the files below its subdirectory `part`.
+fn flip_bit(cluster: &TestCluster<Store>, id: u64, part: &str, dice: &mut SmallRng) {
+    let machine = cluster.machine(id);
+    machine.kill();
+    machine.disk().write_back();
+    let files = machine.disk().files(&Path::new(TestCluster::<Store>::DIRECTORY).join(part));
+    let blocks = |file| machine.disk().used_blocks(file).into_iter().map(move |block| (file, block));
+    let blocks: Vec<_> = files.iter().flat_map(|(file, _)| blocks(file)).collect();
+    let (file, block) = blocks.choose(dice).unwrap();
+    machine.disk().flip_bit(file, *block, dice.random());
+}
+
+/// Repeats `order` on the members besides `id`, until it returns `true`.
+async fn insist<F>(members: &Members, id: u64, order: impl Fn(Node<Store>) -> F)
+where
+    F: Future<Output = bool> + Send + 'static,
+{
+    soon(async {
+        for asked in IDS.into_iter().filter(|other| *other != id).cycle() {
+            if members.cluster.on(asked, &order).await == Ok(true) {
+                return;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    })
+    .await;
+}
+
+/// A member loses its directory, and gets a new store by `member replace`.
+async fn replace(members: &Members, id: u64, dice: &mut SmallRng) {
+    let cluster = &members.cluster;
+    cluster.crash(id);
+    cluster.machine(id).disk().remove(TestCluster::<Store>::DIRECTORY.as_ref());
+    a_moment(dice).await;
+    let is = |wanted: ReplacedNode| {
+        move |node: Node<Store>| async move {
+            node.raft_node().replace_member(id, None).await.is_ok_and(|done| done.node == wanted)
+        }
+    };
+    insist(members, id, is(ReplacedNode::Removed)).await;
+    cluster.set_joins(id, true);
+    members.restart(id).await;
+    until_voter(members, id).await;
+}
+
+/// A fourth member joins, perhaps leads, and is removed.
+async fn visit(members: &Members, dice: &mut SmallRng) {
+    members.restart(GUEST).await;
+    until_voter(members, GUEST).await;
+    if dice.random() {
+        insist(members, GUEST, async |node| node.transfer_leader(Some(GUEST)).await.is_ok()).await;
+    }
+    a_moment(dice).await;
+    insist(members, GUEST, async |node| node.remove_member(GUEST).await.is_ok()).await;
+    members.cluster.crash(GUEST);
+}
+
+async fn until_voter(members: &Members, id: u64) {
+    let votes = move |node: Node<Store>| async move {
+        let metrics = node.raft().metrics().borrow().clone();
+        let stated = &metrics.membership;
+        stated.membership.is_voter(&id) && !stated.membership.is_joint() && stated.log_id <= metrics.committed
+    };
+    insist(members, id, votes).await;
+}
