@@ -27,6 +27,9 @@ struct Arguments {
     /// Only these checks.
     #[arg(long, value_delimiter = ',')]
     checks: Vec<String>,
+    /// Only the seeds of whole nodes, with all defects that these must find.
+    #[arg(long, conflicts_with = "checks")]
+    seeds: bool,
     /// Skips the remaining checks of a defect once one has noticed it.
     #[arg(long)]
     first: bool,
@@ -89,10 +92,12 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
     let kinds = defect::load(&root)?;
     let mut wanted = wanted_defects(&kinds, &arguments.only)?;
     let mut checks = wanted_checks(&arguments.checks)?;
+    checks.retain(|check| !arguments.seeds || check.seeds.is_some());
     let mut results = Results::open(&root)?;
     wanted.retain(|defect| !arguments.missing || results.last_noticed(defect).is_none());
     // Without a choice of checks, a defect in code that none of them runs must show as a survivor.
-    wanted.retain(|defect| arguments.checks.is_empty() || checks.iter().any(|check| check.concerns(defect)));
+    let has_choice = arguments.seeds || !arguments.checks.is_empty();
+    wanted.retain(|defect| !has_choice || checks.iter().any(|check| check.concerns(defect)));
     checks.retain(|check| wanted.iter().any(|defect| check.concerns(defect)));
     if arguments.list {
         list(&kinds);
@@ -153,7 +158,8 @@ fn write_page(root: &Path, results: &Results, kinds: &[Kind]) -> Result<(), Stri
 }
 
 impl Run<'_> {
-    /// Runs the checks without a defect. They must pass, or a later failure would prove nothing.
+    /// Runs the checks without a defect. They must pass, or a later failure would prove nothing. Seeds of whole nodes
+    /// take long, so each of those is run without a defect only when it has failed with one.
     fn unchanged(&mut self) -> Result<(), String> {
         println!("nothing planted");
         for verdict in self.ask(None)? {
@@ -195,9 +201,10 @@ impl Run<'_> {
         self.ask(Some(defect))
     }
 
-    /// Those of the checks that run code which the defect changes; all, if nothing is planted.
+    /// Those of the checks that run code which the defect changes; if nothing is planted, all but the seeds.
     fn concerned(&self, defect: Option<&Defect>) -> Vec<&'static Check> {
-        let concerned = |check: &&Check| defect.is_none_or(|defect| check.concerns(defect));
+        let concerned =
+            |check: &&Check| defect.map_or(check.seeds.is_none(), |defect| check.concerns(defect));
         self.checks.iter().copied().filter(concerned).collect()
     }
 
@@ -215,7 +222,7 @@ impl Run<'_> {
                 Some(known) => known,
                 None => self.run(check, defect)?,
             };
-            println!("    {:<12} {}", check.name, told(&verdict));
+            println!("    {:<14} {}", check.name, told(&verdict));
             verdicts.push(verdict);
         }
         Ok(verdicts)
@@ -225,6 +232,10 @@ impl Run<'_> {
     fn run(&mut self, check: &Check, defect: Option<&Defect>) -> Result<Verdict, String> {
         let in_force = defect.and_then(|defect| self.woven.numbers.get(&defect.name).copied());
         let verdict = check.run(&self.built, in_force, self.search)?;
+        // A defect that is built alone cannot be switched off.
+        if check.seeds.is_some() && verdict.is_caught() && in_force.is_some() {
+            check.pass_without_defect(&self.built, &verdict)?;
+        }
         if let Some(commit) = &self.commit {
             self.results.put(defect, check.name, verdict.clone(), commit.clone());
             self.results.keep(self.root, self.kinds)?;
@@ -266,6 +277,6 @@ fn list(kinds: &[Kind]) {
     }
     println!("Checks");
     for check in CHECKS {
-        println!("    {:<12} {}", check.name, check.what);
+        println!("    {:<14} {}", check.name, check.what);
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::defect::Defect;
+use super::defect::{Defect, Mode};
 use super::process::{self, Ended};
 use super::scratch::Scratch;
 use super::twins::IN_FORCE;
@@ -22,9 +22,11 @@ pub struct Check {
     /// The programs that it runs, one after the other.
     programs: &'static [Program],
     /// The time limit. A test that exceeds it hangs, and so has noticed the defect. A search that exceeds it
-    /// has only given up.
+    /// has only given up, and so have seeds of whole nodes.
     limit: Duration,
     searches: bool,
+    /// If it runs only seeds of whole nodes. Then it is run with the defects that name this mode, wherever they are.
+    pub seeds: Option<Mode>,
 }
 
 /// What cargo builds, to be run with these arguments.
@@ -70,6 +72,9 @@ const HTTP: &str = "openraft-network-http";
 /// The simulation of whole nodes.
 const NODES: &str = "openraft-node-simulation";
 
+/// The seeds that may find a defect.
+const SEEDS: &str = "0..200";
+
 /// The server that speaks etcd's API.
 const META: &str = "raft-meta";
 
@@ -82,6 +87,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[unit(ENGINE, &["--skip", READS_THE_SOURCE])],
         limit: Duration::from_secs(120),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "tables",
@@ -90,6 +96,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[test(ENGINE, "tables", &[])],
         limit: Duration::from_secs(60),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "replication",
@@ -98,6 +105,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[unit(REPLICATION, &[]), test(REPLICATION, "line_rate", &[])],
         limit: Duration::from_secs(60),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "scenarios",
@@ -106,6 +114,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[test(TESTS, "scenarios", &["--exact", "every_scenario_says_what_happens"])],
         limit: Duration::from_secs(60),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "walks",
@@ -114,6 +123,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[test(TESTS, "world", &[])],
         limit: Duration::from_secs(60),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "lanes",
@@ -122,6 +132,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[test(TESTS, "lanes", &[])],
         limit: Duration::from_secs(60),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "core",
@@ -130,6 +141,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[unit(CORE, &[]), test(TESTS, "clusters", &[])],
         limit: Duration::from_secs(120),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "adapters",
@@ -138,6 +150,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[unit(ADAPTERS, &[])],
         limit: Duration::from_secs(60),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "simulate",
@@ -149,6 +162,7 @@ pub const CHECKS: &[Check] = &[
         )],
         limit: Duration::from_secs(3_600),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "search",
@@ -157,6 +171,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[bin("explore", &["--scope", "ci", "--threads", "6"])],
         limit: Duration::from_secs(600),
         searches: true,
+        seeds: None,
     },
     Check {
         name: "groups",
@@ -166,6 +181,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[unit(MULTI, &[]), test(MULTI, "groups", &[])],
         limit: Duration::from_secs(60),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "simulate-groups",
@@ -174,6 +190,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[bin("simulate", &["--groups", "--seeds", "0..1000", "--threads", "1"])],
         limit: Duration::from_secs(600),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "log-store",
@@ -187,6 +204,7 @@ pub const CHECKS: &[Check] = &[
         ],
         limit: Duration::from_secs(300),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "sled",
@@ -195,6 +213,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[unit(SLED, &[]), test(SLED, "hostile", &[]), test(SLED, "it", &[])],
         limit: Duration::from_secs(300),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "http",
@@ -203,53 +222,36 @@ pub const CHECKS: &[Check] = &[
         programs: &[unit(HTTP, &[]), test(HTTP, "hostile", &[]), test(HTTP, "network", &[])],
         limit: Duration::from_secs(300),
         searches: false,
+        seeds: None,
     },
+    seeds(
+        "nodes",
+        "`simulate-nodes --seeds 0..200`, until the first violation",
+        Mode::Plain,
+        &[nodes(&["--seeds", SEEDS])],
+    ),
+    seeds(
+        "nodes-on-disk",
+        "the same with `--on-disk`",
+        Mode::OnDisk,
+        &[nodes(&["--seeds", SEEDS, "--on-disk"])],
+    ),
+    seeds("nodes-plan", "the same with `--plan`", Mode::Plan, &[nodes(&["--seeds", SEEDS, "--plan"])]),
     Check {
-        name: "nodes",
-        what: "whole nodes on virtual time, `simulate-nodes --seeds 0..200`, until the first violation",
-        runs: &[
-            PROTOCOL[0],
-            PROTOCOL[1],
-            PROTOCOL[2],
-            "adapters/",
-            GROUPS[0],
-            "log-store/",
-            "storage-sled/",
-            "network-http/",
-            "client/",
-            "node/",
-        ],
-        programs: &[Program {
-            package: NODES,
-            target: Target::Bin("simulate-nodes"),
-            arguments: &["--seeds", "0..200"],
-        }],
-        limit: Duration::from_secs(1_200),
-        searches: false,
-    },
-    Check {
-        name: "plan",
-        what: "whole nodes with a plan on virtual time: `simulate-nodes --plan --seeds 0..40`, until the first violation, \
-               then the tests of `tests/nodes` that have a plan",
+        name: "stories",
+        what: "the written stories of whole nodes, on virtual time (`tests/nodes/tests`)",
         runs: &[
             "adapters/src/plan.rs",
-            "node/src/plan/",
-            "node/src/backup/",
-            "node/src/http/clients/",
-            "multi-raft/src/lifecycle/checking.rs",
-            "multi-raft/src/lifecycle/halting.rs",
+            "client/",
+            "node/",
+            "multi-raft/src/lifecycle/",
             "multi-raft/src/table.rs",
+            "storage-sled/src/states.rs",
         ],
-        programs: &[
-            Program {
-                package: NODES,
-                target: Target::Bin("simulate-nodes"),
-                arguments: &["--plan", "--seeds", "0..40"],
-            },
-            test(NODES, "nodes", &["plans::", "lost_groups::", "adopted_groups::", "group_backups::"]),
-        ],
+        programs: &[test(NODES, "nodes", &["::"])],
         limit: Duration::from_secs(1_200),
         searches: false,
+        seeds: None,
     },
     Check {
         name: "meta",
@@ -275,8 +277,25 @@ pub const CHECKS: &[Check] = &[
         ],
         limit: Duration::from_secs(600),
         searches: false,
+        seeds: None,
     },
 ];
+
+const fn seeds(name: &'static str, what: &'static str, mode: Mode, programs: &'static [Program]) -> Check {
+    Check {
+        name,
+        what,
+        runs: &[],
+        programs,
+        limit: Duration::from_secs(1_200),
+        searches: false,
+        seeds: Some(mode),
+    }
+}
+
+const fn nodes(arguments: &'static [&'static str]) -> Program {
+    Program { package: NODES, target: Target::Bin("simulate-nodes"), arguments }
+}
 
 const fn unit(package: &'static str, arguments: &'static [&'static str]) -> Program {
     Program { package, target: Target::Unit, arguments }
@@ -449,7 +468,8 @@ impl Check {
     /// Whether it runs code that the defect changes.
     pub fn concerns(&self, defect: &Defect) -> bool {
         let runs = |file: &str| self.runs.iter().any(|directory| file.starts_with(directory));
-        defect.edits.iter().any(|edit| runs(&edit.file))
+        (self.seeds.is_some() && self.seeds == defect.seeds)
+            || defect.edits.iter().any(|edit| runs(&edit.file))
     }
 
     /// Runs the check with the defect of that number active. If it is a search, `search` limits its time. Its
@@ -464,13 +484,13 @@ impl Check {
         search: Duration,
     ) -> Result<Verdict, String> {
         let limit = if self.searches { search } else { self.limit };
-        let mut before = 0.0;
+        let (may_give_up, mut before) = (self.searches || self.seeds.is_some(), 0.0);
         for program in self.programs {
-            let ended = program.run(executables, in_force, limit)?;
+            let ended = program.run(executables, in_force, program.arguments, limit)?;
             let seconds = before + ended.after.as_secs_f64();
             match ended {
                 Ended { passed: true, .. } => before = seconds,
-                Ended { hung, ref output, .. } if self.searches && (hung || out_of_memory(output)) => {
+                Ended { hung, ref output, .. } if may_give_up && (hung || out_of_memory(output)) => {
                     return Ok(Verdict::GaveUp { seconds });
                 }
                 Ended { hung: true, .. } => return Ok(Verdict::Hung { seconds }),
@@ -481,6 +501,29 @@ impl Check {
         }
         Ok(Verdict::Passed { seconds: before })
     }
+
+    /// Runs seeds of whole nodes without a defect: the one that has failed with `verdict`, or all if that names none.
+    ///
+    /// # Errors
+    /// If they fail too. Then `verdict` proves nothing.
+    pub fn pass_without_defect(&self, executables: &Executables, verdict: &Verdict) -> Result<(), String> {
+        let seed = match verdict {
+            Verdict::Noticed { by, .. } => {
+                by.strip_prefix("seed ").and_then(|it| it.split_once(':')?.0.parse().ok())
+            }
+            _ => None,
+        };
+        let seeds = seed.map_or(SEEDS.to_owned(), |seed: u64| format!("{seed}..{}", seed + 1));
+        for program in self.programs {
+            let arguments: Vec<&str> =
+                program.arguments.iter().map(|it| if *it == SEEDS { &seeds } else { *it }).collect();
+            let ended = program.run(executables, None, &arguments, self.limit)?;
+            if !ended.passed {
+                return Err(format!("with nothing planted: {}", clue(&program.target, &ended.output)));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Program {
@@ -488,6 +531,7 @@ impl Program {
         &self,
         executables: &Executables,
         in_force: Option<u32>,
+        arguments: &[&str],
         limit: Duration,
     ) -> Result<Ended, String> {
         let (kind, name) = match self.target {
@@ -498,7 +542,7 @@ impl Program {
         let key = (self.package.to_owned(), kind.to_owned(), name);
         let found = executables.get(&key).ok_or_else(|| format!("cargo has built no {key:?}"))?;
         let mut command = Command::new(&found.path);
-        command.args(self.arguments).env("RUST_BACKTRACE", "0").current_dir(&found.directory);
+        command.args(arguments).env("RUST_BACKTRACE", "0").current_dir(&found.directory);
         if let Some(number) = in_force {
             command.env(IN_FORCE, number.to_string());
         }

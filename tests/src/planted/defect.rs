@@ -26,9 +26,23 @@ pub struct Defect {
     pub why: String,
     /// The row of the table "Known bugs of others" in `docs/internals/protocol.md` which it plants.
     pub bug: Option<String>,
+    /// The mode of `simulate-nodes` whose seeds must find it, if one must.
+    pub seeds: Option<Mode>,
     /// What is changed, in order.
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,
+}
+
+/// A mode of `simulate-nodes`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    /// Without an option.
+    Plain,
+    /// `--on-disk`.
+    OnDisk,
+    /// `--plan`.
+    Plan,
 }
 
 /// One place that is changed.

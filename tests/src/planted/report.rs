@@ -119,9 +119,10 @@ impl Results {
                 CHECKS.iter().all(|other| other.name == check.name || !self.is_caught(defect, other.name))
             };
             let clean = match self.get(None, check.name) {
+                _ if check.seeds.is_some() => "-".to_owned(),
                 None => "?".to_owned(),
                 Some(Verdict::Passed { seconds }) => format!("{seconds:.1}"),
-                Some(other) => cell(other),
+                Some(_) => "fails".to_owned(),
             };
             let counts = format!("{asked} | {} | {}", caught().count(), caught().filter(alone).count());
             say(&mut page, &format!("| {} | {} | {clean} | {counts} |", check.name, check.what));
@@ -141,12 +142,27 @@ impl Results {
             let (title, defects, counts) = (&kind.title, kind.defects.len(), counts.join(", "));
             say(&mut page, &format!("| {title} | {defects} | {counts} | {oldest} | {newest} |"));
         }
+        say(&mut page, SEEDS);
+        for (defect, check) in defects().filter_map(|defect| Some((defect, seeds_of(defect)?))) {
+            let Some(Found { verdict, commit }) = self.found(Some(defect), check.name) else { continue };
+            let found = match verdict {
+                Verdict::Noticed { by, .. } => by.replace('|', "\\|"),
+                Verdict::Passed { .. } => "no seed".to_owned(),
+                other => cell(other),
+            };
+            say(&mut page, &format!("| {} | {} | {found} | {} |", defect.name, check.name, commit.hash));
+        }
         page
     }
 
     fn is_caught(&self, defect: &Defect, check: &str) -> bool {
         self.get(Some(defect), check).is_some_and(Verdict::is_caught)
     }
+}
+
+/// The seeds of whole nodes that must find `defect`.
+pub fn seeds_of(defect: &Defect) -> Option<&'static Check> {
+    CHECKS.iter().find(|check| check.seeds.is_some() && check.concerns(defect))
 }
 
 fn key(defect: Option<&Defect>) -> (&str, String) {
@@ -173,7 +189,7 @@ const HEAD: &str = "\
 
 This page shows whether the project's tests notice a defect. `planted` puts known defects into a copy of the code, one at
 a time, and runs each group of tests. Every defect here was noticed by at least one group, at the commit that its result
-names. That does not prove that it is noticed today: [the last table](#defects-by-area) says how old the results are.
+names. That does not prove that it is noticed today: [the second table](#defects-by-area) says how old the results are.
 
 | command | what it does |
 |---|---|
@@ -181,6 +197,7 @@ names. That does not prove that it is noticed today: [the last table](#defects-b
 | `cargo run -p openraft-tests --bin planted -- --only NAME` | tests with one defect |
 | `cargo run -p openraft-tests --bin planted -- --missing --first --write` | tests with the defects that have no result, each until a group notices it; keeps the results, and writes this page |
 | `cargo run -p openraft-tests --bin planted -- --checks log-store,sled --write` | tests anew with all defects of these groups, and keeps the results |
+| `cargo run -p openraft-tests --bin planted -- --seeds --write` | says which seed of whole nodes finds each defect that one must find, and writes [that table](#found-by-seeds) |
 | `cargo run -p openraft-tests --bin planted -- --page` | only writes this page, from the results that are kept |
 
 The defects are in `tests/planted/*.toml`. The results are in `tests/planted/results.json`: one line for each defect,
@@ -188,14 +205,14 @@ with the commit and the test that failed first. Searches and simulations name th
 longer counts when the lines of its defect are changed, or its test is removed or renamed.
 
 `.ci/run` does not run the groups of tests with defects, because that takes more than an hour; `.ci/long` runs those of the
-two stores. Ordinary tests check that every defect can still be put into the code, and has a result that counts
+two stores, and the seeds of whole nodes. Ordinary tests check that every defect can still be put into the code, and has a result that counts
 (`tests/tests/tools/planted.rs`).
 
 ## Groups of tests
 
 *Seconds* is the time of the group without a defect. *Tried* counts the defects with which the group was run; a group is
 only run with defects in code that it uses. *Noticed alone* counts the defects that no other group notices. A group that
-does not end within its time limit has noticed the defect, except for `search`, which has then only given up.
+does not end within its time limit has noticed the defect, except for `search` and the seeds of whole nodes, which have then only given up.
 
 | group | what it runs | seconds | tried | noticed | noticed alone |
 |---|---|---|---|---|---|
@@ -209,3 +226,13 @@ Each defect was last noticed at some commit. The last two columns have the oldes
 
 | area | defects | noticed by | oldest | newest |
 |---|---|---|---|---|";
+
+/// The text before the third table.
+const SEEDS: &str = "
+## Found by seeds
+
+The [simulation of whole nodes](simulation.md#whole-nodes) finds these defects without a story that was written for them. A defect
+gets here by the key `seeds` in its file. Which seed finds it changes with the code. That seed must pass without the defect.
+
+| defect | group | the first seed that fails, and how | commit |
+|---|---|---|---|";

@@ -3,7 +3,8 @@
 //!
 //! A build for each defect would take hours. So each function with defects gets a *twin* for each of them: a
 //! copy with that defect. The original reads the number of the active defect from the environment, and calls
-//! its twin. If no twin is possible, as for a trait's method, the defect is [built alone](Woven::numbers).
+//! its twin. A function that cannot call one, such as a trait's method, has the twin's body in itself. A defect outside of
+//! all functions is [built alone](Woven::numbers).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -87,7 +88,7 @@ pub fn weave<'a>(root: &Path, defects: impl Iterator<Item = &'a Defect>) -> Resu
     Ok(woven)
 }
 
-/// The edited functions, by file and position. `None` if one cannot have a twin.
+/// The edited functions, by file and position. `None` if an edit is in no function's body.
 fn changed_functions(
     edits: &[Edit],
     texts: &BTreeMap<String, String>,
@@ -99,7 +100,9 @@ fn changed_functions(
         let function = functions(text)
             .into_iter()
             .rfind(|function| function.span.start <= at && at + edit.find.len() <= function.span.end)?;
-        function.call.as_ref()?;
+        if function.call.is_none() && at < function.body {
+            return None;
+        }
         let own = changed
             .entry((edit.file.clone(), function.span.start))
             .or_insert_with(|| text[function.span.clone()].to_owned());
@@ -115,16 +118,18 @@ fn with_twins(file: &str, text: &str, twins: &BTreeMap<usize, Vec<(u32, String)>
     let (mut woven, mut done) = (String::new(), 0);
     for function in functions(text) {
         let Some(twins) = twins.get(&function.span.start) else { continue };
-        let (before, after) = function.call.as_ref().expect("only such a function has twins");
         woven.push_str(&text[done..function.span.start]);
         // A function that reads the environment cannot be `const`.
         woven.push_str(&text[function.span.start..function.body].replacen("const fn ", "fn ", 1));
-        for (number, _) in twins {
-            let name = twin_name(&function.name, *number);
-            woven.push_str(&format!("\nif {path}::is_planted({number}) {{ return {before}{name}{after}; }}"));
+        for (number, twin) in twins {
+            let result = match &function.call {
+                Some((before, after)) => format!("{before}{}{after}", twin_name(&function.name, *number)),
+                None => format!("{{{}", &twin[function.body - function.span.start..]),
+            };
+            woven.push_str(&format!("\nif {path}::is_planted({number}) {{ return {result}; }}"));
         }
         woven.push_str(&text[function.body..function.span.end]);
-        for (number, twin) in twins {
+        for (number, twin) in twins.iter().filter(|_| function.call.is_some()) {
             let name = twin_name(&function.name, *number);
             let head = format!("fn {}", function.name);
             woven.push_str(&twin.replacen("const fn ", "fn ", 1).replacen(&head, &format!("fn {name}"), 1));
@@ -295,9 +300,14 @@ pub const fn free((a, b): (u64, u64)) -> u64 {
     }
 
     #[test]
-    fn what_cannot_call_a_twin_has_none() {
-        assert_eq!(woven("Self(0)", "Self(1)"), None, "a method of a trait");
-        assert_eq!(woven("a + b", "a - b"), None, "a parameter without a name");
+    fn what_cannot_call_a_twin_has_its_body() {
+        let text = woven("Self(0)", "Self(1)").expect("a method of a trait");
+        assert!(
+            text.contains("{ return {\n        Self(1)\n    }\n; }\n        Self(0)\n    }\n}"),
+            "{text}"
+        );
+        let text = woven("a + b", "a - b").expect("a parameter without a name");
+        assert!(text.contains("{ return {\n    a - b\n}\n; }\n    a + b\n"), "{text}");
         assert_eq!(woven("/// Doc.", ""), None, "no function");
     }
 }

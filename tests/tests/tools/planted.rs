@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use openraft_tests::may_leave_out;
+use openraft_tests::planted::check::Verdict;
 use openraft_tests::planted::defect::{self, Defect};
 use openraft_tests::planted::origin::Commit;
-use openraft_tests::planted::report::{KEPT, PAGE, Results};
+use openraft_tests::planted::report::{KEPT, PAGE, Results, seeds_of};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -49,6 +50,17 @@ fn every_defect_was_noticed_by_a_test_that_is_still_there() {
          `cargo run -p openraft-tests --bin planted -- --missing --first --write`",
         names.join(", ")
     );
+}
+
+#[test]
+fn a_seed_has_found_every_defect_that_one_must_find() {
+    let results = Results::open(&root()).expect("the results");
+    let is_missed = |defect: &Defect| {
+        seeds_of(defect)
+            .is_some_and(|check| !results.get(Some(defect), check.name).is_some_and(Verdict::is_caught))
+    };
+    let names: Vec<String> = defects().into_iter().filter(is_missed).map(|defect| defect.name).collect();
+    assert!(names.is_empty(), "commit, and run `planted --seeds --write --only {}`", names.join(","));
 }
 
 #[test]
