@@ -104,8 +104,8 @@ impl<A: Protocol> Tables for GroupStates<A> {
 /// of the cluster. With a [plan](crate::NodeBuilder::plan), the library creates and moves the groups, and these calls
 /// refuse their numbers.
 ///
-/// A node records in the group 0 that it has groups, so that no backup succeeds without them while it is silent. The call
-/// that gives it its first group waits for that, for two seconds at most. If the record is not made by then, the node warns
+/// A node records in the group 0 that it has groups, so that no backup succeeds without them while it is silent. After each
+/// start, the first `lead` or `join` waits for that, for two seconds at most. If the record is not made by then, the node warns
 /// in its log, and makes it as soon as it can.
 pub struct Groups<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
@@ -127,14 +127,12 @@ impl<A: Protocol> Groups<A> {
         self.node.groups().ok_or(GroupError::Stopped)
     }
 
-    /// Returns whether the replica would be a new one.
-    fn check_may_have(&self, group: u64) -> Result<bool, GroupError> {
-        let is_new = self.get(group).is_none();
-        if is_new { self.node.replica.check_may_create(group).map(|()| true) } else { Ok(false) }
+    fn check_may_have(&self, group: u64) -> Result<(), GroupError> {
+        if self.get(group).is_some() { Ok(()) } else { self.node.replica.check_may_create(group) }
     }
 
-    async fn obtained(&self, group: u64, is_new: bool) -> Result<Group<A>, GroupError> {
-        self.node.replica.record_own_groups(is_new).await;
+    async fn obtained(&self, group: u64) -> Result<Group<A>, GroupError> {
+        self.node.replica.record_own_groups().await;
         self.found(group)
     }
 
@@ -153,9 +151,9 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Group<A>, GroupError> {
-        let is_new = self.check_may_have(group)?;
+        self.check_may_have(group)?;
         self.multi()?.lead(group).await?;
-        self.obtained(group, is_new).await
+        self.obtained(group).await
     }
 
     /// Joins a group. `members` are addresses of nodes, `"host:port"`, of which one that has a replica is
@@ -174,7 +172,7 @@ impl<A: Protocol> Groups<A> {
         group: u64,
         members: impl IntoIterator<Item = S>,
     ) -> Result<Group<A>, GroupError> {
-        let is_new = self.check_may_have(group)?;
+        self.check_may_have(group)?;
         let mut members: Vec<BasicNode> = members.into_iter().map(BasicNode::new).collect();
         for member in &members {
             check::reachable("a member", &member.addr)
@@ -187,7 +185,7 @@ impl<A: Protocol> Groups<A> {
             members = nodes.filter(|(id, _)| **id != metrics.id).map(|(_, node)| node.node.clone()).collect();
         }
         self.multi()?.join(group, members).await?;
-        self.obtained(group, is_new).await
+        self.obtained(group).await
     }
 
     /// Removes this node from a group, with all data of its replica. It may join again. The last voter cannot

@@ -18,27 +18,25 @@ use crate::host::replica::Replica;
 
 /// How often a node looks whether its groups or the table have changed.
 const LOOKS_EVERY: Duration = Duration::from_secs(1);
-/// How long the call that gives a node its first group waits for the record. Groups work without the group 0.
+/// How long the program's first call after a start waits for the record. Groups work without the group 0.
 const RECORDED_WITHIN: Duration = Duration::from_secs(2);
 /// The pause between two attempts within that time.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What a node knows of its own row.
-#[derive(Default)]
 pub(super) struct Record {
+    /// Whether an edit that clears the row may have taken effect unseen, or still may. That is so at a start too.
     /// Whoever writes the row holds the lock.
-    known: tokio::sync::Mutex<Known>,
+    may_be_cleared: tokio::sync::Mutex<bool>,
     /// Whether a call of the program has waited in vain, since the row was last true. Then others do not wait: a
     /// program may create thousands of groups while the group 0 has no leader.
     is_late: AtomicBool,
 }
 
-#[derive(Default)]
-struct Known {
-    /// Whether the table has all that was committed before the node's start. Until then, it may have an earlier row.
-    is_current: bool,
-    /// Whether an edit that clears the row may still take effect.
-    may_be_cleared: bool,
+impl Default for Record {
+    fn default() -> Self {
+        Self { may_be_cleared: true.into(), is_late: false.into() }
+    }
 }
 
 fn says_so(table: &PlanTable, node: u64, store: StoreId) -> bool {
@@ -57,7 +55,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
         if is_unchanged || may_write(node).is_err() {
             continue;
         }
-        match write_row(node, planning, &mut *planning.own_groups.known.lock().await).await {
+        match write_row(node, planning, &mut *planning.own_groups.may_be_cleared.lock().await).await {
             Ok(()) => recorded_at = Some((table, now)),
             Err(reason) => tracing::debug!(reason, "it is not recorded yet whether this node has groups"),
         }
@@ -75,22 +73,16 @@ fn may_write(node: &Replica) -> Result<(), String> {
     }
 }
 
-async fn catch_up(node: &Replica, known: &mut Known) -> Result<(), String> {
-    node.confirm(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
-    known.is_current = true;
-    Ok(())
-}
-
 /// Succeeds when the row in this node's table is true.
-async fn write_row(node: &Replica, planning: &Planning, known: &mut Known) -> Result<(), String> {
+async fn write_row(node: &Replica, planning: &Planning, may_be_cleared: &mut bool) -> Result<(), String> {
     let (me, mut is_confirmed) = (node.raft.replica(), false);
     let (key, mut written_over) = ((OWN_GROUPS, me.node_id), None);
     loop {
         let table = planning.tables.table(0);
         // All edits that were under way have named the earlier generation.
-        known.may_be_cleared &= written_over.is_none_or(|generation| generation == table.generation(key));
+        *may_be_cleared &= written_over.is_none_or(|generation| generation == table.generation(key));
         let has_some = has_own_groups(node, &table);
-        if has_some == says_so(&table, me.node_id, me.store_id) && !(has_some && known.may_be_cleared) {
+        if has_some == says_so(&table, me.node_id, me.store_id) && !(has_some && *may_be_cleared) {
             planning.own_groups.is_late.store(false, Ordering::Relaxed);
             return Ok(());
         }
@@ -99,26 +91,23 @@ async fn write_row(node: &Replica, planning: &Planning, known: &mut Known) -> Re
         }
         // An old table may lack the row, and the plan.
         if is_confirmed {
-            known.may_be_cleared |= !has_some;
+            *may_be_cleared |= !has_some;
             written_over = Some(table.generation(key));
             let edit = rows::write(&table, key, &has_some.then_some(me.store_id));
             submit(node, vec![edit]).await.map_err(|error| error.to_string())?;
         }
-        catch_up(node, known).await?;
+        node.confirm(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
         is_confirmed = true;
     }
 }
 
-/// One attempt for a call of the program. A replica that was there before has kept the row from being cleared.
-async fn ensure_row(node: &Replica, planning: &Planning, is_new: bool) -> Result<(), String> {
+/// One attempt for a call of the program. It does not look at all groups if the row is there.
+async fn ensure_row(node: &Replica, planning: &Planning) -> Result<(), String> {
     may_write(node)?;
-    let (me, known) = (node.raft.replica(), &mut *planning.own_groups.known.lock().await);
-    if is_new && !known.is_current {
-        catch_up(node, known).await?;
-    }
-    match !known.may_be_cleared && says_so(&planning.tables.table(0), me.node_id, me.store_id) {
+    let (me, mut may_be_cleared) = (node.raft.replica(), planning.own_groups.may_be_cleared.lock().await);
+    match !*may_be_cleared && says_so(&planning.tables.table(0), me.node_id, me.store_id) {
         true => Ok(()),
-        false => write_row(node, planning, known).await,
+        false => write_row(node, planning, &mut may_be_cleared).await,
     }
 }
 
@@ -131,8 +120,8 @@ fn has_own_groups(node: &Replica, table: &PlanTable) -> bool {
 }
 
 impl Replica {
-    /// Call this before a call of the program returns a replica, which it may have created.
-    pub(crate) async fn record_own_groups(&self, is_new: bool) {
+    /// Call this before a call of the program returns a replica.
+    pub(crate) async fn record_own_groups(&self) {
         let Some(planning) = &self.host.planning else { return };
         let (env, is_late) = (&self.host.env, &planning.own_groups.is_late);
         if is_late.load(Ordering::Relaxed) {
@@ -141,7 +130,7 @@ impl Replica {
         let mut reason = "no leader has answered".to_owned();
         let attempts = async {
             // A cluster that has just formed gets its version a moment later.
-            while let Err(failure) = ensure_row(self, planning, is_new).await {
+            while let Err(failure) = ensure_row(self, planning).await {
                 reason = failure;
                 env.sleep(PAUSE).await;
             }
