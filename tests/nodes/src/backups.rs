@@ -212,7 +212,9 @@ pub(crate) async fn restore(
             }
             Some(Err(_)) if aim.is_some_and(|aim| aim.strike() == Some(Strike::Failure)) => {}
             // The directory has a store. If that outlasts a power failure, the operator starts the node.
-            Some(Err(BackupError::Directory { .. })) if is_repeated => {
+            Some(Err(BackupError::Directory { reason }))
+                if is_repeated && reason.contains("openraft-store") =>
+            {
                 machine.cut_power();
                 if machine.disk().copy(&directory().join("openraft-store")).is_some() {
                     break;

@@ -86,12 +86,17 @@ impl Reader {
 
     /// The index of a write up to `upto` that the state on disk of `group` has only in the page cache.
     pub(crate) fn unsynced_write(&self, disk: &Disk, group: u64, upto: u64) -> Option<u64> {
-        let (state, durable) = self.read(disk.durable_copy(directory()), async move {
+        let newest = move || {
             let place = StatePlace::new(directory(), group);
-            let state = place.state(place.numbers().ok()?.pop()?);
-            Some((state.clone(), journal::last_write(&state, upto)))
-        })?;
-        let cached = self.read(disk.copy(directory()), async move { journal::last_write(&state, upto) });
+            Some(place.state(place.numbers().ok()?.pop()?))
+        };
+        // A newer one may be in the middle of its installation.
+        let state = self.read(disk.durable_copy(directory()), async move { newest() });
+        let state = state.or_else(|| self.read(disk.copy(directory()), async move { newest() }))?;
+        let [durable, cached] = [disk.durable_copy(directory()), disk.copy(directory())].map(|image| {
+            let state = state.clone();
+            self.read(image, async move { journal::last_write(&state, upto) })
+        });
         cached.filter(|_| cached > durable)
     }
 

@@ -160,16 +160,19 @@ async fn check_limit(scene: &Scene, id: u64, group: u64) {
     const UNUSED_KEY: u8 = KEYS as u8;
     let write = |key, bytes| Write { key, ballast: Ballast("x".repeat(bytes)), ..scene.new_write() };
     scene.until("filling a state", || scene.send(id, group, write(UNUSED_KEY, STATE_LIMIT as usize))).await;
-    // Its condition never holds, so it would change no key that clients read.
-    let more = Write { expect: Some(Some(0)), ..write(0, 300) };
-    let name = more.name;
-    let add = async move |node: openraft_node::Node<Ledger>| Some(node.group(group)?.write(more).await);
-    match scene.cluster.on(id, add).await {
-        Ok(Some(Ok(_))) => {
-            scene.fail(format!("the state of the group {group} is full, and takes the write {name}"))
+    let is_refused = async || {
+        // Its condition never holds, so it would change no key that clients read.
+        let more = Write { expect: Some(Some(0)), ..write(0, 300) };
+        let add = async move |node: openraft_node::Node<Ledger>| Some(node.group(group)?.write(more).await);
+        match scene.cluster.on(id, add).await {
+            Ok(Some(Ok(_))) => {
+                scene.fail(format!("the state of the group {group} is full, and takes a write"))
+            }
+            Ok(Some(Err(WriteError::Refused { .. }))) => scene.count(Event::FullState, group),
+            other => return Err(format!("{other:?}")),
         }
-        Ok(Some(Err(WriteError::Refused { .. }))) => scene.count(Event::FullState, group),
-        _ => {}
-    }
+        Ok(())
+    };
+    scene.until("adding to a full state", is_refused).await;
     scene.until("emptying a state", || scene.send(id, group, write(UNUSED_KEY, 0))).await;
 }
