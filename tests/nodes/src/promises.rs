@@ -40,7 +40,10 @@ impl Promise {
                 Some(Self::Vote(request.vote, request.last_log_id))
             }
             Command::Respond { ref reply, .. } => match *reply {
-                Reply::Vote(reply) if reply.granted && !reply.pre_vote => Some(Self::Vote(reply.vote, None)),
+                // A grant that has waited for the disk may know that its candidate leads. It does not confirm that.
+                Reply::Vote(reply) if reply.granted && !reply.pre_vote => {
+                    Some(Self::Vote(Vote { committed: false, ..reply.vote }, None))
+                }
                 Reply::Heartbeat(reply) if reply.accepted => Some(Self::Follows(reply.vote, None)),
                 Reply::Append(reply) => acknowledged(reply.vote, reply.result),
                 Reply::Snapshot(reply) => acknowledged(reply.vote, reply.result),
