@@ -233,6 +233,7 @@ const SEEDS: &str = "
 
 The [simulation of whole nodes](simulation.md#whole-nodes) finds these defects without a story that was written for them. A defect
 gets here by the key `seeds` in its file. Which seed finds it changes with the code. That seed must pass without the defect.
+A defect also shifts the course of a run, so read whether the violation is its own.
 
 | defect | group | the first seed that fails, and how | commit |
 |---|---|---|---|";
