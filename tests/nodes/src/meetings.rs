@@ -16,6 +16,8 @@ pub(crate) enum Event {
     EndOfSessions,
     /// A write was in doubt, and its session has ended.
     SessionEndsInDoubt,
+    /// A write has stayed in doubt, and the node that its client has asked has no replica of the group.
+    DoubtAtGateway,
     WriteAndApply,
     Watch,
     Stream,
@@ -231,6 +233,7 @@ const REQUIRED_ON_DISK: &[(Event, During)] = &[
 /// The same for those with a plan.
 const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::Adoption, During::Anything),
+    (Event::DoubtAtGateway, During::Anything),
     (Event::BackupBesideCut, During::Anything),
     (Event::Examination, During::Damage),
     (Event::Blackout, During::Anything),

@@ -69,11 +69,13 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     let is_combined = matches!(sources, Sources::Combine(_));
     carry_out(scene, &workshop, id, sources, recovered.address(id).to_string()).await?;
     move_in(scene, &workshop, &recovered, id).await?;
+    // Whatever a combination says of lost machines, it has the best of the replicas that are left.
+    let is_clear = !survivors.iter().any(|id| scene.is_damaged(*id)) && { scene.book().twin }.is_none();
+    let keeps_all = loses_nothing || is_combined && is_clear;
     for group in scene.groups() {
-        // A combination that names a loss may have replaced a replica of its node.
-        let kept = applied
-            .iter()
-            .filter(|(other, _)| loses_nothing || (**other == id && (group == 0 || !is_combined)));
+        // Another combination may have replaced a replica of its node.
+        let kept =
+            applied.iter().filter(|(other, _)| keeps_all || (**other == id && (group == 0 || !is_combined)));
         let due: BTreeSet<u64> =
             kept.flat_map(|(_, applied)| applied.get(&group)).flatten().copied().collect();
         if !due.is_empty() {

@@ -127,7 +127,11 @@ pub(crate) async fn keep_writing(scene: &Scene, ids: &[u64]) {
             let write = scene.new_write();
             let name = write.name;
             scene.uses(group);
-            Fate::of(&client.get().group(group).write(write).await).note(scene, group, name);
+            let fate = Fate::of(&client.get().group(group).write(write).await);
+            fate.note(scene, group, name);
+            if matches!(fate, Fate::Unknown) && ids.iter().all(|id| scene.replica(*id, group).is_none()) {
+                scene.count(Event::DoubtAtGateway, group);
+            }
             sleep(scene.millis(20, 100)).await;
         }
     };
