@@ -104,8 +104,8 @@ impl<A: Protocol> Tables for GroupStates<A> {
 /// of the cluster. With a [plan](crate::NodeBuilder::plan), the library creates and moves the groups, and these calls
 /// refuse their numbers.
 ///
-/// A node records in the group 0 that it has groups, so that no backup succeeds without them while it is silent. After each
-/// start, the first `lead` or `join` waits for that, for two seconds at most. If the record is not made by then, the node warns
+/// A node records in the group 0 that it has groups, and from then on no backup succeeds without them while it is silent. After
+/// each start, the first `lead` or `join` waits for the record, for two seconds at most. If it is not made by then, the node warns
 /// in its log, and makes it as soon as it can.
 pub struct Groups<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,

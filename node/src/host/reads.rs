@@ -32,7 +32,7 @@ impl Replica {
         }
     }
 
-    /// The same without a count, for the node's own reads.
+    /// The wait alone, for the node's own reads. It is not counted, and does not ask whether the node may serve clients.
     pub(crate) fn confirm(&self, consistency: Consistency) -> BoxFuture<'_, Result<LogId<u64>, ReadError>> {
         Box::pin(async move {
             let env = &self.host.env;

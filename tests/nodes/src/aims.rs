@@ -12,7 +12,7 @@ use crate::ask::ask_group;
 use crate::faults::{heal_lines, leader};
 use crate::meetings::{During, Event};
 use crate::promises::{Command, gives_vote};
-use crate::scene::{SECOND, Scene};
+use crate::scene::{SECOND, Scene, directory};
 use crate::settings::States;
 use crate::tools;
 
@@ -63,7 +63,7 @@ impl Moment {
             (self, command),
             (Self::Vote, Command::SaveVote { .. })
                 | (Self::Purge, Command::PurgeLog { .. })
-                | (Self::Checkpoint, Command::BuildSnapshot)
+                | (Self::Checkpoint | Self::Halt, Command::BuildSnapshot)
                 | (Self::Installation, Command::InstallSnapshot { .. })
         ) || self == Self::AfterVote && gives_vote(command)
     }
@@ -71,14 +71,16 @@ impl Moment {
     fn begins_with_call(self, DiskCall { kind, path, .. }: DiskCall<'_>) -> bool {
         match self {
             Self::Vote | Self::AfterVote | Self::Purge | Self::Checkpoint | Self::Installation => false,
-            Self::StartAfterKill | Self::Halt => true,
+            Self::StartAfterKill => true,
+            // Without a checkpoint, it begins with the record of the replica.
+            Self::Halt => path.ends_with("db"),
             Self::LogSync => kind == DiskCallKind::Sync && path.extension().is_some_and(|it| it == "segment"),
             Self::StateSync => kind == DiskCallKind::Sync && path.ends_with("journal"),
             Self::Migration => {
                 kind == DiskCallKind::Create
                     && (path.ends_with("app-states") || path.ends_with("openraft-store.new"))
             }
-            Self::Restore => kind == DiskCallKind::Rename && path.parent() == Some(crate::scene::directory()),
+            Self::Restore => kind == DiskCallKind::Rename && path.parent() == Some(directory()),
         }
     }
 
@@ -87,7 +89,8 @@ impl Moment {
         let is_of_log = call.path.iter().any(|name| name == "log");
         match self {
             Self::Vote | Self::AfterVote | Self::LogSync | Self::Purge => is_of_log,
-            Self::Checkpoint | Self::Installation | Self::StateSync | Self::Halt => !is_of_log,
+            Self::Checkpoint | Self::Installation | Self::StateSync => !is_of_log,
+            Self::Halt => !is_of_log && !call.path.starts_with(directory().join("app-states/0")),
             Self::StartAfterKill | Self::Migration | Self::Restore => true,
         }
     }

@@ -17,11 +17,11 @@ use crate::faults::heal_lines;
 use crate::fencing::{self, Highest};
 use crate::ledger::Ledger;
 use crate::meetings::Event;
-use crate::recovery::{first_start, grow};
+use crate::recovery::{self, first_start, grow};
 use crate::scene::{Admits, Cluster, SECOND, Scene, directory};
 
 /// Names of writes, by group.
-type Due = BTreeMap<u64, BTreeSet<u64>>;
+pub(crate) type Due = BTreeMap<u64, BTreeSet<u64>>;
 
 /// Like a script that saves the state after each of its changes. The last backup is restored.
 pub(crate) async fn after_each_write(scene: &Scene, id: u64) {
@@ -79,10 +79,53 @@ pub(crate) async fn from_a_source_that_is_behind(scene: &Scene, group: u64) {
 /// No fault has happened for a while, so this backup has no excuse. The cluster that is made from it grows.
 pub(crate) async fn without_faults(scene: &Scene) {
     let (id, due) = (scene.any_present(0), acknowledged(scene));
-    match attempt(scene, id, || {}).await {
+    match attempt(scene, &scene.cluster, id, || {}).await {
         Ok(bytes) => check(scene, id, bytes, due, true).await,
         Err(cause) => scene.fail(format!("after the end of all faults, a backup fails: {cause}")),
     }
+}
+
+/// One node is down, and nothing else is wrong. Only a cluster with groups of its program's own needs all members.
+pub(crate) async fn beside_a_failed_node(scene: &Scene, id: u64) {
+    if scene.book().last_group > 0 {
+        return;
+    }
+    match attempt(scene, &scene.cluster, id, || {}).await {
+        Ok(_) => scene.count(Event::BackupBesideFailure, 0),
+        Err(cause) => scene.fail(format!("a majority serves, and a backup fails: {cause}")),
+    }
+}
+
+/// The backup of a `recovered` cluster must have the `due` writes. It may fail only if a planned group is lost.
+pub(crate) async fn of_recovered(
+    scene: &Scene,
+    recovered: &Cluster,
+    id: u64,
+    due: &Due,
+) -> Result<(), String> {
+    let bytes = match attempt(scene, recovered, id, || {}).await {
+        Ok(bytes) => bytes,
+        Err(failure) => {
+            let lost = scene.groups().into_iter().skip(1).find(|group| !due.contains_key(group));
+            let cause = lost.filter(|_| scene.settings.planned.is_some());
+            let cause = cause.map(|group| format!("no sound survivor had a write of the group {group}"));
+            scene.excuse_if(
+                cause,
+                Case::Backup,
+                format_args!("after the recovery, a backup fails: {failure}"),
+            );
+            return Ok(());
+        }
+    };
+    let (earlier, restored) = (fencing::highest(scene, recovered), scene.other_cluster(1, Admits::Anybody));
+    let of_backup = |cause| format!("the backup of the recovered node {id}: {cause}");
+    restore(scene, &restored, 1, bytes).await.map_err(of_backup)?;
+    for (&group, due) in due {
+        let state = state_after_start(scene, &restored, group, &earlier).await.map_err(of_backup)?;
+        recovery::check(scene, 1, group, &state, due).map_err(of_backup)?;
+    }
+    scene.count(Event::BackupOfRecovered, 0);
+    Ok(())
 }
 
 fn acknowledged(scene: &Scene) -> Due {
@@ -98,13 +141,14 @@ pub(crate) async fn take(scene: &Scene, id: u64) -> Option<Vec<u8>> {
 async fn take_with(scene: &Scene, id: u64, meanwhile: impl FnOnce() + Send + 'static) -> Option<Vec<u8>> {
     let has_twin = || scene.book().twin.is_some();
     let (begin, had_twin) = (scene.now(), has_twin());
-    let failure = match attempt(scene, id, meanwhile).await {
+    let is_dead = scene.book().made_up_for.contains(&id);
+    let failure = match attempt(scene, &scene.cluster, id, meanwhile).await {
         Ok(bytes) => return Some(bytes),
         Err(failure) => failure,
     };
     // The supervisor notes the faults.
     sleep(SECOND / 5).await;
-    let cause = match scene.node_with_fault(begin) {
+    let cause = match scene.node_with_fault(begin).or(is_dead.then_some(id)) {
         Some(id) => Some(format!("node {id} has had a fault")),
         None if had_twin || has_twin() => Some("the operator has made a twin".to_owned()),
         None => {
@@ -124,6 +168,7 @@ async fn take_with(scene: &Scene, id: u64, meanwhile: impl FnOnce() + Send + 'st
 /// `meanwhile` is called when the node has found the sources of all groups, and has asked none yet.
 async fn attempt(
     scene: &Scene,
+    cluster: &Cluster,
     id: u64,
     meanwhile: impl FnOnce() + Send + 'static,
 ) -> Result<Vec<u8>, String> {
@@ -132,7 +177,7 @@ async fn attempt(
         meanwhile();
         Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
     };
-    let taken = scene.cluster.on(id, take).await.map_err(|down| down.to_string())?;
+    let taken = cluster.on(id, take).await.map_err(|down| down.to_string())?;
     match taken {
         Ok(_) => {
             scene.count(Event::Backup, 0);

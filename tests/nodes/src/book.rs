@@ -28,6 +28,10 @@ pub(crate) struct Book {
     pub(crate) damaged: BTreeSet<u64>,
     /// The machines, of any cluster, in whose directories the simulation has changed or removed something.
     pub(crate) harmed: BTreeSet<IpAddr>,
+    /// The damaged nodes whose directory the operator has emptied, or whose replacement it has ordered.
+    pub(crate) given_up: BTreeSet<u64>,
+    /// The dead nodes whose replicas the plan has made again. Their silence is no fault any more.
+    pub(crate) made_up_for: BTreeSet<u64>,
     /// For each node, when it has last suffered from a fault, and until when its disk is full.
     pub(crate) last_faults: BTreeMap<u64, Duration>,
     pub(crate) full_until: BTreeMap<u64, Duration>,
@@ -104,6 +108,12 @@ impl Book {
             self.old_programs.remove(&id);
         }
         self.old_programs.contains(&id)
+    }
+
+    /// Notes that node `id` has a sound store again.
+    pub(crate) fn note_sound(&mut self, id: u64) {
+        self.damaged.remove(&id);
+        self.given_up.remove(&id);
     }
 
     /// The node that is away and runs.

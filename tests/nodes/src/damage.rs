@@ -66,7 +66,7 @@ pub(crate) async fn and_mend(scene: &Scene) {
         scene.book().copies.remove(&id);
     }
     scene.tell(format_args!("node {id} is sound"));
-    scene.book().damaged.remove(&id);
+    scene.book().note_sound(id);
     let machine = scene.cluster.address(id).ip();
     scene.book().harmed.remove(&machine);
     scene.book().older = None;

@@ -49,6 +49,7 @@ pub(crate) async fn replace_twice(scene: &Scene) {
         scene.lasting.lock().push(hindrance);
     }
     sleep(scene.millis(0, 60)).await;
+    scene.book().given_up.insert(id);
     let first = command(scene, asked, id, patience).await;
     scene.tell(format_args!("node {asked} was asked to replace node {id}: {first:?}; node {id} is back"));
     scene.book().away = None;
@@ -72,7 +73,7 @@ pub(crate) async fn replace_twice(scene: &Scene) {
         replace_store(scene, id, &old.store_id.to_string()).await;
         scene.book().copies.remove(&id);
     }
-    scene.book().damaged.remove(&id);
+    scene.book().note_sound(id);
     without_strays(scene, id).await;
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::scene::Scene;
 
 /// How long after the end of a fault a group may still be electing its leader, or a node be dialling again.
-const AFTERMATH: Duration = Duration::from_secs(3);
+pub(crate) const AFTERMATH: Duration = Duration::from_secs(3);
 
 /// Something that must hold, unless there is an excuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

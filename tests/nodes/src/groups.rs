@@ -99,7 +99,10 @@ pub(crate) async fn move_replica(scene: &Scene, group: u64, from: Option<u64>) {
     join(scene, group, to).await;
     sleep(scene.millis(0, 4_000) * scene.below(2) as u32).await;
     let any = scene.pick(scene.holders(group).into_iter().filter(|id| !scene.is_damaged(*id)));
-    let any = if scene.chance.one_in(3) { Some(to) } else { any };
+    // A node that is cut off has never heard of the new one.
+    let is_new_one =
+        if { scene.book().cut_off() }.is_some() { !scene.chance.one_in(4) } else { scene.chance.one_in(3) };
+    let any = if is_new_one { Some(to) } else { any };
     take_away(scene, group, from.or(any).expect("a group has replicas")).await;
 }
 

@@ -52,6 +52,7 @@ pub(crate) async fn replace_store(scene: &Scene, id: u64, old_store: &str) {
 pub(crate) async fn give_new_store(scene: &Scene, id: u64, old_store: &str) {
     scene.tell(format_args!("node {id} is replaced"));
     scene.count(Event::Replacement, 0);
+    scene.book().given_up.insert(id);
     let attempt = async || {
         // A node with the only copy of a group is not replaced.
         if scene.chance.one_in(3) {
@@ -80,6 +81,7 @@ pub(crate) async fn give_new_store(scene: &Scene, id: u64, old_store: &str) {
 pub(crate) fn wipe(scene: &Scene, id: u64) {
     let joins = id > scene.settings.nodes || scene.chance.one_in(2);
     scene.tell(format_args!("node {id} gets an empty directory; it is told to join: {joins}"));
+    scene.book().given_up.insert(id);
     scene.cluster.machine(id).kill();
     scene.cluster.machine(id).disk().remove(directory());
     scene.cluster.set_joins(id, joins);

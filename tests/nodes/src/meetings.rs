@@ -72,6 +72,9 @@ pub(crate) enum Event {
     RefusedBackup,
     /// A backup has succeeded although one source was behind, and the others were cut off.
     BackupBesideCut,
+    /// One has succeeded while a node was down.
+    BackupBesideFailure,
+    BackupOfRecovered,
     /// A node has joined a restored cluster, and its groups.
     GrownRestore,
     Examination,
@@ -207,6 +210,8 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::BackupBesideCut, During::Anything),
     (Event::GrownRestore, During::Groups),
     (Event::AimedBlackout, During::Groups),
+    (Event::BackupBesideFailure, During::Anything),
+    (Event::BackupOfRecovered, During::Groups),
 ];
 
 /// The same for those with states on disk.
@@ -253,6 +258,7 @@ const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::Backup, During::Change),
     (Event::Recovery, During::Groups),
     (Event::Combination, During::Anything),
+    (Event::BackupOfRecovered, During::Anything),
     (Event::GroupRecovery, During::Anything),
     (Event::SlowSurvivors, During::Anything),
     (Event::DamagedSurvivor, During::Anything),

@@ -14,7 +14,7 @@ use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{Admits, Cluster, Scene, directory};
 use crate::spoil::{Files, Harm, Target};
-use crate::{fencing, promises};
+use crate::{backups, fencing, promises};
 
 /// The writes that a node had, by group.
 type Applied = BTreeMap<u64, BTreeSet<u64>>;
@@ -64,30 +64,30 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
         };
     };
     scene.tell(format_args!("node {id} is recovered, with {sources:?}; it is advised: {loses_nothing}"));
-    judge_advice(scene, &survivors, combines, loses_nothing);
+    judge_advice(scene, &survivors, loses_nothing);
     let recovered = scene.other_cluster(id, Admits::Anybody);
     let is_combined = matches!(sources, Sources::Combine(_));
     carry_out(scene, &workshop, id, sources, recovered.address(id).to_string()).await?;
     move_in(scene, &workshop, &recovered, id).await?;
-    // Whatever a combination says of lost machines, it has the best of the replicas that are left.
-    let is_clear = !survivors.iter().any(|id| scene.is_damaged(*id)) && { scene.book().twin }.is_none();
-    let keeps_all = loses_nothing || is_combined && is_clear;
+    let twin = scene.book().twin.map(|(group, _)| group);
+    let mut due = backups::Due::new();
     for group in scene.groups() {
-        // Another combination may have replaced a replica of its node.
-        let kept =
-            applied.iter().filter(|(other, _)| keeps_all || (**other == id && (group == 0 || !is_combined)));
-        let due: BTreeSet<u64> =
+        // Whatever losses a combination names, it has the best of the replicas that are left. That may be a twin.
+        let keeps_all = loses_nothing || is_combined && twin != Some(group);
+        let kept = applied.iter().filter(|(other, _)| keeps_all || **other == id && !is_combined);
+        let kept: BTreeSet<u64> =
             kept.flat_map(|(_, applied)| applied.get(&group)).flatten().copied().collect();
-        if !due.is_empty() {
-            let state = scene
-                .until(format!("reading the group {group}"), || confirmed_state(&recovered, id, group))
-                .await;
-            check(scene, id, group, &state, &due)?;
-            scene
-                .until("reading the tokens", || fencing::check(scene, &recovered, (id, group), &earlier))
-                .await;
-        }
+        due.extend((!kept.is_empty()).then_some((group, kept)));
     }
+    for (&group, due) in &due {
+        let state = scene
+            .until(format!("reading the group {group}"), || confirmed_state(&recovered, id, group))
+            .await;
+        check(scene, id, group, &state, due)?;
+        scene.until("reading the tokens", || fencing::check(scene, &recovered, (id, group), &earlier)).await;
+    }
+    scene.until("reading the group 0", || confirmed_state(&recovered, id, 0)).await;
+    backups::of_recovered(scene, &recovered, id, &due).await?;
     scene.count(Event::Recovery, 0);
     (is_combined && loses_nothing).then(|| scene.count(Event::Combination, 0));
     let target = Target::in_cluster(scene, &recovered, id);
@@ -102,8 +102,8 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     grow(scene, &recovered, id, []).await
 }
 
-/// Of each group, the best sound directory has all that the others have. Only `--combine` takes groups from several.
-fn judge_advice(scene: &Scene, survivors: &BTreeSet<u64>, combines: bool, loses_nothing: bool) {
+/// Of each group, the best sound directory has all that the others have.
+fn judge_advice(scene: &Scene, survivors: &BTreeSet<u64>, loses_nothing: bool) {
     if loses_nothing {
         return scene.judge(Case::Recovery);
     }
@@ -111,7 +111,6 @@ fn judge_advice(scene: &Scene, survivors: &BTreeSet<u64>, combines: bool, loses_
     let causes = [
         (survivors.iter().any(|id| scene.is_damaged(*id)), "a survivor was damaged"),
         (has_groups && *survivors != scene.members(), "machines with replicas of several groups are lost"),
-        (has_groups && !combines, "the operator takes all groups from one directory"),
         ({ scene.book().twin }.is_some(), "the operator has made a twin"),
     ];
     let cause = causes.into_iter().find_map(|(is_so, cause)| is_so.then_some(cause));
@@ -183,7 +182,13 @@ pub(crate) async fn first_start(scene: &Scene, cluster: &Cluster, id: u64) -> Re
 
 /// The recovery makes entries count that were never committed, so the state is not compared with others,
 /// and may have writes that were refused.
-fn check(scene: &Scene, id: u64, group: u64, state: &Ledger, due: &BTreeSet<u64>) -> Result<(), String> {
+pub(crate) fn check(
+    scene: &Scene,
+    id: u64,
+    group: u64,
+    state: &Ledger,
+    due: &BTreeSet<u64>,
+) -> Result<(), String> {
     let checked = crate::book::Group::default().check(state, due);
     scene.tell(format_args!("the group {group} has {} writes", state.names.len()));
     checked.map_err(|what| format!("in the group {group}, the recovered node {id} has {what}"))
@@ -225,7 +230,8 @@ struct Advice {
     changes_nothing: bool,
 }
 
-/// The directory that the comparison advises, or else any that can be recovered. `None` if there is none.
+/// The directory that the comparison advises. If it advises none, or with `combines`, the combination of all. If there is
+/// none either, any directory that can be recovered.
 async fn advice(
     scene: &Scene,
     workshop: &Machine,
@@ -243,7 +249,8 @@ async fn advice(
     }
     let (comparison, ids) =
         (Comparison::of(&opened), opened.iter().map(|survivor| survivor.id).collect::<Vec<_>>());
-    let combination = Combination::of(&opened).ok().filter(|_| combines);
+    let combination = Combination::of(&opened).ok();
+    let combination = combination.filter(|_| combines || comparison.best.is_none() && ids.len() > 1);
     program.call(|| drop(opened));
     if let Some(combination) = combination {
         scene.tell(format_args!("{combination:?}"));

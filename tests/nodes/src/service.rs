@@ -8,6 +8,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::Node;
 
 use crate::ask::ask;
+use crate::backups;
 use crate::doctor::{Stop, Stopped};
 use crate::faults::leader;
 use crate::ledger::Ledger;
@@ -48,6 +49,10 @@ pub(crate) async fn lose_a_node(scene: &Scene) {
     let stopped = Stopped::by(scene, id, how).await;
     scene.count(Event::Failover, 0);
     join_all(scene.groups().into_iter().map(|group| judge(scene, group, id))).await;
+    let running = &scene.present(0) - &[id].into();
+    if 2 * running.len() > scene.holders(0).len() {
+        backups::beside_a_failed_node(scene, scene.pick(running).expect("a majority runs")).await;
+    }
     drop(stopped);
     let mut book = scene.book();
     (book.is_calm, book.is_quiet) = (false, false);

@@ -21,12 +21,12 @@ const DAMAGE: &[&str] = &[
     "cannot be read",
     "set back",
     "holds no store",
-    "being replaced",
     // The older copy of a state may be from before the node left its group and joined again.
     "belongs to another replica",
     // So may a log that has lost its newest segment.
     "runs on another store",
 ];
+const NEW_STORE: &[&str] = &["holds no store", "being replaced", "runs on another store"];
 
 /// A damaged entry is no reason to stop in this way: the state machine waits until it is repaired.
 const WHILE_APPLYING: &str = "to apply them failed";
@@ -37,6 +37,8 @@ struct Unit {
     at_start: DiskCounts,
     last: DiskCounts,
     started: Duration,
+    /// The groups whose replicas it has halted for their recovery.
+    halted: BTreeSet<u64>,
     /// When it is started, if it does not run or has met a failure of its disk.
     due: Option<Duration>,
 }
@@ -56,6 +58,9 @@ pub(crate) async fn supervise(scene: Scene) {
 fn has_fault(scene: &Scene, id: u64) -> bool {
     let machine = scene.cluster.machine(id);
     let is_settled = scene.book().settled.contains(&id);
+    if scene.book().made_up_for.contains(&id) {
+        return false;
+    }
     let is_obstructed =
         |other| scene.lines().is_obstructed(machine.address(), scene.cluster.address(other).ip());
     !is_settled
@@ -85,22 +90,28 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
         (counts.failures > unit.at_start.failures, counts.refusals > unit.at_start.refusals);
     // A store also asks how much room there is.
     let was_full = was_full || scene.book().full_until.get(&id) >= Some(&unit.started);
-    // The order to recover a group stops its replicas.
-    let recovered = scene.book().recovered.clone();
-    let has_failed_in_group = |info: &GroupInfo| info.role == "failed" && !is_halted(info, &recovered);
-    let failed_group =
-        scene.cluster.look(id, |node| node.groups().list().into_iter().find(has_failed_in_group));
-    let cause = match failed_group {
-        Ok(info) => info
-            .map(|info| format!("the replica of the group {} has failed: {}", info.group, info.waiting_for)),
+    let cause = match scene.cluster.look(id, |node| node.groups().list()) {
+        Ok(listed) => {
+            let failed = listed.into_iter().filter(|info| info.role == "failed");
+            let mut failed = failed.filter(|info| !excuse_halt(scene, id, unit, info));
+            failed.next().map(|info| {
+                format!("the replica of the group {} has failed: {}", info.group, info.waiting_for)
+            })
+        }
         Err(down) => down.cause,
     };
     if let Some(cause) = cause.as_ref().filter(|_| unit.due.is_none()) {
-        let is_damaged = scene.is_damaged(id) && !cause.contains(WHILE_APPLYING);
+        let is_harmed = scene.book().harmed.contains(&scene.cluster.address(id).ip());
+        let is_given_up = scene.book().given_up.contains(&id);
         let faults = [
             (has_failed, FAILURE, "a call of its disk has failed"),
             (was_full, NO_ROOM, "its disk was full"),
-            (is_damaged, DAMAGE, "its disk was damaged"),
+            (
+                is_harmed && scene.is_damaged(id) && !cause.contains(WHILE_APPLYING),
+                DAMAGE,
+                "its disk was damaged",
+            ),
+            (is_given_up, NEW_STORE, "the operator gives it a new store"),
         ];
         let named =
             faults.iter().find(|(is_so, words, _)| *is_so && words.iter().any(|word| cause.contains(word)));
@@ -126,8 +137,20 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     }
 }
 
-fn is_halted(info: &GroupInfo, recovered: &BTreeSet<u64>) -> bool {
-    recovered.contains(&info.group) && info.waiting_for.contains("stopped for the recovery of its group")
+/// The order to recover a group stops its replicas. Returns whether this is one, and says so.
+fn excuse_halt(
+    scene: &Scene,
+    id: u64,
+    unit: &mut Unit,
+    GroupInfo { group, waiting_for, .. }: &GroupInfo,
+) -> bool {
+    let is_ordered = scene.book().recovered.contains(group);
+    let is_halted = is_ordered && waiting_for.contains("stopped for the recovery of its group");
+    if is_halted && unit.halted.insert(*group) {
+        let what = format_args!("node {id} halts its replica of the group {group}");
+        scene.excuse_if(Some("the recovery of that was ordered"), Case::Life, what);
+    }
+    is_halted
 }
 
 /// However a node has ended, it has left nothing damaged. A start would often mend that before anybody sees it.

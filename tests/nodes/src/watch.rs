@@ -57,7 +57,10 @@ pub(crate) async fn watch(scene: Scene) {
                         scene.book().elections += 1;
                         scene.count(Event::Election, group);
                         let read = |old| scene.begin(ask_deposed_leader(scene.clone(), group, old, id));
-                        reads.extend(deposed_leader(&scene, group, term).map(read));
+                        // The read wakes it. One that is cut off for a task is to get the operator's orders first.
+                        let is_asked =
+                            |old: &u64| { scene.book().cut_off() } != Some(*old) || scene.chance.one_in(4);
+                        reads.extend(deposed_leader(&scene, group, term).filter(is_asked).map(read));
                     }
                     Some(other) if other != id => {
                         scene.fail(format!(

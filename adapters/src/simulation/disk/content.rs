@@ -72,6 +72,8 @@ pub(super) struct Content {
     pub(super) unreadable: BTreeSet<u64>,
     /// The block that has last got more than zeros, and when.
     pub(super) last_write: Option<(Instant, u64)>,
+    /// Where in that block the write has ended.
+    pub(super) last_end: usize,
 }
 
 /// The parts of the range of `len` bytes from `at` on: the number of a block, the place in it, and the part of
@@ -106,10 +108,11 @@ impl Content {
 
     pub(super) fn write(&mut self, bytes: &[u8], at: u64) {
         for (number, within, part) in parts(at, bytes.len()) {
-            let write = |block: &mut Block| block[within..within + part.len()].copy_from_slice(&bytes[part]);
+            let end = within + part.len();
+            let write = |block: &mut Block| block[within..end].copy_from_slice(&bytes[part]);
             let block = self.cached.change(number, write);
             if block.is_some() {
-                self.last_write = Some((virtual_now(), number));
+                (self.last_write, self.last_end) = (Some((virtual_now(), number)), end);
             }
             self.unsynced.push(Unsynced::Block(number, block));
             self.unreadable.remove(&number);
@@ -117,6 +120,14 @@ impl Content {
         if at + bytes.len() as u64 > self.cached.len {
             self.set_len(at + bytes.len() as u64);
         }
+    }
+
+    /// Changes a bit in one of the last `bytes` of a block that come before `end`, and before the zeros there.
+    pub(super) fn flip_bit(&mut self, block: u64, end: usize, bytes: u64, pick: u64) {
+        let Some(last) = self.cached.block(block)[..end].iter().rposition(|byte| *byte != 0) else { return };
+        let among = bytes.clamp(1, last as u64 + 1);
+        let (at, bit) = (last + 1 - (among - pick / 8 % among) as usize, 1 << (pick % 8));
+        self.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= bit)));
     }
 
     pub(super) fn set_len(&mut self, len: u64) {

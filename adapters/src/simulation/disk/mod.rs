@@ -236,16 +236,20 @@ impl Disk {
 
     /// Changes one bit in a block, before the zeros at its end. `pick` says which.
     pub fn flip_bit(&self, file: &Path, block: u64, pick: u64) {
-        self.flip_late_bit(file, block, BLOCK_BYTES, pick);
+        self.with_content(file, |content| content.flip_bit(block, BLOCK_BYTES as usize, BLOCK_BYTES, pick));
     }
 
-    /// The same, in one of the last `bytes` before those zeros.
+    /// The same, in one of the last `bytes` before those zeros. In the block that was written last, it leaves out what
+    /// follows that write: a file that is used again has old bytes there.
     pub fn flip_late_bit(&self, file: &Path, block: u64, bytes: u64, pick: u64) {
         self.with_content(file, |content| {
-            let Some(last) = content.cached.block(block).iter().rposition(|byte| *byte != 0) else { return };
-            let among = bytes.clamp(1, last as u64 + 1);
-            let (at, bit) = (last + 1 - (among - pick / 8 % among) as usize, 1 << (pick % 8));
-            content.damage(|blocks| drop(blocks.change(block, |bytes| bytes[at] ^= bit)));
+            let is_last = content.last_write.is_some_and(|(_, last)| last == block);
+            content.flip_bit(
+                block,
+                if is_last { content.last_end } else { BLOCK_BYTES as usize },
+                bytes,
+                pick,
+            );
         });
     }
 

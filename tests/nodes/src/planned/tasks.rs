@@ -11,7 +11,7 @@ use super::checks::{until_final, until_voters};
 use super::{FirstTask, confirmed_plan, replicas, until_plan};
 use crate::absence::Absence;
 use crate::ask::ask;
-use crate::damage;
+use crate::excuses::AFTERMATH;
 use crate::faults::{heal_lines, leader};
 use crate::ledger::Ledger;
 use crate::machines::{LAST_NODE, give_new_store, wipe};
@@ -19,6 +19,7 @@ use crate::meetings::Event;
 use crate::operator::changing;
 use crate::scene::{SECOND, Scene};
 use crate::service::let_faults_begin;
+use crate::{backups, damage};
 
 pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     super::adopt(scene).await;
@@ -159,8 +160,14 @@ async fn die(scene: &Scene, first: u64) {
             .await;
         until_voters(scene, &living, &dead).await;
         scene.count(if dead.len() == 1 { Event::Healing } else { Event::SecondHealing }, 0);
+        scene.book().made_up_for.insert(id);
+        if scene.chance.one_in(2) {
+            sleep(AFTERMATH).await;
+            backups::take(scene, scene.any_present(0)).await;
+        }
         next = (dead.len() == 1 && living.len() > replicas(scene)).then(|| scene.any_present(0));
     }
+    scene.book().made_up_for.clear();
     for id in dead {
         if scene.chance.one_in(2) {
             remove(scene, Removal::of(id)).await;
@@ -237,7 +244,7 @@ async fn lose_disk(scene: &Scene, id: u64) {
     sleep(scene.millis(0, 6_000)).await;
     replace_store(scene, id, &old_store).await;
     let mut book = scene.book();
-    book.damaged.remove(&id);
+    book.note_sound(id);
     book.has_void_replicas = false;
 }
 
