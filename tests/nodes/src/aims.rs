@@ -6,10 +6,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft_adapters::simulation::{DiskCall, DiskCallKind, Machine, Shown, Strike, sleep};
+use openraft_node::ServerState;
 use parking_lot::Mutex;
 
 use crate::ask::ask_group;
-use crate::faults::{heal_lines, leader};
+use crate::faults::heal_lines;
 use crate::meetings::{During, Event};
 use crate::promises::{Command, gives_vote};
 use crate::scene::{SECOND, Scene, directory};
@@ -41,13 +42,15 @@ pub(crate) enum Moment {
     Migration,
     /// It stops a replica for the recovery of its group, or makes it the first member of the new one.
     Halt,
+    /// It has stored the record of a replica, which says what that is and does, and goes on with its log.
+    AfterRecord,
     /// A restore moves the finished store into its directory.
     Restore,
 }
 
 impl Moment {
     /// Those that may come at any time.
-    pub(crate) const OF_NODES: [Self; 8] = [
+    pub(crate) const OF_NODES: [Self; 9] = [
         Self::Vote,
         Self::LogSync,
         Self::StartAfterKill,
@@ -56,6 +59,7 @@ impl Moment {
         Self::Installation,
         Self::StateSync,
         Self::Migration,
+        Self::AfterRecord,
     ];
 
     fn begins_with_command(self, command: &Command) -> bool {
@@ -74,6 +78,7 @@ impl Moment {
             Self::StartAfterKill => true,
             // Without a checkpoint, it begins with the record of the replica.
             Self::Halt => path.ends_with("db"),
+            Self::AfterRecord => kind == DiskCallKind::Sync && path.ends_with("db"),
             Self::LogSync => kind == DiskCallKind::Sync && path.extension().is_some_and(|it| it == "segment"),
             Self::StateSync => kind == DiskCallKind::Sync && path.ends_with("journal"),
             Self::Migration => {
@@ -88,7 +93,7 @@ impl Moment {
     fn includes(self, call: DiskCall<'_>) -> bool {
         let is_of_log = call.path.iter().any(|name| name == "log");
         match self {
-            Self::Vote | Self::AfterVote | Self::LogSync | Self::Purge => is_of_log,
+            Self::Vote | Self::AfterVote | Self::LogSync | Self::Purge | Self::AfterRecord => is_of_log,
             Self::Checkpoint | Self::Installation | Self::StateSync => !is_of_log,
             Self::Halt => !is_of_log && !call.path.starts_with(directory().join("app-states/0")),
             Self::StartAfterKill | Self::Migration | Self::Restore => true,
@@ -99,6 +104,7 @@ impl Moment {
     fn calls(self) -> u64 {
         match self {
             Self::AfterVote | Self::LogSync | Self::StateSync => 1,
+            Self::AfterRecord => 2,
             Self::Vote | Self::Purge => 5,
             Self::Checkpoint | Self::Restore => 10,
             Self::Installation | Self::Halt => 16,
@@ -117,6 +123,8 @@ struct Waiting {
     strike: Strike,
     /// The machines that may be struck. Once the moment has begun on one, only that.
     machines: Vec<IpAddr>,
+    /// How often the moment may pass first.
+    passes: u64,
     has_begun: bool,
     /// How many calls are left until it strikes. `None` once it has.
     calls: Option<u64>,
@@ -129,7 +137,10 @@ impl Waiting {
 
     fn meet(&mut self, machine: IpAddr, call: DiskCall<'_>) -> Option<Strike> {
         if !self.has_begun && self.moment.begins_with_call(call) {
-            self.begin(machine);
+            match self.passes.checked_sub(1) {
+                Some(left) => self.passes = left,
+                None => self.begin(machine),
+            }
         }
         let left = self.calls.filter(|_| self.has_begun && self.moment.includes(call))?;
         self.calls = left.checked_sub(1);
@@ -175,7 +186,10 @@ impl<'a> Aim<'a> {
 
     fn with(scene: &'a Scene, machines: &[Machine], moment: Moment, strike: Strike) -> Self {
         let (calls, addresses) = (Some(scene.below(moment.calls())), machines.iter().map(Machine::address));
-        let waiting = Waiting { moment, strike, machines: addresses.collect(), has_begun: false, calls };
+        // A replica that is recovered gets two records.
+        let passes = if moment == Moment::AfterRecord { scene.below(3) } else { 0 };
+        let waiting =
+            Waiting { moment, strike, machines: addresses.collect(), passes, has_begun: false, calls };
         let waiting = Arc::new(Mutex::new(waiting));
         scene.aims.0.lock().push(Arc::downgrade(&waiting));
         for machine in machines {
@@ -192,7 +206,7 @@ impl<'a> Aim<'a> {
     }
 
     /// Waits until it has struck, but not for long. Returns whether it has.
-    async fn wait(self) -> bool {
+    pub(crate) async fn wait(self) -> bool {
         let end = self.scene.now() + PATIENCE;
         while self.strike().is_none() && self.scene.now() < end {
             sleep(SECOND / 50).await;
@@ -256,14 +270,23 @@ pub(crate) async fn kill_after_vote(scene: &Scene, id: u64) {
     aim.wait().await;
 }
 
+/// Node `id` will lose power before anything of its next purge is durable.
+pub(crate) fn before_purge(scene: &Scene, id: u64) -> Aim<'_> {
+    let aim = Aim::with(scene, &[scene.cluster.machine(id)], Moment::Purge, Strike::PowerFailure);
+    aim.waiting.lock().calls = Some(0);
+    aim
+}
+
 /// Cuts node `id` off until the leader of `group` has purged entries that it lacks, if the configuration allows that.
-async fn leave_behind(scene: &Scene, id: u64, group: u64) {
+pub(crate) async fn leave_behind(scene: &Scene, id: u64, group: u64) {
     let long = Duration::from_millis(scene.settings.config.purge_pin_absence_ms) + 2 * SECOND;
     scene.tell(format_args!("node {id} is cut off for {long:?}"));
     scene.lasts(During::Partition, long);
     scene.cluster.partition(&[id]);
     sleep(long).await;
-    if let Some(leader) = leader(scene, group).filter(|leader| *leader != id) {
+    let leads = |other: &u64| scene.metrics(*other, group).is_some_and(|it| it.state == ServerState::Leader);
+    if let Some(leader) = scene.pick(scene.members().into_iter().filter(|other| *other != id && leads(other)))
+    {
         for _ in 0..=scene.settings.config.snapshot_keep_entries {
             if { scene.book().twin } != Some((group, leader)) {
                 scene.write(leader, group).await.ok();

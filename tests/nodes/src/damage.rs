@@ -161,11 +161,12 @@ async fn spoil_vote(scene: &Scene, id: u64) {
 
 async fn spoil_stopped(scene: &Scene, id: u64) {
     let (stopped, target) = (Stopped::somehow(scene, id).await, Target::of(scene, id));
-    match scene.below(6) {
+    match scene.below(8) {
         _ if stopped.is_torn => target.spoil(Files::All, Harm::PLAIN),
         0 | 1 => target.spoil(Files::All, Harm::ALL),
         2 => target.spoil(Files::Segments, Harm::SHORTENING),
         3 => (0..=scene.below(3)).for_each(|_| target.spoil(Files::Snapshots, Harm::PLAIN)),
+        6.. => target.lose_last_round(),
         4 => (0..3).for_each(|_| target.spoil(Files::ButEvidence, Harm::PLAIN)),
         _ => (0..3).for_each(|_| target.spoil(Files::ButEvidence, Harm::SHORTENING)),
     }

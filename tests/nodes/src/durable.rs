@@ -2,6 +2,7 @@
 //! so the run stands still meanwhile, and is not changed by it.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use futures::FutureExt;
@@ -22,6 +23,8 @@ pub(crate) struct Found {
     log: LogState<NodeTypes<Ledger>>,
     /// The last entry that its snapshot or checkpoint covers.
     snapshot: Option<LogId<u64>>,
+    /// Whether its store knows that it must not take part in its cluster.
+    pub(crate) is_barred: bool,
 }
 
 impl Found {
@@ -39,10 +42,19 @@ impl Found {
 
     /// Whether the log or the snapshot has `entry`.
     pub(crate) fn has(&self, entry: LogId<u64>) -> bool {
+        self.log_has(entry) || self.snapshot_covers(entry)
+    }
+
+    fn log_has(&self, entry: LogId<u64>) -> bool {
         let start = self.log.leader_starts.iter().rfind(|start| start.index <= entry.index);
-        let is_in_log = entry.index < self.log.last_log_id.next_index()
-            && start.or(self.log.purged.as_ref()).is_some_and(|start| start.leader_id == entry.leader_id);
-        is_in_log || self.snapshot_covers(entry)
+        entry.index < self.log.last_log_id.next_index()
+            && start.or(self.log.purged.as_ref()).is_some_and(|start| start.leader_id == entry.leader_id)
+    }
+
+    /// The entry of a membership that the log reports, although it does not have that entry.
+    pub(crate) fn stray_membership(&self) -> Option<LogId<u64>> {
+        let mut entries = self.log.memberships.iter().filter_map(|stored| stored.log_id);
+        entries.find(|entry| entry.index >= self.log.purged.next_index() && !self.log_has(*entry))
     }
 }
 
@@ -68,9 +80,9 @@ impl Reader {
         Self(jobs)
     }
 
-    /// The durable part of each replica on `disk`, by its group and the id of its store.
-    pub(crate) fn replicas(&self, disk: &Disk) -> Result<Replicas, String> {
-        self.read(disk.durable_copy(directory()), async {
+    /// The durable part of each replica in `dir`, by its group and the id of its store.
+    pub(crate) fn replicas(&self, disk: &Disk, dir: &Path) -> Result<Replicas, String> {
+        self.read(disk.durable_copy(dir), async {
             let store = SledStore::open_read_only(directory()).map_err(|error| error.to_string())?;
             replicas_in(&store).await.map_err(|error| error.to_string())
         })
@@ -134,12 +146,12 @@ fn work(queue: &Receiver<Job>) {
 async fn replicas_in(store: &SledStore<NodeTypes<Ledger>>) -> Result<Replicas, StorageError> {
     let identity = store.identity();
     let others = store.records()?.into_iter().map(|(group, it)| (group, it.store_id, it.named_group()));
-    let mut replicas = BTreeMap::new();
+    let (mut replicas, is_barred) = (BTreeMap::new(), store.is_set_back() || store.is_recovering());
     for (group, store_id, group_id) in others.chain([(0, identity.replica.store_id, identity.cluster_id)]) {
         let snapshot = store.snapshots(group).current().and_then(|snapshot| snapshot.meta.last_log_id);
         replicas.insert(
             (group, store_id),
-            Found { group_id, log: store.log(group).log_state().await?, snapshot },
+            Found { group_id, log: store.log(group).log_state().await?, snapshot, is_barred },
         );
     }
     Ok(replicas)

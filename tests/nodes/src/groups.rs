@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Discard, GroupError, Node};
+use openraft_node::{BasicNode, Discard, GroupError, Node};
 
 use crate::ask::{ask, ask_group};
+use crate::faults::heal_lines;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
@@ -39,6 +40,10 @@ pub(crate) async fn join(scene: &Scene, group: u64, id: u64) {
     if scene.book().twin == Some((group, id)) {
         twin::destroy(scene).await;
     }
+    // A cut would wake the groups at rest, and hold up those that are created beside this one.
+    if !{ scene.book().is_quiet } && scene.holders(group).len() >= 3 && scene.chance.one_in(3) {
+        create_blindly(scene, group, id).await;
+    }
     // The request would wake a leader that is cut off, which then notices that it was replaced.
     let is_named = |other: &u64| *other != id && (!scene.is_away(*other) || scene.chance.one_in(4));
     let others = scene.holders(group).into_iter().filter(is_named);
@@ -59,6 +64,21 @@ pub(crate) async fn join(scene: &Scene, group: u64, id: u64) {
     scene.count(Event::Join, group);
     scene.uses(group);
     settle(scene, group).await;
+}
+
+/// The program on node `id` calls `create` with all nodes of `group`, and reaches none of them. It must not found another.
+async fn create_blindly(scene: &Scene, group: u64, id: u64) {
+    let holders = scene.holders(group).into_iter().chain([id]);
+    let voters = holders.map(|id| (id, BasicNode::new(scene.cluster.address(id).to_string()))).collect();
+    let create = async move |node: Node<Ledger>| {
+        let multi = node.raft_node().groups().ok_or("it has no groups")?;
+        drop(Env::tokio().timeout(3 * SECOND, multi.create(group, voters)).await);
+        Ok::<_, &str>(())
+    };
+    scene.tell(format_args!("node {id} is cut off, and told to create the group {group}"));
+    scene.cluster.partition(&[id]);
+    ask(&scene.cluster, id, create).await.inspect(|()| scene.count(Event::BlindCreation, group)).ok();
+    heal_lines(scene);
 }
 
 /// Creates `count` groups at once, on the same nodes. Returns their numbers.

@@ -12,7 +12,7 @@
 //!   `stranger` stand between them. `aims`: faults that wait for their moment. `replies`: those that keep writes in doubt.
 //! - `operator`: does one task at a time, with `groups` and `machines`. It may create a `twin`, and a node may
 //!   miss the task (`absence`). `tools`: `backups` and other commands that may run at any time.
-//! - `doubt`: the operator gives up an order, and may repeat it.
+//! - `doubt`: the operator gives up an order, and may repeat it. `diverging`: a leader gets entries that are never committed.
 //! - `planned`: another operator, for runs in which the library places the groups.
 //! - `damage`: ruins a part of one disk with `spoil`, which the operator finds with `doctor`, and mends.
 //! - `differing`: when all is in order, one replica gets another state than the others.
@@ -35,6 +35,7 @@ mod book;
 mod clients;
 mod damage;
 mod differing;
+mod diverging;
 mod doctor;
 mod doubt;
 mod durable;

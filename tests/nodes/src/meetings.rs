@@ -12,6 +12,8 @@ pub(crate) enum Event {
     Acknowledgement,
     UnknownOutcome,
     RepeatedWrite,
+    /// A copy of a write has come after the next write of its session.
+    LateCopy,
     /// All sessions of a group have ended while the clients were cut off.
     EndOfSessions,
     /// A write was in doubt, and its session has ended.
@@ -38,6 +40,12 @@ pub(crate) enum Event {
     Purge,
     /// A replica has built or installed one.
     Snapshot,
+    /// A deposed leader has a longer log than its successor.
+    LongerStaleLog,
+    /// It has lost power between the installation of a snapshot and the purge of that log.
+    LogBesideSnapshot,
+    /// The device has dropped the last round of a log, after its sync.
+    LostRound,
     Misfit,
     /// A replica has got the state of another member in the place of its own.
     StateFetched,
@@ -48,6 +56,10 @@ pub(crate) enum Event {
     RepeatedReplacement,
     /// A cut line has held an order up until its caller had given up.
     HeldUpOrder,
+    /// The cluster has refused to remove a node that a group needs.
+    RefusedRemoval,
+    /// `create` was called on a node that reaches none of the group's replicas.
+    BlindCreation,
     Join,
     Leave,
     Destruction,
@@ -211,6 +223,12 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::GrownRestore, During::Groups),
     (Event::AimedBlackout, During::Groups),
     (Event::BackupBesideFailure, During::Anything),
+    (Event::LongerStaleLog, During::Groups),
+    (Event::LogBesideSnapshot, During::Anything),
+    (Event::LostRound, During::Anything),
+    (Event::LateCopy, During::Groups),
+    (Event::RefusedRemoval, During::Anything),
+    (Event::BlindCreation, During::Anything),
     (Event::BackupOfRecovered, During::Groups),
 ];
 
@@ -243,6 +261,7 @@ const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::Examination, During::Damage),
     (Event::Blackout, During::Anything),
     (Event::Struck(Moment::Halt), During::Anything),
+    (Event::Struck(Moment::AfterRecord), During::Anything),
     (Event::ClientOfRecoveredGroup, During::Anything),
     (Event::GrownRestore, During::Groups),
     (Event::Drain, During::Anything),
@@ -261,6 +280,7 @@ const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::BackupOfRecovered, During::Anything),
     (Event::GroupRecovery, During::Anything),
     (Event::SlowSurvivors, During::Anything),
+    (Event::LongerStaleLog, During::Anything),
     (Event::DamagedSurvivor, During::Anything),
     (Event::StoppedRecovery, During::Anything),
     (Event::ReplacedReplica, During::Anything),

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use crate::faults::victim;
 use crate::meetings::During;
 use crate::scene::{SECOND, Scene};
-use crate::{absence, damage, doctor, doubt, groups, machines, service, twin};
+use crate::{absence, damage, diverging, doctor, doubt, groups, machines, service, twin};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Task {
@@ -24,6 +24,8 @@ pub(crate) enum Task {
     ReplaceTwice,
     /// All other faults pause, and a cut line holds an order up until the operator has given up.
     GiveUpOrder,
+    /// A leader is cut off, and gets entries that are never committed.
+    DeposeLeader,
     CreateGroup,
     MoveReplica,
     MoveGroup,
@@ -33,7 +35,7 @@ pub(crate) enum Task {
 }
 
 impl Task {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Damage,
         Self::Examine,
         Self::LoseNode,
@@ -45,6 +47,7 @@ impl Task {
         Self::LeadElsewhere,
         Self::ReplaceTwice,
         Self::GiveUpOrder,
+        Self::DeposeLeader,
     ];
 
     pub(crate) fn needs_groups(self) -> bool {
@@ -68,7 +71,7 @@ impl Task {
         match self {
             Self::Damage => 6,
             Self::MoveReplica | Self::MoveGroup | Self::DestroyGroup => 3,
-            Self::ReplaceTwice => 2,
+            Self::ReplaceTwice | Self::DeposeLeader | Self::LoseNode => 2,
             _ => 1,
         }
     }
@@ -84,6 +87,7 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
         (Task::ReplaceMachine, _) => changing(scene, machines::replace_machine(scene)).boxed(),
         (Task::ReplaceTwice, _) => changing(scene, doubt::replace_twice(scene)).boxed(),
         (Task::GiveUpOrder, _) => doubt::give_up_order(scene).boxed(),
+        (Task::DeposeLeader, _) => diverging::depose_leader(scene).boxed(),
         (Task::CreateGroup, _) | (_, None) => changing(scene, groups::create(scene, 1, 3).map(drop)).boxed(),
         (Task::MoveReplica, Some(group)) => {
             let moving = groups::move_replica(scene, group, None);

@@ -10,7 +10,7 @@ use openraft_node::{BasicNode, LogId};
 
 use crate::durable::Found;
 use crate::excuses::Case;
-use crate::scene::Scene;
+use crate::scene::{Scene, directory};
 
 pub(crate) type Command = openraft_node::engine::Command<u64, BasicNode>;
 
@@ -249,7 +249,13 @@ impl Check<'_> {
 
     fn read_directory(&mut self) -> Result<(), String> {
         self.store().found = None;
-        for ((group, store_id), found) in self.scene.reader.replicas(self.disk)? {
+        for ((group, store_id), found) in self.scene.reader.replicas(self.disk, directory())? {
+            if let Some(entry) = found.stray_membership() {
+                let machine = self.machine;
+                self.scene.fail(format!(
+                    "in the group {group}, the log on {machine} reports a membership at {entry}, and lacks that entry"
+                ));
+            }
             self.promises.stores.entry((group, Replica { store_id, ..self.replica })).or_default().found =
                 Some(found);
         }

@@ -4,15 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use openraft_adapters::simulation::Machine;
+use openraft_adapters::simulation::{Machine, sleep};
 use openraft_node::{Combination, Comparison, Node, RecoveryError, Survivor};
 
 use crate::ask::{ask, confirmed_state, peek};
+use crate::diverging::{self, Tail};
+use crate::durable::{Found, Replicas};
 use crate::excuses::Case;
+use crate::faults::leader;
 use crate::journal::opener;
-use crate::ledger::Ledger;
+use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
-use crate::scene::{Admits, Cluster, Scene, directory};
+use crate::scene::{Admits, Cluster, SECOND, Scene, directory};
 use crate::spoil::{Files, Harm, Target};
 use crate::{backups, fencing, promises};
 
@@ -27,20 +30,56 @@ async fn survivor(dir: PathBuf) -> Result<Survivor, RecoveryError> {
     Survivor::open_with(dir, Some(&opener())).await
 }
 
-/// Nothing else may run.
-pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
+/// The nodes whose disks are left, besides those that are damaged already.
+struct Loss {
+    survivors: BTreeSet<u64>,
+    /// One of them gets damaged: in the entry with `mark`, or else anywhere.
+    spoilt: Option<u64>,
+    mark: Option<String>,
+}
+
+fn any_loss(scene: &Scene) -> Loss {
     let mut survivors: BTreeSet<_> = scene.members().into_iter().filter(|_| scene.chance.one_in(2)).collect();
     let sound = scene.any_present(0);
     survivors.insert(sound);
     survivors.extend(&scene.book().damaged);
     let spoilt = scene.pick(survivors.iter().copied().filter(|id| *id != sound && scene.chance.one_in(2)));
+    Loss { survivors, spoilt, mark: None }
+}
+
+/// A deposed leader survives, with entries that were never committed. It is alone, or beside a node that has others there.
+async fn diverge(scene: &Scene) -> Option<Loss> {
+    let twin = scene.book().twin.map(|(group, _)| group);
+    let group = scene.pick(scene.groups().into_iter().filter(|group| Some(*group) != twin))?;
+    let old = leader(scene, group).filter(|id| scene.present(0).contains(id))?;
+    let tail = if scene.chance.one_in(2) { Tail::Writes } else { Tail::ChangeAndWrites };
+    let new = diverging::for_good(scene, old, group, tail).await?;
+    if scene.chance.one_in(3) {
+        diverging::interrupt_replacement(scene, old, group).await;
+        return Some(Loss { survivors: [old].into(), spoilt: None, mark: None });
+    }
+    // It learns that the write is committed.
+    sleep(SECOND / 2).await;
+    let spoilt = (!scene.chance.one_in(3)).then_some(new);
+    Some(Loss { survivors: [old, new].into(), spoilt, mark: Some(diverging::mark(old)) })
+}
+
+/// Nothing else may run.
+pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
+    let diverged = if scene.chance.one_in(3) { None } else { diverge(scene).await };
+    let Loss { mut survivors, spoilt, mark } = diverged.unwrap_or_else(|| any_loss(scene));
+    survivors.extend(&scene.book().damaged);
     scene.book().damaged.extend(spoilt);
     let applied: BTreeMap<_, _> = survivors.iter().map(|id| (*id, writes_on(scene, *id))).collect();
     let earlier = fencing::highest(scene, &scene.cluster);
     scene.tell(format_args!("all nodes lose power, and only the disks of {survivors:?} are left"));
     scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
-    if let Some(target) = spoilt.map(|id| Target::of(scene, id)) {
-        (0..=scene.below(4)).for_each(|_| target.spoil(Files::ButEvidence, &[Harm::Bit]));
+    match (spoilt.map(|id| Target::of(scene, id)), mark) {
+        (Some(target), Some(mark)) => _ = target.spoil_entry(&mark),
+        (Some(target), None) => {
+            (0..=scene.below(4)).for_each(|_| target.spoil(Files::ButEvidence, &[Harm::Bit]))
+        }
+        (None, _) => {}
     }
     let workshop = scene.cluster.world().machine();
     for id in &survivors {
@@ -126,7 +165,7 @@ pub(crate) async fn recover_in_place(scene: &Scene, id: u64) -> Result<(), Strin
     move_in(scene, &workshop, cluster, id).await
 }
 
-/// The only node loses a block of its log, and the operator recovers it once more. Returns `false` if
+/// The only node loses a block of its log, or an entry, and the operator recovers it once more. Returns `false` if
 /// `recover` says that too much is lost.
 async fn recover_again(
     scene: &Scene,
@@ -134,11 +173,21 @@ async fn recover_again(
     workshop: &Machine,
     target: &Target<'_>,
 ) -> Result<bool, String> {
-    let id = target.id;
+    const MARK: &str = "a write that the only node loses;";
+    let (id, loses_entry) = (target.id, scene.chance.one_in(2));
+    for ballast in [MARK.repeat(2), String::new()].into_iter().filter(|_| loses_entry) {
+        let attempt = || {
+            let write = Write { ballast: Ballast(ballast.clone()), ..scene.new_write() };
+            ask(recovered, id, async |node| node.write(write).await)
+        };
+        scene.until("writing to the only node", attempt).await;
+    }
     let before = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
     let earlier = fencing::highest(scene, recovered);
     recovered.shutdown(id).await;
-    target.spoil(Files::Segments, &[Harm::LostBlock]);
+    if !(loses_entry && target.spoil_entry(MARK)) {
+        target.spoil(Files::Segments, &[Harm::LostBlock]);
+    }
     workshop.disk().heal();
     workshop.disk().put(&place(id), &target.disk.copy(directory()).ok_or("the directory is gone")?);
     let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into(), false).await? else {
@@ -282,13 +331,14 @@ async fn carry_out(
     sources: Sources,
     address: String,
 ) -> Result<(), String> {
+    let before = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
+    // Then the power fails in each attempt, a little later each time.
+    let mut creeping = scene.chance.one_in(2).then_some(0);
     loop {
-        if scene.chance.one_in(2) {
-            workshop.disk().cut_power_after(scene.below(if let Sources::Combine(_) = sources {
-                200
-            } else {
-                80
-            }) as u32);
+        let most = if let Sources::Combine(_) = sources { 200 } else { 80 };
+        creeping = creeping.map(|calls| calls + scene.below(4 + calls / 4));
+        if let Some(calls) = creeping.or_else(|| scene.chance.one_in(2).then(|| scene.below(most))) {
+            workshop.disk().cut_power_after(calls as u32);
         }
         let (sources, address) = (sources.clone(), address.clone());
         let recover = async move {
@@ -317,9 +367,28 @@ async fn carry_out(
             None => {
                 scene.tell("the recovery loses power, and is repeated");
                 scene.count(Event::InterruptedTool, 0);
+                check_unfinished(scene, workshop, id, &before)?;
             }
         }
     }
+}
+
+/// The operator might start the node in its old cluster now. So it must have all entries that it had `before`, or be barred.
+fn check_unfinished(scene: &Scene, workshop: &Machine, id: u64, before: &Replicas) -> Result<(), String> {
+    let after = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
+    let is_of_old_cluster =
+        after.iter().any(|(key, found)| key.0 == 0 && before.contains_key(key) && !found.is_barred);
+    let held = scene.groups_of(id);
+    for (key @ (group, _), had) in
+        before.iter().filter(|((group, _), _)| is_of_old_cluster && held.contains(group))
+    {
+        if after.get(key).and_then(Found::last) < had.last() {
+            return Err(format!(
+                "an unfinished recovery leaves node {id} fit for its old cluster, without entries of the group {group}. It had {had}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// A new node joins the only one of a restored or recovered cluster, and gets all that it has of the group 0 and of

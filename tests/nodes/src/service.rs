@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
-use openraft_node::Node;
+use openraft_node::{Node, WriteError};
 
 use crate::ask::ask;
 use crate::backups;
@@ -53,9 +53,36 @@ pub(crate) async fn lose_a_node(scene: &Scene) {
     if 2 * running.len() > scene.holders(0).len() {
         backups::beside_a_failed_node(scene, scene.pick(running).expect("a majority runs")).await;
     }
+    try_to_remove_needed(scene, id).await;
     drop(stopped);
     let mut book = scene.book();
     (book.is_calm, book.is_quiet) = (false, false);
+}
+
+/// The operator slips, and removes a node without which a group would have no majority, now that one has `failed`.
+async fn try_to_remove_needed(scene: &Scene, failed: u64) {
+    let is_at_risk =
+        |group: &u64| scene.holders(*group).contains(&failed) && scene.holders(*group).len() == 3;
+    let Some(group) = scene.pick(scene.groups().into_iter().skip(1).filter(is_at_risk)) else { return };
+    let running = &scene.present(0) - &[failed].into();
+    let (Some(needed), Some(asked)) =
+        (scene.pick(&running & &scene.holders(group)), scene.pick(running.clone()))
+    else {
+        return;
+    };
+    // The group 0 must be able to make the change.
+    if 2 * (running.len() - 1) < scene.holders(0).len() || 2 * running.len() <= scene.holders(0).len() {
+        return;
+    }
+    let remove = async move |node: Node<Ledger>| match node.remove_member(needed).await {
+        Err(WriteError::Refused { .. }) => Ok(false),
+        other => other.map(|()| true),
+    };
+    match scene.until(format!("removing node {needed}"), || ask(&scene.cluster, asked, remove)).await {
+        true => scene
+            .fail(format!("node {needed} is removed, although the group {group} has no majority without it")),
+        false => scene.count(Event::RefusedRemoval, group),
+    }
 }
 
 /// A group with a majority takes a write. Of one without, the nodes say so.

@@ -168,6 +168,7 @@ impl Settings {
             Moment::Migration => {
                 matches!(states, States::Moving(_)) || first_version < ClusterVersion::NEWEST
             }
+            Moment::AfterRecord => groups > 0,
             _ => true,
         };
         let aimed = Moment::OF_NODES.into_iter().filter(comes).map(Fault::Aimed);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::simulation::{BLOCK_BYTES, Disk, Image};
 
+use crate::meetings::Event;
 use crate::scene::{Cluster, Scene, directory};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +167,15 @@ impl<'a> Target<'a> {
             self.id,
             file.display()
         ));
+    }
+
+    /// The device has dropped what the log has synced last.
+    pub(crate) fn lose_last_round(&self) {
+        let Some((file, _)) = self.end_of_log() else { return };
+        self.note_harm();
+        self.disk.lose_last_sync(&file);
+        self.scene.tell(format_args!("node {}, {}: the last sync is lost", self.id, file.display()));
+        self.scene.count(Event::LostRound, 0);
     }
 
     /// Changes a bit in each of up to `count` blocks of the newest segment, whose entries a start applies again.

@@ -74,6 +74,8 @@ pub(super) struct Content {
     pub(super) last_write: Option<(Instant, u64)>,
     /// Where in that block the write has ended.
     pub(super) last_end: usize,
+    /// The blocks that the last sync has replaced on the device, in that order.
+    replaced: Vec<(u64, Option<Arc<Block>>)>,
 }
 
 /// The parts of the range of `len` bytes from `at` on: the number of a block, the place in it, and the part of
@@ -136,14 +138,27 @@ impl Content {
     }
 
     pub(super) fn sync(&mut self) {
+        if !self.unsynced.is_empty() {
+            self.replaced.clear();
+        }
         for change in std::mem::take(&mut self.unsynced) {
             match change {
-                Unsynced::Block(number, block) => self.durable.put(number, block),
+                Unsynced::Block(number, block) => {
+                    self.replaced.push((number, self.durable.blocks.get(&number).cloned()));
+                    self.durable.put(number, block);
+                }
                 Unsynced::Grown(_) => {}
                 Unsynced::Cut(len) => self.durable.set_len(len),
             }
         }
         self.durable.len = self.cached.len;
+    }
+
+    /// Puts back the blocks that the last sync has replaced.
+    pub(super) fn undo_sync(&mut self) {
+        for (number, block) in std::mem::take(&mut self.replaced).into_iter().rev() {
+            self.damage(|blocks| blocks.put(number, block.clone()));
+        }
     }
 
     /// The device makes any part of the unsynced changes. The cache keeps all of them, and takes them for

@@ -265,6 +265,11 @@ impl Disk {
         found.flatten().is_some()
     }
 
+    /// The device has acknowledged the writes of the last sync of `file`, and has not made them.
+    pub fn lose_last_sync(&self, file: &Path) {
+        self.with_content(file, Content::undo_sync);
+    }
+
     /// From now on, a block reads as zeros.
     pub fn zero_block(&self, file: &Path, block: u64) {
         self.with_content(file, |content| content.damage(|blocks| drop(blocks.blocks.remove(&block))));

@@ -91,7 +91,8 @@ struct User {
     id: u64,
     /// For the group 0 and planned ones. The other groups are reached through a node, as a route of the application does.
     client: Connected,
-    sessions: BTreeMap<u64, ClientSession>,
+    /// By group, each with its last write.
+    sessions: BTreeMap<u64, (ClientSession, Write)>,
     /// The last value that it has seen, by group and key.
     seen: BTreeMap<(u64, u8), Option<u64>>,
 }
@@ -281,7 +282,12 @@ impl User {
 
     /// Repeats a write on other nodes while its outcome is unknown.
     async fn write_in_session(&mut self, group: u64, write: Write) -> Fate {
-        let Some(mut session) = self.session(group).await else { return Fate::Refused };
+        let earlier = self.sessions.remove(&group);
+        let session = match &earlier {
+            Some((session, _)) => Some(*session),
+            None => self.open_session(group).await,
+        };
+        let Some(mut session) = session else { return Fate::Refused };
         session.sequence += 1;
         let mut in_doubt = false;
         for _ in 0..ATTEMPTS {
@@ -300,7 +306,11 @@ impl User {
                     if in_doubt {
                         self.scene.count(Event::RepeatedWrite, group);
                     }
-                    self.sessions.insert(group, session);
+                    let is_applied = matches!(fate, Fate::Applied(_));
+                    if let Some(earlier) = earlier.filter(|_| is_applied && self.scene.chance.one_in(4)) {
+                        self.send_late_copy(group, earlier);
+                    }
+                    self.sessions.insert(group, (session, write));
                     return fate;
                 }
             }
@@ -308,10 +318,18 @@ impl User {
         Fate::Unknown
     }
 
-    async fn session(&mut self, group: u64) -> Option<ClientSession> {
-        if let Some(session) = self.sessions.remove(&group) {
-            return Some(session);
-        }
+    /// A copy of the session's previous write was held up on its way. It must change nothing, whatever has become of that.
+    fn send_late_copy(&self, group: u64, (session, write): (ClientSession, Write)) {
+        let (Some(id), scene) = (self.node_for(group), self.scene.clone()) else { return };
+        let sending = self.scene.begin(async move {
+            let send = async move |replica: Group<Ledger>| replica.write_in_session(session, write).await;
+            scene.count(Event::LateCopy, group);
+            ask_group(&scene.cluster, (id, group), send).await.ok();
+        });
+        self.scene.lasting.lock().push(sending);
+    }
+
+    async fn open_session(&self, group: u64) -> Option<ClientSession> {
         let open = async |replica: Group<Ledger>| replica.open_session().await;
         ask_group(&self.scene.cluster, (self.node_for(group)?, group), open).await.ok()
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{GroupRecovery, LostGroup, LostState, Node, Removal, Verdict};
+use openraft_node::{GroupRecovery, LostGroup, LostState, Node, PlanStatus, Removal, Verdict};
 
 use super::checks::until_voters;
 use super::tasks::{grow, leave_out, remove, switch_off};
@@ -15,7 +15,8 @@ use super::{replicas, returning, until_plan};
 use crate::aims::{Aim, Moment};
 use crate::ask::{ask, confirmed_state};
 use crate::book::Group;
-use crate::faults::heal_lines;
+use crate::diverging::{self, Tail};
+use crate::faults::{heal_lines, leader};
 use crate::fencing;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::machines::LAST_NODE;
@@ -41,12 +42,8 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     let client = returning::connect(scene).await;
     scene.book().is_quiet = false;
     sleep(scene.millis(0, 3_000)).await;
-    let first = scene.any_present(0);
-    // If possible, the two have a group in common.
-    let others = || scene.members().into_iter().filter(|id| *id != first);
-    let shares = |id: &u64| plan.groups.iter().any(|it| it.voters.contains(&first) && it.voters.contains(id));
-    let second = scene.pick(others().filter(shares)).or_else(|| scene.pick(others()));
-    let lost = [first, second.expect("there are others")];
+    let diverged = if replicas(scene) == 4 && scene.chance.one_in(2) { diverge(scene).await } else { None };
+    let lost = diverged.unwrap_or_else(|| any_two(scene, &plan));
     let last_writes = write_last(scene, lost).await;
     if has_states_in_memory(scene) {
         // The others learn that these are committed. Then damage to them would cost a write that a state has.
@@ -68,6 +65,27 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     }
     let recovered = recover(scene, down, &last_writes).await;
     returning::come_back(scene, &client, lost, &recovered).await;
+}
+
+/// If possible, the two have a group in common.
+fn any_two(scene: &Scene, plan: &PlanStatus) -> [u64; 2] {
+    let first = scene.any_present(0);
+    let others = || scene.members().into_iter().filter(|id| *id != first);
+    let shares = |id: &u64| plan.groups.iter().any(|it| it.voters.contains(&first) && it.voters.contains(id));
+    let second = scene.pick(others().filter(shares)).or_else(|| scene.pick(others()));
+    [first, second.expect("there are others")]
+}
+
+/// Two nodes whose loss leaves a group with a deposed leader, and with a replica that has fewer but later entries.
+async fn diverge(scene: &Scene) -> Option<[u64; 2]> {
+    let group = scene.pick(scene.groups().into_iter().skip(1))?;
+    let old = leader(scene, group)?;
+    let new = diverging::for_good(scene, old, group, Tail::Writes).await?;
+    let mut others = scene
+        .members()
+        .into_iter()
+        .filter(|id| ![old, new].contains(id) && scene.replica(*id, group).is_some());
+    Some([others.next()?, others.next()?])
 }
 
 fn has_states_in_memory(scene: &Scene) -> bool {
@@ -284,7 +302,8 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
     // A node with a damaged entry would lose the only copy of its effect.
     let survivors: BTreeSet<u64> = found.iter().flat_map(|lost| lost.survivors.keys().copied()).collect();
     let targets = survivors.into_iter().filter(|id| Some(*id) != damaged && !scene.chance.one_in(3));
-    let aims: Vec<_> = targets.map(|id| Aim::at(scene, &[scene.cluster.machine(id)], Moment::Halt)).collect();
+    let moment = || if scene.chance.one_in(2) { Moment::Halt } else { Moment::AfterRecord };
+    let aims: Vec<_> = targets.map(|id| Aim::at(scene, &[scene.cluster.machine(id)], moment())).collect();
     let is_done = async || {
         let id = scene.any_present(0);
         if scene.chance.one_in(3) && Some(id) != damaged {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
-use openraft_node::{Node, ReplacedNode, TestCluster};
+use openraft_node::{Examination, Node, ReplacedNode, TestCluster};
 use openraft_test_support::wait::soon;
 use raft_meta::store::Store;
 use rand::rngs::SmallRng;
@@ -60,6 +60,7 @@ pub(super) async fn cause(members: &Members, seed: u64) {
     for fault in faults {
         let id = if dice.random() { cluster.leader().await } else { dice.random_range(1..=3) };
         let (machine, program) = (cluster.machine(id), cluster.machine(id).program().unwrap());
+        let refusals = machine.disk().counts().refusals;
         match fault {
             Fault::PowerFailureAtDisk => machine.disk().cut_power_after(dice.random_range(0..9)),
             Fault::PowerFailureEverywhere => IDS.into_iter().for_each(|id| cluster.crash(id)),
@@ -67,7 +68,7 @@ pub(super) async fn cause(members: &Members, seed: u64) {
             Fault::Pause => program.pause(),
             Fault::StalledDisk => machine.disk().stall(Duration::from_secs(1)),
             Fault::FullDisk => machine.disk().set_full(true),
-            Fault::DamagedLog => flip_bit(cluster, id, "log", &mut dice),
+            Fault::DamagedLog => damage_log(cluster, id, &mut dice).await,
             Fault::DamagedState => flip_bit(cluster, id, "app-states", &mut dice),
             Fault::Transfer => {
                 drop(cluster.on(id, async |node| drop(node.transfer_leader(None).await)).await)
@@ -76,6 +77,18 @@ pub(super) async fn cause(members: &Members, seed: u64) {
             Fault::Guest => visit(members, &mut dice).await,
         }
         a_moment(&mut dice).await;
+        // The clients write all the time, so a fault of a disk is met.
+        let is_met = || match fault {
+            Fault::PowerFailureAtDisk => program.has_ended(),
+            Fault::FullDisk => machine.disk().counts().refusals > refusals,
+            _ => true,
+        };
+        soon(async {
+            while !is_met() {
+                sleep(Duration::from_millis(100)).await;
+            }
+        })
+        .await;
         cluster.heal();
         program.resume();
         machine.disk().heal();
@@ -86,6 +99,23 @@ pub(super) async fn cause(members: &Members, seed: u64) {
         members.settle().await;
         a_moment(&mut dice).await;
     }
+}
+
+/// Most bytes of a log are no longer read. So bits change until one is in something that counts.
+async fn damage_log(cluster: &TestCluster<Store>, id: u64, dice: &mut SmallRng) {
+    let examine = || async { Examination::read(TestCluster::<Store>::DIRECTORY).await.unwrap().is_damaged() };
+    soon(async {
+        loop {
+            flip_bit(cluster, id, "log", dice);
+            let tool = cluster.machine(id).start();
+            let is_damaged = tool.run(examine()).await.unwrap();
+            tool.kill();
+            if is_damaged {
+                return;
+            }
+        }
+    })
+    .await;
 }
 
 /// Kills a member, and changes a bit in one of the files below its subdirectory `part`.
