@@ -42,7 +42,7 @@ pub(crate) enum Moment {
     Migration,
     /// It stops a replica for the recovery of its group, or makes it the first member of the new one.
     Halt,
-    /// It has stored the record of a replica, which says what that is and does, and goes on with its log.
+    /// It syncs the record of a replica, which says what that is and does. The next calls of its log follow.
     AfterRecord,
     /// A restore moves the finished store into its directory.
     Restore,
@@ -186,7 +186,7 @@ impl<'a> Aim<'a> {
 
     fn with(scene: &'a Scene, machines: &[Machine], moment: Moment, strike: Strike) -> Self {
         let (calls, addresses) = (Some(scene.below(moment.calls())), machines.iter().map(Machine::address));
-        // A replica that is recovered gets two records.
+        // A replica that is recovered gets several records.
         let passes = if moment == Moment::AfterRecord { scene.below(3) } else { 0 };
         let waiting =
             Waiting { moment, strike, machines: addresses.collect(), passes, has_begun: false, calls };
@@ -285,8 +285,9 @@ pub(crate) async fn leave_behind(scene: &Scene, id: u64, group: u64) {
     scene.cluster.partition(&[id]);
     sleep(long).await;
     let leads = |other: &u64| scene.metrics(*other, group).is_some_and(|it| it.state == ServerState::Leader);
-    if let Some(leader) = scene.pick(scene.members().into_iter().filter(|other| *other != id && leads(other)))
-    {
+    if let Some(leader) = scene.pick(
+        scene.members().into_iter().filter(|other| *other != id && !scene.is_away(*other) && leads(other)),
+    ) {
         for _ in 0..=scene.settings.config.snapshot_keep_entries {
             if { scene.book().twin } != Some((group, leader)) {
                 scene.write(leader, group).await.ok();

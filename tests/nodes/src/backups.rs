@@ -21,7 +21,7 @@ use crate::recovery::{self, first_start, grow};
 use crate::scene::{Admits, Cluster, SECOND, Scene, directory};
 
 /// Names of writes, by group.
-pub(crate) type Due = BTreeMap<u64, BTreeSet<u64>>;
+type Due = BTreeMap<u64, BTreeSet<u64>>;
 
 /// Like a script that saves the state after each of its changes. The last backup is restored.
 pub(crate) async fn after_each_write(scene: &Scene, id: u64) {
@@ -90,25 +90,32 @@ pub(crate) async fn beside_a_failed_node(scene: &Scene, id: u64) {
     if scene.book().last_group > 0 {
         return;
     }
+    let due = acknowledged(scene);
     match attempt(scene, &scene.cluster, id, || {}).await {
-        Ok(_) => scene.count(Event::BackupBesideFailure, 0),
+        Ok(bytes) => {
+            scene.count(Event::BackupBesideFailure, 0);
+            check(scene, id, bytes, due, false).await;
+        }
         Err(cause) => scene.fail(format!("a majority serves, and a backup fails: {cause}")),
     }
 }
 
-/// The backup of a `recovered` cluster must have the `due` writes. It may fail only if a planned group is lost.
-pub(crate) async fn of_recovered(
-    scene: &Scene,
-    recovered: &Cluster,
-    id: u64,
-    due: &Due,
-) -> Result<(), String> {
+/// The backup of a `recovered` cluster must have all writes that its node `id` has. It may fail only if a planned group has none.
+pub(crate) async fn of_recovered(scene: &Scene, recovered: &Cluster, id: u64) -> Result<(), String> {
+    let mut due = Due::new();
+    for group in scene.groups() {
+        if recovered.look(id, |node| node.group(group).is_some()) == Ok(true) {
+            let read = || confirmed_state(recovered, id, group);
+            let names = scene.until(format!("reading the group {group} before a backup"), read).await.names;
+            due.extend((!names.is_empty()).then_some((group, names)));
+        }
+    }
     let bytes = match attempt(scene, recovered, id, || {}).await {
         Ok(bytes) => bytes,
         Err(failure) => {
             let lost = scene.groups().into_iter().skip(1).find(|group| !due.contains_key(group));
             let cause = lost.filter(|_| scene.settings.planned.is_some());
-            let cause = cause.map(|group| format!("no sound survivor had a write of the group {group}"));
+            let cause = cause.map(|group| format!("the loss has left no write of the group {group}"));
             scene.excuse_if(
                 cause,
                 Case::Backup,
@@ -120,7 +127,7 @@ pub(crate) async fn of_recovered(
     let (earlier, restored) = (fencing::highest(scene, recovered), scene.other_cluster(1, Admits::Anybody));
     let of_backup = |cause| format!("the backup of the recovered node {id}: {cause}");
     restore(scene, &restored, 1, bytes).await.map_err(of_backup)?;
-    for (&group, due) in due {
+    for (&group, due) in &due {
         let state = state_after_start(scene, &restored, group, &earlier).await.map_err(of_backup)?;
         recovery::check(scene, 1, group, &state, due).map_err(of_backup)?;
     }

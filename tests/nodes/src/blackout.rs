@@ -90,7 +90,11 @@ pub(crate) async fn with_known_entries(scene: &Scene) {
             must_serve(scene, group, ids.iter().copied().filter(|id| Some(*id) != down)).await;
         }
     }
-    // What was repaired is no excuse in the next blackout.
+    forget_repaired(scene);
+}
+
+/// What was repaired is no excuse in the next blackout.
+fn forget_repaired(scene: &Scene) {
     for machine in scene.members().into_iter().map(|id| scene.cluster.machine(id)) {
         if scene.reader.damage(machine.disk()).is_none() {
             scene.book().harmed.remove(&machine.address());
@@ -131,11 +135,13 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     scene.book().is_quiet = true;
     let holders = holders(scene);
     heal_lines(scene);
+    // If only one node is harmed, the others must serve whatever `doctor` says.
+    let only = scene.pick(scene.members()).filter(|_| scene.chance.one_in(3));
     let mut known = BTreeMap::new();
     for (&id, node) in &stopped {
         let mut found = node.examine().await;
         // Most bits are in entries that no start reads any more.
-        for _ in 0..if node.is_torn { 0 } else { FLIPS } {
+        for _ in 0..if node.is_torn || only.is_some_and(|only| only != id) { 0 } else { FLIPS } {
             scene.book().damaged.insert(id);
             Target::of(scene, id).spoil(Files::SegmentsAlike, &[Harm::Bit]);
             found = node.examine().await;
@@ -151,6 +157,7 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     judge(scene, &holders, &known, Some(late)).await;
     drop(stopped);
     judge(scene, &holders, &known, None).await;
+    forget_repaired(scene);
 }
 
 /// Whether a start meets a damaged entry.

@@ -40,7 +40,7 @@ pub(crate) async fn and_mend(scene: &Scene) {
     scene.book().damaged.insert(id);
     let rots = scene.settings.has_old_disks && !scene.chance.one_in(4);
     // With a plan, a lost disk is a task of its own, and nobody knows which replicas must have everything.
-    let way = if scene.settings.planned.is_some() { 3 + scene.below(13) } else { scene.below(16) };
+    let way = if scene.settings.planned.is_some() { 3 + scene.below(15) } else { scene.below(18) };
     match way {
         3.. if rots => rot(scene, id).await,
         3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
@@ -51,6 +51,7 @@ pub(crate) async fn and_mend(scene: &Scene) {
         3..6 => spoil_running(scene, id),
         6..9 => rot(scene, id).await,
         9..11 => spoil_vote(scene, id).await,
+        11..13 => lose_last_round(scene, id).await,
         _ => spoil_stopped(scene, id).await,
     }
     sleep(scene.millis(1_000, 8_000)).await;
@@ -159,14 +160,23 @@ async fn spoil_vote(scene: &Scene, id: u64) {
     Target::of(scene, id).spoil_last_round();
 }
 
+/// Only the evidence shows this loss.
+async fn lose_last_round(scene: &Scene, id: u64) {
+    scene.write(id, scene.pick(scene.groups_of(id)).unwrap_or(0)).await.ok();
+    let stopped = Stopped::by(scene, id, Stop::Kill).await;
+    if !stopped.is_torn {
+        Target::of(scene, id).lose_last_round();
+        stopped.examine().await.ok();
+    }
+}
+
 async fn spoil_stopped(scene: &Scene, id: u64) {
     let (stopped, target) = (Stopped::somehow(scene, id).await, Target::of(scene, id));
-    match scene.below(8) {
+    match scene.below(6) {
         _ if stopped.is_torn => target.spoil(Files::All, Harm::PLAIN),
         0 | 1 => target.spoil(Files::All, Harm::ALL),
         2 => target.spoil(Files::Segments, Harm::SHORTENING),
         3 => (0..=scene.below(3)).for_each(|_| target.spoil(Files::Snapshots, Harm::PLAIN)),
-        6.. => target.lose_last_round(),
         4 => (0..3).for_each(|_| target.spoil(Files::ButEvidence, Harm::PLAIN)),
         _ => (0..3).for_each(|_| target.spoil(Files::ButEvidence, Harm::SHORTENING)),
     }

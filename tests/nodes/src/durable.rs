@@ -51,6 +51,12 @@ impl Found {
             && start.or(self.log.purged.as_ref()).is_some_and(|start| start.leader_id == entry.leader_id)
     }
 
+    /// Whether its log has another entry where its snapshot ends.
+    pub(crate) fn contradicts_snapshot(&self) -> bool {
+        let logged = self.log.purged.next_index()..self.log.last_log_id.next_index();
+        self.snapshot.is_some_and(|last| logged.contains(&last.index) && !self.log_has(last))
+    }
+
     /// The entry of a membership that the log reports, although it does not have that entry.
     pub(crate) fn stray_membership(&self) -> Option<LogId<u64>> {
         let mut entries = self.log.memberships.iter().filter_map(|stored| stored.log_id);
@@ -90,10 +96,23 @@ impl Reader {
 
     /// The first damage that `doctor` finds in the durable part of a directory, if that has a store.
     pub(crate) fn damage(&self, disk: &Disk) -> Option<String> {
-        let examine = async { Examination::read_with(directory(), Some(&journal::opener())).await.ok() };
-        let found = self.read(disk.durable_copy(directory()), examine)?;
+        let found = self.examine(disk.durable_copy(directory()))?;
         let of_group = found.groups.iter().find(|group| !group.damage.is_empty());
         found.damage.first().cloned().or(of_group.map(|group| format!("{group:?}")))
+    }
+
+    /// Whether `disk` has entries of `group` now, and after any power failure.
+    pub(crate) fn has_replica(&self, disk: &Disk, group: u64) -> bool {
+        let lives = |found: Examination| {
+            found.group(group).is_some_and(|it| !it.has_ended && it.last_log_id.is_some())
+        };
+        [disk.copy(directory()), disk.durable_copy(directory())]
+            .into_iter()
+            .all(|image| self.examine(image).is_some_and(lives))
+    }
+
+    fn examine(&self, image: Option<Image>) -> Option<Examination> {
+        self.read(image, async { Examination::read_with(directory(), Some(&journal::opener())).await.ok() })
     }
 
     /// The index of a write up to `upto` that the state on disk of `group` has only in the page cache.

@@ -5,14 +5,16 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{BasicNode, Discard, GroupError, Node};
+use openraft_node::multi::preferred_leader;
+use openraft_node::{BasicNode, Discard, GroupError, Node, ServerState};
 
+use crate::absence::Absence;
 use crate::ask::{ask, ask_group};
-use crate::faults::heal_lines;
+use crate::faults::{heal_lines, leader};
 use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
-use crate::{absence, twin};
+use crate::{absence, service, twin};
 
 /// Waits until the committed membership of `group` has exactly its holders as voters, each with the store that
 /// it runs on.
@@ -40,14 +42,18 @@ pub(crate) async fn join(scene: &Scene, group: u64, id: u64) {
     if scene.book().twin == Some((group, id)) {
         twin::destroy(scene).await;
     }
-    // A cut would wake the groups at rest, and hold up those that are created beside this one.
-    if !{ scene.book().is_quiet } && scene.holders(group).len() >= 3 && scene.chance.one_in(3) {
+    // A cut would wake the groups at rest, and hold up many that are created at once.
+    if !{ scene.book().is_quiet } && scene.groups().len() < 8 && scene.holders(group).len() >= 3 {
         create_blindly(scene, group, id).await;
     }
     // The request would wake a leader that is cut off, which then notices that it was replaced.
     let is_named = |other: &u64| *other != id && (!scene.is_away(*other) || scene.chance.one_in(4));
-    let others = scene.holders(group).into_iter().filter(is_named);
-    let addresses: Vec<_> = others.map(|other| scene.cluster.address(other).to_string()).collect();
+    join_through(scene, group, id, scene.holders(group).into_iter().filter(is_named).collect()).await;
+}
+
+async fn join_through(scene: &Scene, group: u64, id: u64, others: BTreeSet<u64>) {
+    let addresses: Vec<_> =
+        others.into_iter().map(|other| scene.cluster.address(other).to_string()).collect();
     let attempt = || {
         let addresses = addresses.clone();
         ask(&scene.cluster, id, async move |node| {
@@ -68,8 +74,13 @@ pub(crate) async fn join(scene: &Scene, group: u64, id: u64) {
 
 /// The program on node `id` calls `create` with all nodes of `group`, and reaches none of them. It must not found another.
 async fn create_blindly(scene: &Scene, group: u64, id: u64) {
-    let holders = scene.holders(group).into_iter().chain([id]);
-    let voters = holders.map(|id| (id, BasicNode::new(scene.cluster.address(id).to_string()))).collect();
+    let holders = scene.holders(group).into_iter().chain([id]).collect();
+    // Only that one could found it.
+    if preferred_leader(group, &holders) != Some(id) {
+        return;
+    }
+    let voters =
+        holders.into_iter().map(|id| (id, BasicNode::new(scene.cluster.address(id).to_string()))).collect();
     let create = async move |node: Node<Ledger>| {
         let multi = node.raft_node().groups().ok_or("it has no groups")?;
         drop(Env::tokio().timeout(3 * SECOND, multi.create(group, voters)).await);
@@ -119,11 +130,8 @@ pub(crate) async fn move_replica(scene: &Scene, group: u64, from: Option<u64>) {
     join(scene, group, to).await;
     sleep(scene.millis(0, 4_000) * scene.below(2) as u32).await;
     let any = scene.pick(scene.holders(group).into_iter().filter(|id| !scene.is_damaged(*id)));
-    // A node that is cut off has never heard of the new one.
-    let is_new_one =
-        if { scene.book().cut_off() }.is_some() { !scene.chance.one_in(4) } else { scene.chance.one_in(3) };
-    let any = if is_new_one { Some(to) } else { any };
-    take_away(scene, group, from.or(any).expect("a group has replicas")).await;
+    let any = if scene.chance.one_in(3) { Some(to) } else { any };
+    take_away(scene, group, from.or(any).expect("a group has replicas"), None).await;
 }
 
 /// Moves all replicas of `group` to other nodes. If there are too few, some nodes get theirs back later.
@@ -137,7 +145,7 @@ pub(crate) async fn move_all(scene: &Scene, group: u64) {
             // The others need their majority.
             old.sort_by_key(|id| !scene.is_away(*id));
             for id in old {
-                take_away(scene, group, id).await;
+                take_away(scene, group, id, None).await;
             }
         }
     };
@@ -147,31 +155,77 @@ pub(crate) async fn move_all(scene: &Scene, group: u64) {
     }
 }
 
-/// Takes the replica of `group` from node `from`, in one of the ways that there are.
-async fn take_away(scene: &Scene, group: u64, from: u64) {
+/// While no other fault acts, a leader at rest is cut off and replaced. A replica that it has never heard of joins and
+/// goes again, twice. The old leader still answers the node of that, and the operator.
+pub(crate) async fn bypass_leader(scene: &Scene, group: u64) {
+    service::until_calm(scene).await;
+    scene.let_rest().await;
+    let holders = scene.holders(group);
+    if let (Some(old), Some(to)) =
+        (leader(scene, group).filter(|id| holders.contains(id)), any_vacant(scene, group))
+    {
+        scene.tell(format_args!("node {old} is cut off from the other replicas of the group {group}"));
+        scene.book().away = Some((old, Absence::CutOff((&holders - &[old].into()).into_iter().collect())));
+        heal_lines(scene);
+        // Until then, the others would send the new replica to the old leader.
+        let follows_another = |id: &u64| {
+            *id == old
+                || scene
+                    .metrics(*id, group)
+                    .and_then(|it| it.current_leader)
+                    .is_some_and(|leader| leader != old)
+        };
+        let is_replaced = async || holders.iter().all(follows_another).then_some(()).ok_or_else(String::new);
+        scene.until("replacing a leader at rest", is_replaced).await;
+        for way in [Way::Leave, Way::Remove] {
+            join_through(scene, group, to, scene.present(group)).await;
+            if scene.metrics(old, group).is_some_and(|metrics| metrics.state == ServerState::Leader) {
+                scene.count(Event::BypassedLeader, group);
+            }
+            take_away(scene, group, to, Some(way)).await;
+        }
+        absence::end(scene).await;
+    }
+    scene.book().is_quiet = false;
+    service::let_faults_begin(scene);
+}
+
+/// How a replica goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    /// Its node discards it, and then another removes it.
+    Discard,
+    Remove,
+    Leave,
+}
+
+/// Takes the replica of `group` from node `from`, in this `way` or else in any.
+async fn take_away(scene: &Scene, group: u64, from: u64, way: Option<Way>) {
     scene.book().groups.entry(group).or_default().holders.remove(&from);
     scene.count(Event::Leave, group);
     // A replica that is discarded counts as a voter until it is removed. So two others are needed.
     let has_two = scene.holders(group).len() >= 2;
-    let way = match scene.below(4) {
-        _ if scene.is_away(from) => 1,
-        0 if scene.book().away.is_some() || !has_two => 1,
-        way => way,
-    };
-    let verb = ["discards", "is removed from", "leaves"][way.min(2) as usize];
+    let may_slip = way.is_none();
+    let way = way.unwrap_or_else(|| match scene.below(4) {
+        _ if scene.is_away(from) => Way::Remove,
+        0 if scene.book().away.is_none() && has_two => Way::Discard,
+        0 | 1 => Way::Remove,
+        _ => Way::Leave,
+    });
+    let verb = ["discards", "is removed from", "leaves"][way as usize];
     let what = format!("node {from} {verb} the group {group}");
     scene.tell(&what);
     let gone = |result| match result {
         Err(GroupError::NoReplica { .. }) => Ok(()),
         result => result,
     };
-    if way == 0 {
+    if way == Way::Discard {
         let discard = async move |node: Node<Ledger>| {
             gone(node.raft_node().discard(Discard::of(group)).await.map(drop))
         };
         scene.until(&what, || ask(&scene.cluster, from, discard)).await;
     }
-    if way <= 1 {
+    if way != Way::Leave {
         remove_member(scene, group, from).await;
     } else {
         let leave = async move |node: Node<Ledger>| gone(node.groups().leave(group).await);
@@ -181,7 +235,7 @@ async fn take_away(scene: &Scene, group: u64, from: u64) {
     if !scene.is_away(from) {
         without_replica(scene, group, from).await;
         // Like a program that calls `lead` at every start.
-        if scene.chance.one_in(2) {
+        if may_slip && scene.chance.one_in(2) {
             twin::create(scene, group, from).await;
         }
     }

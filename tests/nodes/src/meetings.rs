@@ -60,6 +60,8 @@ pub(crate) enum Event {
     RefusedRemoval,
     /// `create` was called on a node that reaches none of the group's replicas.
     BlindCreation,
+    /// A replica is taken away while a replaced leader, which has never heard of it, takes itself for the leader.
+    BypassedLeader,
     Join,
     Leave,
     Destruction,
@@ -229,6 +231,7 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::LateCopy, During::Groups),
     (Event::RefusedRemoval, During::Anything),
     (Event::BlindCreation, During::Anything),
+    (Event::BypassedLeader, During::Anything),
     (Event::BackupOfRecovered, During::Groups),
 ];
 

@@ -30,12 +30,14 @@ pub(crate) enum Task {
     MoveReplica,
     MoveGroup,
     DestroyGroup,
+    /// A replica comes and goes behind the back of a leader that was replaced while it rested.
+    BypassLeader,
     /// `lead` is called on a node that has no replica of the group.
     LeadElsewhere,
 }
 
 impl Task {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Damage,
         Self::Examine,
         Self::LoseNode,
@@ -48,6 +50,7 @@ impl Task {
         Self::ReplaceTwice,
         Self::GiveUpOrder,
         Self::DeposeLeader,
+        Self::BypassLeader,
     ];
 
     pub(crate) fn needs_groups(self) -> bool {
@@ -58,6 +61,7 @@ impl Task {
                 | Self::MoveGroup
                 | Self::DestroyGroup
                 | Self::LeadElsewhere
+                | Self::BypassLeader
         )
     }
 
@@ -70,7 +74,7 @@ impl Task {
     pub(crate) fn weight(self) -> usize {
         match self {
             Self::Damage => 6,
-            Self::MoveReplica | Self::MoveGroup | Self::DestroyGroup => 3,
+            Self::MoveReplica | Self::MoveGroup | Self::DestroyGroup | Self::BypassLeader => 3,
             Self::ReplaceTwice | Self::DeposeLeader | Self::LoseNode => 2,
             _ => 1,
         }
@@ -94,6 +98,7 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
             changing(scene, absence::perhaps_during(scene, group, 2, moving)).boxed()
         }
         (Task::MoveGroup, Some(group)) => changing(scene, groups::move_all(scene, group)).boxed(),
+        (Task::BypassLeader, Some(group)) => changing(scene, groups::bypass_leader(scene, group)).boxed(),
         (Task::DestroyGroup, Some(group)) => groups::destroy(scene, group).boxed(),
         (Task::LeadElsewhere, Some(group)) => match groups::any_vacant(scene, group) {
             Some(id) => twin::create(scene, group, id).boxed(),
@@ -102,6 +107,16 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
     };
     work.await;
     twin::destroy(scene).await;
+}
+
+/// A run has time for only a few tasks. So one of those that need no other fault follows when the faults have ended.
+pub(crate) async fn last_task(scene: &Scene) {
+    let has_vacancy = scene.groups().len() > 1 && scene.members().len() > 3;
+    let tasks = [Task::LoseNode, Task::Damage].into_iter().chain(has_vacancy.then_some(Task::BypassLeader));
+    if let Some(task) = scene.pick(tasks).filter(|_| !scene.chance.one_in(3)) {
+        carry_out(scene, 0, task).await;
+        scene.book().is_quiet = true;
+    }
 }
 
 /// Now and then, one or two disks are slow for the whole `task`.

@@ -15,7 +15,8 @@ use crate::scene::{Scene, directory};
 pub(crate) type Command = openraft_node::engine::Command<u64, BasicNode>;
 
 /// Reading a directory costs as much as several writes. So of the promises about entries only the first few after
-/// each start are checked, and then one in this many. All others are checked each time.
+/// each start, truncation and installation are checked, and then one in this many, unless the run checks all. All others
+/// are checked each time.
 const ENTRIES_ONE_IN: u32 = 16;
 const ENTRIES_AFTER_A_START: u32 = 3;
 
@@ -97,7 +98,7 @@ struct Store {
     commits: BTreeMap<u64, u64>,
     /// From the last reading of its directory.
     found: Option<Found>,
-    /// Since its start, and only those that the last reading had not shown.
+    /// Since its start or its last truncation or installation, and only those that the last reading had not shown.
     promises_of_entries: u32,
 }
 
@@ -177,6 +178,9 @@ impl Check<'_> {
 
     fn command(&mut self, command: &Command) {
         let store = self.store();
+        if let Command::TruncateLog { .. } | Command::InstallSnapshot { .. } = command {
+            store.promises_of_entries = 0;
+        }
         match *command {
             Command::TruncateLog { since, .. } => store.reach = store.reach.min(since.max(store.applied)),
             Command::LeaderCommit { upto, .. } => _ = store.commits.insert(upto.index, upto.leader_id.term),
@@ -227,7 +231,8 @@ impl Check<'_> {
         if let Promise::Follows(_, Some(_)) | Promise::Applies(_) = promise {
             store.promises_of_entries += 1;
             let count = store.promises_of_entries;
-            if count > ENTRIES_AFTER_A_START && !count.is_multiple_of(ENTRIES_ONE_IN) {
+            let is_drawn = count <= ENTRIES_AFTER_A_START || count.is_multiple_of(ENTRIES_ONE_IN);
+            if !is_drawn && !self.scene.settings.checks_all_promises {
                 return;
             }
         }

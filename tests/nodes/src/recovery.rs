@@ -8,16 +8,16 @@ use openraft_adapters::simulation::{Machine, sleep};
 use openraft_node::{Combination, Comparison, Node, RecoveryError, Survivor};
 
 use crate::ask::{ask, confirmed_state, peek};
-use crate::diverging::{self, Tail};
+use crate::diverging::{self, Diverged, Tail};
 use crate::durable::{Found, Replicas};
 use crate::excuses::Case;
 use crate::faults::leader;
 use crate::journal::opener;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
-use crate::scene::{Admits, Cluster, SECOND, Scene, directory};
+use crate::scene::{Admits, Cluster, Running, SECOND, Scene, directory};
 use crate::spoil::{Files, Harm, Target};
-use crate::{backups, fencing, promises};
+use crate::{backups, fencing, planned, promises};
 
 /// The writes that a node had, by group.
 type Applied = BTreeMap<u64, BTreeSet<u64>>;
@@ -30,52 +30,63 @@ async fn survivor(dir: PathBuf) -> Result<Survivor, RecoveryError> {
     Survivor::open_with(dir, Some(&opener())).await
 }
 
-/// The nodes whose disks are left, besides those that are damaged already.
-struct Loss {
-    survivors: BTreeSet<u64>,
-    /// One of them gets damaged: in the entry with `mark`, or else anywhere.
-    spoilt: Option<u64>,
-    mark: Option<String>,
-}
-
-fn any_loss(scene: &Scene) -> Loss {
-    let mut survivors: BTreeSet<_> = scene.members().into_iter().filter(|_| scene.chance.one_in(2)).collect();
-    let sound = scene.any_present(0);
-    survivors.insert(sound);
-    survivors.extend(&scene.book().damaged);
-    let spoilt = scene.pick(survivors.iter().copied().filter(|id| *id != sound && scene.chance.one_in(2)));
-    Loss { survivors, spoilt, mark: None }
-}
-
-/// A deposed leader survives, with entries that were never committed. It is alone, or beside a node that has others there.
-async fn diverge(scene: &Scene) -> Option<Loss> {
+/// Lets a leader keep entries that were never committed.
+async fn diverge(scene: &Scene) -> Option<Diverged> {
+    let all_run = async || {
+        let settled = scene.book().settled.clone();
+        scene.present(0).is_subset(&settled).then_some(()).ok_or_else(|| "some are down".to_owned())
+    };
+    scene.within(10 * SECOND, "starting the nodes", all_run).await.ok()?;
     let twin = scene.book().twin.map(|(group, _)| group);
     let group = scene.pick(scene.groups().into_iter().filter(|group| Some(*group) != twin))?;
-    let old = leader(scene, group).filter(|id| scene.present(0).contains(id))?;
+    let find =
+        async || leader(scene, group).filter(|id| scene.present(0).contains(id)).ok_or_else(String::new);
+    let old = scene.within(5 * SECOND, "electing a leader", find).await.ok()?;
     let tail = if scene.chance.one_in(2) { Tail::Writes } else { Tail::ChangeAndWrites };
-    let new = diverging::for_good(scene, old, group, tail).await?;
-    if scene.chance.one_in(3) {
-        diverging::interrupt_replacement(scene, old, group).await;
-        return Some(Loss { survivors: [old].into(), spoilt: None, mark: None });
-    }
-    // It learns that the write is committed.
-    sleep(SECOND / 2).await;
-    let spoilt = (!scene.chance.one_in(3)).then_some(new);
-    Some(Loss { survivors: [old, new].into(), spoilt, mark: Some(diverging::mark(old)) })
+    diverging::for_good(scene, old, group, tail).await
 }
 
-/// Nothing else may run.
-pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
-    let diverged = if scene.chance.one_in(3) { None } else { diverge(scene).await };
-    let Loss { mut survivors, spoilt, mark } = diverged.unwrap_or_else(|| any_loss(scene));
+/// The nodes whose disks are left, besides the damaged ones, and one of them that gets damaged now. A deposed leader is left
+/// alone, or beside a node that has other entries.
+async fn choose_survivors(scene: &Scene, diverged: Option<&Diverged>) -> (BTreeSet<u64>, Option<u64>) {
+    match diverged {
+        None => {
+            let mut survivors: BTreeSet<_> =
+                scene.members().into_iter().filter(|_| scene.chance.one_in(2)).collect();
+            let sound = scene.any_present(0);
+            survivors.insert(sound);
+            let spoilt =
+                scene.pick(survivors.iter().copied().filter(|id| *id != sound && scene.chance.one_in(2)));
+            (survivors, spoilt)
+        }
+        Some(diverged) if scene.chance.one_in(2) => {
+            diverged.interrupt_replacement(scene).await;
+            ([diverged.old].into(), None)
+        }
+        Some(Diverged { old, new, .. }) => {
+            // It learns that the writes are committed.
+            sleep(SECOND / 2).await;
+            ([*old, *new].into(), (!scene.chance.one_in(3)).then_some(*new))
+        }
+    }
+}
+
+/// Nothing but the `supervisor` may run.
+pub(crate) async fn recover(scene: &Scene, supervisor: Running) -> Result<(), String> {
+    let diverged = if scene.chance.one_in(2) { diverge(scene).await } else { None };
+    drop(supervisor);
+    let (mut survivors, spoilt) = choose_survivors(scene, diverged.as_ref()).await;
     survivors.extend(&scene.book().damaged);
     scene.book().damaged.extend(spoilt);
+    if scene.settings.planned.is_some() {
+        planned::checks::note_holders(scene);
+    }
     let applied: BTreeMap<_, _> = survivors.iter().map(|id| (*id, writes_on(scene, *id))).collect();
     let earlier = fencing::highest(scene, &scene.cluster);
     scene.tell(format_args!("all nodes lose power, and only the disks of {survivors:?} are left"));
     scene.cluster.ids().into_iter().for_each(|id| scene.cluster.crash(id));
-    match (spoilt.map(|id| Target::of(scene, id)), mark) {
-        (Some(target), Some(mark)) => _ = target.spoil_entry(&mark),
+    match (spoilt.map(|id| Target::of(scene, id)), &diverged) {
+        (Some(target), Some(Diverged { mark, .. })) => _ = target.spoil_entry(mark),
         (Some(target), None) => {
             (0..=scene.below(4)).for_each(|_| target.spoil(Files::ButEvidence, &[Harm::Bit]))
         }
@@ -103,13 +114,13 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
         };
     };
     scene.tell(format_args!("node {id} is recovered, with {sources:?}; it is advised: {loses_nothing}"));
-    judge_advice(scene, &survivors, loses_nothing);
-    let recovered = scene.other_cluster(id, Admits::Anybody);
     let is_combined = matches!(sources, Sources::Combine(_));
+    judge_advice(scene, &survivors, is_combined, loses_nothing);
+    let recovered = scene.other_cluster(id, Admits::Anybody);
     carry_out(scene, &workshop, id, sources, recovered.address(id).to_string()).await?;
     move_in(scene, &workshop, &recovered, id).await?;
     let twin = scene.book().twin.map(|(group, _)| group);
-    let mut due = backups::Due::new();
+    let mut due = Applied::new();
     for group in scene.groups() {
         // Whatever losses a combination names, it has the best of the replicas that are left. That may be a twin.
         let keeps_all = loses_nothing || is_combined && twin != Some(group);
@@ -123,10 +134,15 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
             .until(format!("reading the group {group}"), || confirmed_state(&recovered, id, group))
             .await;
         check(scene, id, group, &state, due)?;
+        diverged.iter().try_for_each(|diverged| diverged.check(group, &state))?;
         scene.until("reading the tokens", || fencing::check(scene, &recovered, (id, group), &earlier)).await;
     }
     scene.until("reading the group 0", || confirmed_state(&recovered, id, 0)).await;
-    backups::of_recovered(scene, &recovered, id, &due).await?;
+    // A backup makes the node purge its log, which the steps between are about.
+    let is_saved_first = scene.chance.one_in(3);
+    if is_saved_first {
+        backups::of_recovered(scene, &recovered, id).await?;
+    }
     scene.count(Event::Recovery, 0);
     (is_combined && loses_nothing).then(|| scene.count(Event::Combination, 0));
     let target = Target::in_cluster(scene, &recovered, id);
@@ -138,18 +154,22 @@ pub(crate) async fn recover(scene: &Scene) -> Result<(), String> {
     }
     // The state stays whole.
     (0..scene.below(8)).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
-    grow(scene, &recovered, id, []).await
+    grow(scene, &recovered, id, []).await?;
+    if is_saved_first { Ok(()) } else { backups::of_recovered(scene, &recovered, id).await }
 }
 
 /// Of each group, the best sound directory has all that the others have.
-fn judge_advice(scene: &Scene, survivors: &BTreeSet<u64>, loses_nothing: bool) {
+fn judge_advice(scene: &Scene, survivors: &BTreeSet<u64>, is_combined: bool, loses_nothing: bool) {
     if loses_nothing {
         return scene.judge(Case::Recovery);
     }
     let has_groups = scene.groups().len() > 1 || scene.book().last_group > 0;
     let causes = [
         (survivors.iter().any(|id| scene.is_damaged(*id)), "a survivor was damaged"),
-        (has_groups && *survivors != scene.members(), "machines with replicas of several groups are lost"),
+        (
+            is_combined && has_groups && *survivors != scene.members(),
+            "machines with replicas of several groups are lost",
+        ),
         ({ scene.book().twin }.is_some(), "the operator has made a twin"),
     ];
     let cause = causes.into_iter().find_map(|(is_so, cause)| is_so.then_some(cause));
@@ -175,6 +195,8 @@ async fn recover_again(
 ) -> Result<bool, String> {
     const MARK: &str = "a write that the only node loses;";
     let (id, loses_entry) = (target.id, scene.chance.one_in(2));
+    let read = || confirmed_state(recovered, id, 0);
+    let mut safe = scene.until("reading the group 0", read).await.names;
     for ballast in [MARK.repeat(2), String::new()].into_iter().filter(|_| loses_entry) {
         let attempt = || {
             let write = Write { ballast: Ballast(ballast.clone()), ..scene.new_write() };
@@ -182,11 +204,12 @@ async fn recover_again(
         };
         scene.until("writing to the only node", attempt).await;
     }
-    let before = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
+    let before = scene.until("reading the group 0", read).await;
     let earlier = fencing::highest(scene, recovered);
     recovered.shutdown(id).await;
     if !(loses_entry && target.spoil_entry(MARK)) {
         target.spoil(Files::Segments, &[Harm::LostBlock]);
+        safe.clear();
     }
     workshop.disk().heal();
     workshop.disk().put(&place(id), &target.disk.copy(directory()).ok_or("the directory is gone")?);
@@ -198,13 +221,13 @@ async fn recover_again(
     carry_out(scene, workshop, id, Sources::FillFrom(Vec::new()), recovered.address(id).to_string()).await?;
     scene.count(Event::RecoveryOfOnlyVoter, 0);
     move_in(scene, workshop, recovered, id).await?;
-    let state = scene.until("reading the group 0", || confirmed_state(recovered, id, 0)).await;
+    let state = scene.until("reading the group 0", read).await;
     // The block may have had nothing that counts.
     if let Some(Ok(false)) = look {
         scene.until("reading the tokens", || fencing::check(scene, recovered, (id, 0), &earlier)).await;
     }
     // It must have said so if it loses something.
-    check(scene, id, 0, &state, &if changes_nothing { before.names } else { BTreeSet::new() })?;
+    check(scene, id, 0, &state, &if changes_nothing { before.names } else { safe })?;
     Ok(true)
 }
 

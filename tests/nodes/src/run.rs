@@ -199,11 +199,8 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.calm_down();
     if scene.settings.ending == Ending::Recovery {
-        drop((supervisor, watch, plan_watch, clients, task));
-        if has_plan {
-            planned::checks::note_holders(scene);
-        }
-        return tell_story(scene, "the recovery", recovery::recover(scene).boxed()).await;
+        drop((watch, plan_watch, clients, task));
+        return tell_story(scene, "the recovery", recovery::recover(scene, supervisor).boxed()).await;
     }
     scene.book().is_quiet = true;
     // A damaged node is still as it was.
@@ -213,6 +210,9 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.tell("the faults have ended; the operator finishes");
     in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
+    if !has_plan {
+        in_time(scene, "the operator's last task", operator::last_task(scene)).await;
+    }
     in_time(scene, "the adoption", planned::adopt(scene)).await;
     in_time(scene, "the upgrade", features::finish_upgrade(scene)).await;
     // These judge by one history for each group.

@@ -75,7 +75,7 @@ async fn try_to_remove_needed(scene: &Scene, failed: u64) {
         return;
     }
     let remove = async move |node: Node<Ledger>| match node.remove_member(needed).await {
-        Err(WriteError::Refused { .. }) => Ok(false),
+        Err(WriteError::Refused { reason }) if reason.contains("group") => Ok(false),
         other => other.map(|()| true),
     };
     match scene.until(format!("removing node {needed}"), || ask(&scene.cluster, asked, remove)).await {

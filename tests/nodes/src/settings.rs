@@ -95,6 +95,8 @@ pub(crate) struct Settings {
     pub(crate) is_sparse: bool,
     /// Most damage is to many entries at once. Threads are slow and logs are long, so reads overlap repairs.
     pub(crate) has_old_disks: bool,
+    /// Other runs check only some promises about entries.
+    pub(crate) checks_all_promises: bool,
     /// One write in this many has a large ballast.
     pub(crate) heavy_one_in: u32,
     /// How long it takes to apply one write.
@@ -201,6 +203,7 @@ impl Settings {
             clients: rng.random_range(2..6),
             is_sparse,
             has_old_disks,
+            checks_all_promises: seed % 17 == 5,
             heavy_one_in: [0, 10, 40][rng.random_range(0..3)],
             ending: Ending::of(seed),
             credentials: Credentials::new(access),

@@ -171,6 +171,7 @@ impl Story<'_> {
     async fn operate(&self) -> Result<(Names, Names), String> {
         let Self { scene, heir, .. } = *self;
         sleep(scene.millis(1_000, 2_000)).await;
+        let before_backup = recovery::applied_on(scene, heir);
         let backup = match scene.chance.one_in(2) {
             true => backups::take(scene, heir).await,
             false => None,
@@ -180,7 +181,8 @@ impl Story<'_> {
             scene.cluster.partition(&[heir]);
         }
         sleep(scene.millis(0, 3_000)).await;
-        let (old, earlier) = self.lose_all_nodes().await;
+        let (old, on_heir, earlier) = self.lose_all_nodes().await;
+        let due = if backup.is_some() { before_backup } else { on_heir };
         heal_lines(scene);
         self.cut_clients_from_heir();
         let event = if let Some(backup) = backup {
@@ -198,7 +200,11 @@ impl Story<'_> {
             let tokens = || fencing::check(scene, &scene.cluster, (heir, group), &earlier);
             scene.until("reading the tokens", tokens).await;
             let read = || confirmed_state(&scene.cluster, heir, group);
-            kept.insert(group, scene.until(format!("reading the group {group}"), read).await.names);
+            let state = scene.until(format!("reading the group {group}"), read).await;
+            due.get(&group)
+                .into_iter()
+                .try_for_each(|due| recovery::check(scene, heir, group, &state, due))?;
+            kept.insert(group, state.names);
         }
         self.notes.lock().is_replaced = true;
         heal_lines(scene);
@@ -214,8 +220,8 @@ impl Story<'_> {
     }
 
     /// Cuts the power of all nodes, if possible while the reply to a write is on its way. Returns what they had applied,
-    /// and their tokens.
-    async fn lose_all_nodes(&self) -> (Names, fencing::Highest) {
+    /// what the heir had, and their tokens.
+    async fn lose_all_nodes(&self) -> (Names, Names, fencing::Highest) {
         let (scene, members) = (self.scene, self.scene.members());
         for id in &members {
             scene.lines().slow_down(self.clients, scene.cluster.address(*id).ip(), scene.millis(100, 400));
@@ -236,10 +242,11 @@ impl Story<'_> {
         let applied: Vec<_> = members.iter().map(|id| recovery::applied_on(scene, *id)).collect();
         let of_group = |group| applied.iter().filter_map(|it| it.get(&group)).flatten().copied().collect();
         let old = self.groups().into_iter().map(|group| (group, of_group(group))).collect();
-        let earlier = fencing::highest(scene, &scene.cluster);
+        let (on_heir, earlier) =
+            (recovery::writes_on(scene, self.heir), fencing::highest(scene, &scene.cluster));
         scene.tell("all nodes lose power");
         members.iter().for_each(|id| scene.cluster.crash(*id));
-        (old, earlier)
+        (old, on_heir, earlier)
     }
 
     /// The new cluster cannot know whether the old one has had a group with this number. So its tokens must be high too.

@@ -57,10 +57,14 @@ pub(crate) async fn watch(scene: Scene) {
                         scene.book().elections += 1;
                         scene.count(Event::Election, group);
                         let read = |old| scene.begin(ask_deposed_leader(scene.clone(), group, old, id));
-                        // The read wakes it. One that is cut off for a task is to get the operator's orders first.
-                        let is_asked =
-                            |old: &u64| { scene.book().cut_off() } != Some(*old) || scene.chance.one_in(4);
-                        reads.extend(deposed_leader(&scene, group, term).filter(is_asked).map(read));
+                        // While the clients pause, a leader that is cut off is to go on resting.
+                        let (is_quiet, cut_off) = {
+                            let book = scene.book();
+                            (book.is_quiet, book.cut_off())
+                        };
+                        let old = deposed_leader(&scene, group, term)
+                            .filter(|old| !is_quiet || cut_off != Some(*old));
+                        reads.extend(old.map(read));
                     }
                     Some(other) if other != id => {
                         scene.fail(format!(

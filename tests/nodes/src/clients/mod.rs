@@ -322,9 +322,14 @@ impl User {
     fn send_late_copy(&self, group: u64, (session, write): (ClientSession, Write)) {
         let (Some(id), scene) = (self.node_for(group), self.scene.clone()) else { return };
         let sending = self.scene.begin(async move {
+            let name = write.name;
             let send = async move |replica: Group<Ledger>| replica.write_in_session(session, write).await;
             scene.count(Event::LateCopy, group);
-            ask_group(&scene.cluster, (id, group), send).await.ok();
+            if let Ok(reply) = ask_group(&scene.cluster, (id, group), send).await {
+                scene.fail(format!(
+                    "a late copy of the write {name} gets a reply, although only the last is kept: {reply:?}"
+                ));
+            }
         });
         self.scene.lasting.lock().push(sending);
     }

@@ -92,7 +92,11 @@ pub(super) async fn until_voters(
 /// Notes which nodes have which group now, for the checks that all runs share.
 pub(crate) fn note_holders(scene: &Scene) {
     for group in scene.groups().into_iter().skip(1) {
-        let holders = scene.members().into_iter().filter(|id| scene.replica(*id, group).is_some()).collect();
+        let has_it = |id: &u64| match scene.cluster.look(*id, |node| node.group(group).is_some()) {
+            Ok(runs) => runs,
+            Err(_) => scene.reader.has_replica(scene.cluster.machine(*id).disk(), group),
+        };
+        let holders = scene.members().into_iter().filter(has_it).collect();
         scene.book().groups.entry(group).or_default().holders = holders;
     }
 }

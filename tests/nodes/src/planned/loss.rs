@@ -80,7 +80,7 @@ fn any_two(scene: &Scene, plan: &PlanStatus) -> [u64; 2] {
 async fn diverge(scene: &Scene) -> Option<[u64; 2]> {
     let group = scene.pick(scene.groups().into_iter().skip(1))?;
     let old = leader(scene, group)?;
-    let new = diverging::for_good(scene, old, group, Tail::Writes).await?;
+    let new = diverging::for_good(scene, old, group, Tail::Writes).await?.new;
     let mut others = scene
         .members()
         .into_iter()

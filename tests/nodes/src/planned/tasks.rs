@@ -16,7 +16,7 @@ use crate::faults::{heal_lines, leader};
 use crate::ledger::Ledger;
 use crate::machines::{LAST_NODE, give_new_store, wipe};
 use crate::meetings::Event;
-use crate::operator::changing;
+use crate::operator::{changing, perhaps_on_slow_disks};
 use crate::scene::{SECOND, Scene};
 use crate::service::let_faults_begin;
 use crate::{backups, damage};
@@ -160,7 +160,10 @@ async fn die(scene: &Scene, first: u64) {
             .await;
         until_voters(scene, &living, &dead).await;
         scene.count(if dead.len() == 1 { Event::Healing } else { Event::SecondHealing }, 0);
-        scene.book().made_up_for.insert(id);
+        // A node that dies right after an adoption has not yet said that it has no other groups.
+        if { scene.book().last_group } == 0 {
+            scene.book().made_up_for.insert(id);
+        }
         if scene.chance.one_in(2) {
             sleep(AFTERMATH).await;
             backups::take(scene, scene.any_present(0)).await;
@@ -216,12 +219,15 @@ async fn remove_running(scene: &Scene, id: u64) {
     scene.book().away = Some((id, Absence::CutOff(Vec::new())));
     let mut how = Removal::of(id);
     how.despite_groups = true;
-    remove(scene, how).await;
-    if scene.members().len() <= replicas(scene) {
-        sleep(45 * SECOND).await;
-        grow(scene).await;
-    }
-    until_final(scene, &scene.present(0)).await;
+    let removing = async {
+        remove(scene, how).await;
+        if scene.members().len() <= replicas(scene) {
+            sleep(45 * SECOND).await;
+            grow(scene).await;
+        }
+        until_final(scene, &scene.present(0)).await;
+    };
+    perhaps_on_slow_disks(scene, removing).await;
     scene.count(Event::RemovalWithoutDrain, 0);
     scene.book().away = None;
     switch_off(scene, id);
