@@ -56,12 +56,18 @@ pub(crate) async fn perhaps_during(
     end(scene).await;
 }
 
-/// Lets the node come back, and waits until it has dropped the replicas that it should not have.
-pub(crate) async fn end(scene: &Scene) {
-    let Some((id, _)) = scene.book().away.take() else { return };
+/// Lets the node come back that is away, if there is one.
+pub(crate) fn bring_back(scene: &Scene) -> Option<u64> {
+    let (id, _) = scene.book().away.take()?;
     scene.tell(format_args!("node {id} is back"));
     scene.program(id).inspect(|program| program.resume());
     heal_lines(scene);
+    Some(id)
+}
+
+/// The same, and waits until it has dropped the replicas that it should not have.
+pub(crate) async fn end(scene: &Scene) {
+    let Some(id) = bring_back(scene) else { return };
     if scene.members().contains(&id) && !scene.is_damaged(id) {
         without_strays(scene, id).await;
     }

@@ -123,6 +123,8 @@ struct Waiting {
     strike: Strike,
     /// The machines that may be struck. Once the moment has begun on one, only that.
     machines: Vec<IpAddr>,
+    /// The only group whose commands let the moment begin.
+    group: Option<u64>,
     /// How often the moment may pass first.
     passes: u64,
     has_begun: bool,
@@ -162,7 +164,8 @@ impl Aims {
     pub(crate) fn observe(&self, shown: &Shown<'_>) {
         let Some(command) = shown.what.downcast_ref() else { return };
         self.find_on(shown.machine, |aim| {
-            aim.moment.begins_with_command(command).then(|| aim.begin(shown.machine))
+            let is_meant = aim.group.is_none_or(|group| group == shown.group);
+            (is_meant && aim.moment.begins_with_command(command)).then(|| aim.begin(shown.machine))
         });
     }
 }
@@ -188,8 +191,15 @@ impl<'a> Aim<'a> {
         let (calls, addresses) = (Some(scene.below(moment.calls())), machines.iter().map(Machine::address));
         // A replica that is recovered gets several records.
         let passes = if moment == Moment::AfterRecord { scene.below(3) } else { 0 };
-        let waiting =
-            Waiting { moment, strike, machines: addresses.collect(), passes, has_begun: false, calls };
+        let waiting = Waiting {
+            moment,
+            strike,
+            machines: addresses.collect(),
+            group: None,
+            passes,
+            has_begun: false,
+            calls,
+        };
         let waiting = Arc::new(Mutex::new(waiting));
         scene.aims.0.lock().push(Arc::downgrade(&waiting));
         for machine in machines {
@@ -270,10 +280,12 @@ pub(crate) async fn kill_after_vote(scene: &Scene, id: u64) {
     aim.wait().await;
 }
 
-/// Node `id` will lose power before anything of its next purge is durable.
-pub(crate) fn before_purge(scene: &Scene, id: u64) -> Aim<'_> {
+/// Node `id` will lose power before anything of its next purge in `group` is durable.
+pub(crate) fn before_purge(scene: &Scene, id: u64, group: u64) -> Aim<'_> {
     let aim = Aim::with(scene, &[scene.cluster.machine(id)], Moment::Purge, Strike::PowerFailure);
-    aim.waiting.lock().calls = Some(0);
+    let mut waiting = aim.waiting.lock();
+    (waiting.group, waiting.calls) = (Some(group), Some(0));
+    drop(waiting);
     aim
 }
 

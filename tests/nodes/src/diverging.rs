@@ -53,7 +53,7 @@ impl Diverged {
 
     /// The old leader comes back, and loses power when it has installed a snapshot, before that replaces its log.
     pub(crate) async fn interrupt_replacement(&self, scene: &Scene) {
-        let aim = aims::before_purge(scene, self.old);
+        let aim = aims::before_purge(scene, self.old, self.group);
         aims::leave_behind(scene, self.old, self.group).await;
         aim.wait().await;
         let left =

@@ -17,7 +17,7 @@ use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
 use crate::scene::{Admits, Cluster, Running, SECOND, Scene, directory};
 use crate::spoil::{Files, Harm, Target};
-use crate::{backups, fencing, planned, promises};
+use crate::{absence, backups, fencing, planned, promises};
 
 /// The writes that a node had, by group.
 type Applied = BTreeMap<u64, BTreeSet<u64>>;
@@ -32,6 +32,7 @@ async fn survivor(dir: PathBuf) -> Result<Survivor, RecoveryError> {
 
 /// Lets a leader keep entries that were never committed.
 async fn diverge(scene: &Scene) -> Option<Diverged> {
+    absence::bring_back(scene);
     let all_run = async || {
         let settled = scene.book().settled.clone();
         scene.present(0).is_subset(&settled).then_some(()).ok_or_else(|| "some are down".to_owned())
