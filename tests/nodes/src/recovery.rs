@@ -206,7 +206,8 @@ async fn recover_again(
         scene.until("writing to the only node", attempt).await;
     }
     let before = scene.until("reading the group 0", read).await;
-    let earlier = fencing::highest(scene, recovered);
+    let cluster_id = || recovered.look(id, |node| node.status().cluster_id).ok();
+    let (earlier, old_id) = (fencing::highest(scene, recovered), cluster_id());
     recovered.shutdown(id).await;
     if !(loses_entry && target.spoil_entry(MARK)) {
         target.spoil(Files::Segments, &[Harm::LostBlock]);
@@ -217,14 +218,12 @@ async fn recover_again(
     let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into(), false).await? else {
         return Ok(false);
     };
-    let look =
-        workshop.start().run(async move { survivor(place(id)).await.map(|it| it.needs_no_recovery()) }).await;
     carry_out(scene, workshop, id, Sources::FillFrom(Vec::new()), recovered.address(id).to_string()).await?;
     scene.count(Event::RecoveryOfOnlyVoter, 0);
     move_in(scene, workshop, recovered, id).await?;
     let state = scene.until("reading the group 0", read).await;
-    // The block may have had nothing that counts.
-    if let Some(Ok(false)) = look {
+    // If the damage was in nothing that counts, the cluster may go on as it is.
+    if cluster_id() != old_id || !before.names.is_subset(&state.names) {
         scene.until("reading the tokens", || fencing::check(scene, recovered, (id, 0), &earlier)).await;
     }
     // It must have said so if it loses something.
