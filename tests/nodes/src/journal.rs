@@ -114,7 +114,9 @@ pub(crate) fn last_write(state: &Path, upto: u64) -> Option<u64> {
     let (mut end, mut last) = (End::default(), None);
     while let Some((frame, next)) = next_frame(&bytes[end.offset as usize..], end) {
         let indexes = match decode_value(frame).ok()? {
-            Frame::Restored(ledger) | Frame::Spoilt(ledger, _) => vec![ledger.position.index.min(upto)],
+            Frame::Restored(ledger) => vec![ledger.position.index.min(upto)],
+            // It repeats the earlier writes, which have frames of their own.
+            Frame::Spoilt(ledger, _) => vec![ledger.position.index],
             Frame::Batch { writes, .. } => writes.iter().map(|(log_id, _)| log_id.index).collect(),
         };
         (end, last) = (next, last.max(indexes.into_iter().filter(|index| *index <= upto).max()));
