@@ -11,6 +11,7 @@ use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
 use crate::system::{
     cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, inherit_owner, room,
+    sync_path,
 };
 
 const LOCK_FILE: &str = "lock";
@@ -35,6 +36,8 @@ impl Directory {
         let path = dir.join(LOCK_FILE);
         let lock = match File::private(&path, Open::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                // The lock file shows later starts that the directory's name is durable.
+                sync_path(dir).map_err(failed("syncing", dir))?;
                 File::private(&path, Open::Any).inspect(|_| inherit_owner(&path))
             }
             opened => opened,

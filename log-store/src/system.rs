@@ -44,6 +44,23 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     missing.iter().skip(1).try_for_each(|parent| sync_name(parent))
 }
 
+/// Makes the name of the directory `dir` durable, and those of all its parents. If `mkdir` or a process that was killed
+/// has created one of them, a power failure could otherwise take it away with all that is stored in it.
+///
+/// # Errors
+/// If the device fails. A parent that cannot be synced at all, like a read-only image, is left out.
+pub fn sync_path(dir: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    fs::canonicalize(dir)?.ancestors().try_for_each(|dir| match sync_name(dir) {
+        Err(error)
+            if matches!(error.kind(), InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported) =>
+        {
+            Ok(())
+        }
+        synced => synced,
+    })
+}
+
 /// Makes the name of the directory `dir` durable.
 fn sync_name(dir: &Path) -> io::Result<()> {
     let dir = fs::canonicalize(dir)?;

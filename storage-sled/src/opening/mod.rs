@@ -18,6 +18,7 @@ use std::sync::Arc;
 use openraft_adapters::engine::{Replica, StoreId};
 use openraft_adapters::system::fs;
 use openraft_adapters::{Identity, RaftTypeConfig};
+use openraft_log_store::system::sync_path;
 
 use crate::db::old_data;
 use crate::db::queue::{Submission, Work};
@@ -229,6 +230,7 @@ fn begin_creation(
     let (store, segment_size) = (store_id.to_string(), options.segment_size_bytes);
     let marker =
         Marker { format: SNAPSHOT_FILES, stage: Stage::Creating, node, cluster, store, segment_size };
+    sync_path(dir).map_err(|e| OpenError::io(dir, "syncing it", e))?;
     marker.write(disk, dir)?;
     files::remove(dir, names::is_of_sled)?;
     segments::remove(dir)?;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use futures::TryStreamExt;
 use openraft_adapters::simulation::{Conditions, Disk, DiskCallKind, Strike, World, sleep};
-use openraft_adapters::system::fs::File;
+use openraft_adapters::system::fs::{self, File};
 use openraft_node::{Backup, BackupError, Consistency, GroupPlan, Node, WriteError};
 use openraft_node_simulation::{Ledger, Write};
 
@@ -110,6 +110,26 @@ async fn a_restore_whose_last_sync_has_failed_leaves_a_whole_store() {
     // Without the marker and without the list of moved files, neither a node nor a restore would take the directory.
     keep_only_what_is_durable(machine.disk());
     assert!(machine.disk().copy(&file("openraft-store")).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_is_durable_in_a_directory_that_was_made_without_a_sync() {
+    let directory = Path::new(Cluster::DIRECTORY);
+    let cluster = Cluster::new(World::new(1, Conditions::default()), [1], |_, builder| builder);
+    let (first, second) = (cluster.machine(1), cluster.world().machine());
+    let is_durable = |disk: &Disk| disk.durable_copy(&file("openraft-store")).is_some();
+    first.start().call(|| fs::create_dir_all(directory, 0o700)).unwrap();
+    cluster.restart(1).await.unwrap();
+    assert!(is_durable(first.disk()));
+
+    cluster.leader().await;
+    let bytes = backup(&cluster, 1, Consistency::Linearizable).await.unwrap();
+    let program = second.start();
+    program.call(|| File::create("/backup")?.write_all(&bytes)).unwrap();
+    program.call(|| fs::create_dir_all(directory, 0o700)).unwrap();
+    let restoring = async move { Backup::open("/backup").await?.restore(directory, 1, "a:1", None).await };
+    program.run(restoring).await.unwrap().unwrap();
+    assert!(is_durable(second.disk()));
 }
 
 #[tokio::test(start_paused = true)]
