@@ -1,5 +1,7 @@
 //! One node misses all that the operator does in a task, and comes back with what it knew before.
 
+use std::collections::BTreeSet;
+
 use openraft_adapters::simulation::sleep;
 
 use crate::faults::{heal_lines, leader};
@@ -54,6 +56,13 @@ pub(crate) async fn perhaps_during(
     scene.book().is_quiet = false;
     sleep(scene.below(3) as u32 * SECOND).await;
     end(scene).await;
+}
+
+/// Cuts node `id` off from `others` until it is brought back. No fault heals these lines.
+pub(crate) fn cut_off(scene: &Scene, id: u64, others: BTreeSet<u64>) {
+    scene.book().away =
+        Some((id, Absence::CutOff(others.into_iter().filter(|other| *other != id).collect())));
+    heal_lines(scene);
 }
 
 /// Lets the node come back that is away, if there is one.

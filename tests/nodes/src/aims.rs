@@ -6,11 +6,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft_adapters::simulation::{DiskCall, DiskCallKind, Machine, Shown, Strike, sleep};
-use openraft_node::ServerState;
 use parking_lot::Mutex;
 
 use crate::ask::ask_group;
-use crate::faults::heal_lines;
+use crate::faults::{heal_lines, leader_among};
 use crate::meetings::{During, Event};
 use crate::promises::{Command, gives_vote};
 use crate::scene::{SECOND, Scene, directory};
@@ -296,10 +295,8 @@ pub(crate) async fn leave_behind(scene: &Scene, id: u64, group: u64) {
     scene.lasts(During::Partition, long);
     scene.cluster.partition(&[id]);
     sleep(long).await;
-    let leads = |other: &u64| scene.metrics(*other, group).is_some_and(|it| it.state == ServerState::Leader);
-    if let Some(leader) = scene.pick(
-        scene.members().into_iter().filter(|other| *other != id && !scene.is_away(*other) && leads(other)),
-    ) {
+    let others = scene.members().into_iter().filter(|other| *other != id && !scene.is_away(*other));
+    if let Some(leader) = leader_among(scene, group, others) {
         for _ in 0..=scene.settings.config.snapshot_keep_entries {
             if { scene.book().twin } != Some((group, leader)) {
                 scene.write(leader, group).await.ok();

@@ -78,25 +78,22 @@ pub(crate) async fn from_a_source_that_is_behind(scene: &Scene, group: u64) {
 
 /// No fault has happened for a while, so this backup has no excuse. The cluster that is made from it grows.
 pub(crate) async fn without_faults(scene: &Scene) {
-    let (id, due) = (scene.any_present(0), acknowledged(scene));
-    match attempt(scene, &scene.cluster, id, || {}).await {
-        Ok(bytes) => check(scene, id, bytes, due, true).await,
-        Err(cause) => scene.fail(format!("after the end of all faults, a backup fails: {cause}")),
-    }
+    must_succeed(scene, scene.any_present(0), "all faults have ended", true).await;
 }
 
 /// One node is down, and nothing else is wrong. Only a cluster with groups of its program's own needs all members.
 pub(crate) async fn beside_a_failed_node(scene: &Scene, id: u64) {
-    if scene.book().last_group > 0 {
-        return;
+    if { scene.book().last_group } == 0 {
+        must_succeed(scene, id, "a majority serves", false).await;
+        scene.count(Event::BackupBesideFailure, 0);
     }
+}
+
+async fn must_succeed(scene: &Scene, id: u64, why: &str, grows: bool) {
     let due = acknowledged(scene);
     match attempt(scene, &scene.cluster, id, || {}).await {
-        Ok(bytes) => {
-            scene.count(Event::BackupBesideFailure, 0);
-            check(scene, id, bytes, due, false).await;
-        }
-        Err(cause) => scene.fail(format!("a majority serves, and a backup fails: {cause}")),
+        Ok(bytes) => check(scene, id, bytes, due, grows).await,
+        Err(cause) => scene.fail(format!("{why}, and a backup fails: {cause}")),
     }
 }
 

@@ -96,7 +96,7 @@ pub(crate) async fn with_known_entries(scene: &Scene) {
 /// What was repaired is no excuse in the next blackout.
 fn forget_repaired(scene: &Scene) {
     for machine in scene.members().into_iter().map(|id| scene.cluster.machine(id)) {
-        if scene.reader.damage(machine.disk()).is_none() {
+        if scene.reader.is_intact(machine.disk()) {
             scene.book().harmed.remove(&machine.address());
         }
     }
@@ -135,7 +135,7 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     scene.book().is_quiet = true;
     let holders = holders(scene);
     heal_lines(scene);
-    // If only one node is harmed, the others must serve whatever `doctor` says.
+    // Then the sound ones are more often a majority, which must serve whatever `doctor` says.
     let only = scene.pick(scene.members()).filter(|_| scene.chance.one_in(3));
     let mut known = BTreeMap::new();
     for (&id, node) in &stopped {

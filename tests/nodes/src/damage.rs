@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Misfit, Node};
+use openraft_node::{Misfit, Node, ServerState};
 
 use crate::absence::{self, Absence};
 use crate::ask::{ask, peek};
@@ -195,7 +195,10 @@ async fn spoil_stopped(scene: &Scene, id: u64) {
 /// with what it has forgotten. The cluster can bear that only if all other replicas have everything.
 async fn put_back_directory(scene: &Scene, id: u64) {
     let Some(copy) = scene.book().copies.get(&id).cloned() else { return wipe(scene, id) };
-    let _stopped = Stopped::somehow(scene, id).await;
+    if !scene.chance.one_in(3) {
+        acknowledge_a_write(scene, id).await;
+    }
+    let stopped = Stopped::somehow(scene, id).await;
     for group in scene.groups() {
         let write = || scene.write(scene.any_present(group), group);
         let index = scene.until(format!("writing to the group {group}"), write).await.position.index;
@@ -210,6 +213,18 @@ async fn put_back_directory(scene: &Scene, id: u64) {
     scene.tell(format_args!("node {id} gets an older copy of its directory"));
     scene.book().older = Some(id);
     Target::of(scene, id).put_back(&copy);
+    drop(stopped);
+    let runs = async || scene.metrics(id, 0).map(drop).ok_or_else(String::new);
+    scene.within(10 * SECOND, format!("starting node {id}"), runs).await.ok();
+}
+
+/// Only a leader that has seen node `id` acknowledge more than its copy has can tell it that it was set back.
+async fn acknowledge_a_write(scene: &Scene, id: u64) {
+    if scene.metrics(id, 0).is_some_and(|metrics| metrics.state == ServerState::Leader) {
+        ask(&scene.cluster, id, async |node| node.transfer_leader(None).await).await.ok();
+    }
+    scene.write(id, 0).await.ok();
+    sleep(SECOND / 2).await;
 }
 
 /// A node that has learnt that it was set back must still know it after a restart, without anybody's help.

@@ -9,15 +9,14 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::Group;
 use openraft_node::engine::MembershipChange;
 
-use crate::absence::{self, Absence};
 use crate::ask::ask_group;
 use crate::doctor::Stopped;
-use crate::faults::{heal_lines, leader};
+use crate::faults::leader;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene, directory};
 use crate::tools::take_snapshot;
-use crate::{aims, service};
+use crate::{absence, aims, service};
 
 /// What the deposed leader gets.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,10 +73,7 @@ pub(crate) async fn depose_leader(scene: &Scene) {
     if scene.write(old, group).await.is_err() {
         return service::let_faults_begin(scene);
     }
-    // The end of the run heals all other lines.
-    let others = scene.members().into_iter().filter(|id| *id != old).collect();
-    scene.book().away = Some((old, Absence::CutOff(others)));
-    heal_lines(scene);
+    absence::cut_off(scene, old, scene.members());
     give_tail(scene, old, group, if scene.chance.one_in(3) { Tail::Writes } else { Tail::ChangeAndWrites })
         .await;
     let write = || write_without(scene, old, group, scene.new_write());

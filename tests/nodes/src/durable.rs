@@ -1,7 +1,7 @@
 //! Reads what a power failure would leave of a node's directory. This happens on a thread and in a world of its own,
 //! so the run stands still meanwhile, and is not changed by it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -101,14 +101,20 @@ impl Reader {
         found.damage.first().cloned().or(of_group.map(|group| format!("{group:?}")))
     }
 
-    /// Whether `disk` has entries of `group` now, and after any power failure.
-    pub(crate) fn has_replica(&self, disk: &Disk, group: u64) -> bool {
-        let lives = |found: Examination| {
-            found.group(group).is_some_and(|it| !it.has_ended && it.last_log_id.is_some())
-        };
-        [disk.copy(directory()), disk.durable_copy(directory())]
-            .into_iter()
-            .all(|image| self.examine(image).is_some_and(lives))
+    /// Whether the durable part of a directory has a store, and `doctor` finds no damage in it.
+    pub(crate) fn is_intact(&self, disk: &Disk) -> bool {
+        self.examine(disk.durable_copy(directory())).is_some_and(|found| !found.is_damaged())
+    }
+
+    /// The groups of which `disk` has entries now, and after any power failure.
+    pub(crate) fn groups(&self, disk: &Disk) -> BTreeSet<u64> {
+        let [now, durable] = [disk.copy(directory()), disk.durable_copy(directory())].map(|image| {
+            let replicas = self.examine(image).into_iter().flat_map(|found| found.groups);
+            BTreeSet::from_iter(
+                replicas.filter(|it| !it.has_ended && it.last_log_id.is_some()).map(|it| it.group),
+            )
+        });
+        &now & &durable
     }
 
     fn examine(&self, image: Option<Image>) -> Option<Examination> {

@@ -66,9 +66,13 @@ impl Fault {
 
 /// A member that takes itself for the leader of `group`.
 pub(crate) fn leader(scene: &Scene, group: u64) -> Option<u64> {
+    leader_among(scene, group, scene.members())
+}
+
+pub(crate) fn leader_among(scene: &Scene, group: u64, ids: impl IntoIterator<Item = u64>) -> Option<u64> {
     let leads =
         |id: &u64| scene.metrics(*id, group).is_some_and(|metrics| metrics.state == ServerState::Leader);
-    scene.pick(scene.members().into_iter().filter(leads))
+    scene.pick(ids.into_iter().filter(leads))
 }
 
 /// A member, every other time one that leads a group.

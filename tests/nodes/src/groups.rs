@@ -8,7 +8,6 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::multi::preferred_leader;
 use openraft_node::{BasicNode, Discard, GroupError, Node, ServerState};
 
-use crate::absence::Absence;
 use crate::ask::{ask, ask_group};
 use crate::faults::{heal_lines, leader};
 use crate::ledger::Ledger;
@@ -165,8 +164,7 @@ pub(crate) async fn bypass_leader(scene: &Scene, group: u64) {
         (leader(scene, group).filter(|id| holders.contains(id)), any_vacant(scene, group))
     {
         scene.tell(format_args!("node {old} is cut off from the other replicas of the group {group}"));
-        scene.book().away = Some((old, Absence::CutOff((&holders - &[old].into()).into_iter().collect())));
-        heal_lines(scene);
+        absence::cut_off(scene, old, holders.clone());
         // Until then, the others would send the new replica to the old leader.
         let follows_another = |id: &u64| {
             *id == old

@@ -163,7 +163,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     // Short runs reach more endings in the same time.
     let steps = options.steps / [1, 1, 3][plan.random_range(0..3)];
     let calm_ms = plan.random_range(1_500..6_000);
-    // Steps have the odd numbers, and tasks the even ones.
+    // Steps have the odd numbers, and tasks the even ones. The last task has 0.
     for number in (1..).step_by(2) {
         let pause = plan.random_range(0..calm_ms);
         let step = *scene.settings.steps.choose(&mut plan).expect("there are steps");
@@ -210,7 +210,8 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     scene.tell("the faults have ended; the operator finishes");
     in_time(scene, "the operator's task", task.unwrap_or_else(|| async {}.boxed())).await;
-    if !has_plan {
+    if !has_plan && options.faults.has(0) {
+        made.insert(0);
         in_time(scene, "the operator's last task", operator::last_task(scene)).await;
     }
     in_time(scene, "the adoption", planned::adopt(scene)).await;

@@ -296,6 +296,11 @@ impl Scene {
         self.book().damaged.contains(&id)
     }
 
+    /// Whether the simulation has changed something in the directory of node `id` that may not be repaired yet.
+    pub(crate) fn is_harmed(&self, id: u64) -> bool {
+        self.book().harmed.contains(&self.cluster.address(id).ip())
+    }
+
     pub(crate) fn is_away(&self, id: u64) -> bool {
         self.book().away.as_ref().is_some_and(|(away, _)| *away == id)
     }

@@ -101,7 +101,7 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
         Err(down) => down.cause,
     };
     if let Some(cause) = cause.as_ref().filter(|_| unit.due.is_none()) {
-        let is_harmed = scene.book().harmed.contains(&scene.cluster.address(id).ip());
+        let is_harmed = scene.is_harmed(id);
         let is_given_up = scene.book().given_up.contains(&id);
         let faults = [
             (has_failed, FAILURE, "a call of its disk has failed"),
@@ -157,7 +157,7 @@ fn excuse_halt(
 fn check_directory(scene: &Scene, id: u64) {
     let machine = scene.cluster.machine(id);
     // A state that is fenced counts as damaged.
-    let is_sound = !{ scene.book().has_spoilt_state } && !scene.book().harmed.contains(&machine.address());
+    let is_sound = !{ scene.book().has_spoilt_state } && !scene.is_harmed(id);
     if let Some(damage) = is_sound.then(|| scene.reader.damage(machine.disk())).flatten() {
         scene.fail(format!("a power failure leaves damage on the sound disk of node {id}: {damage}"));
     }

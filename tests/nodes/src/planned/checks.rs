@@ -91,13 +91,15 @@ pub(super) async fn until_voters(
 
 /// Notes which nodes have which group now, for the checks that all runs share.
 pub(crate) fn note_holders(scene: &Scene) {
-    for group in scene.groups().into_iter().skip(1) {
-        let has_it = |id: &u64| match scene.cluster.look(*id, |node| node.group(group).is_some()) {
-            Ok(runs) => runs,
-            Err(_) => scene.reader.has_replica(scene.cluster.machine(*id).disk(), group),
-        };
-        let holders = scene.members().into_iter().filter(has_it).collect();
-        scene.book().groups.entry(group).or_default().holders = holders;
+    forget_holders(scene);
+    for id in scene.members() {
+        let groups = || scene.groups().into_iter();
+        let held =
+            scene.cluster.look(id, |node| groups().filter(|group| node.group(*group).is_some()).collect());
+        let held = held.unwrap_or_else(|_| scene.reader.groups(scene.cluster.machine(id).disk()));
+        for (_, known) in scene.book().groups.iter_mut().skip(1).filter(|(group, _)| held.contains(group)) {
+            known.holders.insert(id);
+        }
     }
 }
 

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{GroupRecovery, LostGroup, LostState, Node, PlanStatus, Removal, Verdict};
+use openraft_node::{
+    Discard, GroupError, GroupRecovery, LostGroup, LostState, Node, PlanStatus, Removal, Verdict,
+};
 
 use super::checks::until_voters;
 use super::tasks::{grow, leave_out, remove, switch_off};
@@ -65,6 +67,28 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
     }
     let recovered = recover(scene, down, &last_writes).await;
     returning::come_back(scene, &client, lost, &recovered).await;
+    discard_damaged(scene, &recovered).await;
+}
+
+/// The plan moves a replaced replica aside only if it can copy all of it. For the others, the manual names `discard --force`.
+async fn discard_damaged(scene: &Scene, recovered: &BTreeSet<u64>) {
+    for id in scene.members().into_iter().filter(|id| scene.is_harmed(*id)) {
+        for &group in recovered {
+            let discard = async move |node: Node<Ledger>| {
+                if !node.groups().list().iter().any(|info| info.group == group && info.role == "failed") {
+                    return Ok(());
+                }
+                let mut how = Discard::of(group);
+                how.force = true;
+                match node.raft_node().discard(how).await {
+                    Err(GroupError::NoReplica { .. }) => Ok(()),
+                    other => other.map(drop),
+                }
+            };
+            let what = format!("discarding the damaged replica of the group {group} on node {id}");
+            scene.until(what, || ask(&scene.cluster, id, discard)).await;
+        }
+    }
 }
 
 /// If possible, the two have a group in common.

@@ -160,7 +160,7 @@ async fn die(scene: &Scene, first: u64) {
             .await;
         until_voters(scene, &living, &dead).await;
         scene.count(if dead.len() == 1 { Event::Healing } else { Event::SecondHealing }, 0);
-        // A node that dies right after an adoption has not yet said that it has no other groups.
+        // After an adoption, the dead node may still be recorded as one with groups of its own. A backup then needs it.
         if { scene.book().last_group } == 0 {
             scene.book().made_up_for.insert(id);
         }

@@ -1,18 +1,18 @@
 //! The cluster loses machines for good, perhaps a majority. The operator makes a new cluster from the
-//! directories that are left, as `raftctl recover` advises.
+//! directories that are left, as `raftctl recover` advises (`command`).
+
+mod command;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use openraft_adapters::simulation::{Machine, sleep};
-use openraft_node::{Combination, Comparison, Node, RecoveryError, Survivor};
+use openraft_node::Node;
 
+use self::command::{Advice, Sources, advice, carry_out, place};
 use crate::ask::{ask, confirmed_state, peek};
 use crate::diverging::{self, Diverged, Tail};
-use crate::durable::{Found, Replicas};
 use crate::excuses::Case;
 use crate::faults::leader;
-use crate::journal::opener;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
 use crate::scene::{Admits, Cluster, Running, SECOND, Scene, directory};
@@ -21,14 +21,6 @@ use crate::{absence, backups, fencing, planned, promises};
 
 /// The writes that a node had, by group.
 type Applied = BTreeMap<u64, BTreeSet<u64>>;
-
-fn place(id: u64) -> PathBuf {
-    format!("/survivors/{id}").into()
-}
-
-async fn survivor(dir: PathBuf) -> Result<Survivor, RecoveryError> {
-    Survivor::open_with(dir, Some(&opener())).await
-}
 
 /// Lets a leader keep entries that were never committed.
 async fn diverge(scene: &Scene) -> Option<Diverged> {
@@ -154,6 +146,9 @@ pub(crate) async fn recover(scene: &Scene, supervisor: Running) -> Result<(), St
         scene.until("writing to the only node", || write_through(scene, &recovered, id)).await;
     }
     // The state stays whole.
+    if scene.chance.one_in(2) {
+        spoil_applied_entry(scene, &recovered, &target).await?;
+    }
     (0..scene.below(8)).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
     grow(scene, &recovered, id, []).await?;
     if is_saved_first { Ok(()) } else { backups::of_recovered(scene, &recovered, id).await }
@@ -198,12 +193,8 @@ async fn recover_again(
     let (id, loses_entry) = (target.id, scene.chance.one_in(2));
     let read = || confirmed_state(recovered, id, 0);
     let mut safe = scene.until("reading the group 0", read).await.names;
-    for ballast in [MARK.repeat(2), String::new()].into_iter().filter(|_| loses_entry) {
-        let attempt = || {
-            let write = Write { ballast: Ballast(ballast.clone()), ..scene.new_write() };
-            ask(recovered, id, async |node| node.write(write).await)
-        };
-        scene.until("writing to the only node", attempt).await;
+    if loses_entry {
+        write_marked(scene, recovered, id, MARK).await;
     }
     let before = scene.until("reading the group 0", read).await;
     let cluster_id = || recovered.look(id, |node| node.status().cluster_id).ok();
@@ -229,6 +220,28 @@ async fn recover_again(
     // It must have said so if it loses something.
     check(scene, id, 0, &state, &if changes_nothing { before.names } else { safe })?;
     Ok(true)
+}
+
+/// Damages an entry that the only node has applied, and no longer has in memory.
+async fn spoil_applied_entry(scene: &Scene, recovered: &Cluster, target: &Target<'_>) -> Result<(), String> {
+    const MARK: &str = "a write that only the state has;";
+    write_marked(scene, recovered, target.id, MARK).await;
+    recovered.shutdown(target.id).await;
+    recovered.restart(target.id).await.map_err(|down| down.to_string())?;
+    scene.until("reading the group 0", || confirmed_state(recovered, target.id, 0)).await;
+    target.spoil_entry(MARK);
+    Ok(())
+}
+
+/// Writes an entry with `mark`, and another one behind it.
+async fn write_marked(scene: &Scene, recovered: &Cluster, id: u64, mark: &str) {
+    for ballast in [mark.repeat(2), String::new()] {
+        let attempt = || {
+            let write = Write { ballast: Ballast(ballast.clone()), ..scene.new_write() };
+            ask(recovered, id, async |node| node.write(write).await)
+        };
+        scene.until("writing to the only node", attempt).await;
+    }
 }
 
 /// Starts node `id` on the directory that was recovered in the `workshop`.
@@ -276,142 +289,11 @@ pub(crate) fn applied_on(scene: &Scene, id: u64) -> Applied {
 /// Also the acknowledged writes that it has only in its log, and those of a node that is down.
 pub(crate) fn writes_on(scene: &Scene, id: u64) -> Applied {
     let mut writes = applied_on(scene, id);
-    let machine = scene.cluster.address(id).ip();
-    let is_sound = !scene.is_damaged(id) && !scene.book().harmed.contains(&machine);
+    let is_sound = !scene.is_damaged(id) && !scene.is_harmed(id);
     for group in scene.groups_of(id).into_iter().filter(|_| is_sound) {
         writes.entry(group).or_default().extend(promises::writes_on(scene, id, group));
     }
     writes
-}
-
-/// The directories that the command names.
-#[derive(Clone, Debug)]
-enum Sources {
-    /// Besides the one that is recovered.
-    FillFrom(Vec<PathBuf>),
-    /// That one among them.
-    Combine(Vec<PathBuf>),
-}
-
-struct Advice {
-    id: u64,
-    sources: Sources,
-    /// Of what the other directories have.
-    loses_nothing: bool,
-    /// Of what this one has had.
-    changes_nothing: bool,
-}
-
-/// The directory that the comparison advises. If it advises none, or with `combines`, the combination of all. If there is
-/// none either, any directory that can be recovered.
-async fn advice(
-    scene: &Scene,
-    workshop: &Machine,
-    survivors: &BTreeSet<u64>,
-    combines: bool,
-) -> Result<Option<Advice>, String> {
-    let mut opened = Vec::new();
-    let program = workshop.start();
-    for id in survivors {
-        match program.run(survivor(place(*id))).await.ok_or("the tool has ended")? {
-            Ok(survivor) => opened.push(survivor),
-            // A node may not have joined yet.
-            Err(error) => scene.tell(format_args!("the directory of node {id} is left out: {error}")),
-        }
-    }
-    let (comparison, ids) =
-        (Comparison::of(&opened), opened.iter().map(|survivor| survivor.id).collect::<Vec<_>>());
-    let combination = Combination::of(&opened).ok();
-    let combination = combination.filter(|_| combines || comparison.best.is_none() && ids.len() > 1);
-    program.call(|| drop(opened));
-    if let Some(combination) = combination {
-        scene.tell(format_args!("{combination:?}"));
-        let id = ids
-            .iter()
-            .copied()
-            .find(|id| place(*id) == combination.dir)
-            .ok_or("it names another directory")?;
-        let (sources, loses_nothing) =
-            (Sources::Combine(ids.into_iter().map(place).collect()), combination.losses.is_empty());
-        return Ok(Some(Advice { id, sources, loses_nothing, changes_nothing: false }));
-    }
-    scene.tell(format_args!("{comparison:?}"));
-    let possible = comparison.choices.iter().enumerate().filter(|(_, choice)| choice.obstacle.is_none());
-    let chosen = comparison.best.or_else(|| scene.pick(possible.map(|(at, _)| at)));
-    Ok(chosen.map(|at| Advice {
-        id: ids[at],
-        sources: Sources::FillFrom(comparison.choices[at].fill_from.clone()),
-        loses_nothing: comparison.best.is_some(),
-        changes_nothing: comparison.choices[at].changes.is_empty(),
-    }))
-}
-
-/// Recovers the directory of node `id`. If the power fails meanwhile, the operator repeats the command.
-async fn carry_out(
-    scene: &Scene,
-    workshop: &Machine,
-    id: u64,
-    sources: Sources,
-    address: String,
-) -> Result<(), String> {
-    let before = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
-    // Then the power fails in each attempt, a little later each time.
-    let mut creeping = scene.chance.one_in(2).then_some(0);
-    loop {
-        let most = if let Sources::Combine(_) = sources { 200 } else { 80 };
-        creeping = creeping.map(|calls| calls + scene.below(4 + calls / 4));
-        if let Some(calls) = creeping.or_else(|| scene.chance.one_in(2).then(|| scene.below(most))) {
-            workshop.disk().cut_power_after(calls as u32);
-        }
-        let (sources, address) = (sources.clone(), address.clone());
-        let recover = async move {
-            let (Sources::FillFrom(dirs) | Sources::Combine(dirs)) = &sources;
-            let (own, mut opened) = (survivor(place(id)).await?, Vec::new());
-            if let Sources::Combine(_) = sources {
-                // If an earlier attempt was complete, the directories are of different clusters now.
-                if own.needs_no_recovery() && dirs.len() > 1 {
-                    return Ok(());
-                }
-                drop(own);
-                for dir in dirs {
-                    opened.push(survivor(dir.clone()).await?);
-                }
-                return Survivor::combine(opened, Some(&address)).await?.carry_out().await;
-            }
-            for dir in dirs {
-                opened.push(survivor(dir.clone()).await?);
-            }
-            own.prepare(Some(&address), opened).await?.carry_out().await
-        };
-        match workshop.start().run(recover).await {
-            // It says that the node can be started as it is, also if an earlier attempt was complete.
-            Some(Err(RecoveryError::OnlyVoter { .. })) => return Ok(()),
-            Some(done) => return done.map_err(|error| format!("the recovery of node {id} fails: {error}")),
-            None => {
-                scene.tell("the recovery loses power, and is repeated");
-                scene.count(Event::InterruptedTool, 0);
-                check_unfinished(scene, workshop, id, &before)?;
-            }
-        }
-    }
-}
-
-/// The operator might start the node in its old cluster now. So it must have all entries that it had `before`, or be barred.
-fn check_unfinished(scene: &Scene, workshop: &Machine, id: u64, before: &Replicas) -> Result<(), String> {
-    let after = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
-    let is_of_old_cluster =
-        after.iter().any(|(key, found)| key.0 == 0 && before.contains_key(key) && !found.is_barred);
-    let held = scene.groups_of(id);
-    for (key @ (group, _), had) in
-        before.iter().filter(|((group, _), _)| is_of_old_cluster && held.contains(group))
-    {
-        if after.get(key).and_then(Found::last) < had.last() {
-            return Err(format!(
-                "an unfinished recovery leaves node {id} fit for its old cluster, without entries of the group {group}. It had {had}"
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// A new node joins the only one of a restored or recovered cluster, and gets all that it has of the group 0 and of

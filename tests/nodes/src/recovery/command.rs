@@ -1,0 +1,150 @@
+//! `raftctl recover` on copies of the survivors' directories: what it advises, and what it leaves when the power fails.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use openraft_adapters::simulation::Machine;
+use openraft_node::{Combination, Comparison, RecoveryError, Survivor};
+
+use crate::durable::{Found, Replicas};
+use crate::journal::opener;
+use crate::meetings::Event;
+use crate::scene::Scene;
+
+pub(super) fn place(id: u64) -> PathBuf {
+    format!("/survivors/{id}").into()
+}
+
+async fn survivor(dir: PathBuf) -> Result<Survivor, RecoveryError> {
+    Survivor::open_with(dir, Some(&opener())).await
+}
+
+/// The directories that the command names.
+#[derive(Clone, Debug)]
+pub(super) enum Sources {
+    /// Besides the one that is recovered.
+    FillFrom(Vec<PathBuf>),
+    /// That one among them.
+    Combine(Vec<PathBuf>),
+}
+
+pub(super) struct Advice {
+    pub(super) id: u64,
+    pub(super) sources: Sources,
+    /// Of what the other directories have.
+    pub(super) loses_nothing: bool,
+    /// Of what this one has had.
+    pub(super) changes_nothing: bool,
+}
+
+/// The directory that the comparison advises. If it advises none, or with `combines`, the combination of all. If there is
+/// none either, any directory that can be recovered.
+pub(super) async fn advice(
+    scene: &Scene,
+    workshop: &Machine,
+    survivors: &BTreeSet<u64>,
+    combines: bool,
+) -> Result<Option<Advice>, String> {
+    let mut opened = Vec::new();
+    let program = workshop.start();
+    for id in survivors {
+        match program.run(survivor(place(*id))).await.ok_or("the tool has ended")? {
+            Ok(survivor) => opened.push(survivor),
+            // A node may not have joined yet.
+            Err(error) => scene.tell(format_args!("the directory of node {id} is left out: {error}")),
+        }
+    }
+    let (comparison, ids) =
+        (Comparison::of(&opened), opened.iter().map(|survivor| survivor.id).collect::<Vec<_>>());
+    let combination = Combination::of(&opened).ok();
+    let combination = combination.filter(|_| combines || comparison.best.is_none() && ids.len() > 1);
+    program.call(|| drop(opened));
+    if let Some(combination) = combination {
+        scene.tell(format_args!("{combination:?}"));
+        let id = ids
+            .iter()
+            .copied()
+            .find(|id| place(*id) == combination.dir)
+            .ok_or("it names another directory")?;
+        let (sources, loses_nothing) =
+            (Sources::Combine(ids.into_iter().map(place).collect()), combination.losses.is_empty());
+        return Ok(Some(Advice { id, sources, loses_nothing, changes_nothing: false }));
+    }
+    scene.tell(format_args!("{comparison:?}"));
+    let possible = comparison.choices.iter().enumerate().filter(|(_, choice)| choice.obstacle.is_none());
+    let chosen = comparison.best.or_else(|| scene.pick(possible.map(|(at, _)| at)));
+    Ok(chosen.map(|at| Advice {
+        id: ids[at],
+        sources: Sources::FillFrom(comparison.choices[at].fill_from.clone()),
+        loses_nothing: comparison.best.is_some(),
+        changes_nothing: comparison.choices[at].changes.is_empty(),
+    }))
+}
+
+/// Recovers the directory of node `id`. If the power fails meanwhile, the operator repeats the command.
+pub(super) async fn carry_out(
+    scene: &Scene,
+    workshop: &Machine,
+    id: u64,
+    sources: Sources,
+    address: String,
+) -> Result<(), String> {
+    let before = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
+    // Then the power fails in each attempt, a little later each time.
+    let mut creeping = scene.chance.one_in(2).then_some(0);
+    loop {
+        let most = if let Sources::Combine(_) = sources { 200 } else { 80 };
+        creeping = creeping.map(|calls| calls + scene.below(4 + calls / 4));
+        if let Some(calls) = creeping.or_else(|| scene.chance.one_in(2).then(|| scene.below(most))) {
+            workshop.disk().cut_power_after(calls as u32);
+        }
+        let (sources, address) = (sources.clone(), address.clone());
+        let recover = async move {
+            let (Sources::FillFrom(dirs) | Sources::Combine(dirs)) = &sources;
+            let (own, mut opened) = (survivor(place(id)).await?, Vec::new());
+            if let Sources::Combine(_) = sources {
+                // If an earlier attempt was complete, the directories are of different clusters now.
+                if own.needs_no_recovery() && dirs.len() > 1 {
+                    return Ok(());
+                }
+                drop(own);
+                for dir in dirs {
+                    opened.push(survivor(dir.clone()).await?);
+                }
+                return Survivor::combine(opened, Some(&address)).await?.carry_out().await;
+            }
+            for dir in dirs {
+                opened.push(survivor(dir.clone()).await?);
+            }
+            own.prepare(Some(&address), opened).await?.carry_out().await
+        };
+        match workshop.start().run(recover).await {
+            // It says that the node can be started as it is, also if an earlier attempt was complete.
+            Some(Err(RecoveryError::OnlyVoter { .. })) => return Ok(()),
+            Some(done) => return done.map_err(|error| format!("the recovery of node {id} fails: {error}")),
+            None => {
+                scene.tell("the recovery loses power, and is repeated");
+                scene.count(Event::InterruptedTool, 0);
+                check_unfinished(scene, workshop, id, &before)?;
+            }
+        }
+    }
+}
+
+/// The operator might start the node in its old cluster now. So it must have all entries that it had `before`, or be barred.
+fn check_unfinished(scene: &Scene, workshop: &Machine, id: u64, before: &Replicas) -> Result<(), String> {
+    let after = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
+    let is_of_old_cluster =
+        after.iter().any(|(key, found)| key.0 == 0 && before.contains_key(key) && !found.is_barred);
+    let held = scene.groups_of(id);
+    for (key @ (group, _), had) in
+        before.iter().filter(|((group, _), _)| is_of_old_cluster && held.contains(group))
+    {
+        if after.get(key).and_then(Found::last) < had.last() {
+            return Err(format!(
+                "an unfinished recovery leaves node {id} fit for its old cluster, without entries of the group {group}. It had {had}"
+            ));
+        }
+    }
+    Ok(())
+}
