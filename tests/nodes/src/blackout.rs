@@ -90,16 +90,7 @@ pub(crate) async fn with_known_entries(scene: &Scene) {
             must_serve(scene, group, ids.iter().copied().filter(|id| Some(*id) != down)).await;
         }
     }
-    forget_repaired(scene);
-}
-
-/// What was repaired is no excuse in the next blackout.
-fn forget_repaired(scene: &Scene) {
-    for machine in scene.members().into_iter().map(|id| scene.cluster.machine(id)) {
-        if scene.reader.is_intact(machine.disk()) {
-            scene.book().harmed.remove(&machine.address());
-        }
-    }
+    scene.members().into_iter().for_each(|id| scene.forget_repaired_harm(id));
 }
 
 /// Writes `ballast`, and waits until all of `ids` have applied it.
@@ -157,7 +148,7 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     judge(scene, &holders, &known, Some(late)).await;
     drop(stopped);
     judge(scene, &holders, &known, None).await;
-    forget_repaired(scene);
+    scene.members().into_iter().for_each(|id| scene.forget_repaired_harm(id));
 }
 
 /// Whether a start meets a damaged entry.

@@ -68,8 +68,7 @@ pub(crate) async fn and_mend(scene: &Scene) {
     }
     scene.tell(format_args!("node {id} is sound"));
     scene.book().note_sound(id);
-    let machine = scene.cluster.address(id).ip();
-    scene.book().harmed.remove(&machine);
+    scene.forget_repaired_harm(id);
     scene.book().older = None;
     if scene.settings.planned.is_none() {
         groups::without_strays(scene, id).await;

@@ -79,6 +79,14 @@ impl Scene {
         self.book().excuses.0.entry(case).or_default().excused += 1;
     }
 
+    /// Harm to node `id` is no excuse any more once its repair is durable.
+    pub(crate) fn forget_repaired_harm(&self, id: u64) {
+        let machine = self.cluster.machine(id);
+        if self.is_harmed(id) && self.reader.is_intact(machine.disk()) {
+            self.book().harmed.remove(&machine.address());
+        }
+    }
+
     /// Notes that node `id` suffers from a fault now.
     pub(crate) fn note_fault(&self, id: u64) {
         self.note_fault_until(id, self.now());
