@@ -29,8 +29,7 @@ pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
     for id in 2..=NODES {
         cluster.join(id).await.map_err(|down| down.to_string())?;
     }
-    let is_whole = |status: &NodeStatus| status.members.iter().filter(|it| it.voter).count() as u64 == NODES;
-    until_status(scene, &cluster, NODES, "all nodes vote", is_whole).await?;
+    until_all_vote(scene, &cluster).await?;
     if scene.settings.planned.is_some_and(|planned| !planned.adopts) {
         until_groups_have_grown(scene, &cluster).await;
     }
@@ -57,6 +56,17 @@ pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
     let state = scene.until("reading on the first node", || confirmed_state(&cluster, FIRST, 0)).await;
     let checked = Group::default().check(&state, &acknowledged.into_inner());
     checked.map_err(|what| format!("after its replacement, the first node has {what}"))
+}
+
+/// In the joint membership before that, the others could elect nobody without the first node.
+async fn until_all_vote(scene: &Scene, cluster: &Cluster) -> Result<(), String> {
+    let look = async || {
+        let stored = cluster.look(NODES, |node| node.raft().metrics().borrow().membership.clone());
+        let membership = &stored.map_err(|down| down.to_string())?.membership;
+        let is_whole = membership.voter_ids().len() as u64 == NODES && !membership.is_joint();
+        if is_whole { Ok(()) } else { Err(format!("{membership:?}")) }
+    };
+    scene.within(90 * SECOND, "waiting until all nodes vote", look).await
 }
 
 /// The plan creates its groups on the first node. If that has their only copy, `member replace` rightly refuses.
