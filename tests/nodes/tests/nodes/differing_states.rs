@@ -229,6 +229,8 @@ async fn a_fence_that_a_full_disk_has_refused_is_saved_when_there_is_room() {
 #[tokio::test(start_paused = true)]
 async fn the_note_of_a_replica_that_is_gone_does_not_keep_a_node_from_going_back() {
     let cluster = start(false, true).await;
+    // The node gets the entry with the version.
+    sleep(SECOND).await;
     cluster.shutdown(1).await;
     let back = async move {
         let note = br#"{"7":{"store_id":5,"stage":"fetches","index":9,"donors":[]}}"#;

@@ -41,6 +41,7 @@ pub(crate) async fn fill(cluster: &Cluster, names: impl Iterator<Item = u64>) {
     for name in names {
         client.write(Write::filling(name, name as u8, 50_000)).await.unwrap();
     }
+    cluster.as_client(|| drop(client));
     sleep(SECOND).await;
 }
 

@@ -284,6 +284,8 @@ async fn a_paused_node_costs_a_client_one_short_try_for_all_groups() {
 async fn no_group_admits_a_node_that_the_cluster_has_removed() {
     let cluster = Cluster::start(3, 1).await;
     cluster.on(1, async |node| node.groups().lead(7).await.map(drop)).await.unwrap().unwrap();
+    // A node that knows no leader would admit anybody.
+    cluster.on(1, async |node| node.transfer_leader(Some(1)).await).await.unwrap().unwrap();
     cluster.on(1, async |node| node.remove_member(3).await).await.unwrap().unwrap();
     let first = cluster.address(1).to_string();
     let join = async |node: openraft_node::Node<Ledger>| {
