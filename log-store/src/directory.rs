@@ -36,7 +36,7 @@ impl Directory {
         let path = dir.join(LOCK_FILE);
         let lock = match File::private(&path, Open::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // The lock file shows later starts that the directory's name is durable.
+                // This comes first, so that it is repeated after a kill.
                 sync_path(dir).map_err(failed("syncing", dir))?;
                 File::private(&path, Open::Any).inspect(|_| inherit_owner(&path))
             }

@@ -44,21 +44,31 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     missing.iter().skip(1).try_for_each(|parent| sync_name(parent))
 }
 
-/// Makes the name of the directory `dir` durable, and those of all its parents. If `mkdir` or a process that was killed
-/// has created one of them, a power failure could otherwise take it away with all that is stored in it.
+/// Makes the name of the directory `dir` durable, and those of its parents in the same file system. If `mkdir` or a process
+/// that was killed has created one of them, a power failure could otherwise take it away with all that is stored in it.
 ///
 /// # Errors
-/// If the device fails. A parent that cannot be synced at all, like a read-only image, is left out.
+/// If the device fails. A parent that this user or this file system cannot sync is left out.
 pub fn sync_path(dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
-    fs::canonicalize(dir)?.ancestors().try_for_each(|dir| match sync_name(dir) {
-        Err(error)
-            if matches!(error.kind(), InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported) =>
-        {
-            Ok(())
-        }
-        synced => synced,
-    })
+    let if_possible = |synced: io::Result<()>| match synced.as_ref().map_err(io::Error::kind) {
+        Err(InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported) => Ok(()),
+        _ => synced,
+    };
+    if_possible(fs::canonicalize(dir).and_then(|dir| {
+        let own = device_of(&dir);
+        let mut parents = dir.ancestors().skip(1).take_while(|parent| device_of(parent) == own);
+        parents.try_for_each(|parent| if_possible(sync_dir(parent)))
+    }))
+}
+
+#[cfg_attr(not(unix), allow(unused_variables))]
+fn device_of(path: &Path) -> Option<u64> {
+    #[cfg(unix)]
+    if !is_simulated() {
+        return path.metadata().ok().as_ref().map(std::os::unix::fs::MetadataExt::dev);
+    }
+    None
 }
 
 /// Makes the name of the directory `dir` durable.

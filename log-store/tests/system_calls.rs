@@ -95,8 +95,8 @@ fn every_write_is_synced_before_anything_relies_on_it() {
         return;
     };
     let opener = [
-        // The new directory, and its listing.
-        "fsync parent, fsync log",
+        // The new directory, its path, and its listing.
+        "fsync parent, fsync parent, fsync log",
         // Each file is durable with its name before it is used.
         "write evidence-0, fsync evidence-0, fsync log, pwrite64 evidence-0, fdatasync evidence-0",
         "write evidence-1, fsync evidence-1, fsync log, pwrite64 evidence-1, fdatasync evidence-1",

@@ -185,8 +185,12 @@ impl StatePlace {
 
     /// Notes that the replica `owner` is about to get another store id. Does nothing if there is no state.
     pub fn add_former_owner(&self, owner: StateOwner) -> io::Result<()> {
-        if !fs::exists(&self.dir()) || self.was_owned_by(owner)? {
+        if !fs::exists(&self.dir()) {
             return Ok(());
+        }
+        if self.was_owned_by(owner)? {
+            // An earlier call may have been killed before its sync.
+            return sync_dir(&self.dir());
         }
         self.add_line(&owner.to_string())
     }

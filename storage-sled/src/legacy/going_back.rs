@@ -143,6 +143,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
         }
         // Another process may have opened the directory since.
         let _lock = Lock::to_write(dir)?;
+        // An earlier call may have been killed before its marker was durable.
+        fs::sync_dir(dir).map_err(|e| OpenError::io(dir, "syncing it", e))?;
         match marker_of(dir)?.format {
             ..SEGMENTS => {
                 segments::remove(dir)?;

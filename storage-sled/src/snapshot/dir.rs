@@ -66,6 +66,7 @@ pub(crate) fn remove_group(disk: &dyn Disk, store: &Path, group: u64) -> io::Res
 
 /// Finds the current snapshot of each group, and removes all others.
 pub(crate) fn load<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> io::Result<FoundSnapshots<C>> {
+    // This syncs `store` too, as nothing else does in a start on a full disk.
     disk.create_dir(&dir(store))?;
     // An earlier process may have been killed after it had renamed a file, and before this.
     disk.sync_dir(&dir(store))?;

@@ -7,12 +7,15 @@ use std::path::Path;
 use futures::TryStreamExt;
 use openraft_adapters::simulation::{Conditions, Disk, DiskCallKind, Strike, World, sleep};
 use openraft_adapters::system::fs::{self, File};
-use openraft_node::{Backup, BackupError, Consistency, GroupPlan, Node, WriteError};
+use openraft_node::engine::StoreId;
+use openraft_node::storage_sled::{StateOwner, StatePlace};
+use openraft_node::{Backup, BackupError, ClusterVersion, Consistency, GroupPlan, Node, WriteError};
 use openraft_node_simulation::{Ledger, Write};
 
 use crate::group_backups::{backup, restore};
 use crate::on_disk::{fill, filled, follower, key_on};
 use crate::plans::{self, groups_on, settled, until};
+use crate::tools::try_tool;
 use crate::{Cluster, SECOND, file};
 
 /// Like a power failure that keeps nothing which was not synced.
@@ -62,8 +65,16 @@ async fn the_name_of_an_installed_state_is_durable_before_anything_else_changes(
     let cluster = filled(3, |builder| builder).await;
     let id = follower(&cluster).await;
     let disk = cluster.machine(id).disk().clone();
+    let states =
+        || cluster.machine(id).start().call(|| StatePlace::new(Path::new(Cluster::DIRECTORY), 0).numbers());
     cluster.crash(id);
+    let before = states().unwrap();
     fill(&cluster, 51..=100).await;
+    // They could send purged entries that they still have in memory.
+    for other in cluster.ids().into_iter().filter(|other| *other != id) {
+        cluster.shutdown(other).await;
+        cluster.restart(other).await.unwrap();
+    }
     let mut is_renamed = false;
     disk.aim(move |call| {
         let is_change = call.kind != DiskCallKind::Sync && !call.path.starts_with(file("log"));
@@ -74,7 +85,7 @@ async fn the_name_of_an_installed_state_is_durable_before_anything_else_changes(
     cluster.launch(id);
     until(SECOND / 10, || cluster.machine(id).program().is_none()).await;
     keep_only_what_is_durable(&disk);
-    assert!(disk.copy(&file("app-states/0/2/journal")).is_some(), "{:?}", disk.files(&file("app-states")));
+    assert!(states().unwrap().last() > before.last(), "{:?}", disk.files(&file("app-states")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,6 +141,51 @@ async fn a_store_is_durable_in_a_directory_that_was_made_without_a_sync() {
     let restoring = async move { Backup::open("/backup").await?.restore(directory, 1, "a:1", None).await };
     program.run(restoring).await.unwrap().unwrap();
     assert!(is_durable(second.disk()));
+}
+
+/// The next program is killed directly after it has renamed a file to `name`.
+fn kill_after_rename(disk: &Disk, name: &'static str) {
+    let mut is_renamed = false;
+    disk.aim(move |call| {
+        let renames = call.kind == DiskCallKind::Rename && call.path.ends_with(name);
+        std::mem::replace(&mut is_renamed, renames).then_some(Strike::Kill)
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_go_back_removes_the_segments_only_when_its_marker_is_durable() {
+    let cluster = Cluster::start_with(1, 1, |_, node| node.first_version(ClusterVersion::FIRST)).await;
+    cluster.shutdown(1).await;
+    let go_back = || try_tool(&cluster, 1, async { openraft_node::go_back(Cluster::DIRECTORY).await });
+    let disk = cluster.machine(1).disk().clone();
+    let has_old_format = || {
+        let marker = cluster.machine(1).start().call(|| fs::read_to_string(&file("openraft-store")));
+        marker.unwrap().contains("format: 3")
+    };
+    kill_after_rename(&disk, "openraft-store");
+    assert!(go_back().await.is_none_or(|done| done.is_err()) && has_old_format());
+    disk.aim(|call| {
+        (call.kind == DiskCallKind::Remove && call.path.starts_with(file("log"))).then_some(Strike::Kill)
+    });
+    assert!(go_back().await.is_none_or(|done| done.is_err()));
+    keep_only_what_is_durable(&disk);
+    assert!(has_old_format());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_former_owner_of_a_state_is_durable_when_it_is_noted_again_after_a_kill() {
+    let cluster = filled(1, |builder| builder).await;
+    cluster.shutdown(1).await;
+    let (disk, owner) = (cluster.machine(1).disk().clone(), StateOwner { group: 0, store_id: StoreId(7) });
+    let note = || {
+        try_tool(&cluster, 1, async move {
+            StatePlace::new(Path::new(Cluster::DIRECTORY), 0).add_former_owner(owner)
+        })
+    };
+    kill_after_rename(&disk, "recovered-from");
+    assert!(note().await.is_none_or(|done| done.is_err()));
+    note().await.unwrap().unwrap();
+    assert!(disk.durable_copy(&file("app-states/0/recovered-from")).is_some());
 }
 
 #[tokio::test(start_paused = true)]
