@@ -94,6 +94,8 @@ pub(crate) enum Event {
     Examination,
     Recovery,
     RecoveryOfOnlyVoter,
+    /// The only node has a damaged entry, whose effect only its state has.
+    DamageBehindState,
     /// A recovery has taken each group from its best directory.
     Combination,
     GroupRecovery,
@@ -228,6 +230,7 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::LongerStaleLog, During::Groups),
     (Event::LogBesideSnapshot, During::Anything),
     (Event::LostRound, During::Anything),
+    (Event::DamageBehindState, During::Anything),
     (Event::LateCopy, During::Groups),
     (Event::RefusedRemoval, During::Anything),
     (Event::BlindCreation, During::Anything),

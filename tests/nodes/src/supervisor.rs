@@ -156,6 +156,9 @@ fn excuse_halt(
 /// However a node has ended, it has left nothing damaged. A start would often mend that before anybody sees it.
 fn check_directory(scene: &Scene, id: u64) {
     let machine = scene.cluster.machine(id);
+    if !scene.is_damaged(id) {
+        scene.forget_repaired_harm(id);
+    }
     // A state that is fenced counts as damaged.
     let is_sound = !{ scene.book().has_spoilt_state } && !scene.is_harmed(id);
     if let Some(damage) = is_sound.then(|| scene.reader.damage(machine.disk())).flatten() {

@@ -65,30 +65,28 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
         how.despite_groups = scene.chance.one_in(2);
         remove(scene, how).await;
     }
-    let recovered = recover(scene, down, &last_writes).await;
+    let (recovered, damaged) = recover(scene, down, &last_writes).await;
     returning::come_back(scene, &client, lost, &recovered).await;
-    discard_damaged(scene, &recovered).await;
+    if let Some(replica) = damaged {
+        discard_damaged(scene, replica).await;
+    }
 }
 
-/// The plan moves a replaced replica aside only if it can copy all of it. For the others, the manual names `discard --force`.
-async fn discard_damaged(scene: &Scene, recovered: &BTreeSet<u64>) {
-    for id in scene.members().into_iter().filter(|id| scene.is_harmed(*id)) {
-        for &group in recovered {
-            let discard = async move |node: Node<Ledger>| {
-                if !node.groups().list().iter().any(|info| info.group == group && info.role == "failed") {
-                    return Ok(());
-                }
-                let mut how = Discard::of(group);
-                how.force = true;
-                match node.raft_node().discard(how).await {
-                    Err(GroupError::NoReplica { .. }) => Ok(()),
-                    other => other.map(drop),
-                }
-            };
-            let what = format!("discarding the damaged replica of the group {group} on node {id}");
-            scene.until(what, || ask(&scene.cluster, id, discard)).await;
+/// The plan moves a replaced replica aside only if it can copy all of it. Otherwise the manual names `discard --force`.
+async fn discard_damaged(scene: &Scene, (id, group): (u64, u64)) {
+    let discard = async move |node: Node<Ledger>| {
+        if !node.groups().list().iter().any(|info| info.group == group && info.role == "failed") {
+            return Ok(());
         }
-    }
+        let mut how = Discard::of(group);
+        how.force = true;
+        match node.raft_node().discard(how).await {
+            Err(GroupError::NoReplica { .. }) => Ok(()),
+            other => other.map(drop),
+        }
+    };
+    let what = format!("discarding the damaged replica of the group {group} on node {id}");
+    scene.until(what, || ask(&scene.cluster, id, discard)).await;
 }
 
 /// If possible, the two have a group in common.
@@ -151,8 +149,8 @@ fn damage_last_write(scene: &Scene, id: u64, group: u64) -> bool {
 }
 
 /// Gives the survivors of one group slow disks, and the best one of another a damaged entry. Returns the node that has
-/// most of the first group, and the damaged one.
-fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option<u64>) {
+/// most of the first group, and the damaged one with its group.
+fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option<(u64, u64)>) {
     let best = |lost: &LostGroup| lost.survivors.iter().max_by_key(|(_, last)| **last).map(|(id, _)| *id);
     let differ = |lost: &&LostGroup| lost.survivors.values().min() != lost.survivors.values().max();
     let pair = found.iter().filter(|lost| lost.survivors.len() > 1).max_by_key(differ);
@@ -170,7 +168,7 @@ fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option
         (has_applied_all && damage_last_write(scene, id, lost.group)).then(|| {
             scene.tell(format_args!("on node {id}, the last write of the group {} is damaged", lost.group));
             scene.count(Event::DamagedSurvivor, 0);
-            id
+            (id, lost.group)
         })
     });
     (restarts, damaged)
@@ -296,8 +294,13 @@ async fn watch_lists(scene: &Scene, found: &[LostGroup]) {
     }
 }
 
-/// Recovers the groups that are `down`, and notes what they must have from now on. Returns those that needed it.
-async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64, u64>) -> BTreeSet<u64> {
+/// Recovers the groups that are `down`, and notes what they must have from now on. Returns those that needed it, and
+/// the node and the group of a replica that was damaged meanwhile.
+async fn recover(
+    scene: &Scene,
+    down: BTreeSet<u64>,
+    last_writes: &BTreeMap<u64, u64>,
+) -> (BTreeSet<u64>, Option<(u64, u64)>) {
     let found = until_recoverable(scene, &down).await;
     super::checks::note_holders(scene);
     let early = Box::pin(disturb_one_order(scene, &found, last_writes)).await;
@@ -318,7 +321,8 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
     recovery.accepts_loss = true;
     recovery.at_least =
         found.iter().filter_map(|lost| Some((lost.group, *lost.survivors.values().max()?))).collect();
-    let (restarts, damaged) = trouble_survivors(scene, &found);
+    let (restarts, damaged_replica) = trouble_survivors(scene, &found);
+    let damaged = damaged_replica.map(|(id, _)| id);
     if let Some(id) = restarts {
         // It gets the order and the word of other members at the same time, when it is back.
         scene.cluster.machine(id).disk().cut_power_after(0);
@@ -359,5 +363,5 @@ async fn recover(scene: &Scene, down: BTreeSet<u64>, last_writes: &BTreeMap<u64,
             scene.until("reading the tokens", check).await;
         }
     }
-    recovery.groups.into_iter().chain(early).collect()
+    (recovery.groups.into_iter().chain(early).collect(), damaged_replica)
 }

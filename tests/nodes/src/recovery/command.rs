@@ -1,9 +1,9 @@
-//! `raftctl recover` on copies of the survivors' directories: what it advises, and what it leaves when the power fails.
+//! `raftctl recover` on copies of the survivors' directories: what it advises, and what it leaves when it is interrupted.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use openraft_adapters::simulation::Machine;
+use openraft_adapters::simulation::{Machine, Strike};
 use openraft_node::{Combination, Comparison, RecoveryError, Survivor};
 
 use crate::durable::{Found, Replicas};
@@ -81,7 +81,7 @@ pub(super) async fn advice(
     }))
 }
 
-/// Recovers the directory of node `id`. If the power fails meanwhile, the operator repeats the command.
+/// Recovers the directory of node `id`. If the power fails or the tool is killed, the operator repeats the command.
 pub(super) async fn carry_out(
     scene: &Scene,
     workshop: &Machine,
@@ -90,40 +90,53 @@ pub(super) async fn carry_out(
     address: String,
 ) -> Result<(), String> {
     let before = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
-    // Then the power fails in each attempt, a little later each time.
+    // Then each attempt is interrupted, a little later each time.
     let mut creeping = scene.chance.one_in(2).then_some(0);
+    let mut follows_kill = false;
     loop {
         let most = if let Sources::Combine(_) = sources { 200 } else { 80 };
         creeping = creeping.map(|calls| calls + scene.below(4 + calls / 4));
-        if let Some(calls) = creeping.or_else(|| scene.chance.one_in(2).then(|| scene.below(most))) {
-            workshop.disk().cut_power_after(calls as u32);
-        }
+        let strike = if scene.chance.one_in(3) { Strike::Kill } else { Strike::PowerFailure };
+        let mut left = creeping.or_else(|| scene.chance.one_in(2).then(|| scene.below(most)));
+        workshop.disk().aim(move |_| {
+            let is_due = left == Some(0);
+            left = left.and_then(|calls| calls.checked_sub(1));
+            is_due.then_some(strike)
+        });
         let (sources, address) = (sources.clone(), address.clone());
+        // Says whether it has changed the directory.
         let recover = async move {
             let (Sources::FillFrom(dirs) | Sources::Combine(dirs)) = &sources;
             let (own, mut opened) = (survivor(place(id)).await?, Vec::new());
             if let Sources::Combine(_) = sources {
                 // If an earlier attempt was complete, the directories are of different clusters now.
                 if own.needs_no_recovery() && dirs.len() > 1 {
-                    return Ok(());
+                    return Ok(false);
                 }
                 drop(own);
                 for dir in dirs {
                     opened.push(survivor(dir.clone()).await?);
                 }
-                return Survivor::combine(opened, Some(&address)).await?.carry_out().await;
+                return Survivor::combine(opened, Some(&address)).await?.carry_out().await.map(|()| true);
             }
             for dir in dirs {
                 opened.push(survivor(dir.clone()).await?);
             }
-            own.prepare(Some(&address), opened).await?.carry_out().await
+            own.prepare(Some(&address), opened).await?.carry_out().await.map(|()| true)
         };
-        match workshop.start().run(recover).await {
+        let done = workshop.start().run(recover).await;
+        workshop.disk().heal();
+        match done {
+            // It has only looked, and the last step of the attempt before may not be durable.
+            Some(Ok(false) | Err(RecoveryError::OnlyVoter { .. })) if std::mem::take(&mut follows_kill) => {
+                workshop.cut_power();
+            }
             // It says that the node can be started as it is, also if an earlier attempt was complete.
-            Some(Err(RecoveryError::OnlyVoter { .. })) => return Ok(()),
-            Some(done) => return done.map_err(|error| format!("the recovery of node {id} fails: {error}")),
+            Some(Ok(_) | Err(RecoveryError::OnlyVoter { .. })) => return Ok(()),
+            Some(Err(error)) => return Err(format!("the recovery of node {id} fails: {error}")),
             None => {
-                scene.tell("the recovery loses power, and is repeated");
+                follows_kill = strike == Strike::Kill;
+                scene.tell(format_args!("the recovery is struck by {strike:?}, and is repeated"));
                 scene.count(Event::InterruptedTool, 0);
                 check_unfinished(scene, workshop, id, &before)?;
             }

@@ -204,7 +204,6 @@ async fn recover_again(
         target.spoil(Files::Segments, &[Harm::LostBlock]);
         safe.clear();
     }
-    workshop.disk().heal();
     workshop.disk().put(&place(id), &target.disk.copy(directory()).ok_or("the directory is gone")?);
     let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into(), false).await? else {
         return Ok(false);
@@ -229,7 +228,7 @@ async fn spoil_applied_entry(scene: &Scene, recovered: &Cluster, target: &Target
     recovered.shutdown(target.id).await;
     recovered.restart(target.id).await.map_err(|down| down.to_string())?;
     scene.until("reading the group 0", || confirmed_state(recovered, target.id, 0)).await;
-    target.spoil_entry(MARK);
+    target.spoil_entry(MARK).then(|| scene.count(Event::DamageBehindState, 0));
     Ok(())
 }
 
