@@ -107,6 +107,10 @@ impl Silences {
     /// Notes whether a majority of the voters has said that it does not hear `node`.
     pub(super) fn note_answers(&mut self, node: u64, is_unheard: bool, now: Timestamp) {
         if let Some(silent) = self.silent.get_mut(&node) {
+            // The other voters may hear it again before the leader does.
+            if !is_unheard && silent.has_lasted(self.repair_after) {
+                self.revival = Some(now);
+            }
             *silent = Silent { since: if is_unheard { silent.since } else { now }, confirmed: now };
         }
     }

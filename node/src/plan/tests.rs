@@ -340,15 +340,18 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
 fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
     let bench = Bench::new(1, 5, 0);
     let at = |minute: u64| Timestamp::ZERO + Duration::from_secs(60 * minute);
-    let mut silences = Silences::new(&bench.view, Duration::from_secs(600), at(0));
-    let presence_of_3 = |minute: u64| {
-        for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || minute >= 20), at(minute)) {
-            silences.note_answers(node, true, at(minute));
-        }
-        silences.presences(&bench.view, at(minute)).of(3)
-    };
-    let all: Vec<Presence> = (0..=21).map(presence_of_3).collect();
-    assert_eq!(all[19..], [Presence::Dead, Presence::Silent, Presence::Dead]);
+    // The minute from which the leader hears node 4. The other voters do from minute 20 on.
+    for back in [20, 21] {
+        let mut silences = Silences::new(&bench.view, Duration::from_secs(600), at(0));
+        let presence_of_3 = |minute: u64| {
+            for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || minute >= back), at(minute)) {
+                silences.note_answers(node, node == 3 || minute < 20, at(minute));
+            }
+            silences.presences(&bench.view, at(minute)).of(3)
+        };
+        let all: Vec<Presence> = (0..=21).map(presence_of_3).collect();
+        assert_eq!(all[19..], [Presence::Dead, Presence::Silent, Presence::Dead], "{back}");
+    }
 }
 
 #[test]
