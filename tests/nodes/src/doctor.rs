@@ -54,7 +54,9 @@ impl<'a> Stopped<'a> {
         };
         let applied = scene.groups_of(id).into_iter().filter_map(applied).collect();
         scene.tell(format_args!("node {id} is stopped: {how:?}"));
-        let is_torn = how == Stop::PowerFailure || !scene.book().settled.contains(&id);
+        // It may have lost its power since the supervisor has looked.
+        let runs = scene.program(id).is_some() && scene.book().settled.contains(&id);
+        let is_torn = how == Stop::PowerFailure || !runs;
         let list = |node: &Node<Ledger>| {
             let listed = node.groups().list().into_iter().map(|info| info.group);
             node.closing().now_or_never().is_none().then(|| listed.collect())
