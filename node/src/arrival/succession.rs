@@ -49,6 +49,12 @@ impl StopNote {
     }
 }
 
+/// Why the note in `dir` cannot be read, if so. No node starts then.
+#[cfg(feature = "sled")]
+pub(crate) fn why_unreadable(dir: &Path) -> Option<String> {
+    StopNote::read(dir).err().map(|error| error.to_string())
+}
+
 /// Checks that a node may start on the store with this id in `dir`. Returns the cluster beside which an operator has
 /// told it to go on, if there is one. An error is a sentence for the operator.
 pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, String> {

@@ -18,6 +18,8 @@ use serde::Serialize;
 use self::group::{GroupExamination, LogFault};
 use self::reading::{examine, has_ended};
 use super::any_types::Store;
+use crate::arrival::rejoining::RejoinNote;
+use crate::arrival::succession;
 use crate::disk::database::StateOpener;
 use crate::parts::GROUP;
 
@@ -92,7 +94,10 @@ impl Examination {
     ) -> Result<Self, ExaminationError> {
         let dir = dir.as_ref();
         let store = open(dir, SledStore::open_read_only).await??;
-        Ok(Self::of(dir, &store, opener).await?)
+        let mut found = Self::of(dir, &store, opener).await?;
+        // These keep a node from starting. A recovery does not need them.
+        found.damage.extend(RejoinNote::read(dir).err().into_iter().chain(succession::why_unreadable(dir)));
+        Ok(found)
     }
 
     /// Reads everything in `store`, which was opened from `dir`.

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::simulation::sleep;
+use openraft_adapters::system::fs::{File, Open};
 use openraft_node::{
-    ClusterVersion, Comparison, Consistency, Discard, NodeBuilder, NodeTypes, OfApp, ReadError, StateOpener,
-    Survivor,
+    ClusterVersion, Comparison, Consistency, Discard, Examination, NodeBuilder, NodeTypes, OfApp, ReadError,
+    StateOpener, Survivor,
 };
 use openraft_node_simulation::{Ledger, Write, open_journal};
 
@@ -127,6 +128,21 @@ async fn a_recovered_node_forgets_that_it_was_to_join_again() {
     try_tool(&cluster, 1, recover).await.unwrap().unwrap();
     cluster.restart(1).await.unwrap();
     assert_eq!(key_on(&cluster, 1, 50).await, Ok(Some(50)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_examination_finds_a_damaged_note_that_keeps_the_node_from_starting() {
+    for name in ["rejoin", "replaced-by"] {
+        let cluster = Cluster::start(1, 1).await;
+        cluster.shutdown(1).await;
+        let examining = async move {
+            File::private(&file(name), Open::New).unwrap().write_at(&[0; 20], 0).unwrap();
+            Examination::read(Cluster::DIRECTORY).await
+        };
+        let damage = try_tool(&cluster, 1, examining).await.unwrap().unwrap().damage;
+        let down = cluster.restart(1).await.unwrap_err().to_string();
+        assert!(matches!(&damage[..], [one] if down.contains(one)), "{damage:?}; {down}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
