@@ -20,6 +20,7 @@ const DAMAGE: &[&str] = &[
     "Input/output error",
     "cannot be read",
     "set back",
+    "cannot restore its own",
     "holds no store",
     // The older copy of a state may be from before the node left its group and joined again.
     "belongs to another replica",
