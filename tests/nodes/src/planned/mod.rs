@@ -22,6 +22,8 @@ use crate::scene::{Builder, Scene};
 pub(crate) enum FirstTask {
     Partition,
     Death,
+    /// A disk is lost while replicas move to a new node.
+    LossInAMove,
 }
 
 /// The plan that a seed has drawn.
@@ -47,9 +49,10 @@ impl Planned {
             replicas: 3,
             repair_after: Duration::from_secs(rng.random_range(4..15)),
             zones: [0, 0, 2, 3][rng.random_range(0..4)],
-            first_task: match seed % 5 {
-                0 => Some(FirstTask::Partition),
-                2 => Some(FirstTask::Death),
+            first_task: match seed % 10 {
+                0 | 5 => Some(FirstTask::Partition),
+                2 | 7 => Some(FirstTask::Death),
+                9 => Some(FirstTask::LossInAMove),
                 _ => None,
             },
             adopts: seed % 5 == 3,

@@ -29,6 +29,10 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     let drawn = match first_task {
         Some(FirstTask::Death) => 3,
         Some(FirstTask::Partition) => 6,
+        Some(FirstTask::LossInAMove) => {
+            changing(scene, grow(scene)).await;
+            10
+        }
         None => scene.below(15),
     };
     let task = match drawn {
