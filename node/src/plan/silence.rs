@@ -19,7 +19,7 @@ use crate::order::whois::{self, Found};
 
 /// How long the groups of a removed node wait for it. `member replace` brings it back with a new store.
 const RETURNS_WITHIN: Duration = Duration::from_secs(30);
-/// How long no node counts as dead after a dead one has answered. The nodes behind a partition come back one by one.
+/// How long no node counts as dead after a long silence of another has ended. The nodes behind a partition come back one by one.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
 /// How long a new driver waits for all nodes to answer and to name their zones, before it places new groups.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
@@ -55,6 +55,8 @@ impl Presences {
 
 /// A member that does not answer the leader.
 struct Silent {
+    /// The leader has not heard it since.
+    began: Timestamp,
     /// No majority of the voters has heard it since.
     since: Timestamp,
     /// When a majority has last said so.
@@ -72,7 +74,7 @@ pub(super) struct Silences {
     began: Timestamp,
     repair_after: Duration,
     silent: BTreeMap<u64, Silent>,
-    /// When a dead node has last come back.
+    /// When a node has last come back from a long silence.
     revival: Option<Timestamp>,
     /// When each node was last a member.
     members: BTreeMap<u64, Timestamp>,
@@ -89,12 +91,14 @@ impl Silences {
     pub(super) fn note(&mut self, view: &View, answers: impl Fn(u64) -> bool, now: Timestamp) -> Vec<u64> {
         self.members.extend(view.node_ids().map(|node| (node, now)));
         self.members.retain(|_, last| now.since(*last) < RETURNS_WITHIN);
-        if self.silent.iter().any(|(node, silent)| answers(*node) && silent.has_lasted(self.repair_after)) {
+        // It need not be dead: it may have been cut off later than another, or the other voters hear it first.
+        let is_long = |silent: &Silent| now.since(silent.began) >= self.repair_after / 2;
+        if self.silent.iter().any(|(node, silent)| answers(*node) && is_long(silent)) {
             self.revival = Some(now);
         }
         self.silent.retain(|node, _| view.store_of(*node).is_some() && !answers(*node));
         for node in view.node_ids().filter(|node| !answers(*node)) {
-            self.silent.entry(node).or_insert(Silent { since: now, confirmed: now });
+            self.silent.entry(node).or_insert(Silent { began: now, since: now, confirmed: now });
         }
         let every = (self.repair_after / QUESTIONS).max(Duration::from_secs(1));
         self.silent
@@ -107,20 +111,19 @@ impl Silences {
     /// Notes whether a majority of the voters has said that it does not hear `node`.
     pub(super) fn note_answers(&mut self, node: u64, is_unheard: bool, now: Timestamp) {
         if let Some(silent) = self.silent.get_mut(&node) {
-            // The other voters may hear it again before the leader does.
-            if !is_unheard && silent.has_lasted(self.repair_after) {
-                self.revival = Some(now);
-            }
-            *silent = Silent { since: if is_unheard { silent.since } else { now }, confirmed: now };
+            *silent =
+                Silent { since: if is_unheard { silent.since } else { now }, confirmed: now, ..*silent };
         }
     }
 
     pub(super) fn presences(&self, view: &View, now: Timestamp) -> Presences {
-        let may_follow = self.revival.is_some_and(|at| now.since(at) < FOLLOWS_WITHIN);
+        // The voters must have been asked about it after that time.
+        let may_follow =
+            |silent: &Silent| self.revival.is_some_and(|at| silent.confirmed.since(at) < FOLLOWS_WITHIN);
         let presence = |node: u64| match self.silent.get(&node) {
             _ if view.store_of(node).is_none() => Presence::JustRemoved,
             None => Presence::Answers,
-            Some(silent) if silent.has_lasted(self.repair_after) && !may_follow => Presence::Dead,
+            Some(silent) if silent.has_lasted(self.repair_after) && !may_follow(silent) => Presence::Dead,
             Some(_) => Presence::Silent,
         };
         let are_all_there = self.silent.is_empty() && view.node_ids().all(|node| view.node(node).is_some());

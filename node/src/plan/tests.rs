@@ -339,18 +339,21 @@ fn a_node_is_dead_only_if_no_majority_has_heard_it_for_the_whole_time() {
 #[test]
 fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
     let bench = Bench::new(1, 5, 0);
-    let at = |minute: u64| Timestamp::ZERO + Duration::from_secs(60 * minute);
-    // The minute from which the leader hears node 4. The other voters do from minute 20 on.
-    for back in [20, 21] {
-        let mut silences = Silences::new(&bench.view, Duration::from_secs(600), at(0));
-        let presence_of_3 = |minute: u64| {
-            for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || minute >= back), at(minute)) {
-                silences.note_answers(node, node == 3 || minute < 20, at(minute));
+    // The seconds at which node 4 is cut off, and at which the other voters hear it again. The leader does at 1,210.
+    for (cut, heard) in [(0, 1_210), (0, 1_100), (700, 1_210)] {
+        let mut silences = Silences::new(&bench.view, Duration::from_secs(600), Timestamp::ZERO);
+        let is_3_dead = |second: &u64| {
+            let now = Timestamp::ZERO + Duration::from_secs(*second);
+            for node in
+                silences.note(&bench.view, |id| id != 3 && (id != 4 || !(cut..1_210).contains(second)), now)
+            {
+                silences.note_answers(node, node == 3 || *second < heard, now);
             }
-            silences.presences(&bench.view, at(minute)).of(3)
+            silences.presences(&bench.view, now).of(3) == Presence::Dead
         };
-        let all: Vec<Presence> = (0..=21).map(presence_of_3).collect();
-        assert_eq!(all[19..], [Presence::Dead, Presence::Silent, Presence::Dead], "{back}");
+        let dead: Vec<u64> = (0..1_300).filter(is_3_dead).collect();
+        // The voters are asked once a minute.
+        assert_eq!(dead, Vec::from_iter((600..1_210).chain(1_260..1_300)), "{cut}, {heard}");
     }
 }
 

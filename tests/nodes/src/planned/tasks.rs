@@ -203,6 +203,9 @@ async fn partition(scene: &Scene) {
     }
     sleep(2 * scene.settings.planned.expect("the run has a plan").repair_after + 12 * SECOND).await;
     let wanted = |plan: &PlanStatus| plan.groups.iter().map(|group| group.wanted.clone()).collect::<Vec<_>>();
+    heal_lines(scene);
+    // The nodes come back one by one.
+    sleep(AFTERMATH).await;
     let after = scene.until("reading the plan", || confirmed_plan(scene)).await;
     if wanted(&after) != wanted(&before) {
         scene.fail(format!(
@@ -212,7 +215,6 @@ async fn partition(scene: &Scene) {
         ));
     }
     scene.count(Event::LongPartition, 0);
-    heal_lines(scene);
     let_faults_begin(scene);
 }
 
