@@ -69,6 +69,7 @@ fn describe(found: &Examination) -> String {
     } else {
         text += "  Every other checksum is right.\n";
     }
+    text.extend(found.obstacles.iter().map(|why| format!("No node starts on this directory: {why}\n")));
     text + "\n"
 }
 

@@ -49,12 +49,6 @@ impl StopNote {
     }
 }
 
-/// Why the note in `dir` cannot be read, if so. No node starts then.
-#[cfg(feature = "sled")]
-pub(crate) fn why_unreadable(dir: &Path) -> Option<String> {
-    StopNote::read(dir).err().map(|error| error.to_string())
-}
-
 /// Checks that a node may start on the store with this id in `dir`. Returns the cluster beside which an operator has
 /// told it to go on, if there is one. An error is a sentence for the operator.
 pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, String> {
@@ -74,7 +68,10 @@ pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, 
 /// If the note in the directory cannot be read or written.
 pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>> {
     let Some(note) = StopNote::read(dir.as_ref())? else { return Ok(None) };
-    write_note(dir.as_ref(), FILE, &StopNote { is_undone: true, ..note }).map(|()| Some(note.by))
+    write_note(dir.as_ref(), FILE, &StopNote { is_undone: true, ..note })?;
+    #[cfg(feature = "sled")]
+    crate::offline::files::give_to_owner(&dir.as_ref().join(FILE))?;
+    Ok(Some(note.by))
 }
 
 impl Replica {

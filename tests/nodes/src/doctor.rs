@@ -138,7 +138,10 @@ impl<'a> Stopped<'a> {
 /// What an examination has found to be damaged.
 pub(crate) fn damage_in(found: &Result<Examination, String>) -> Vec<&String> {
     match found {
-        Ok(found) => found.damage.iter().chain(found.groups.iter().flat_map(|group| &group.damage)).collect(),
+        Ok(found) => {
+            let of_groups = found.groups.iter().flat_map(|group| &group.damage);
+            found.damage.iter().chain(of_groups).chain(&found.obstacles).collect()
+        }
         Err(error) => vec![error],
     }
 }

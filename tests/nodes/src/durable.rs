@@ -103,7 +103,8 @@ impl Reader {
 
     /// Whether the durable part of a directory has a store, and `doctor` finds no damage in it.
     pub(crate) fn is_intact(&self, disk: &Disk) -> bool {
-        self.examine(disk.durable_copy(directory())).is_some_and(|found| !found.is_damaged())
+        self.examine(disk.durable_copy(directory()))
+            .is_some_and(|found| !found.is_damaged() && found.obstacles.is_empty())
     }
 
     /// The groups of which `disk` has entries now, and after any power failure.

@@ -55,6 +55,10 @@ pub struct Examination {
     /// What is wrong with the store as a whole: for example, its log has become shorter, or its database is
     /// behind its log.
     pub damage: Vec<String>,
+    /// Why no node starts on it, although its data may be whole, and what to do: a recovery is not finished, its
+    /// cluster was replaced, or a note about that or about a `member replace` cannot be read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<String>,
     /// The groups of which the node knows that they have ended, with their ids.
     #[serde(skip)]
     pub(crate) destroyed: BTreeMap<u64, Option<ClusterId>>,
@@ -94,10 +98,13 @@ impl Examination {
     ) -> Result<Self, ExaminationError> {
         let dir = dir.as_ref();
         let store = open(dir, SledStore::open_read_only).await??;
-        let mut found = Self::of(dir, &store, opener).await?;
-        // These keep a node from starting. A recovery does not need them.
-        found.damage.extend(RejoinNote::read(dir).err().into_iter().chain(succession::why_unreadable(dir)));
-        Ok(found)
+        let found = Self::of(dir, &store, opener).await?;
+        let obstacles = [
+            store.is_recovering().then(|| OpenError::Recovering { dir: dir.to_owned() }.to_string()),
+            RejoinNote::read(dir).err(),
+            succession::check(dir, store.identity().replica.store_id).err(),
+        ];
+        Ok(Self { obstacles: obstacles.into_iter().flatten().collect(), ..found })
     }
 
     /// Reads everything in `store`, which was opened from `dir`.
@@ -134,6 +141,7 @@ impl Examination {
             cluster_id: cluster_id.map(|id| id.to_string()),
             groups,
             damage,
+            obstacles: Vec::new(),
             destroyed: records.iter().filter_map(destroyed).collect(),
         })
     }

@@ -66,6 +66,7 @@ fn dir(name: &str, groups: impl Into<Vec<GroupExamination>>) -> Examination {
         cluster_id: Some("one".to_owned()),
         groups: groups.into(),
         damage: Vec::new(),
+        obstacles: Vec::new(),
         destroyed: BTreeMap::new(),
     }
 }

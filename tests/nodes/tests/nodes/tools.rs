@@ -139,9 +139,10 @@ async fn an_examination_finds_a_damaged_note_that_keeps_the_node_from_starting()
             File::private(&file(name), Open::New).unwrap().write_at(&[0; 20], 0).unwrap();
             Examination::read(Cluster::DIRECTORY).await
         };
-        let damage = try_tool(&cluster, 1, examining).await.unwrap().unwrap().damage;
+        let found = try_tool(&cluster, 1, examining).await.unwrap().unwrap();
         let down = cluster.restart(1).await.unwrap_err().to_string();
-        assert!(matches!(&damage[..], [one] if down.contains(one)), "{damage:?}; {down}");
+        assert!(matches!(&found.obstacles[..], [one] if down.contains(one)), "{found:?}; {down}");
+        assert!(!found.is_damaged());
     }
 }
 
