@@ -61,9 +61,21 @@ struct Silent {
     since: Timestamp,
     /// When a majority has last said so.
     confirmed: Timestamp,
+    /// When other nodes have come back from a long silence. Only the first return of each counts: one that comes and
+    /// goes must not keep this one alive.
+    returns: BTreeMap<u64, Timestamp>,
 }
 
 impl Silent {
+    fn new(now: Timestamp) -> Self {
+        Self { began: now, since: now, confirmed: now, returns: BTreeMap::new() }
+    }
+
+    /// Whether it may still follow a node that has come back. The voters must be asked again after that time.
+    fn may_follow(&self) -> bool {
+        self.returns.values().any(|at| self.confirmed.since(*at) < FOLLOWS_WITHIN)
+    }
+
     fn has_lasted(&self, time: Duration) -> bool {
         self.confirmed > self.since && self.confirmed.since(self.since) >= time
     }
@@ -74,8 +86,6 @@ pub(super) struct Silences {
     began: Timestamp,
     repair_after: Duration,
     silent: BTreeMap<u64, Silent>,
-    /// When a node has last come back from a long silence.
-    revival: Option<Timestamp>,
     /// When each node was last a member.
     members: BTreeMap<u64, Timestamp>,
 }
@@ -84,7 +94,7 @@ impl Silences {
     /// The driver does not know since when the nodes that only the plan names are removed.
     pub(super) fn new(view: &View, repair_after: Duration, now: Timestamp) -> Self {
         let members = view.groups().flat_map(|(_, row)| row.wanted).map(|node| (node, now)).collect();
-        Self { began: now, repair_after, silent: BTreeMap::new(), revival: None, members }
+        Self { began: now, repair_after, silent: BTreeMap::new(), members }
     }
 
     /// Notes which members of `view` answer the leader. Returns those about which the voters must be asked.
@@ -93,12 +103,13 @@ impl Silences {
         self.members.retain(|_, last| now.since(*last) < RETURNS_WITHIN);
         // It need not be dead: it may have been cut off later than another, or the other voters hear it first.
         let is_long = |silent: &Silent| now.since(silent.began) >= self.repair_after / 2;
-        if self.silent.iter().any(|(node, silent)| answers(*node) && is_long(silent)) {
-            self.revival = Some(now);
+        let back = self.silent.iter().filter(|(node, silent)| answers(**node) && is_long(silent));
+        for node in Vec::from_iter(back.map(|(node, _)| *node)) {
+            self.silent.values_mut().for_each(|other| _ = other.returns.entry(node).or_insert(now));
         }
         self.silent.retain(|node, _| view.store_of(*node).is_some() && !answers(*node));
         for node in view.node_ids().filter(|node| !answers(*node)) {
-            self.silent.entry(node).or_insert(Silent { began: now, since: now, confirmed: now });
+            self.silent.entry(node).or_insert(Silent::new(now));
         }
         let every = (self.repair_after / QUESTIONS).max(Duration::from_secs(1));
         self.silent
@@ -111,19 +122,15 @@ impl Silences {
     /// Notes whether a majority of the voters has said that it does not hear `node`.
     pub(super) fn note_answers(&mut self, node: u64, is_unheard: bool, now: Timestamp) {
         if let Some(silent) = self.silent.get_mut(&node) {
-            *silent =
-                Silent { since: if is_unheard { silent.since } else { now }, confirmed: now, ..*silent };
+            (silent.since, silent.confirmed) = (if is_unheard { silent.since } else { now }, now);
         }
     }
 
     pub(super) fn presences(&self, view: &View, now: Timestamp) -> Presences {
-        // The voters must have been asked about it after that time.
-        let may_follow =
-            |silent: &Silent| self.revival.is_some_and(|at| silent.confirmed.since(at) < FOLLOWS_WITHIN);
         let presence = |node: u64| match self.silent.get(&node) {
             _ if view.store_of(node).is_none() => Presence::JustRemoved,
             None => Presence::Answers,
-            Some(silent) if silent.has_lasted(self.repair_after) && !may_follow(silent) => Presence::Dead,
+            Some(silent) if silent.has_lasted(self.repair_after) && !silent.may_follow() => Presence::Dead,
             Some(_) => Presence::Silent,
         };
         let are_all_there = self.silent.is_empty() && view.node_ids().all(|node| view.node(node).is_some());

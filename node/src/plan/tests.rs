@@ -358,6 +358,21 @@ fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
 }
 
 #[test]
+fn a_node_that_comes_and_goes_keeps_no_other_one_alive() {
+    let bench = Bench::new(1, 5, 0);
+    let mut silences = Silences::new(&bench.view, Duration::from_secs(600), Timestamp::ZERO);
+    let is_4_up = |second: u64| second % 330 >= 310;
+    let is_3_dead_beside_4 = |second: u64| {
+        let now = Timestamp::ZERO + Duration::from_secs(second);
+        for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || is_4_up(second)), now) {
+            silences.note_answers(node, true, now);
+        }
+        is_4_up(second) && silences.presences(&bench.view, now).of(3) == Presence::Dead
+    };
+    assert_eq!((0..2_000).position(is_3_dead_beside_4), Some(640));
+}
+
+#[test]
 fn the_stored_form_of_the_rows_never_changes() {
     let group = GroupRow { abandoned: vec![ClusterId(9)], declined: vec![4], ..on(&[2]) };
     assert_eq!(codec::encode_value(&group), [2, 7, 1, 2, 1, 2, 2, 102, 1, 2, 102, 1, 5, 1, 9, 1, 4, 0, 0, 0]);
