@@ -11,6 +11,11 @@ use serde::de::DeserializeOwned;
 pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
     let unfinished = dir.join(format!("{name}.new"));
     let mut file = File::create(&unfinished)?;
+    // An operator may run a tool as root. The note counts with any owner, so a failure is only a warning.
+    #[cfg(feature = "sled")]
+    if let Err(error) = crate::offline::files::give_to_owner(&unfinished) {
+        tracing::warn!(%error, "the file {name} could not be given to the owner of its directory");
+    }
     file.write_all(&serde_json::to_vec(note)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, &dir.join(name))?;
@@ -31,5 +36,23 @@ pub(crate) fn remove_note(dir: &Path, name: &str) -> io::Result<()> {
     match fs::remove_file(&dir.join(name)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| fs::sync_dir(dir)),
+    }
+}
+
+#[cfg(all(test, feature = "sled"))]
+mod tests {
+    use std::os::unix::fs::{MetadataExt, chown};
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_note_that_root_writes_belongs_to_the_owner_of_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        chown(dir.path(), Some(4711), Some(4712)).unwrap();
+        write_note(dir.path(), "note", &7).unwrap();
+        let written = dir.path().join("note").metadata().unwrap();
+        assert_eq!((written.uid(), written.gid()), (4711, 4712));
+        assert_eq!(read_note(dir.path(), "note").unwrap(), Some(7));
     }
 }

@@ -69,11 +69,6 @@ pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, 
 pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>> {
     let Some(note) = StopNote::read(dir.as_ref())? else { return Ok(None) };
     write_note(dir.as_ref(), FILE, &StopNote { is_undone: true, ..note })?;
-    // The note has taken effect, so this must not fail the call.
-    #[cfg(feature = "sled")]
-    if let Err(error) = crate::offline::files::give_to_owner(&dir.as_ref().join(FILE)) {
-        tracing::warn!(%error, "the file {FILE} could not be given to the owner of its directory");
-    }
     Ok(Some(note.by))
 }
 
