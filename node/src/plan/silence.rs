@@ -61,8 +61,8 @@ struct Silent {
     since: Timestamp,
     /// When a majority has last said so.
     confirmed: Timestamp,
-    /// When other nodes have come back from a long silence. Only the first return of each counts: one that comes and
-    /// goes must not keep this one alive.
+    /// When other nodes have come back from a long silence. Only the first return of each counts: a node that comes and
+    /// goes must not delay the repair of this member for ever.
     returns: BTreeMap<u64, Timestamp>,
 }
 
@@ -71,7 +71,8 @@ impl Silent {
         Self { began: now, since: now, confirmed: now, returns: BTreeMap::new() }
     }
 
-    /// Whether it may still follow a node that has come back. The voters must be asked again after that time.
+    /// Whether this member may still follow a node that has come back. If so, it is not dead before the voters have
+    /// been asked again, after [`FOLLOWS_WITHIN`].
     fn may_follow(&self) -> bool {
         self.returns.values().any(|at| self.confirmed.since(*at) < FOLLOWS_WITHIN)
     }
@@ -101,7 +102,8 @@ impl Silences {
     pub(super) fn note(&mut self, view: &View, answers: impl Fn(u64) -> bool, now: Timestamp) -> Vec<u64> {
         self.members.extend(view.node_ids().map(|node| (node, now)));
         self.members.retain(|_, last| now.since(*last) < RETURNS_WITHIN);
-        // It need not be dead: it may have been cut off later than another, or the other voters hear it first.
+        // The node that comes back need not have counted as dead: the partition may have cut it off later than the
+        // others, or the other voters have heard it first.
         let is_long = |silent: &Silent| now.since(silent.began) >= self.repair_after / 2;
         let back = self.silent.iter().filter(|(node, silent)| answers(**node) && is_long(silent));
         for node in Vec::from_iter(back.map(|(node, _)| *node)) {
