@@ -42,12 +42,7 @@ pub(crate) async fn perhaps_during(
         _ => Absence::Paused,
     };
     scene.tell(format_args!("node {id} is away: {absence:?}"));
-    scene.book().away = Some((id, absence.clone()));
-    match absence {
-        Absence::Down => scene.cluster.crash(id),
-        Absence::Paused => scene.program(id).iter().for_each(|program| program.pause()),
-        Absence::CutOff(_) => heal_lines(scene),
-    }
+    begin(scene, id, absence.clone());
     sleep(scene.millis(0, 7_000)).await;
     task.await;
     if !matches!(absence, Absence::CutOff(_)) && !scene.spares(4) {
@@ -60,9 +55,16 @@ pub(crate) async fn perhaps_during(
 
 /// Cuts node `id` off from `others` until it is brought back. No fault heals these lines.
 pub(crate) fn cut_off(scene: &Scene, id: u64, others: BTreeSet<u64>) {
-    scene.book().away =
-        Some((id, Absence::CutOff(others.into_iter().filter(|other| *other != id).collect())));
-    heal_lines(scene);
+    begin(scene, id, Absence::CutOff(others.into_iter().filter(|other| *other != id).collect()));
+}
+
+fn begin(scene: &Scene, id: u64, absence: Absence) {
+    scene.book().away = Some((id, absence.clone()));
+    match absence {
+        Absence::Down => scene.cluster.crash(id),
+        Absence::Paused => scene.program(id).iter().for_each(|program| program.pause()),
+        Absence::CutOff(_) => heal_lines(scene),
+    }
 }
 
 /// Lets the node come back that is away, if there is one.

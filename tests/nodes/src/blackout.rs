@@ -126,7 +126,7 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     scene.book().is_quiet = true;
     let holders = holders(scene);
     heal_lines(scene);
-    // Then the sound ones are more often a majority, which must serve whatever `doctor` says.
+    // If only one node is harmed, the sound nodes are more often a majority, which must serve whatever `doctor` says.
     let only = scene.pick(scene.members()).filter(|_| scene.chance.one_in(3));
     let mut known = BTreeMap::new();
     for (&id, node) in &stopped {

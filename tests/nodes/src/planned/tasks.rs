@@ -21,33 +21,51 @@ use crate::scene::{SECOND, Scene};
 use crate::service::let_faults_begin;
 use crate::{backups, damage};
 
+#[derive(Clone, Copy, Debug)]
+enum Task {
+    Drain,
+    Death,
+    LongPartition,
+    RemovalWithoutDrain,
+    NewNode,
+    DamagedDisk,
+    LostDisk,
+}
+
 pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     super::adopt(scene).await;
     let (id, nodes) = (scene.any_present(0), scene.members().len());
     let may_grow = scene.cluster.ids().last() < Some(&LAST_NODE) && nodes < 7;
     let first_task = scene.settings.planned.and_then(|planned| planned.first_task).filter(|_| number == 2);
-    let drawn = match first_task {
-        Some(FirstTask::Death) => 3,
-        Some(FirstTask::Partition) => 6,
+    let has_spare = nodes > replicas(scene);
+    let task = match first_task {
+        Some(FirstTask::Death) => Task::Death,
+        Some(FirstTask::Partition) => Task::LongPartition,
         Some(FirstTask::LossInAMove) => {
             changing(scene, grow(scene)).await;
-            10
+            Task::LostDisk
         }
-        None => scene.below(15),
+        None => match scene.below(15) {
+            0..=2 if has_spare => Task::Drain,
+            3..=5 if has_spare => Task::Death,
+            6 if has_spare => Task::LongPartition,
+            7 if has_spare || may_grow => Task::RemovalWithoutDrain,
+            0..=9 if may_grow => Task::NewNode,
+            12.. => Task::DamagedDisk,
+            _ => Task::LostDisk,
+        },
     };
-    let task = match drawn {
-        0..=2 if nodes > replicas(scene) => ("a drain", drain(scene, id).boxed()),
-        3..=5 if nodes > replicas(scene) => ("a death", die(scene, id).boxed()),
-        6 if nodes > replicas(scene) => ("a long partition", partition(scene).boxed()),
-        7 if nodes > replicas(scene) || may_grow => {
-            ("a removal without a drain", remove_running(scene, id).boxed())
-        }
-        0..=9 if may_grow => ("a new node", grow(scene).boxed()),
-        12.. => ("a damaged disk", damage_disk(scene).boxed()),
-        _ => ("a lost disk", lose_disk(scene, id).boxed()),
+    scene.tell(format_args!("{number}: {task:?}"));
+    let work = match task {
+        Task::Drain => drain(scene, id).boxed(),
+        Task::Death => die(scene, id).boxed(),
+        Task::LongPartition => partition(scene).boxed(),
+        Task::RemovalWithoutDrain => remove_running(scene, id).boxed(),
+        Task::NewNode => grow(scene).boxed(),
+        Task::DamagedDisk => damage_disk(scene).boxed(),
+        Task::LostDisk => lose_disk(scene, id).boxed(),
     };
-    scene.tell(format_args!("{number}: {}", task.0));
-    changing(scene, task.1).await;
+    changing(scene, work).await;
 }
 
 fn has_all_voters(scene: &Scene, plan: &PlanStatus) -> bool {
