@@ -13,6 +13,7 @@ use crate::faults::heal_lines;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
+use crate::service::until_calm;
 
 fn addresses(scene: &Scene, ids: impl IntoIterator<Item = u64>) -> Vec<IpAddr> {
     ids.into_iter().map(|id| scene.cluster.address(id).ip()).collect()
@@ -47,6 +48,16 @@ pub(crate) async fn cut_off_clients(scene: &Scene, number: u64) {
     join_all(scene.groups().into_iter().take(10).map(end_sessions)).await;
     sleep(scene.millis(0, 1_000)).await;
     heal_lines(scene);
+}
+
+/// Among other faults, chance seldom gives [`cut_off_gateway`] a node that lacks a group, and lines that stay broken until
+/// the clients give up. So this follows when the faults have ended, in a cluster with a plan.
+pub(crate) async fn cut_off_gateway_without_replica(scene: &Scene) {
+    until_calm(scene).await;
+    let lacks_a_group = |id: &u64| scene.groups().iter().any(|group| scene.replica(*id, *group).is_none());
+    if let Some(id) = scene.pick(scene.members().into_iter().filter(lacks_a_group)) {
+        cut_off_gateway(scene, 0, id).await;
+    }
 }
 
 /// The clients reach only node `id`, which passes their writes on, and then loses the replies.

@@ -19,7 +19,7 @@ use crate::scene::{SECOND, Scene};
 use crate::settings::{Ending, Settings, States, Step};
 use crate::{
     backups, blackout, clients, differing, faults, features, first_node, groups, operator, planned, recovery,
-    succession, supervisor, tools, verdict, watch,
+    replies, succession, supervisor, tools, verdict, watch,
 };
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
@@ -215,6 +215,10 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         in_time(scene, "the operator's last task", operator::last_task(scene)).await;
     }
     in_time(scene, "the adoption", planned::adopt(scene)).await;
+    if has_plan && options.seed % 3 == 1 && options.faults.has(0) {
+        made.insert(0);
+        in_time(scene, "passing writes on", replies::cut_off_gateway_without_replica(scene)).await;
+    }
     in_time(scene, "the upgrade", features::finish_upgrade(scene)).await;
     // These judge by one history for each group.
     let mut of_one_history: Vec<_> = clients.into_iter().chain([watch]).chain(plan_watch).collect();
