@@ -124,7 +124,12 @@ impl Silences {
     /// Notes whether a majority of the voters has said that it does not hear `node`.
     pub(super) fn note_answers(&mut self, node: u64, is_unheard: bool, now: Timestamp) {
         if let Some(silent) = self.silent.get_mut(&node) {
-            (silent.since, silent.confirmed) = (if is_unheard { silent.since } else { now }, now);
+            silent.confirmed = now;
+            if !is_unheard {
+                silent.since = now;
+                // The next return of each node is the first of a new silence. A recent one may be part of this silence.
+                silent.returns.retain(|_, at| now.since(*at) < FOLLOWS_WITHIN);
+            }
         }
     }
 

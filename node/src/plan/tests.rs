@@ -358,6 +358,22 @@ fn the_last_node_that_comes_back_from_a_partition_is_not_dead_meanwhile() {
 }
 
 #[test]
+fn a_return_counts_again_after_the_voters_have_heard_the_silent_node() {
+    let bench = Bench::new(1, 5, 0);
+    let mut silences = Silences::new(&bench.view, Duration::from_secs(600), Timestamp::ZERO);
+    // The leader never hears node 3. Node 4 is down at first, and later cut off together with node 3.
+    let is_3_dead = |second: &u64| {
+        let now = Timestamp::ZERO + Duration::from_secs(*second);
+        let is_4_up = (400..1_000).contains(second) || *second >= 2_000;
+        for node in silences.note(&bench.view, |id| id != 3 && (id != 4 || is_4_up), now) {
+            silences.note_answers(node, node == 4 || *second >= 1_000, now);
+        }
+        is_4_up && silences.presences(&bench.view, now).of(3) == Presence::Dead
+    };
+    assert_eq!((0..2_100).find(is_3_dead), Some(2_040));
+}
+
+#[test]
 fn a_node_that_comes_and_goes_keeps_no_other_one_alive() {
     let bench = Bench::new(1, 5, 0);
     let mut silences = Silences::new(&bench.view, Duration::from_secs(600), Timestamp::ZERO);
