@@ -14,7 +14,7 @@ pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::R
     // An operator may run a tool as root. The note counts with any owner, so a failure is only a warning.
     #[cfg(feature = "sled")]
     if let Err(error) = crate::offline::files::give_to_owner(&unfinished) {
-        tracing::warn!(%error, "the file {name} could not be given to the owner of its directory");
+        tracing::warn!(%error, "the file {name} could not be given to the owner of the store");
     }
     file.write_all(&serde_json::to_vec(note)?)?;
     file.sync_all()?;
@@ -44,15 +44,19 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, chown};
 
     use super::*;
+    use crate::offline::files::MARKER;
 
     #[test]
     #[ignore = "needs root"]
-    fn a_note_that_root_writes_belongs_to_the_owner_of_its_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        chown(dir.path(), Some(4711), Some(4712)).unwrap();
-        write_note(dir.path(), "note", &7).unwrap();
-        let written = dir.path().join("note").metadata().unwrap();
-        assert_eq!((written.uid(), written.gid()), (4711, 4712));
-        assert_eq!(read_note(dir.path(), "note").unwrap(), Some(7));
+    fn a_note_that_root_writes_belongs_to_the_owner_of_the_store_or_of_its_directory() {
+        for owned in [MARKER, "."] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join(MARKER), "").unwrap();
+            chown(dir.path().join(owned), Some(4711), Some(4712)).unwrap();
+            write_note(dir.path(), "note", &7).unwrap();
+            let written = dir.path().join("note").metadata().unwrap();
+            assert_eq!((written.uid(), written.gid()), (4711, 4712), "{owned}");
+            assert_eq!(read_note(dir.path(), "note").unwrap(), Some(7));
+        }
     }
 }

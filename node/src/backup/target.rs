@@ -14,13 +14,11 @@ use openraft_storage_sled::{OpenError, SledStore};
 
 use super::BackupError;
 use crate::offline::any_types::AnyTypes;
-use crate::offline::files::{create_dir, remove, sync_dir};
+use crate::offline::files::{MARKER, create_dir, remove, sync_dir};
 
 const UNFINISHED: &str = "unfinished-restore";
 /// The file in [`UNFINISHED`] that lists what is moved up, one name in a line.
 const MOVED: &str = "moved";
-/// The file that makes a directory a store.
-const MARKER: &str = "openraft-store";
 
 /// A directory that is empty for a node, and that no other restore uses. All calls block.
 pub(super) struct Target {

@@ -1,5 +1,5 @@
 //! Creates, syncs and removes files for a node that does not run. What root creates belongs to the owner of
-//! the directory around it, so that the node's own user can start afterwards.
+//! the store or directory around it, so that the node's own user can start afterwards.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -8,6 +8,9 @@ use std::path::Path;
 use openraft_adapters::system::fs::{self, Entry, File};
 use openraft_adapters::system::is_simulated;
 
+/// The file that makes a directory a store.
+pub(crate) const MARKER: &str = "openraft-store";
+
 /// Creates the directory `path`, and makes its name durable.
 pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     fs::create_dir(path, mode)?;
@@ -15,16 +18,20 @@ pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     sync_dir(&path.with_file_name("."))
 }
 
-/// Gives `path` to the owner of the directory in which it lies, if root has created it.
+/// If root has created `path`, gives it to the owner of the store beside it, or else to that of its directory. The
+/// directory of a store may be root's, as the top of a volume is.
 pub(crate) fn give_to_owner(path: &Path) -> io::Result<()> {
     if is_simulated() {
         return Ok(());
     }
-    let around = path.with_file_name(".").metadata()?;
-    if path.symlink_metadata()?.uid() == 0 && around.uid() != 0 {
-        lchown(path, Some(around.uid()), Some(around.gid()))?;
+    let (created, around) = (path.symlink_metadata()?, path.with_file_name(".").metadata()?);
+    // A file with a second name may be any file of root.
+    let is_ours = created.uid() == 0 && (created.is_dir() || created.nlink() == 1);
+    let mut owners = path.with_file_name(MARKER).metadata().into_iter().chain([around]);
+    match owners.find(|owner| owner.uid() != 0) {
+        Some(owner) if is_ours => lchown(path, Some(owner.uid()), Some(owner.gid())),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Makes the names in `dir` durable. A directory that this user may not list cannot be synced, and is left to
