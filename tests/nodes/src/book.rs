@@ -43,6 +43,8 @@ pub(crate) struct Book {
     pub(crate) has_void_replicas: bool,
     /// No fault begins.
     pub(crate) is_calm: bool,
+    /// When a kill or a power failure has last interrupted `recover`.
+    pub(crate) recovery_struck_at: Duration,
     /// No client begins an operation.
     pub(crate) is_quiet: bool,
     /// Whether a replica was given another state than the others.

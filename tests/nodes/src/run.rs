@@ -2,6 +2,7 @@
 //! serve, or is recovered.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -119,10 +120,18 @@ async fn simulate(options: &Options, states: States, has_plan: bool) -> Result<O
     Ok(Outcome { report, meetings: book.meetings.clone(), excuses: book.excuses.clone(), time: scene.now() })
 }
 
-/// Fails the run if `work` takes too long.
+/// Fails the run if `work` takes too long. The time begins again when the simulation interrupts a recovery.
 async fn in_time(scene: &Scene, what: &str, work: impl Future<Output = ()>) {
-    if Env::tokio().timeout(PATIENCE, work).await.is_err() {
-        scene.fail(format!("{what} takes more than {PATIENCE:?} without faults; {}", scene.obstacle.lock()));
+    let (mut work, mut left) = (pin!(work), PATIENCE);
+    scene.obstacle.lock().clear();
+    while Env::tokio().timeout(left, &mut work).await.is_err() {
+        left = ({ scene.book().recovery_struck_at } + PATIENCE).saturating_sub(scene.now());
+        if left.is_zero() {
+            return scene.fail(format!(
+                "{what} takes more than {PATIENCE:?} without faults; {}",
+                scene.obstacle.lock()
+            ));
+        }
     }
 }
 

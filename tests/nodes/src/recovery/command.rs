@@ -136,6 +136,7 @@ pub(super) async fn carry_out(
             Some(Err(error)) => return Err(format!("the recovery of node {id} fails: {error}")),
             None => {
                 follows_kill = strike == Strike::Kill;
+                scene.book().recovery_struck_at = scene.now();
                 scene.tell(format_args!("the recovery is struck by {strike:?}, and is repeated"));
                 scene.count(Event::InterruptedTool, 0);
                 check_unfinished(scene, workshop, id, &before)?;
