@@ -11,11 +11,9 @@ use serde::de::DeserializeOwned;
 pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::Result<()> {
     let unfinished = dir.join(format!("{name}.new"));
     let mut file = File::create(&unfinished)?;
-    // An operator may run a tool as root. The note counts with any owner, so a failure is only a warning.
+    // An operator may run a tool as root.
     #[cfg(feature = "sled")]
-    if let Err(error) = crate::offline::files::give_to_owner(&unfinished) {
-        tracing::warn!(%error, "the file {name} could not be given to the owner of the store");
-    }
+    crate::offline::files::give_to_owner(&unfinished);
     file.write_all(&serde_json::to_vec(note)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, &dir.join(name))?;

@@ -1,6 +1,7 @@
 //! Creates, syncs and removes files for a node that does not run. What root creates belongs to the owner of
 //! the store or directory around it, so that the node's own user can start afterwards.
 
+use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
@@ -14,23 +15,24 @@ pub(crate) const MARKER: &str = "openraft-store";
 /// Creates the directory `path`, and makes its name durable.
 pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     fs::create_dir(path, mode)?;
-    give_to_owner(path)?;
+    give_to_owner(path);
     sync_dir(&path.with_file_name("."))
 }
 
 /// If root has created `path`, gives it to the owner of the store beside it, or else to that of its directory. The
-/// directory of a store may be root's, as the top of a volume is.
-pub(crate) fn give_to_owner(path: &Path) -> io::Result<()> {
+/// directory of a store may be root's, as the top of a volume is. A failure is only a warning, as in the store itself.
+pub(crate) fn give_to_owner(path: &Path) {
     if is_simulated() {
-        return Ok(());
+        return;
     }
-    let (created, around) = (path.symlink_metadata()?, path.with_file_name(".").metadata()?);
     // A file with a second name may be any file of root.
-    let is_ours = created.uid() == 0 && (created.is_dir() || created.nlink() == 1);
-    let mut owners = path.with_file_name(MARKER).metadata().into_iter().chain([around]);
-    match owners.find(|owner| owner.uid() != 0) {
-        Some(owner) if is_ours => lchown(path, Some(owner.uid()), Some(owner.gid())),
-        _ => Ok(()),
+    let is_ours = |created: Metadata| created.uid() == 0 && (created.is_dir() || created.nlink() == 1);
+    let mut owners = [MARKER, "."].into_iter().filter_map(|name| path.with_file_name(name).metadata().ok());
+    if path.symlink_metadata().is_ok_and(is_ours)
+        && let Some(owner) = owners.find(|owner| owner.uid() != 0)
+        && let Err(error) = lchown(path, Some(owner.uid()), Some(owner.gid()))
+    {
+        tracing::warn!(path = %path.display(), user = owner.uid(), %error, "this belongs to root, and cannot be given to the node's user");
     }
 }
 

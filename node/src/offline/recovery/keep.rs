@@ -63,7 +63,7 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
             if blocks > 0 {
                 tracing::warn!(file = %source.display(), blocks, "the copy has zeros for blocks that cannot be read");
             }
-            give_to_owner(&copy)?;
+            give_to_owner(&copy);
             output.sync_all()?;
         }
     }
