@@ -20,7 +20,7 @@ use crate::scene::{SECOND, Scene};
 use crate::settings::{Ending, Settings, States, Step};
 use crate::{
     backups, blackout, clients, differing, faults, features, first_node, groups, operator, planned, recovery,
-    replies, succession, supervisor, tools, verdict, watch,
+    replies, service, succession, supervisor, tools, verdict, watch,
 };
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
@@ -239,6 +239,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         in_time(scene, "the plan", planned::checks::come_to_rest(scene)).await;
     }
     in_time(scene, "serving", verdict::all_serve(scene)).await;
+    in_time(scene, "the last restarts", service::until_settled(scene)).await;
     in_time(scene, "getting into order", verdict::all_in_order(scene)).await;
     in_time(scene, "using the features", features::check(scene)).await;
     in_time(scene, "a backup and its restore", backups::without_faults(scene).boxed()).await;

@@ -24,10 +24,15 @@ const FAILOVER: Duration = Duration::from_secs(12);
 pub(crate) async fn until_calm(scene: &Scene) {
     scene.calm_down();
     sleep(SECOND / 2).await;
+    until_settled(scene).await;
+    all_serve(scene).await;
+}
+
+/// Waits until all members run, and the supervisor has no restart left to do after a failed call of a disk.
+pub(crate) async fn until_settled(scene: &Scene) {
     while !scene.members().into_iter().all(|id| scene.is_away(id) || scene.book().settled.contains(&id)) {
         sleep(SECOND / 2).await;
     }
-    all_serve(scene).await;
 }
 
 pub(crate) fn let_faults_begin(scene: &Scene) {

@@ -18,7 +18,7 @@ use crate::machines::{LAST_NODE, give_new_store, wipe};
 use crate::meetings::Event;
 use crate::operator::{changing, perhaps_on_slow_disks};
 use crate::scene::{SECOND, Scene};
-use crate::service::let_faults_begin;
+use crate::service::{let_faults_begin, until_settled};
 use crate::{backups, damage};
 
 #[derive(Clone, Copy, Debug)]
@@ -76,9 +76,7 @@ fn has_all_voters(scene: &Scene, plan: &PlanStatus) -> bool {
 async fn calm_down(scene: &Scene) -> PlanStatus {
     scene.calm_down();
     sleep(SECOND / 2).await;
-    while !scene.members().iter().all(|id| scene.book().settled.contains(id)) {
-        sleep(SECOND / 2).await;
-    }
+    until_settled(scene).await;
     until_final(scene, &scene.members()).await
 }
 
