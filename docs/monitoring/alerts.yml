@@ -125,6 +125,13 @@ groups:
           severity: warning
         annotations:
           summary: "the snapshots of {{ $labels.instance }} fail again and again"
+      - alert: RaftStoreFailed
+        expr: raft_store_failed > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the log or the database of {{ $labels.instance }} takes no more writes until a restart"
       - alert: RaftStateLarge
         expr: raft_state_largest_bytes / (raft_state_limit_bytes > 0) >= 0.8
         for: 5m

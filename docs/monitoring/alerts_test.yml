@@ -84,9 +84,11 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftSecondCluster", job="stays"}', value: 1 }
 
-  - name: snapshots that keep failing are a warning
+  - name: snapshots that keep failing and a store that has failed are warnings
     interval: 1m
     input_series:
+      - { series: 'raft_store_failed{job="broken"}', values: 1+0x10 }
+      - { series: 'raft_store_failed{job="restarted"}', values: 1+0x7 0 0 0 }
       - { series: 'raft_snapshots_failing{job="failing"}', values: 1+0x10 }
       - { series: 'raft_snapshots_failing{job="mended"}', values: 1+0x7 0 0 0 }
     promql_expr_test:
@@ -94,6 +96,7 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="RaftSnapshotsFail", job="failing"}', value: 1 }
+          - { labels: '{alertname="RaftStoreFailed", job="broken"}', value: 1 }
 
   - name: a state near its limit and one that stays lost are warnings
     interval: 1m

@@ -182,7 +182,7 @@ pub(crate) struct Context<A: Protocol> {
     #[cfg(feature = "sled")]
     pub(crate) env: openraft_adapters::Env,
     #[cfg(feature = "sled")]
-    pub(crate) disk: crate::observe::report::DiskCounters,
+    pub(crate) disk: crate::observe::disk::AnyDisk,
     /// It leads nowhere if the node has stores of its own.
     #[cfg(feature = "sled")]
     pub(crate) store: std::sync::Weak<openraft_storage_sled::SledStore<NodeTypes<A>>>,

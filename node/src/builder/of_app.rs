@@ -91,7 +91,7 @@ impl<A: App> Node<A> {
             log,
             snapshots,
             groups: None,
-            disk: Arc::new(|| None),
+            disk: Arc::new(crate::observe::disk::Unknown),
             dir: None,
             #[cfg(feature = "sled")]
             sled: std::sync::Weak::new(),

@@ -41,7 +41,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
             state_machine,
             groups: None,
             on_start: None,
-            disk: Arc::new(|| None),
+            disk: Arc::new(crate::observe::disk::Unknown),
             dir: None,
         })
     }

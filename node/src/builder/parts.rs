@@ -6,7 +6,7 @@ use std::sync::Arc;
 use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, RaftStateMachine};
 use openraft_multi::{OnStart, StateMachines};
 
-use crate::observe::report::DiskCounters;
+use crate::observe::disk::AnyDisk;
 use crate::parts::NodeTypeConfig;
 
 /// The state machine is an author's own, as are log store and identity.
@@ -17,7 +17,7 @@ pub struct OfParts<C: NodeTypeConfig> {
     pub(super) groups: Option<GroupParts<C>>,
     /// For the replicas of all groups.
     pub(super) on_start: Option<OnStart<C>>,
-    pub(super) disk: DiskCounters,
+    pub(super) disk: AnyDisk,
     /// The directory, if the node has opened its store itself.
     pub(super) dir: Option<PathBuf>,
 }

@@ -43,7 +43,8 @@ use crate::http::bodies;
 use crate::http::bodies::room::BodyMemory;
 use crate::http::service::NodeService;
 use crate::observe::counters::Counters;
-use crate::observe::report::{DiskCounters, NodeStatus};
+use crate::observe::disk::AnyDisk;
+use crate::observe::report::NodeStatus;
 use crate::order::budget::OrderBudget;
 use crate::order::forward::Forwarder;
 use crate::order::message::largest_order;
@@ -76,7 +77,7 @@ pub(super) struct Running {
     pub(super) groups: Option<Arc<dyn AnyGroups>>,
     pub(super) bootstrap: Arc<dyn AnyBootstrap>,
     pub(super) network: AnyNetwork,
-    pub(super) disk: DiskCounters,
+    pub(super) disk: AnyDisk,
     pub(super) jobs: Option<Box<dyn Send + Sync>>,
     pub(super) versions: Arc<Versions>,
     pub(super) token: Arc<TokenRequirement>,

@@ -16,9 +16,7 @@ use crate::app::types::NodeTypes;
 #[cfg(feature = "sled")]
 use crate::arrival::rejoining::RejoinNote;
 use crate::error::StartError;
-use crate::observe::report::DiskCounters;
-#[cfg(feature = "sled")]
-use crate::observe::report::DiskStatus;
+use crate::observe::disk::AnyDisk;
 #[cfg(feature = "sled")]
 use crate::parts::{GROUP, NodeTypeConfig};
 
@@ -37,7 +35,7 @@ pub(super) struct Store<A: Protocol> {
     pub(super) log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
     pub(super) snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     pub(super) groups: Option<Arc<dyn GroupStore<NodeTypes<A>>>>,
-    pub(super) disk: DiskCounters,
+    pub(super) disk: AnyDisk,
     pub(super) dir: Option<PathBuf>,
     /// The whole store, if it is in a directory.
     #[cfg(feature = "sled")]
@@ -73,22 +71,8 @@ async fn open<A: Protocol>(dir: PathBuf, options: SledOptions<u64>) -> Result<St
     let unusable = |reason: String| StartError::Directory { dir: dir.clone(), reason };
     let store = opened.map_err(|error| unusable(format!("opening {} failed: {error}", dir.display())))?;
     let store = store.map_err(unusable)?;
-    // A weak reference, so that the directory can be opened again after a shutdown, even if handles of the
-    // node remain.
-    let weak = Arc::downgrade(&store);
-    let disk = move || -> Option<DiskStatus> {
-        let store = weak.upgrade()?;
-        let written = store.log_metrics();
-        Some(DiskStatus {
-            syncs: written.rounds,
-            bytes: written.bytes,
-            longest_sync_us: written.longest_sync.as_micros() as u64,
-            free_bytes: store.free_bytes(),
-            needed_bytes: store.snapshot_room_bytes(),
-        })
-    };
     Ok(Store {
-        disk: Arc::new(disk),
+        disk: Arc::new(Arc::downgrade(&store)),
         log: store.log(GROUP),
         snapshots: Arc::new(store.snapshots(GROUP)),
         groups: Some(store.clone()),

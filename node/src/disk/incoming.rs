@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::records::Meta;
 use super::state::DiskState;
-use crate::observe::report::DiskCounters;
+use crate::observe::disk::AnyDisk;
 
 /// How many chunks may wait for the database.
 const WAITING_CHUNKS: usize = 2;
@@ -21,7 +21,7 @@ const WAITING_CHUNKS: usize = 2;
 /// If it is dropped before it has finished, the new database is removed.
 pub(super) struct Sink {
     offset: u64,
-    disk: DiskCounters,
+    disk: AnyDisk,
     /// `None` is the end of the content.
     chunks: mpsc::Sender<Option<Bytes>>,
     restored: oneshot::Receiver<Result<(), StorageError>>,
@@ -62,7 +62,7 @@ impl SnapshotSink for Sink {
             return Err(StorageError::message("receiving a snapshot", reason));
         }
         // The log and the other states need the reserve.
-        if let Some(disk) = (self.disk)().filter(|disk| disk.free_bytes < disk.needed_bytes) {
+        if let Some(disk) = self.disk.status().filter(|disk| disk.free_bytes < disk.needed_bytes) {
             let reason =
                 format!("the disk has {} MiB left, and needs room for two states", disk.free_bytes >> 20);
             return Err(StorageError::message("receiving a snapshot", reason));

@@ -19,7 +19,7 @@ use super::database::{Database, StateOpener};
 use super::error::StateError;
 use super::records::{Meta, Stored};
 use crate::app::types::NodeTypes;
-use crate::observe::report::DiskCounters;
+use crate::observe::disk::AnyDisk;
 
 /// Whoever uses files of the replica has a reference to this.
 pub(super) struct Site {
@@ -27,7 +27,7 @@ pub(super) struct Site {
     pub(super) owner: StateOwner,
     pub(super) opener: StateOpener,
     pub(super) env: Env,
-    pub(super) disk: DiskCounters,
+    pub(super) disk: AnyDisk,
     /// The greatest number that a state has had.
     pub(super) last_number: AtomicU64,
     /// Keeps the node's directory locked.

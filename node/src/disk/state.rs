@@ -164,7 +164,7 @@ impl DurableState for DiskState {
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        let disk = self.site().ok().and_then(|site| (site.disk)());
+        let disk = self.site().ok().and_then(|site| site.disk.status());
         disk.is_some_and(|disk| disk.free_bytes.saturating_sub(bytes) / ROOM_FACTOR >= disk.needed_bytes)
     }
 

@@ -32,7 +32,7 @@ use crate::erased::raft::AnyRaft;
 use crate::http::access::Gate;
 use crate::http::bodies::room::BodyMemory;
 use crate::observe::counters::Counters;
-use crate::observe::report::DiskCounters;
+use crate::observe::disk::AnyDisk;
 use crate::observe::verdicts::Verdicts;
 use crate::order::forward::Forwarder;
 use crate::plan::Planning;
@@ -60,8 +60,7 @@ pub(crate) struct Host {
     pub(crate) tls: Option<Tls>,
     /// The snapshots that this node exchanges with others.
     pub(crate) transfers: SnapshotTransfers,
-    /// What the node has written to its disk.
-    pub(crate) disk: DiskCounters,
+    pub(crate) disk: AnyDisk,
     /// `None` if the state machine is the program's own.
     pub(crate) states: Option<Arc<dyn StateSizes>>,
     pub(crate) app_version: Arc<AppVersion>,

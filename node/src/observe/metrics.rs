@@ -172,6 +172,8 @@ impl Replica {
                 "With less left, the node writes no snapshot",
                 disk.needed_bytes,
             );
+            let help = "1 if the log or the database takes no more writes until a restart";
+            shown.gauge("store_failed", help, i64::from(self.host.disk.failure().is_some()));
             let longest = Gauge::<f64, AtomicU64>::default();
             longest.set(disk.longest_sync_us as f64 / 1e6);
             let help = "The longest sync of the log";

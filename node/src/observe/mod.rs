@@ -1,6 +1,7 @@
 //! What a node tells operators about itself: status, readiness, metrics and its last minutes.
 
 pub(crate) mod counters;
+pub(crate) mod disk;
 mod failing_snapshots;
 pub(crate) mod group_info;
 pub(crate) mod history;

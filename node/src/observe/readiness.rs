@@ -96,7 +96,7 @@ impl Replica {
                 Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => Ok(()),
                 Ok(Err(error)) => Err(self.with_the_missing(format!("the leader is not reached: {error}"))),
                 Err(_) => Err(self.why_not_ready().unwrap_or_else(|| {
-                    let disk = (self.host.disk)();
+                    let disk = self.host.disk.status();
                     let metrics = self.raft.metrics();
                     why_behind(disk.as_ref(), metrics.flushed < metrics.last_log)
                 })),

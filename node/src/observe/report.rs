@@ -9,9 +9,6 @@ use serde_json::{Map, Value};
 /// What an application adds to its node's status.
 pub(crate) type Details = Arc<dyn Fn() -> Map<String, Value> + Send + Sync>;
 
-/// What a node has written to its disk, if its store tells.
-pub(crate) type DiskCounters = Arc<dyn Fn() -> Option<DiskStatus> + Send + Sync>;
-
 /// A node's own view of itself and its cluster. An index is `None` if there is no such entry yet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {

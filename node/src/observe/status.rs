@@ -81,7 +81,7 @@ impl Replica {
             writes: host.counters.writes(),
             write_time_us: host.counters.write_time_us(),
             stepped_down: metrics.stepped_down.map(|why| format!("{why:?}")),
-            disk: (host.disk)(),
+            disk: host.disk.status(),
             waiting_for: self.waiting_for(&metrics, &standing),
             details: self.own().map(|own| (own.details)()).unwrap_or_default(),
             ..NodeStatus::default()
@@ -91,6 +91,12 @@ impl Replica {
             status.details.insert("replaces".to_owned(), replaced.iter().map(ToString::to_string).collect());
         }
         status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
+        // A replica that has stopped names the cause itself.
+        if let Some(cause) = host.disk.failure().filter(|_| metrics.fatal.is_none()) {
+            status.waiting_for.push(format!(
+                "for a restart, because its log or its database takes no more writes: {cause}"
+            ));
+        }
         status.waiting_for.extend(self.waits_for_snapshots());
         status.waiting_for.extend(waits_for_state(&*self.raft));
         status.waiting_for.extend(self.waits_for_plan());

@@ -61,6 +61,34 @@ async fn a_state_whose_sync_has_failed_is_not_synced_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_whose_database_has_failed_asks_for_a_restart() {
+    let cluster = Cluster::start(1, 1).await;
+    cluster.leader().await;
+    let alarms = || {
+        let look = |node: &Node<Ledger>| {
+            let waits = node
+                .status()
+                .waiting_for
+                .iter()
+                .any(|it| it.contains("for a restart") && it.contains("db-evidence"));
+            (waits, node.raft_node().prometheus().lines().any(|line| line == "raft_store_failed 1"))
+        };
+        cluster.look(1, look).unwrap()
+    };
+    let lead = || cluster.on(1, async |node| node.groups().lead(7).await.is_ok());
+    assert_eq!(alarms(), (false, false));
+    cluster.machine(1).disk().aim(|call| call.path.ends_with("db-evidence").then_some(Strike::Failure));
+    assert_eq!(lead().await, Ok(false));
+    cluster.machine(1).disk().heal();
+    assert_eq!((lead().await, alarms()), (Ok(false), (true, true)));
+
+    cluster.crash(1);
+    cluster.restart(1).await.unwrap();
+    cluster.leader().await;
+    assert_eq!((lead().await, alarms()), (Ok(true), (false, false)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_name_of_an_installed_state_is_durable_before_anything_else_changes() {
     let cluster = filled(3, |builder| builder).await;
     let id = follower(&cluster).await;
