@@ -88,6 +88,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.timing.election = None;
         self.timing.leader = LeaderTiming::begin(&self.config, now);
         self.timing.stepped_down = None;
+        self.timing.other_store = false;
         self.begin_awake(now);
         let vote = self.state.vote.commit();
         let first_own = LogId { leader_id: vote.leader_id(), index: self.state.log.last().next_index() };

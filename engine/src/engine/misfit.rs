@@ -45,8 +45,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn misfit(&self) -> Option<Misfit> {
         match self.state.set_back {
             true => stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack)),
-            // A leader gets no message that would take this back. One that has misled it came from a twin.
-            false => (self.timing.other_store && !self.is_leader()).then_some(Misfit::OtherStore),
+            false => self.timing.other_store.then_some(Misfit::OtherStore),
         }
     }
 
@@ -75,8 +74,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.become_follower(now);
     }
 
-    /// Notes whether a leader's message is meant for another store of this node.
+    /// Notes whether a leader's message is meant for another store of this node. A node that leads has been elected
+    /// with its store, so such a message comes from a twin. No later one would take it back.
     pub(super) fn note_addressee(&mut self, sender: &Envelope<NID>) {
-        self.timing.other_store = self.is_initialized() && sender.to != self.config.replica.store_id;
+        self.timing.other_store =
+            self.is_initialized() && !self.is_leader() && sender.to != self.config.replica.store_id;
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Timing<NID> {
     pub(crate) promise_end: Option<Timestamp>,
     /// When the rest of this follower ends.
     pub(crate) rest_end: Timestamp,
-    /// Whether the last leader's message was meant for another store of this node.
+    /// Whether the last leader's message was meant for another store of this node, and this one has not led since.
     pub(crate) other_store: bool,
 }
 

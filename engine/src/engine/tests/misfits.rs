@@ -169,12 +169,23 @@ fn a_node_on_a_store_that_the_leader_does_not_know_reports_it_until_a_leader_add
 }
 
 #[test]
-fn the_leader_of_a_twin_does_not_make_a_leader_report_another_store() {
-    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2]);
-    node.lead(&[2]);
-    let (from, vote) = (super::bench::replica(2), super::bench::title(12));
-    let heartbeat = HeartbeatRequest { from, to: StoreId(99), vote, ..HeartbeatRequest::default() };
-    let token = node.token();
-    node.engine.handle_heartbeat(node.now, token, heartbeat);
-    assert_eq!((node.engine.role(), node.engine.misfit()), (ServerState::Leader, None));
+fn the_leader_of_a_twin_does_not_make_a_leader_report_another_store_also_after_it_has_stepped_down() {
+    for is_before_the_election in [false, true] {
+        let mut node = Bench::node(1, &[1, 2, 3], &[2, 2]);
+        let (from, vote) = (super::bench::replica(2), super::bench::title(12));
+        let heartbeat = HeartbeatRequest { from, to: StoreId(99), vote, ..HeartbeatRequest::default() };
+        for hears_twin in [is_before_the_election, !is_before_the_election] {
+            if hears_twin {
+                let token = node.token();
+                node.engine.handle_heartbeat(node.now, token, heartbeat);
+            } else {
+                node.lead(&[2]);
+            }
+        }
+        assert_eq!((node.engine.role(), node.engine.misfit()), (ServerState::Leader, None));
+        while node.engine.is_leader() {
+            node.deadline();
+        }
+        assert_eq!(node.engine.misfit(), None);
+    }
 }
