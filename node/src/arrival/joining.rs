@@ -3,6 +3,8 @@
 //! A node that is replaced knows the id of its cluster, and joins no other. A new node knows only addresses. It
 //! waits while these are in different clusters.
 
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use openraft_adapters::{Env, JoinReply, JoinRequest, NetworkError};
 use openraft_engine::{BasicNode, ClusterId};
+use parking_lot::Mutex;
 
 use crate::dials::report::{DIALS_PATH, Report};
 use crate::erased::bootstrap::{AnyBootstrap, AnyJoinNetwork};
@@ -18,6 +21,8 @@ use crate::order::whois::Found;
 
 /// How long a node may take to say in which cluster it is. A member that hangs must not keep others from joining.
 const ASKED_WITHIN: Duration = Duration::from_millis(500);
+/// The same for one that has refused this node, and may be in another cluster than the rest.
+const REFUSER_ASKED_WITHIN: Duration = Duration::from_secs(3);
 
 /// The network for joining a cluster. It asks the nodes for their clusters before it asks one to join.
 pub(super) struct OneCluster {
@@ -29,15 +34,66 @@ pub(super) struct OneCluster {
     pub(super) wanted: Option<ClusterId>,
     /// The addresses that the operator has given.
     pub(super) given: Vec<BasicNode>,
+    /// The addresses that have refused a new node, perhaps for the cluster id that it had from others. Either side may be
+    /// the wrong one. So the node joins nothing while a process there does not say in which cluster it is.
+    pub(super) refusers: Mutex<BTreeSet<String>>,
 }
 
 impl OneCluster {
     /// What the node at this address says of itself, if it is in a cluster that may have this `name`.
     async fn report_of(&self, node: &BasicNode, name: &str) -> Option<(ClusterId, Vec<ClusterId>)> {
         let asked = self.forwarder.as_ref()?.ask::<Report>(&node.addr, DIALS_PATH);
-        let Ok(Found::Node(report)) = self.env.timeout(ASKED_WITHIN, asked).await else { return None };
-        let has_name = report.cluster_name.as_ref().is_none_or(|theirs| theirs == name);
-        Some((report.cluster_id.filter(|_| has_name)?, report.replaces))
+        let within = if self.has_refused(node) { REFUSER_ASKED_WITHIN } else { ASKED_WITHIN };
+        let known = match self.env.timeout(within, asked).await.ok()? {
+            Found::Node(report) => {
+                let has_name = report.cluster_name.as_ref().is_none_or(|theirs| theirs == name);
+                report.cluster_id.filter(|_| has_name).map(|id| (id, report.replaces))
+            }
+            Found::Nobody => None,
+            _ => return None,
+        };
+        if known.is_none() {
+            self.refusers.lock().remove(&node.addr);
+        }
+        known
+    }
+
+    fn has_refused(&self, node: &BasicNode) -> bool {
+        self.refusers.lock().contains(&node.addr)
+    }
+
+    /// What the refusal of `member` means, if this node has taken the `cluster_id` in its request from other nodes. A
+    /// member that was too slow to name its cluster may be in another one. Then this node must go on asking.
+    async fn weigh_refusal(
+        &self,
+        member: &BasicNode,
+        (name, cluster_id): (&str, ClusterId),
+        reason: String,
+    ) -> JoinReply<BasicNode> {
+        let Some(forwarder) = &self.forwarder else { return JoinReply::Refused { reason } };
+        let status = match forwarder.whois(&member.addr).await {
+            Found::Node(status) => status,
+            Found::Closed => return JoinReply::Refused { reason },
+            _ => return JoinReply::NotNow { reason },
+        };
+        // The operator has given a new node the wrong name, or the wrong address.
+        let is_mistaken = self.wanted.is_none() && status.cluster != name;
+        match status.cluster_id {
+            Some(theirs) if is_mistaken || theirs == cluster_id.to_string() => JoinReply::Refused { reason },
+            Some(theirs) => JoinReply::NotNow { reason: self.in_another_cluster(member, theirs, cluster_id) },
+            None => JoinReply::NotNow { reason },
+        }
+    }
+
+    /// Why this node waits while `stranger` is in the cluster `theirs`.
+    fn in_another_cluster(&self, stranger: &BasicNode, theirs: impl Display, ours: ClusterId) -> String {
+        match self.wanted {
+            Some(_) => format!("{stranger} is in the cluster {theirs}, and this node is to join {ours}"),
+            None => format!(
+                "{stranger} is in the cluster {theirs}, and another address leads to {ours}: give only addresses of the \
+                 cluster to join"
+            ),
+        }
     }
 }
 
@@ -48,38 +104,41 @@ impl AnyJoinNetwork for OneCluster {
         member: &BasicNode,
         mut request: JoinRequest<u64, BasicNode>,
     ) -> Result<JoinReply<BasicNode>, NetworkError> {
-        let (name, wanted) = (&request.cluster_name, request.cluster_id.or(self.wanted));
+        let (name, wanted) = (request.cluster_name.clone(), request.cluster_id.or(self.wanted));
         let others = self.given.iter().filter(|other| wanted.is_none() && *other != member);
         let asked = [member]
             .into_iter()
             .chain(others)
-            .map(async |node| Some((node, self.report_of(node, name).await?)));
+            .map(async |node| Some((node, self.report_of(node, &name).await?)));
         let found: Vec<_> = join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().collect();
         let cluster_id = wanted.or(found.first().map(|(_, (id, _))| *id));
         // If the directory belongs to a cluster, the member refuses it in its own words.
         let stranger =
             found.iter().find(|(_, (id, _))| Some(*id) != cluster_id && request.cluster_id.is_none());
         if let Some(((stranger, (theirs, _)), ours)) = stranger.zip(cluster_id) {
-            let reason = match wanted {
-                Some(_) => format!("{stranger} is in the cluster {theirs}, and this node is to join {ours}"),
-                None => format!(
-                    "{} is in the cluster {ours}, and {stranger} in {theirs}: give only addresses of the cluster to join",
-                    found[0].0
-                ),
-            };
+            return Ok(JoinReply::NotNow { reason: self.in_another_cluster(stranger, theirs, ours) });
+        }
+        let is_silent = |node: &BasicNode| node != member && found.iter().all(|(other, _)| *other != node);
+        if let Some(refuser) =
+            self.given.iter().find(|node| wanted.is_none() && self.has_refused(node) && is_silent(node))
+        {
+            let reason = format!(
+                "{refuser} has refused this node, and does not say in which cluster it is: give only addresses of the cluster \
+                 to join"
+            );
             return Ok(JoinReply::NotNow { reason });
         }
         let is_admitted_again = request.cluster_id.is_some();
         // Another process may listen there by now. The member compares this id with its own.
         request.cluster_id = cluster_id;
         let reply = self.bootstrap.ask_to_join(member, request).await?;
-        // It may have been too slow to say before that it is a stranger. Its refusal must not end the joining.
-        if let (JoinReply::Refused { reason }, false, Some(wanted)) = (&reply, is_admitted_again, self.wanted)
-            && let Some(forwarder) = &self.forwarder
-            && let Found::Node(report) = forwarder.ask::<Report>(&member.addr, DIALS_PATH).await
-            && report.cluster_id != Some(wanted)
+        if let Some(cluster_id) = cluster_id.filter(|_| !is_admitted_again)
+            && let JoinReply::Refused { reason } = reply
         {
-            return Ok(JoinReply::NotNow { reason: reason.clone() });
+            if wanted.is_none() {
+                self.refusers.lock().insert(member.addr.clone());
+            }
+            return Ok(self.weigh_refusal(member, (&name, cluster_id), reason).await);
         }
         if let JoinReply::Admitted { cluster_id } = reply {
             let lists =

@@ -283,6 +283,7 @@ impl ArrivalContext {
             env: self.env.clone(),
             wanted,
             given: self.given.clone(),
+            refusers: Default::default(),
         })
     }
 

@@ -333,6 +333,23 @@ async fn a_new_node_waits_while_its_addresses_are_in_different_clusters() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_node_waits_if_one_of_two_clusters_is_too_slow_to_name_itself_and_refuses_it() {
+    let cluster = grown(3).await;
+    form_twin(&cluster).await;
+    cluster.set_joins(4, true);
+    // It is the first member that node 4 asks.
+    cluster.world().lines().slow_down(cluster.address(4).ip(), cluster.address(1).ip(), SECOND * 3 / 10);
+    cluster.restart(4).await.unwrap();
+    sleep(20 * SECOND).await;
+    let waiting = status(&cluster, 4);
+    assert_eq!((&*waiting.role, &waiting.cluster_id), ("joining", &None), "{waiting:?}");
+    assert!(says(&cluster, 4, "give only addresses of the cluster to join"), "{waiting:?}");
+    cluster.shutdown(1).await;
+    sleep(20 * SECOND).await;
+    assert_eq!(value_on(&cluster, 4).await, Some(7));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_of_an_existing_cluster_refuses_an_empty_directory_and_leaves_it_empty() {
     let backup = backup_of(&grown(1).await, 1).await;
     let cluster = Cluster::new(World::new(2, Conditions::default()), [1], |_, node| node.existing());
