@@ -18,22 +18,23 @@ use crate::{absence, service, twin};
 /// Waits until the committed membership of `group` has exactly its holders as voters, each with the store that
 /// it runs on.
 pub(crate) async fn settle(scene: &Scene, group: u64) {
-    let attempt = async || {
-        let (holders, asked) = (scene.holders(group), scene.any_present(group));
-        let metrics = scene.metrics(asked, group).ok_or(format!("node {asked} runs no replica"))?;
-        let membership = &metrics.membership.membership;
-        let is_member = |id: &u64| {
-            scene.is_away(*id) || scene.replica(*id, group).is_some_and(|replica| membership.knows(&replica))
-        };
-        let is_final = metrics.membership.log_id <= metrics.committed && !membership.is_joint();
-        if !is_final || membership.voter_ids() != holders || !holders.iter().all(is_member) {
-            return Err(format!(
-                "the voters should be the replicas on {holders:?}, and node {asked} has {membership:?}"
-            ));
-        }
-        Ok(())
+    scene.until(format!("waiting for the group {group}"), async || check_settled(scene, group)).await;
+}
+
+fn check_settled(scene: &Scene, group: u64) -> Result<(), String> {
+    let (holders, asked) = (scene.holders(group), scene.any_present(group));
+    let metrics = scene.metrics(asked, group).ok_or(format!("node {asked} runs no replica"))?;
+    let membership = &metrics.membership.membership;
+    let is_member = |id: &u64| {
+        scene.is_away(*id) || scene.replica(*id, group).is_some_and(|replica| membership.knows(&replica))
     };
-    scene.until(format!("waiting for the group {group}"), attempt).await;
+    let is_final = metrics.membership.log_id <= metrics.committed && !membership.is_joint();
+    if !is_final || membership.voter_ids() != holders || !holders.iter().all(is_member) {
+        return Err(format!(
+            "the voters should be the replicas on {holders:?}, and node {asked} has {membership:?}"
+        ));
+    }
+    Ok(())
 }
 
 /// Lets node `id` join `group`, and waits until it votes.
@@ -68,7 +69,24 @@ async fn join_through(scene: &Scene, group: u64, id: u64, others: BTreeSet<u64>)
     scene.tell(format_args!("node {id} has joined the group {group}"));
     scene.count(Event::Join, group);
     scene.uses(group);
-    settle(scene, group).await;
+    // A replica whose disk fails as it records its admission leaves its group, and may be unable to delete itself. After
+    // a restart `join` returns that one, until it learns that it was removed.
+    let has_settled = async || {
+        let has_none = |node: &Node<Ledger>| node.groups().list().iter().all(|info| info.group != group);
+        let has_failed = scene.cluster.machine(id).disk().counts().failures > 0;
+        let names_it = |other| {
+            scene.metrics(other, group).is_some_and(|it| it.membership.membership.nodes().contains_key(&id))
+        };
+        let is_removed = || !scene.members().into_iter().any(names_it);
+        if has_failed && scene.cluster.look(id, has_none).unwrap_or(false) && is_removed() {
+            scene.tell(format_args!(
+                "node {id} has left the group {group} after a failure of its disk, and joins again"
+            ));
+            attempt().await?;
+        }
+        check_settled(scene, group)
+    };
+    scene.until(format!("waiting for the group {group}"), has_settled).await;
 }
 
 /// The program on node `id` calls `create` with all nodes of `group`, and reaches none of them. It must not found another.

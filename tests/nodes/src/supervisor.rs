@@ -21,6 +21,8 @@ const DAMAGE: &[&str] = &[
     "cannot be read",
     "set back",
     "cannot restore its own",
+    // It has lost its state, and only the snapshot had its members.
+    "Its log names no member",
     "holds no store",
     // The older copy of a state may be from before the node left its group and joined again.
     "belongs to another replica",
