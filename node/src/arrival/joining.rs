@@ -3,7 +3,7 @@
 //! A node that is replaced knows the id of its cluster, and joins no other. A new node knows only addresses. It
 //! waits while these are in different clusters.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use openraft_adapters::{Env, JoinReply, JoinRequest, NetworkError};
-use openraft_engine::{BasicNode, ClusterId};
+use openraft_engine::{BasicNode, ClusterId, Timestamp};
 use parking_lot::Mutex;
 
 use crate::dials::report::{DIALS_PATH, Report};
@@ -23,6 +23,8 @@ use crate::order::whois::Found;
 const ASKED_WITHIN: Duration = Duration::from_millis(500);
 /// The same for one that has refused this node, and may be in another cluster than the rest.
 const REFUSER_ASKED_WITHIN: Duration = Duration::from_secs(3);
+/// Such a node counts as gone when it has taken no connection for this time. A restart takes less.
+const GONE_AFTER: Duration = Duration::from_secs(30);
 
 /// The network for joining a cluster. It asks the nodes for their clusters before it asks one to join.
 pub(super) struct OneCluster {
@@ -36,7 +38,8 @@ pub(super) struct OneCluster {
     pub(super) given: Vec<BasicNode>,
     /// The addresses that have refused a new node, perhaps for the cluster id that it had from others. Either side may be
     /// the wrong one. So the node joins nothing while a process there does not say in which cluster it is.
-    pub(super) refusers: Mutex<BTreeSet<String>>,
+    /// Each has the time since which it takes no connection.
+    pub(super) refusers: Mutex<BTreeMap<String, Option<Timestamp>>>,
 }
 
 impl OneCluster {
@@ -44,22 +47,31 @@ impl OneCluster {
     async fn report_of(&self, node: &BasicNode, name: &str) -> Option<(ClusterId, Vec<ClusterId>)> {
         let asked = self.forwarder.as_ref()?.ask::<Report>(&node.addr, DIALS_PATH);
         let within = if self.has_refused(node) { REFUSER_ASKED_WITHIN } else { ASKED_WITHIN };
-        let known = match self.env.timeout(within, asked).await.ok()? {
-            Found::Node(report) => {
-                let has_name = report.cluster_name.as_ref().is_none_or(|theirs| theirs == name);
-                report.cluster_id.filter(|_| has_name).map(|id| (id, report.replaces))
-            }
-            Found::Nobody => None,
-            _ => return None,
-        };
-        if known.is_none() {
+        let found = self.env.timeout(within, asked).await.unwrap_or(Found::Silent);
+        self.note_presence(node, !matches!(found, Found::Nobody));
+        let Found::Node(report) = found else { return None };
+        let has_name = report.cluster_name.as_ref().is_none_or(|theirs| theirs == name);
+        let cluster_id = report.cluster_id.filter(|_| has_name);
+        if cluster_id.is_none() {
             self.refusers.lock().remove(&node.addr);
         }
-        known
+        Some((cluster_id?, report.replaces))
     }
 
     fn has_refused(&self, node: &BasicNode) -> bool {
-        self.refusers.lock().contains(&node.addr)
+        self.refusers.lock().contains_key(&node.addr)
+    }
+
+    /// Forgets the refusal of a node that is gone.
+    fn note_presence(&self, node: &BasicNode, is_there: bool) {
+        let mut refusers = self.refusers.lock();
+        let Some(absent_since) = refusers.get_mut(&node.addr) else { return };
+        let now = self.env.now();
+        if is_there {
+            *absent_since = None;
+        } else if now.since(*absent_since.get_or_insert(now)) >= GONE_AFTER {
+            refusers.remove(&node.addr);
+        }
     }
 
     /// What the refusal of `member` means, if this node has taken the `cluster_id` in its request from other nodes. A
@@ -136,7 +148,7 @@ impl AnyJoinNetwork for OneCluster {
             && let JoinReply::Refused { reason } = reply
         {
             if wanted.is_none() {
-                self.refusers.lock().insert(member.addr.clone());
+                self.refusers.lock().insert(member.addr.clone(), None);
             }
             return Ok(self.weigh_refusal(member, (&name, cluster_id), reason).await);
         }

@@ -340,12 +340,18 @@ async fn a_new_node_waits_if_one_of_two_clusters_is_too_slow_to_name_itself_and_
     // It is the first member that node 4 asks.
     cluster.world().lines().slow_down(cluster.address(4).ip(), cluster.address(1).ip(), SECOND * 3 / 10);
     cluster.restart(4).await.unwrap();
+    let assert_waits = || {
+        let waiting = status(&cluster, 4);
+        assert_eq!((&*waiting.role, &waiting.cluster_id), ("joining", &None), "{waiting:?}");
+        assert!(says(&cluster, 4, "give only addresses of the cluster to join"), "{waiting:?}");
+    };
     sleep(20 * SECOND).await;
-    let waiting = status(&cluster, 4);
-    assert_eq!((&*waiting.role, &waiting.cluster_id), ("joining", &None), "{waiting:?}");
-    assert!(says(&cluster, 4, "give only addresses of the cluster to join"), "{waiting:?}");
+    assert_waits();
+    // It might only be restarting.
     cluster.shutdown(1).await;
     sleep(20 * SECOND).await;
+    assert_waits();
+    sleep(40 * SECOND).await;
     assert_eq!(value_on(&cluster, 4).await, Some(7));
 }
 
