@@ -104,12 +104,12 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             found.memberships.into_iter().chain(log.last_membership()).filter(|_| installed.is_none());
         let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
         let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
+        // A leader's snapshot may have replaced every entry that stated the members.
         if let StartError::Storage(error) = &cause
             && members.is_empty()
             && found.purged.is_some()
         {
-            let advice = "Its log names no member that it could ask, because a leader's snapshot has replaced that log. If other \
-                          members run, use `raftctl member replace`";
+            let advice = "Its log names no member that it could ask. If other members run, use `raftctl member replace`";
             return Err(StorageError::message("restoring the state", format!("{error}. {advice}")).into());
         }
         let may_send = |node_id, store_id| {
