@@ -61,6 +61,8 @@ async fn join_through(scene: &Scene, group: u64, id: u64, others: BTreeSet<u64>)
             joined.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
         })
     };
+    let failures = || scene.cluster.machine(id).disk().counts().failures;
+    let failures_before = failures();
     scene.until(format!("node {id} joins the group {group}"), attempt).await;
     scene.book().groups.entry(group).and_modify(|known| {
         known.holders.insert(id);
@@ -73,7 +75,7 @@ async fn join_through(scene: &Scene, group: u64, id: u64, others: BTreeSet<u64>)
     // a restart `join` returns that one, until it learns that it was removed.
     let has_settled = async || {
         let has_none = |node: &Node<Ledger>| node.groups().list().iter().all(|info| info.group != group);
-        let has_failed = scene.cluster.machine(id).disk().counts().failures > 0;
+        let has_failed = failures() > failures_before;
         let names_it = |other| {
             scene.metrics(other, group).is_some_and(|it| it.membership.membership.nodes().contains_key(&id))
         };
