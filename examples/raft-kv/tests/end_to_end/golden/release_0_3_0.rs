@@ -1,9 +1,11 @@
 //! What release 0.3.0 wrote is opened whole. `tests/golden/data-0.3.0/README.md` says what it holds.
 
+use std::net::TcpStream;
 use std::path::Path;
 
 use openraft_node::raft_core::formation;
 use openraft_node::{Backup, BasicNode, Consistency, Node, Token};
+use openraft_test_support::wait::until;
 use raft_kv::state::{Command, KvState, Versioned};
 
 use super::{PATIENCE, unpack};
@@ -20,6 +22,12 @@ fn token(dir: &Path) -> Token {
 fn id_of_the_list() -> String {
     let list = CLUSTER.map(|(id, address)| (id, BasicNode::new(address)));
     formation::cluster_id("raft-kv", &list.into()).to_string()
+}
+
+/// A process that another test forks has a copy of each listener, until it executes its program. So a port may still be
+/// taken when its node has ended.
+async fn until_the_ports_are_free() {
+    until(|| CLUSTER.iter().all(|(_, address)| TcpStream::connect(address).is_err())).await;
 }
 
 /// Checks that the node has the keys that were there at the backup, and `more`, with their values and
@@ -56,9 +64,11 @@ async fn a_killed_cluster_goes_on_and_still_requires_its_token() {
         for node in nodes {
             node.shutdown().await.unwrap();
         }
+        until_the_ports_are_free().await;
     }
     let Err(refused) = member(1).start().await else { panic!("it has started without the token") };
     assert!(refused.to_string().contains("the cluster requires a token"), "{refused}");
+    until_the_ports_are_free().await;
 
     // The same nodes form a cluster on new directories.
     let mut nodes = Vec::new();
