@@ -61,6 +61,7 @@ pub(super) async fn cause(members: &Members, seed: u64) {
         let id = if dice.random() { cluster.leader().await } else { dice.random_range(1..=3) };
         let (machine, program) = (cluster.machine(id), cluster.machine(id).program().unwrap());
         let refusals = machine.disk().counts().refusals;
+        tracing::info!(seed, id, ?fault, "a fault begins");
         match fault {
             Fault::PowerFailureAtDisk => machine.disk().cut_power_after(dice.random_range(0..9)),
             Fault::PowerFailureEverywhere => IDS.into_iter().for_each(|id| cluster.crash(id)),

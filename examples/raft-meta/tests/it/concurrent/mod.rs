@@ -6,6 +6,7 @@
 //! - `judge`: checks a history.
 //!
 //! `SEEDS=FIRST..END` chooses other seeds, and `CHAOS_SECONDS` how long real processes are tormented.
+//! `RUST_LOG=info` shows the faults and the logs of simulated members.
 //! `EARLIER_RAFT_META` is the program of an earlier release.
 
 mod faults;
@@ -45,6 +46,9 @@ async fn simulated(seed: u64) -> History {
 
 #[test]
 fn simulated_clients_see_one_order_of_revisions() {
+    if std::env::var_os("RUST_LOG").is_some() {
+        openraft_logs::start("off");
+    }
     for seed in seeds(0..3) {
         let verdict = judge::judge(&simulate(simulated(seed)), LEAST_SIMULATED);
         eprintln!("seed {seed}: {}", verdict.unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}")));
