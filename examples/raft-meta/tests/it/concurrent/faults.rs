@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::join_all;
 use openraft_node::{Examination, Node, ReplacedNode, TestCluster};
-use openraft_test_support::wait::soon;
+use openraft_test_support::wait::{soon, until};
 use raft_meta::store::Store;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -47,6 +48,21 @@ impl Fault {
         Self::LostDisk,
         Self::Guest,
     ];
+
+    /// Whether the member `id` may be down after this fault has struck the member `struck`.
+    fn may_end(self, struck: u64, id: u64) -> bool {
+        match self {
+            Self::PowerFailureEverywhere => true,
+            // A member ends when it cannot write its state.
+            Self::PowerFailureAtDisk | Self::FullDisk | Self::DamagedLog | Self::DamagedState => id == struck,
+            Self::Partition
+            | Self::Pause
+            | Self::StalledDisk
+            | Self::Transfer
+            | Self::LostDisk
+            | Self::Guest => false,
+        }
+    }
 }
 
 pub(super) async fn a_moment(dice: &mut SmallRng) {
@@ -93,12 +109,20 @@ pub(super) async fn cause(members: &Members, seed: u64) {
         cluster.heal();
         program.resume();
         machine.disk().heal();
-        // A member ends when it cannot write its state.
         a_moment(&mut dice).await;
-        let down = IDS.into_iter().filter(|id| cluster.machine(*id).program().is_none());
-        join_all(down.map(|id| members.restart(id))).await;
+        join_all(IDS.into_iter().filter(|other| fault.may_end(id, *other)).map(|id| revive(members, id)))
+            .await;
         members.settle().await;
         a_moment(&mut dice).await;
+    }
+}
+
+/// Starts a member again if it is down. One that has stopped may answer its last requests for some seconds.
+async fn revive(members: &Members, id: u64) {
+    let is_down = || members.cluster.machine(id).program().is_none();
+    if members.cluster.look(id, |node| node.stopped().now_or_never().is_some()) != Ok(false) {
+        until(is_down).await;
+        members.restart(id).await;
     }
 }
 
