@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use openraft_node::{Examination, Node, ReplacedNode, TestCluster};
+use openraft_node::{Examination, Misfit, Node, ReplacedNode, TestCluster};
 use openraft_test_support::wait::{soon, until};
 use raft_meta::store::Store;
 use rand::rngs::SmallRng;
@@ -112,6 +112,9 @@ pub(super) async fn cause(members: &Members, seed: u64) {
         a_moment(&mut dice).await;
         join_all(IDS.into_iter().filter(|other| fault.may_end(id, *other)).map(|id| revive(members, id)))
             .await;
+        if matches!(fault, Fault::DamagedLog) {
+            replace_if_set_back(members, id).await;
+        }
         members.settle().await;
         a_moment(&mut dice).await;
     }
@@ -141,6 +144,26 @@ async fn damage_log(cluster: &TestCluster<Store>, id: u64, dice: &mut SmallRng) 
         }
     })
     .await;
+}
+
+/// A member whose log may have lost what it had acknowledged takes no part, until an operator runs `member replace`.
+async fn replace_if_set_back(members: &Members, id: u64) {
+    let misfit = || members.cluster.look(id, |node| node.raft().metrics().borrow().misfit);
+    let client = members.client(id);
+    tokio::select! {
+        biased;
+        () = until(|| matches!(misfit(), Ok(Some(Misfit::SetBack | Misfit::LostVote)))) => {}
+        () = client.settle() => return,
+    }
+    let address = members.cluster.address(id);
+    let order = move |node: Node<Store>| async move {
+        let replaced = node.raft_node().replace_member(id, Some(&address.to_string())).await;
+        replaced.is_ok_and(|done| done.node != ReplacedNode::Removed)
+    };
+    insist(members, id, order).await;
+    members.restart(id).await;
+    client.settle().await;
+    until_voter(members, id).await;
 }
 
 /// Kills a member, and changes a bit in one of the files below its subdirectory `part`.
