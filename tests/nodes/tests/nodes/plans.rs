@@ -361,6 +361,7 @@ async fn a_node_that_is_away_from_the_middle_of_a_join_gets_its_share_later() {
 async fn a_wanted_node_that_the_program_has_made_a_learner_votes_again() {
     let cluster = start(3, GroupPlan::new(1, 3), false).await;
     let leader = cluster.look(1, |node| node.groups().list()[0].leader).unwrap().unwrap();
+    until(SECOND / 10, || cluster.look(leader, |node| node.group(1).is_some()) == Ok(true)).await;
     let demote = async move |node: openraft_node::Node<Ledger>| {
         let change = openraft_node::MembershipChange::ReplaceVoters([leader].into());
         node.group(1).unwrap().raft().change_membership(change).await.is_ok()

@@ -107,6 +107,9 @@ async fn groups_whose_plan_a_recovery_has_lost_get_no_plan_of_another_size() {
         |_, builder: NodeBuilder<_, OfApp<_>>| builder.plan(GroupPlan::new(GROUPS.load(Ordering::SeqCst), 3));
     let cluster = Cluster::start_with(3, 1, build).await;
     settled(&cluster, 1, |_| true).await;
+    // A group notes the size of its plan when it begins to take data.
+    let are_open = || cluster.look(1, |node| node.group(1).and(node.group(2)).is_some()) == Ok(true);
+    crate::plans::until(SECOND, are_open).await;
     (1..=3).for_each(|id| cluster.crash(id));
     GROUPS.store(4, Ordering::SeqCst);
     let (machine, segment) = (cluster.machine(1), file("log/00000001.segment"));
