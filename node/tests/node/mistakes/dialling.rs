@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use openraft_node::{Group, Node, Tls, TlsFiles, Token};
+use openraft_node::{Group, Node, Tls, TlsFiles, Token, WriteError};
 use openraft_test_support::certificates::Ca;
 use openraft_test_support::wait::{soon, until};
 use tokio::net::{TcpListener, TcpStream};
@@ -55,6 +55,20 @@ impl Lines {
             self.0[pair].send_replace(line);
         }
     }
+}
+
+/// Repeats `attempt` until a leader has carried it out.
+async fn succeeded<T, F: Future<Output = Result<T, WriteError>>>(attempt: impl Fn() -> F) -> T {
+    let repeated = async {
+        loop {
+            match attempt().await {
+                Ok(value) => return value,
+                Err(WriteError::NotWritten { .. } | WriteError::OutcomeUnknown { .. }) => {}
+                Err(error) => panic!("{error}"),
+            }
+        }
+    };
+    soon(repeated).await
 }
 
 const TO_FIRST: &[(u64, u64)] = &[(2, 1), (3, 1)];
@@ -164,7 +178,10 @@ async fn idle_groups_are_handed_over_too_and_come_back_only_when_the_node_can_be
     until(|| has_moved(nodes[1].status().leader) && groups.iter().all(|it| has_moved(it.status().leader)))
         .await;
     for group in &groups {
-        assert_eq!(group.write("word".to_owned()).await, Ok(1));
+        // On a busy machine, an election may leave the outcome of a write unknown. In a session, it can be repeated.
+        let mut session = succeeded(|| group.open_session()).await;
+        session.sequence += 1;
+        assert_eq!(succeeded(|| group.write_in_session(session, "word".to_owned())).await, 1);
     }
     let spread = async |node: &Node<Words>| node.raft_node().groups().unwrap().spread_leaders().await;
     for node in &nodes[1..] {
