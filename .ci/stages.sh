@@ -11,10 +11,9 @@ programs=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 optimized=${programs%/debug}/simulation
 not_checked=()
 
-# Builds `explore`, `simulate` and `simulate-nodes` in `optimized`, with debug assertions and overflow checks.
+# Builds the named programs, of `explore`, `simulate` and `simulate-nodes`, in `optimized`: with debug assertions and overflow checks.
 build_simulators() {
-    cargo build --quiet --locked --profile simulation --package openraft-tests --package openraft-node-simulation \
-        --bin explore --bin simulate --bin simulate-nodes
+    cargo build --quiet --locked --profile simulation --package openraft-tests --package openraft-node-simulation "${@/#/--bin=}"
 }
 
 took() {
