@@ -44,7 +44,12 @@ pub(crate) async fn all_in_order(scene: &Scene) {
         let health = async |node: Node<Ledger>| {
             node.raft_node().check_ready().await?;
             let health = node.raft_node().groups_health(2 * SECOND).await;
-            let is_healthy = health.faults().is_empty() && health.verdict == Some(Verdict::Healthy);
+            // The writes of the clients may have left a state at its limit.
+            let is_at_limit = |fault: &String| fault.contains("has reached its limit");
+            let expected = if health.faults().is_empty() { Verdict::Healthy } else { Verdict::Degraded };
+            let is_healthy = health.faults().iter().all(is_at_limit)
+                && health.too_few_replicas.is_empty()
+                && health.verdict == Some(expected);
             if is_healthy { Ok(()) } else { Err(format!("{}: {:?}", health.summary, health.faults())) }
         };
         scene.until("asking for the health", || ask(&scene.cluster, id, health)).await;

@@ -97,7 +97,10 @@ pub(super) async fn cause(members: &Members, seed: u64) {
         // The clients write all the time, so a fault of a disk is met.
         let is_met = || match fault {
             Fault::PowerFailureAtDisk => program.has_ended(),
-            Fault::FullDisk => machine.disk().counts().refusals > refusals,
+            Fault::FullDisk => {
+                let waits = cluster.look(id, |node| node.status().waiting_for.concat().contains("room"));
+                waits == Ok(true) || machine.disk().counts().refusals > refusals
+            }
             _ => true,
         };
         soon(async {
