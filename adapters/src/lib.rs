@@ -20,6 +20,7 @@
 //! - `recovery`: ends the log of a replica with a membership of itself alone. `cut`: [`HistoryCut`], the gap in
 //!   terms and indexes that follows.
 //! - `fence`: [`StateFence`], for a state that differs from that of the majority.
+//! - `slots`: the slot of a key.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
@@ -43,6 +44,8 @@ mod runtime;
 mod sessions;
 #[cfg(feature = "testing")]
 pub mod simulation;
+#[doc(hidden)]
+pub mod slots;
 pub mod suite;
 #[doc(hidden)]
 pub mod system;

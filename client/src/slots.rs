@@ -1,9 +1,10 @@
 //! How a key finds its group: a hash gives its slot, and the cluster's plan gives each slot a group.
 
+use openraft_adapters::slots;
 use serde::{Deserialize, Serialize};
 
-/// How many slots there are. This never changes.
-pub const SLOTS: u16 = 16_384;
+/// How many slots there are: 16,384. This never changes.
+pub const SLOTS: u16 = slots::SLOTS;
 
 /// The slot of a key: its CRC-32, as in zlib and gzip, modulo [`SLOTS`]. This never changes.
 ///
@@ -11,7 +12,7 @@ pub const SLOTS: u16 = 16_384;
 /// assert_eq!(openraft_client::slot_of(b"123456789"), 14_630);
 /// ```
 pub fn slot_of(key: &[u8]) -> u16 {
-    (crc32fast::hash(key) % u32::from(SLOTS)) as u16
+    slots::slot_of(key)
 }
 
 /// The group of each slot.
