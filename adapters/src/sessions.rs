@@ -243,6 +243,11 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         })
     }
 
+    /// Whether `write` would be executed if it came next. A repetition is not, nor a write whose session is over.
+    pub fn would_execute(&self, write: &ClientSession) -> bool {
+        self.earlier_result(write).is_none()
+    }
+
     /// The result of `write`, unless it must be executed.
     fn earlier_result(&self, write: &ClientSession) -> Option<SessionResult<C>> {
         let Some(key) = self.by_client.get(&write.client_id) else { return Some(Err(SessionError::Expired)) };

@@ -65,6 +65,8 @@ pub struct LogMetrics {
     pub moved_bytes: u64,
     /// The longest time that a sync took.
     pub longest_sync: Duration,
+    /// About how long the next new file of the log will be, at most, in bytes.
+    pub next_file_bytes: u64,
 }
 
 #[derive(Default)]
@@ -75,6 +77,7 @@ pub(crate) struct Counters {
     pub(crate) bytes: AtomicU64,
     pub(crate) moved_bytes: AtomicU64,
     pub(crate) longest_sync_us: AtomicU64,
+    pub(crate) next_file_bytes: AtomicU64,
 }
 
 /// What the writer shares with the logs.
@@ -199,6 +202,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         let starting = |e| OpenError::io("starting the log's threads", e);
         writer.journal.spares.start().map_err(starting)?;
         writer.journal.prepare_spare(*writer.sizes.start());
+        writer
+            .note_segment_size(writer.journal.active.as_ref().map_or(0, |active| active.segment.file.len()));
         let (shared, has_evidence) = (writer.shared.clone(), writer.journal.evidence.reach().is_some());
         let thread = Thread::start("log-writer", Box::new(move || writer.run()));
         let thread = Some(thread.map_err(starting)?);
@@ -307,6 +312,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
             bytes: counters.bytes.load(Relaxed),
             moved_bytes: counters.moved_bytes.load(Relaxed),
             longest_sync: Duration::from_micros(counters.longest_sync_us.load(Relaxed)),
+            next_file_bytes: counters.next_file_bytes.load(Relaxed),
         }
     }
 

@@ -88,7 +88,14 @@ impl<C: RaftTypeConfig> Writer<C> {
         }
         self.shared.counters.moved_bytes.fetch_add(moved_len as u64, Relaxed);
         self.journal.prepare_spare(usual);
+        self.note_segment_size(usual);
         Ok(())
+    }
+
+    /// Segments have `bytes` now. Their size doubles as the log grows.
+    pub(crate) fn note_segment_size(&self, bytes: u64) {
+        let next = bytes.saturating_mul(2).clamp(*self.sizes.start(), *self.sizes.end());
+        self.shared.counters.next_file_bytes.store(next, Relaxed);
     }
 
     /// Writes the points of the active segment to its end, and forgets them.

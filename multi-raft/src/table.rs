@@ -23,10 +23,12 @@ pub(crate) enum Life<C: RaftTypeConfig> {
         /// Whether it was listed as failed before.
         had_failed: bool,
     },
-    /// It starts when another member has sent a snapshot.
+    /// It starts when another member has sent a snapshot, or when the disk has room.
     Restoring {
         record: Box<GroupRecord<C::Node>>,
         reason: String,
+        /// Its state may be whole then.
+        waits_for_room: bool,
     },
     /// It was stopped for a recovery.
     Halted {
@@ -144,7 +146,14 @@ impl<C: RaftTypeConfig> GroupTable<C> {
         if let Life::Halted { replica, .. } = self.life(group)? { Some(replica) } else { None }
     }
 
+    /// The record of a replica that has lost its state, and waits for a snapshot.
     pub(crate) fn restoring(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
+        self.waiting(group)
+            .filter(|_| matches!(self.life(group), Some(Life::Restoring { waits_for_room: false, .. })))
+    }
+
+    /// The same, or of one that waits for room.
+    pub(crate) fn waiting(&self, group: u64) -> Option<&GroupRecord<C::Node>> {
         if let Life::Restoring { record, .. } = self.life(group)? { Some(record) } else { None }
     }
 

@@ -64,6 +64,11 @@ impl AppVersion {
         self.known
     }
 
+    /// Whether any command may need a version.
+    pub(crate) fn has_rule(&self) -> bool {
+        self.needed_by.is_some()
+    }
+
     /// The version that `command` needs.
     pub(crate) fn needed_by(&self, command: &dyn Any) -> u16 {
         self.needed_by.as_ref().map_or(0, |needed_by| needed_by(command))
@@ -112,6 +117,18 @@ impl AppVersion {
                 "the group has not yet stated the version {needed} of the application: {error}"
             ))
         })
+    }
+
+    /// Like [`admit`](Self::admit), for a write that cannot wait. Its group has the version `stated`.
+    pub(crate) fn screen(&self, command: &dyn Any, stated: u16) -> Result<(), String> {
+        let needed = self.needed_by(command);
+        match self.allows(needed) {
+            Err(Outcome::Refused(reason) | Outcome::NotTaken(reason)) => Err(reason),
+            _ if stated < needed => Err(format!(
+                "the group has not yet stated the version {needed} of the application: Group::write does that"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Whether the cluster has committed the version `needed`.

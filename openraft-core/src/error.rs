@@ -73,6 +73,12 @@ pub enum WriteError<C: RaftTypeConfig> {
     /// The node has stopped. If the write had been proposed, its outcome is unknown.
     #[error(transparent)]
     Fatal(#[from] Fatal),
+    /// Not proposed: the state has reached its limit, or the command needs a later version of the application.
+    #[error("refused: {reason}")]
+    Refused {
+        /// Why, and what to do.
+        reason: String,
+    },
 }
 
 /// The limit for which a write was refused as overloaded.
@@ -184,6 +190,9 @@ pub enum InitializeError<C: RaftTypeConfig> {
     Fatal(#[from] Fatal),
 }
 
+/// What a start [reports](crate::Raft::start_reporting) while the disk is full. The cause follows.
+pub const FOR_ROOM: &str = "for room on its disk";
+
 /// Why a node did not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -255,6 +264,13 @@ pub enum StartError<C: RaftTypeConfig> {
     #[error("it waits for the snapshot of another member, because it cannot restore its own ({cause})")]
     NoSnapshotYet {
         /// Why its own state cannot be restored.
+        cause: String,
+    },
+    /// The disk has no room for what a state on disk must write at its start. Only
+    /// [`Raft::try_start_group`](crate::Raft::try_start_group) returns this: try again later.
+    #[error("it waits {FOR_ROOM} ({cause})")]
+    NoRoomYet {
+        /// What has failed.
         cause: String,
     },
 }

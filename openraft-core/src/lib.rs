@@ -94,8 +94,8 @@ pub use openraft_engine as engine;
 pub use apply::hashes::RecentHashes;
 pub use config::{Config, InvalidConfig};
 pub use error::{
-    ChangeMembershipError, ForwardToLeader, InitializeError, ReadIndexError, StartError, TransferError,
-    WriteError, WriteLimit,
+    ChangeMembershipError, FOR_ROOM, ForwardToLeader, InitializeError, ReadIndexError, StartError,
+    TransferError, WriteError, WriteLimit,
 };
 pub use handle::trigger::Trigger;
 pub use handle::{Raft, RaftParts};

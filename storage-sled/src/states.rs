@@ -133,6 +133,11 @@ impl StatePlace {
         self.remove_file(UNDESCRIBED)
     }
 
+    /// How many bytes are left on the disk of the directory `dir`. Unlimited if the system does not say it.
+    pub fn room_in(dir: &Path) -> u64 {
+        crate::directory::disk::room(dir)
+    }
+
     /// A copy of a state in the system's temporary directory, and the number of blocks that could not be read.
     /// A database may write when it is opened.
     pub fn temporary_copy(&self, number: u64) -> io::Result<(StateCopy, u64)> {
@@ -152,7 +157,11 @@ impl StatePlace {
     /// Removes the states that a crash has left unfinished.
     pub fn remove_unfinished(&self) -> io::Result<()> {
         let unfinished = self.list()?.into_iter().filter(|path| path.to_string_lossy().ends_with(UNFINISHED));
-        unfinished.into_iter().try_for_each(|path| fs::remove_dir_all(&path))
+        // An earlier attempt of the same start may still be removing one.
+        unfinished.into_iter().try_for_each(|path| match fs::remove_dir_all(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        })
     }
 
     /// Moves a state into a subdirectory of the node's, and returns that.
@@ -235,6 +244,8 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<u64> {
         let copy = to.join(path.file_name().unwrap_or_default());
         unreadable += match fs::entry(&path)? {
             Entry::Dir => fs::create_dir(&copy, 0o700).and_then(|()| copy_dir(&path, &copy))?,
+            // It is what a migration has put aside, and nobody reads it.
+            Entry::File(_) if path.extension().is_some_and(|end| end == "migrated") => 0,
             Entry::File(_) => {
                 let (input, mut output) = (File::open(&path)?, File::private(&copy, Open::New)?);
                 fs::copy_readable(|bytes, at| input.read_at(bytes, at), input.len()?, &mut output)?

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::{
-    EntryRange, HistoryCut, LogIdOf, RaftTypeConfig, ReplicaOf, SessionResult, SnapshotMetaOf, SnapshotStore,
-    StateFence, StorageError,
+    ClientSession, EntryRange, HistoryCut, LogIdOf, RaftTypeConfig, ReplicaOf, SessionResult, SnapshotMetaOf,
+    SnapshotStore, StateFence, StorageError,
 };
 
 /// A snapshot and its description.
@@ -159,6 +159,25 @@ pub trait DurableState: Send + Sync + 'static {
     /// that a follower needs after a snapshot. This must not block.
     fn has_room(&self, bytes: u64) -> bool;
 
+    /// Whether a call has failed for lack of room on the disk, since the last call of
+    /// [`last_applied`](RaftStateMachine::last_applied) began. The core then tries its start again, from that call
+    /// on. Default: `false`.
+    fn has_lacked_room(&self) -> bool {
+        false
+    }
+
+    /// Whether the state needs a call of [`snapshot_builder`](RaftStateMachine::snapshot_builder) in order to serve again,
+    /// although no entry may come. It says so through [`on_fault`](Self::on_fault). Default: `false`.
+    fn needs_checkpoint(&self) -> bool {
+        false
+    }
+
+    /// Whether calls of the state machine may wait for room on the disk. They may while the node runs. During its
+    /// start and its end they must fail instead, also those that wait already. Default: does nothing.
+    fn allow_waiting(&self, may_wait: bool) {
+        let _ = may_wait;
+    }
+
     /// Ends all snapshots that are being read or received, and waits until the files are closed. The core
     /// calls this last.
     async fn close(&self);
@@ -217,6 +236,19 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// first client opens a session.
     fn keeps_sessions(&self) -> bool {
         false
+    }
+
+    /// What [`ClientSessions::would_execute`](crate::ClientSessions::would_execute) says of `write` now. `None`, the
+    /// default: that is not known.
+    fn would_execute(&self, write: ClientSession) -> Option<bool> {
+        let _ = write;
+        None
+    }
+
+    /// How many of the first `entries` the next call of [`apply`](Self::apply) should get, because the disk has room for no more.
+    /// It gets at least one. This must not block. Default: all.
+    fn entries_with_room(&self, entries: &EntryRange<C>) -> usize {
+        entries.len()
     }
 
     /// Whether the state machine keeps the [plan](crate::ClientSessions::plan) with its sessions. `false`, the

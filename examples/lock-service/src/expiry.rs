@@ -4,13 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use openraft_node::Leader;
+use futures::future::join_all;
+use openraft_node::{Leader, WriteError};
 use tokio::time::{Instant, sleep};
 
 use crate::{Answer, Command, Locks, Query};
 
 /// How often the job looks at the locks while there are any.
 const PAUSE: Duration = Duration::from_millis(100);
+const ENDED_AT_ONCE: usize = 1_000;
 
 /// Counts each lock's time on this node's clock, from when it first sees its last renewal. So a lock never ends
 /// early, and lasts longer if the leader changes.
@@ -23,10 +25,23 @@ pub async fn end_expired_locks(leader: Leader<Locks>) {
             if locks.is_empty() {
                 index = leader.applied_beyond(index).await;
             }
-            for (name, lock) in locks {
-                if seen[&lock.renewed].elapsed() >= Duration::from_millis(lock.ttl_ms) {
-                    // If this fails, the next round tries again.
-                    let _ = leader.write(Command::Expire { name, renewed: lock.renewed }).await;
+            let over = locks
+                .into_iter()
+                .filter(|(_, lock)| seen[&lock.renewed].elapsed() >= Duration::from_millis(lock.ttl_ms));
+            let over: Vec<_> = over.map(|(name, lock)| (name, lock.renewed)).collect();
+            for locks in over.chunks(ENDED_AT_ONCE) {
+                // If a write fails, the next round tries again.
+                if let Err(WriteError::Refused { .. }) =
+                    leader.write(Command::ExpireAll { locks: locks.to_vec() }).await
+                {
+                    // The version of the application is not raised yet.
+                    join_all(
+                        locks
+                            .iter()
+                            .cloned()
+                            .map(|(name, renewed)| leader.write(Command::Expire { name, renewed })),
+                    )
+                    .await;
                 }
             }
         }

@@ -1,13 +1,16 @@
-//! Names with values, locks on them, and a list of the latest changes. The state is in redb.
+//! Names with values, locks on them, and a list of the latest changes. The state is in the library's tables.
 //!
-//! `messages` is all that a client needs. `store` is the database, and `rules` says what commands and queries do
-//! with it. `expiry` is the leader's job.
+//! `messages` is all that a client needs, and `rules` says what they do. `expiry` is the leader's job. `former` keeps the
+//! formats of release 0.3.0; a new service needs no such file.
 
 mod expiry;
+mod former;
 mod messages;
 mod rules;
-mod store;
 
 pub use expiry::end_expired_locks;
 pub use messages::{Answer, Command, Event, Lock, Query, Reply};
-pub use store::Locks;
+pub use rules::Rules;
+
+/// The state of one replica.
+pub type Locks = openraft_node::tables::Store<Rules>;

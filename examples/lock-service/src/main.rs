@@ -6,8 +6,8 @@ use clap::{CommandFactory, Parser};
 use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::serve::{ClusterList, Service, Stop, start_failure};
-use openraft_ctl::{Commands, Environment, Program};
+use openraft_ctl::serve::{AccessOptions, ClusterList, Service, Stop, start_failure};
+use openraft_ctl::{Commands, Environment, Program, access};
 use openraft_node::{Client, Consistency, Node, Opening, StateOpener, WriteError};
 
 const ENDPOINTS: &str = "127.0.0.1:7801,127.0.0.1:7802,127.0.0.1:7803";
@@ -29,7 +29,8 @@ const PROGRAM: Program = Program {
     },
 };
 
-/// Names, locks and watches. Clients ask the nodes in LOCKS_ENDPOINTS, or those on the ports 7801 to 7803.
+/// Names, locks and watches. Clients ask the nodes in LOCKS_ENDPOINTS, or those on the ports 7801 to 7803. They show
+/// what is in LOCKS_TOKEN_FILE, and in LOCKS_TLS_CERT, LOCKS_TLS_KEY and LOCKS_TLS_CA.
 #[derive(Parser)]
 enum Cli {
     /// Run the node ID on the directory DATA. CLUSTER has ID=HOST:PORT for the first nodes, or for this one with --join.
@@ -42,6 +43,8 @@ enum Cli {
         /// Do not start unless DATA belongs to a cluster already.
         #[arg(long)]
         existing: bool,
+        #[command(flatten)]
+        access: Box<AccessOptions>,
     },
     /// Set a name, or delete it if no value is given.
     Set {
@@ -74,32 +77,34 @@ async fn main() -> std::process::ExitCode {
 
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let open = |opening: &Opening| Locks::open(opening, 32 << 20);
-    let client =
-        Client::<Locks>::connect(std::env::var("LOCKS_ENDPOINTS").as_deref().unwrap_or(ENDPOINTS).split(','));
-    let read = async |query| client.read(query, Consistency::Linearizable).await.map_err(error);
     let command = match cli {
-        Cli::Serve { id, data, cluster, join, existing } => {
-            let mut stop = Stop::listen()?;
+        Cli::Serve { id, data, cluster, join, existing, access } => {
+            access.warn_of_variables(&PROGRAM.environment);
+            let (access, mut stop) = (access.open()?, Stop::listen()?);
+            access.reload_on_hangup(&mut stop);
             service.reload_on_hangup(&mut stop);
             let builder =
                 Node::builder_on_disk(id, data, open).serve_clients().while_leader(end_expired_locks);
+            let builder = access.guard(builder).app_version(Command::VERSION, Command::version);
+            let builder = builder.adds_data(|command| matches!(command, Command::Set { value: Some(_), .. }));
             let builder = match (join, cluster.iter().find(|(listed, _)| *listed == id)) {
                 (Some(member), Some((_, own))) => builder.listen(own).join([member]),
                 _ => builder.cluster(cluster.iter()),
             };
             let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
-            let node = builder.start().await.map_err(start_failure)?;
+            let node = tokio::select! { _ = stop.wanted() => return Ok(()), node = builder.start() => node };
+            let node = node.map_err(start_failure)?;
             tokio::select! { _ = stop.wanted() => {}, _ = node.stopped() => {} }
             return node.shutdown().await.map_err(error);
         }
         Cli::Operator(command) => return command.run_with(&PROGRAM, &StateOpener::new(open)).await,
-        Cli::Get { name } => match read(Query::Get { name }).await? {
+        Cli::Get { name } => match read(&connect()?, Query::Get { name }).await? {
             Answer::Value(Some(value)) => return say(value + "\n"),
             _ => return Err(error("the name has no value")),
         },
         Cli::Watch { mut after } => {
-            let mut index = 0;
-            while let Answer::Events(events) = read(Query::Events { after }).await? {
+            let (client, mut index) = (connect()?, 0);
+            while let Answer::Events(events) = read(&client, Query::Events { after }).await? {
                 if events.is_empty() {
                     index = client.applied_beyond(index).await.map_err(error)?;
                 }
@@ -120,7 +125,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
         Cli::Lock { name, holder, ttl_ms } => Command::Acquire { name, holder, ttl_ms },
         Cli::Unlock { name, token } => Command::Release { name, token },
     };
-    match client.write(command).await {
+    match connect()?.write(command).await {
         Ok(Reply::Done) => Ok(()),
         Ok(Reply::Granted { token }) => say(format!("{token}\n")),
         Ok(Reply::Refused { lock: Some(lock) }) => {
@@ -130,6 +135,22 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
         Err(unknown @ WriteError::OutcomeUnknown { .. }) => Err(Failure::OutcomeUnknown(unknown.to_string())),
         Err(other) => Err(error(other)),
     }
+}
+
+fn connect() -> Result<Client<Locks>, Failure> {
+    let Environment { endpoints, tls_cert, tls_key, tls_ca, token_file } = PROGRAM.environment;
+    let [cert, key, ca, token] =
+        [tls_cert, tls_key, tls_ca, token_file].map(|name| std::env::var_os(name).map(PathBuf::from));
+    let tls = access::tls(&cert, &key, &ca)?;
+    if tls.is_none() && cert.or(key).or(ca).is_some() {
+        return Err(Failure::Usage(format!("TLS needs all of {tls_cert}, {tls_key} and {tls_ca}")));
+    }
+    let client = Client::connect(std::env::var(endpoints).as_deref().unwrap_or(ENDPOINTS).split(','));
+    Ok(access::token(&token)?.into_iter().fold(tls.into_iter().fold(client, Client::tls), Client::token))
+}
+
+async fn read(client: &Client<Locks>, query: Query) -> Result<Answer, Failure> {
+    client.read(query, Consistency::Linearizable).await.map_err(error)
 }
 
 fn error(cause: impl ToString) -> Failure {

@@ -13,6 +13,18 @@ pub enum Command {
     Release { name: String, token: u64 },
     /// The leader ends a lock, unless that was renewed after the entry `renewed`.
     Expire { name: String, renewed: u64 },
+    /// The same for many names. It needs the version 1 of the application.
+    ExpireAll { locks: Vec<(String, u64)> },
+}
+
+impl Command {
+    /// The newest version of the application.
+    pub const VERSION: u16 = 1;
+
+    /// The version that this command needs.
+    pub fn version(&self) -> u16 {
+        matches!(self, Self::ExpireAll { .. }).into()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

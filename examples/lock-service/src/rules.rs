@@ -1,12 +1,15 @@
 //! What commands and queries do. The first byte of a key says what it is for.
 
-use openraft_node::{HistoryCut, StateError};
-use redb::ReadableTable;
+use std::io::{Read, Write};
+
+use openraft_node::tables::{Migration, Table, TableApp, View, Writer};
+use openraft_node::{HistoryCut, LogId, Protocol, StateError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::store::{Table, failed};
-use crate::{Answer, Command, Event, Lock, Query, Reply};
+use crate::{Answer, Command, Event, Lock, Query, Reply, former};
+
+pub(crate) const DATA: Table = Table::new("data");
 
 const VALUE: u8 = b'v';
 const LOCK: u8 = b'l';
@@ -17,126 +20,148 @@ const COUNT: u8 = b'c';
 const KEPT_EVENTS: u64 = 10_000;
 const EVENTS_IN_AN_ANSWER: usize = 1_000;
 
-pub(crate) fn execute(data: &mut Table, index: u64, command: &Command) -> Result<Reply, StateError> {
-    use Command::{Acquire, Expire, Release, Set};
-    let (Set { name, .. } | Acquire { name, .. } | Release { name, .. } | Expire { name, .. }) = command;
-    let lock: Option<Lock> = get(data, LOCK, name)?;
-    let (held_with, last_renewed) = lock.as_ref().map(|lock| (lock.token, lock.renewed)).unzip();
-    let (reply, event) = match command {
-        Set { value, token, .. } if *token == held_with => {
-            put(data, VALUE, name, value.as_ref())?;
-            (Reply::Done, Event::Set(name.clone()))
-        }
-        Acquire { holder, ttl_ms, .. } if lock.as_ref().is_none_or(|lock| lock.holder == *holder) => {
-            let token = held_with.unwrap_or(index);
-            put(
-                data,
-                LOCK,
-                name,
-                Some(&Lock { holder: holder.clone(), token, ttl_ms: *ttl_ms, renewed: index }),
-            )?;
-            (Reply::Granted { token }, Event::Locked(name.clone()))
-        }
-        Release { token, .. } if Some(*token) == held_with => unlock(data, name)?,
-        Expire { renewed, .. } if Some(*renewed) == last_renewed => unlock(data, name)?,
-        _ => return Ok(Reply::Refused { lock }),
-    };
-    let number = get::<u64>(data, COUNT, [])?.unwrap_or(0) + 1;
-    put(data, COUNT, [], Some(&number))?;
-    put(data, EVENT, number.to_be_bytes(), Some(&event))?;
-    put(data, EVENT, number.saturating_sub(KEPT_EVENTS).to_be_bytes(), None::<&Event>)?;
-    Ok(reply)
+/// The application. It has no settings.
+#[derive(Default)]
+pub struct Rules;
+
+impl Protocol for Rules {
+    type Command = Command;
+    type Reply = Reply;
+    type Query = Query;
+    type Answer = Answer;
 }
 
-/// After a restore or a recovery, watchers may know the numbers of events that are lost. So the numbers go on above
-/// them, and each watcher notices the gap.
-pub(crate) fn pass_cut(data: &mut Table, cut: HistoryCut) -> Result<(), StateError> {
-    // A lock that is kept may have had later holders. Its holder learns the new token when it renews the lock.
-    let locks: Vec<(Vec<u8>, Lock)> = list(data, LOCK, &[], usize::MAX, |name| Ok(name.to_vec()))?;
-    for (name, lock) in locks {
-        put(data, LOCK, name, Some(&Lock { token: cut.resumed_at, ..lock }))?;
+impl TableApp for Rules {
+    fn apply(&self, tables: &mut Writer, log_id: LogId<u64>, command: &Command) -> Result<Reply, StateError> {
+        use Command::{Acquire, Expire, ExpireAll, Release, Set};
+        let name = match command {
+            Set { name, .. } | Acquire { name, .. } | Release { name, .. } | Expire { name, .. } => name,
+            ExpireAll { locks } => {
+                for (name, renewed) in locks.iter().cloned() {
+                    self.apply(tables, log_id, &Expire { name, renewed })?;
+                }
+                return Ok(Reply::Done);
+            }
+        };
+        let lock: Option<Lock> = get(tables, LOCK, name)?;
+        let (held_with, last_renewed) = lock.as_ref().map(|lock| (lock.token, lock.renewed)).unzip();
+        let (reply, event) = match command {
+            Set { value, token, .. } if *token == held_with => {
+                put(tables, VALUE, name, value.as_ref())?;
+                (Reply::Done, Event::Set(name.clone()))
+            }
+            Acquire { holder, ttl_ms, .. } if lock.as_ref().is_none_or(|lock| lock.holder == *holder) => {
+                let (token, renewed) = (held_with.unwrap_or(log_id.index), log_id.index);
+                put(
+                    tables,
+                    LOCK,
+                    name,
+                    Some(&Lock { holder: holder.clone(), token, ttl_ms: *ttl_ms, renewed }),
+                )?;
+                (Reply::Granted { token }, Event::Locked(name.clone()))
+            }
+            Release { token, .. } if Some(*token) == held_with => unlock(tables, name),
+            Expire { renewed, .. } if Some(*renewed) == last_renewed => unlock(tables, name),
+            _ => return Ok(Reply::Refused { lock }),
+        };
+        let number = get::<u64>(tables, COUNT, [])?.unwrap_or(0) + 1;
+        put(tables, COUNT, [], Some(&number))?;
+        put(tables, EVENT, number.to_be_bytes(), Some(&event))?;
+        tables.delete(DATA, key(EVENT, number.saturating_sub(KEPT_EVENTS).to_be_bytes()));
+        Ok(reply)
     }
-    // New events push out only those after the gap.
-    let kept: Vec<(u64, Event)> = list(data, EVENT, &[], usize::MAX, event_number)?;
-    for (number, _) in kept.iter().rev().skip(KEPT_EVENTS as usize) {
-        put(data, EVENT, number.to_be_bytes(), None::<&Event>)?;
+
+    fn query(tables: &View, query: Query) -> Result<Answer, StateError> {
+        Ok(match query {
+            Query::Get { name } => Answer::Value(get(tables, VALUE, name)?),
+            Query::Locks => Answer::Locks(locks(tables)?),
+            Query::Events { after } => {
+                Answer::Events(events(tables, after.saturating_add(1), EVENTS_IN_AN_ANSWER)?)
+            }
+        })
     }
-    put(data, COUNT, [], Some(&cut.resumed_at))
-}
 
-fn event_number(key: &[u8]) -> Result<u64, StateError> {
-    Ok(u64::from_be_bytes(key.try_into()?))
-}
-
-fn unlock(data: &mut Table, name: &str) -> Result<(Reply, Event), StateError> {
-    put(data, LOCK, name, None::<&Lock>).map(|()| (Reply::Done, Event::Unlocked(name.to_owned())))
-}
-
-pub(crate) fn answer(data: &impl Data, query: Query) -> Result<Answer, StateError> {
-    Ok(match query {
-        Query::Get { name } => Answer::Value(get(data, VALUE, name)?),
-        Query::Locks => {
-            Answer::Locks(list(data, LOCK, &[], usize::MAX, |key| Ok(String::from_utf8(key.to_vec())?))?)
+    /// After a restore or a recovery, watchers may know the numbers of events that are lost. So the numbers go on above
+    /// them, and each watcher notices the gap.
+    fn pass_cut(&self, tables: &mut Writer, cut: HistoryCut) -> Result<(), StateError> {
+        // A lock that is kept may have had later holders. Its holder learns the new token when it renews the lock.
+        for (name, lock) in locks(tables)? {
+            put(tables, LOCK, name, Some(&Lock { token: cut.resumed_at, ..lock }))?;
         }
-        Query::Events { after } => {
-            let first = after.saturating_add(1).to_be_bytes();
-            Answer::Events(list(data, EVENT, &first, EVENTS_IN_AN_ANSWER, event_number)?)
+        // New events push out only those after the gap.
+        if let Some((last, _)) = events(tables, 0, usize::MAX)?.iter().nth_back(KEPT_EVENTS as usize) {
+            tables.delete_range(DATA, key(EVENT, [])..=key(EVENT, last.to_be_bytes()));
         }
-    })
+        put(tables, COUNT, [], Some(&cut.resumed_at))
+    }
+
+    fn snapshot(tables: &View, out: &mut dyn Write) -> Result<(), StateError> {
+        former::snapshot(tables, out)
+    }
+
+    fn restore(&self, tables: &mut Writer, input: &mut dyn Read) -> Result<(), StateError> {
+        former::restore(tables, input)
+    }
+
+    fn hash(tables: &View) -> Result<Option<u64>, StateError> {
+        former::hash(tables).map(Some)
+    }
+
+    fn migration(&self) -> Option<Migration> {
+        Some(Migration::new("locks.redb", former::copy_database))
+    }
 }
 
-/// The table of a write or of a view.
-pub(crate) trait Data: ReadableTable<&'static [u8], &'static [u8]> {}
-impl<T: ReadableTable<&'static [u8], &'static [u8]>> Data for T {}
+fn unlock(tables: &mut Writer, name: &str) -> (Reply, Event) {
+    tables.delete(DATA, key(LOCK, name));
+    (Reply::Done, Event::Unlocked(name.to_owned()))
+}
+
+fn locks(tables: &View) -> Result<Vec<(String, Lock)>, StateError> {
+    list(tables, LOCK, [])
+        .map(|row| row.and_then(|(name, lock)| Ok((String::from_utf8(name)?, lock))))
+        .collect()
+}
+
+fn events(tables: &View, first: u64, most: usize) -> Result<Vec<(u64, Event)>, StateError> {
+    let rows = list(tables, EVENT, first.to_be_bytes()).take(most);
+    rows.map(|row| row.and_then(|(number, event)| Ok((u64::from_be_bytes(number[..].try_into()?), event))))
+        .collect()
+}
+
+fn key(kind: u8, name: impl AsRef<[u8]>) -> Vec<u8> {
+    [&[kind], name.as_ref()].concat()
+}
 
 fn get<T: DeserializeOwned>(
-    data: &impl Data,
+    tables: &View,
     kind: u8,
     name: impl AsRef<[u8]>,
 ) -> Result<Option<T>, StateError> {
-    let key = [&[kind], name.as_ref()].concat();
-    let found = data.get(&key[..]).map_err(failed)?;
-    found.map(|value| Ok(postcard::from_bytes(unseal(&key, value.value())?)?)).transpose()
+    Ok(tables.get(DATA, key(kind, name))?.map(|value| postcard::from_bytes(&value)).transpose()?)
 }
 
-fn list<K, T: DeserializeOwned>(
-    data: &impl Data,
+fn list<T: DeserializeOwned>(
+    tables: &View,
     kind: u8,
-    first: &[u8],
-    most: usize,
-    name: impl Fn(&[u8]) -> Result<K, StateError>,
-) -> Result<Vec<(K, T)>, StateError> {
-    let rows = data.range(&[&[kind], first].concat()[..]..&[kind + 1][..]).map_err(failed)?.take(most);
-    rows.map(|row| {
-        let (key, value) = row.map_err(failed)?;
-        let value = postcard::from_bytes(unseal(key.value(), value.value())?)?;
-        Ok((name(&key.value()[1..])?, value))
+    first: impl AsRef<[u8]>,
+) -> impl Iterator<Item = Result<(Vec<u8>, T), StateError>> {
+    tables.range(DATA, key(kind, first)..key(kind + 1, [])).map(|row| {
+        let (key, value) = row?;
+        Ok((key[1..].to_vec(), postcard::from_bytes(&value)?))
     })
-    .collect()
 }
 
-/// Stores a value, or deletes it. redb does not check its pages when it reads them, so each value gets a checksum.
+/// Stores a value, or deletes it.
 fn put(
-    data: &mut Table,
+    tables: &mut Writer,
     kind: u8,
     name: impl AsRef<[u8]>,
     value: Option<&impl Serialize>,
 ) -> Result<(), StateError> {
-    let key = [&[kind], name.as_ref()].concat();
-    match value.map(postcard::to_stdvec).transpose()? {
-        Some(value) => {
-            data.insert(&key[..], &[&checksum(&key, &value), &value[..]].concat()[..]).map_err(failed)?
-        }
-        None => data.remove(&key[..]).map_err(failed)?,
-    };
+    match value {
+        Some(value) => tables.put(DATA, key(kind, name), postcard::to_stdvec(value)?),
+        None => tables.delete(DATA, key(kind, name)),
+    }
     Ok(())
-}
-
-pub(crate) fn unseal<'a>(key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
-    let whole = sealed.split_first_chunk().filter(|(stated, value)| **stated == checksum(key, value));
-    Ok(whole.ok_or_else(|| StateError::damaged("a value does not match its checksum"))?.1)
-}
-
-fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
-    (crc32fast::hash(key) ^ crc32fast::hash(value)).to_le_bytes()
 }

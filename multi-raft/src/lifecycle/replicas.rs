@@ -32,6 +32,13 @@ use crate::table::{GroupTable, Life, Remains};
 const NO_RECORD: &str = "this node has a log of the group and no record of it, so its store is damaged. The log is kept. If other \
                          nodes have the group, give this one a new store with `raftctl member replace`";
 
+/// What a replica needs before it can start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    Snapshot,
+    Room,
+}
+
 /// How often a caller checks whether its replica, which lacked its snapshot, has started.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -185,11 +192,11 @@ impl<C: RaftTypeConfig> Replicas<C> {
             return Err(GroupError::Stopped);
         }
         // One that waits for its snapshot is listed so during each attempt.
-        if self.lock().restoring(group).is_none() {
+        if self.lock().waiting(group).is_none() {
             self.note_changing(group);
         }
-        let mut lacks_snapshot = false;
-        let started = self.start_replica(group, record.clone(), start, &mut lacks_snapshot).await;
+        let mut awaited = None;
+        let started = self.start_replica(group, record.clone(), start, &mut awaited).await;
         let life = match &started {
             Ok(running) => Life::Running(running.clone()),
             Err(error) => {
@@ -198,9 +205,13 @@ impl<C: RaftTypeConfig> Replicas<C> {
                     GroupError::Failed { reason, .. } => log_failure(group, reason),
                     other => log_failure(group, other),
                 };
-                match lacks_snapshot {
-                    true => Life::Restoring { record: Box::new(record), reason },
-                    false => Life::Failed { reason },
+                match awaited {
+                    Some(awaited) => Life::Restoring {
+                        record: Box::new(record),
+                        reason,
+                        waits_for_room: awaited == Awaited::Room,
+                    },
+                    None => Life::Failed { reason },
                 }
             }
         };
@@ -208,13 +219,13 @@ impl<C: RaftTypeConfig> Replicas<C> {
         started
     }
 
-    /// Starts the replica that `record` describes, and says in `lacks_snapshot` whether it must wait for one.
+    /// Starts the replica that `record` describes, and says in `awaited` what it must wait for.
     async fn start_replica(
         &self,
         group: u64,
         record: GroupRecord<C::Node>,
         start: Start,
-        lacks_snapshot: &mut bool,
+        awaited: &mut Option<Awaited>,
     ) -> Result<Arc<Running<C>>, GroupError> {
         let parts = &self.parts;
         let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
@@ -224,7 +235,15 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let log = Arc::downgrade(&core_parts.log);
         let options = StartOptions::default().group(group).budget(&parts.budget).sleepers(&self.sleepers);
         let started = Raft::start_with(core_parts, options.ask_for_snapshot_once()).await;
-        *lacks_snapshot = matches!(started, Err(StartError::NoSnapshotYet { .. }));
+        *awaited = match &started {
+            Err(StartError::NoSnapshotYet { .. }) => Some(Awaited::Snapshot),
+            // A later start would not write the first membership.
+            Err(StartError::NoRoomYet { cause }) if start == Start::Founding => {
+                return Err(GroupError::failed(group, cause));
+            }
+            Err(StartError::NoRoomYet { .. }) => Some(Awaited::Room),
+            _ => None,
+        };
         let raft = started.map_err(|error| GroupError::failed(group, error))?;
         if identity.group_id().is_some_and(|id| self.lock().closed.contains(&(group, id))) {
             raft.refuse_clients();

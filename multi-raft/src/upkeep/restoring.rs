@@ -39,7 +39,7 @@ pub(super) fn spawn<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
 /// Tries once more to start the replica, unless its group was destroyed meanwhile.
 async fn restore<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64) {
     let Ok(change) = replicas.changes.begin(group) else { return };
-    let Some(record) = replicas.lock().restoring(group).cloned() else { return };
+    let Some(record) = replicas.lock().waiting(group).cloned() else { return };
     // An error is logged, and stays in the list of groups.
     let Ok(running) = replicas.run(group, record).await else { return };
     drop(change);

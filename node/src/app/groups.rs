@@ -49,8 +49,8 @@ impl<A: Protocol> GroupStates<A> {
         self.0.lock().get(&group)?.upgrade()
     }
 
-    pub(crate) fn all(&self) -> Vec<SharedState<A>> {
-        self.0.lock().values().filter_map(Weak::upgrade).collect()
+    pub(crate) fn all(&self) -> Vec<(u64, SharedState<A>)> {
+        self.0.lock().iter().filter_map(|(group, state)| Some((*group, state.upgrade()?))).collect()
     }
 
     /// Makes the state machine of each other group, and keeps its state here.

@@ -138,7 +138,9 @@ impl<A: Protocol> Jobs<A> {
         group_id: Option<ClusterId>,
         raft: &Raft<NodeTypes<A>>,
     ) -> Box<dyn Send + Sync> {
-        let Some(state) = self.states.get(group) else { return Box::new(()) };
+        let Some(state) = self.states.get(group).filter(|_| !self.jobs.is_empty()) else {
+            return Box::new(());
+        };
         let (tell, terms) = watch::channel(None);
         let hook = raft.on_leadership_change(move |change| match change {
             LeadershipChange::Gained { vote } => drop(tell.send(Some(vote.term))),
@@ -147,7 +149,7 @@ impl<A: Protocol> Jobs<A> {
         });
         let supervise = |job: &Job<A>| {
             let leader = Leader {
-                raft: raft.clone(),
+                raft: raft.unscreened(),
                 state: state.clone(),
                 app_version: self.app_version.clone(),
                 group,

@@ -18,9 +18,9 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use openraft_adapters::{
-    ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, RaftTypeConfig,
-    SessionResult, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink, SnapshotStore,
-    StateFence, StorageError, StoredMembershipOf, panic_text,
+    ClientSession, ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, LogIdOf, RaftStateMachine,
+    RaftTypeConfig, SessionResult, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink,
+    SnapshotStore, StateFence, StorageError, StoredMembershipOf, panic_text,
 };
 use openraft_client::App;
 use openraft_engine::{
@@ -289,6 +289,10 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
 
     fn keeps_sessions(&self) -> bool {
         true
+    }
+
+    fn would_execute(&self, write: ClientSession) -> Option<bool> {
+        Some(self.sessions.would_execute(&write))
     }
 
     fn keeps_plan(&self) -> bool {

@@ -1,7 +1,7 @@
 //! What the handles and the builder need of a state, whether it is in memory or on disk.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -13,7 +13,6 @@ use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::limit::StateLimit;
 use super::types::NodeTypes;
 use crate::comparison::Comparisons;
 
@@ -56,6 +55,10 @@ pub(crate) struct Gauges {
     applied_end: AtomicU64,
     /// The size in bytes, plus one. 0 if it is not known.
     size: AtomicU64,
+    /// Whether the state applies nothing until its disk has room.
+    is_waiting: AtomicBool,
+    /// Whether its database waits for room on a thread of its own.
+    is_database_waiting: AtomicBool,
     changed: Notify,
     plan: Mutex<PlanTable>,
     /// Is told when `plan` changes.
@@ -95,11 +98,13 @@ impl Gauges {
         }
     }
 
+    pub(crate) fn note_size(&self, bytes: u64) {
+        self.size.store(bytes.saturating_add(1), Ordering::Relaxed);
+    }
+
     /// With `None`, the last size stays.
     pub(crate) fn note(&self, applied_end: u64, size: Option<u64>) {
-        if let Some(size) = size {
-            self.size.store(size.saturating_add(1), Ordering::Relaxed);
-        }
+        size.inspect(|size| self.note_size(*size));
         self.applied_end.store(applied_end, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
@@ -135,6 +140,21 @@ impl Gauges {
             }
             changed.await;
         }
+    }
+
+    /// Notes whether the state waits for room. Returns whether it did before.
+    #[cfg(feature = "sled")]
+    pub(crate) fn note_waiting(&self, is_waiting: bool) -> bool {
+        self.is_waiting.swap(is_waiting, Ordering::Relaxed)
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn note_database_waiting(&self, is_waiting: bool) {
+        self.is_database_waiting.store(is_waiting, Ordering::Relaxed);
+    }
+
+    pub(crate) fn waits_for_room(&self) -> bool {
+        self.is_waiting.load(Ordering::Relaxed) || self.is_database_waiting.load(Ordering::Relaxed)
     }
 
     pub(crate) fn size(&self) -> Option<u64> {
@@ -194,13 +214,25 @@ pub(crate) struct StateSettings<A: Protocol> {
     pub(crate) attach: Option<Box<dyn Fn(&mut A, u64) + Send + Sync>>,
     pub(crate) size: Option<fn(&A) -> u64>,
     pub(crate) hash: Option<fn(&A) -> u64>,
-    pub(crate) limit: Option<StateLimit<A>>,
+    pub(crate) limit: Option<u64>,
+    #[cfg(feature = "sled")]
+    pub(crate) table_memory: Option<u64>,
+    pub(crate) adds_data: Option<fn(&A::Command) -> bool>,
     /// False only in tests that stand for an earlier release.
     pub(crate) passes_cuts: bool,
 }
 
 impl<A: Protocol> Default for StateSettings<A> {
     fn default() -> Self {
-        Self { attach: None, size: None, hash: None, limit: None, passes_cuts: true }
+        Self {
+            attach: None,
+            size: None,
+            hash: None,
+            limit: None,
+            #[cfg(feature = "sled")]
+            table_memory: None,
+            adds_data: None,
+            passes_cuts: true,
+        }
     }
 }

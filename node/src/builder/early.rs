@@ -1,5 +1,5 @@
-//! Answers on the node's port while its start waits for the snapshot of another member: the node is live and
-//! not ready, and says why.
+//! Answers on the node's port while its start waits for the snapshot of another member, or for room: the node is
+//! live and not ready, and says why.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use openraft_adapters::{
     FormReply, FormRequest, FormationServer, Identity, JoinReply, JoinRequest, JoinServer,
 };
 use openraft_client::api::{Code, STATUS_PATH};
+use openraft_core::FOR_ROOM;
 use openraft_engine::{BasicNode, ClusterVersion};
 use tokio::sync::watch;
 
@@ -22,7 +23,7 @@ use crate::http::answers::{json, refusal};
 use crate::observe::report::NodeStatus;
 use crate::parts::NodeTypeConfig;
 
-const STARTING: &str = "it is starting, and waits for a snapshot";
+const STARTING: &str = "it is starting, and waits for a snapshot or for room";
 
 /// The answers to clients.
 pub(super) struct StartupAnswers {
@@ -62,11 +63,13 @@ impl StartupAnswers {
     }
 
     fn answer(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
-        let waits = format!(
-            "for the snapshot of another member, because it cannot restore its own ({}). Start the other members. If all have lost \
-             theirs, restore a backup",
-            *self.cause.borrow()
-        );
+        let waits = match self.cause.borrow().clone() {
+            cause if cause.starts_with(FOR_ROOM) => cause,
+            cause => format!(
+                "for the snapshot of another member, because it cannot restore its own ({cause}). Start the other members. If all \
+                 have lost theirs, restore a backup"
+            ),
+        };
         if self.gate.probes.probe(method, path) == Some(Probe::Health) {
             Probe::Health.answer(false)
         } else if method == Method::GET && [STATUS_PATH, &self.gate.probes.status].contains(&path) {

@@ -21,7 +21,7 @@ use super::start::start;
 use super::storage::{Storage, Store};
 use crate::app::groups::GroupStates;
 use crate::app::leader::{Job, Jobs, Leader};
-use crate::app::limit::{Sizes, StateLimit};
+use crate::app::limit::{Sizes, screen_writes};
 use crate::app::machine::InMemory;
 use crate::app::node::Node;
 use crate::app::shared::SharedApp;
@@ -43,6 +43,8 @@ use crate::http::clients;
 use crate::http::routes::Make;
 use crate::plan::{GroupPlan, Planning};
 use crate::raft_node::RaftNode;
+#[cfg(feature = "sled")]
+use crate::tables::{self, TableApp};
 
 /// The state machine is an [`App`], on sled or on an author's own store, or a `DiskApp`.
 pub struct OfApp<A: Protocol> {
@@ -69,6 +71,29 @@ impl<A: DiskApp> Node<A> {
         open: impl Fn(&Opening) -> Result<A, StateError> + Send + Sync + 'static,
     ) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         NodeBuilder::in_directory(Arc::new(OnDisk(StateOpener::new(open), PhantomData)), id, directory.into())
+    }
+}
+
+#[cfg(feature = "sled")]
+impl<A: TableApp> Node<tables::Store<A>> {
+    /// Creates a builder for node `id`, which keeps all its data in `directory`, with [tables] for each group. `create` gets
+    /// the number of a group, and may be called more than once for it.
+    pub fn builder_on_tables(
+        id: u64,
+        directory: impl Into<PathBuf>,
+        create: impl Fn(u64) -> A + Send + Sync + 'static,
+    ) -> NodeBuilder<NodeTypes<tables::Store<A>>, OfApp<tables::Store<A>>> {
+        Self::builder_on_disk(id, directory, move |opening| tables::Store::of(create(opening.group), opening))
+    }
+}
+
+#[cfg(feature = "sled")]
+impl<A: DiskApp> NodeBuilder<NodeTypes<A>, OfApp<A>> {
+    /// How many bytes of changes the [tables] of all groups keep in memory, before writers wait for the disk. It is apart from
+    /// `Config::memory_budget_bytes`. Default 64 MiB.
+    pub fn table_memory(mut self, bytes: u64) -> Self {
+        self.machine.settings.table_memory = Some(bytes);
+        self
     }
 }
 
@@ -205,10 +230,20 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// state could never shrink. Give all nodes the same limit. Default: none.
     ///
     /// The leader judges a command before it appends it, by `DiskApp::size` or [`state_size`](Self::state_size).
-    /// Writes that are under way then can take the state beyond the limit. The repetition of a write in a session
-    /// is refused too, so the outcome of its first attempt stays unknown.
+    /// Writes that are under way then can take the state beyond the limit. This includes
+    /// [`adds_data`](Self::adds_data).
     pub fn state_limit(mut self, bytes: u64, adds_data: fn(&A::Command) -> bool) -> Self {
-        self.machine.settings.limit = Some(StateLimit { bytes, adds_data });
+        self.machine.settings.limit = Some(bytes);
+        self.adds_data(adds_data)
+    }
+
+    /// Says which commands add data. A leader refuses these with [`WriteError::Refused`](crate::WriteError::Refused)
+    /// unless a quorum of the voters that answer has room on its disks. So the rest of the room is left to commands
+    /// that delete. Default: no command is refused, and all wait once the disks are full.
+    ///
+    /// The repetition of a write in a session gets the reply of its first attempt, also while new writes are refused.
+    pub fn adds_data(mut self, adds_data: fn(&A::Command) -> bool) -> Self {
+        self.machine.settings.adds_data = Some(adds_data);
         self
     }
 
@@ -332,7 +367,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                 return Err(StartError::Incomplete(format!("fence_differing_states needs {lacking}")));
             }
         }
-        self.settings.states = Some(Sizes::of(states.clone(), settings.limit.clone()));
+        let sizes = Sizes::of(states.clone(), settings);
+        self.settings.states = Some(sizes.clone());
         let app_version = self.settings.app_version.clone();
         let planning = self.planning()?;
         self.settings.planning = planning.clone();
@@ -372,10 +408,12 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let state_machine = kind.machine(&context, 0, state, snapshots);
             let groups =
                 groups.map(|store| GroupParts { store, state_machines: states.machines(kind, context) });
-            let jobs = (!jobs.is_empty()).then_some(Jobs { jobs, states, app_version, env, planning });
-            let on_start = jobs
-                .map(|jobs| Arc::new(move |group, id, raft: &_| jobs.watch(group, id, raft)) as OnStart<_>);
-            Ok(OfParts { identity, log, state_machine, groups, on_start, disk, dir })
+            let jobs = Jobs { jobs, states, app_version, env, planning };
+            let on_start: OnStart<NodeTypes<A>> = Arc::new(move |group, id, raft| {
+                screen_writes(raft, group, &sizes, &jobs.app_version);
+                jobs.watch(group, id, raft)
+            });
+            Ok(OfParts { identity, log, state_machine, groups, on_start: Some(on_start), disk, dir })
         });
         Ok(Node::of(node.await?, state, states))
     }

@@ -167,7 +167,7 @@ async fn start_groups<C: NodeTypeConfig>(
     }));
     parts.spread_leaders = starting.settings.spread_leaders;
     let dials = starting.dials.clone();
-    parts.undialled = Arc::new(move || dials.lock().undialled());
+    parts.undialled = Arc::new(move || dials.lock().avoided());
     parts.budget = SharedBudget::new(parts.config.memory_budget_bytes);
     parts.probe = Some((network.strict.clone(), |node| node.addr.clone()));
     parts.version = Arc::new(move || versions.for_groups());

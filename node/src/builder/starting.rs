@@ -223,6 +223,8 @@ impl Starting {
             disk,
             app_version: self.settings.app_version.clone(),
             states: self.settings.states.clone(),
+            rooms: Mutex::default(),
+            asking_for_room: tokio::sync::Mutex::new(()),
             planning: self.settings.planning.clone(),
             forwarder,
             dials: self.dials.clone(),

@@ -55,6 +55,8 @@ pub(crate) struct DialResults {
     pub(super) stays: Vec<String>,
     /// The nodes at whose addresses the last question has found a node that is alone, and so may be a twin.
     pub(crate) alone: BTreeSet<u64>,
+    /// Those that have told it that they have no room for new data.
+    pub(super) without_room: BTreeSet<u64>,
     /// Those at whose addresses it has found a second cluster: one of this name, or one that replaces this.
     pub(super) in_second_cluster: BTreeMap<u64, ClusterId>,
 }
@@ -77,6 +79,7 @@ impl DialResults {
         self.own.retain(|id, _| due.contains(id));
         self.heard.retain(|id, _| known.contains(id));
         self.alone.retain(|id| known.contains(id));
+        self.without_room.retain(|id| known.contains(id));
         self.in_second_cluster.retain(|id, _| known.contains(id));
         due
     }
@@ -95,6 +98,11 @@ impl DialResults {
         let own = self.own.iter().filter(|(_, attempt)| attempt.failure.is_some()).map(|(id, _)| *id);
         let reported = self.heard.values().flat_map(|heard| &heard.dials);
         own.chain(reported.filter(|(_, dial)| !dial.connected).map(|(id, _)| *id)).collect()
+    }
+
+    /// The nodes that should not lead.
+    pub(crate) fn avoided(&self) -> BTreeSet<u64> {
+        &self.undialled() | &self.without_room
     }
 
     /// What the verdict on the cluster must name, in sentences.

@@ -7,7 +7,7 @@
 //! Therefore each node regularly opens a new connection to the nodes that lead its groups. If that fails, it
 //! also dials the other voters. It tells the results to whoever asks. A leader asks on connections of its
 //! own, and alone decides. All this is done once for each pair of nodes, however many groups they share, and
-//! wakes no group.
+//! wakes no group. The reports also say who has room on its disk, so a leader without room hands over here too.
 //!
 //! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: how nodes tell
 //!   that.

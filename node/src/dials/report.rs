@@ -15,7 +15,7 @@ pub(crate) const DIALS_PATH: &str = "/node/v1/dials";
 /// What a node says of itself and of its last dials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    pub(super) id: u64,
+    pub(crate) id: u64,
     pub(crate) cluster_id: Option<ClusterId>,
     /// Release 0.3.0 does not tell this and the next two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -26,6 +26,9 @@ pub(crate) struct Report {
     /// The node, if it would give way to a leader that knows it under another store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) alone: Option<Place>,
+    /// How many bytes its disk has left for new data. Release 0.3.0 does not tell it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spare_bytes: Option<u64>,
     /// By the node that was dialled.
     pub(super) dials: BTreeMap<u64, Dial>,
     /// How long its last round of dials took.

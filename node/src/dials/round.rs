@@ -42,9 +42,10 @@ impl Replica {
     pub(crate) fn dial_report(&self) -> Report {
         let (id, cluster_id) = (self.raft.replica().node_id, self.cluster_id());
         let (cluster_name, replaces) = (Some(self.host.cluster_name.clone()), self.host.replaced_clusters());
+        let spare_bytes = self.host.spare_bytes();
         let (alone, known) = (self.place_if_alone(), self.host.dials.lock());
         let (dials, round) = (known.dials(self.host.env.now()), known.round);
-        Report { id, cluster_id, cluster_name, replaces, alone, dials, round }
+        Report { id, cluster_id, cluster_name, replaces, alone, spare_bytes, dials, round }
     }
 
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
@@ -52,7 +53,7 @@ impl Replica {
         let host = &*self.host;
         let dials = host.dials.clone();
         dials.lock().dials_others = true;
-        self.raft.avoid_as_leaders(Arc::new(move || dials.lock().undialled()));
+        self.raft.avoid_as_leaders(Arc::new(move || dials.lock().avoided()));
         let rounds = Rounds {
             me: self.raft.replica().node_id,
             host: Arc::downgrade(&self.host),
@@ -120,7 +121,7 @@ impl Rounds {
             if let Some(cluster_id) = cluster_id {
                 self.dial_and_ask(cluster_id).await;
                 self.peers.update(&*weak.upgrade()?);
-                let transfers = self.decide().into_iter();
+                let transfers = self.decide().into_iter().chain(self.leave_full_disk());
                 let transfers = transfers
                     .map(|(group, to)| hand_over(weak.clone(), group, to).map(move |()| group).boxed());
                 let transfers: Vec<_> = transfers.collect();
@@ -167,8 +168,19 @@ impl Rounds {
     }
 
     async fn ask(&self, cluster_id: ClusterId, id: u64, address: &str) {
+        let asked = self.host.upgrade().map(|host| host.rooms.lock().ask());
         let answer = self.forwarder.ask_for_dials(address, self.within).await;
-        let report = answer.as_ref().ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
+        let report: Option<Report> =
+            answer.as_ref().ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
+        if let Some((host, asked)) = self.host.upgrade().zip(asked) {
+            let ours =
+                report.as_ref().filter(|report| (report.id, report.cluster_id) == (id, Some(cluster_id)));
+            let spare_bytes = ours.and_then(|report| report.spare_bytes);
+            host.rooms.lock().note(self.env.now(), id, asked, spare_bytes);
+            let without_room = &mut self.dials.lock().without_room;
+            without_room.remove(&id);
+            without_room.extend((spare_bytes == Some(0)).then_some(id));
+        }
         match dials_of(id, cluster_id, answer) {
             Ok((dials, round)) => {
                 self.dials.lock().heard.insert(id, ReportedDials { at: self.env.now(), dials, round })
@@ -237,6 +249,35 @@ impl Rounds {
             );
         }
         self.note_stays(stays);
+        handed
+    }
+
+    /// Returns the groups to hand over because this node has no room. It could neither store nor apply what the others take.
+    fn leave_full_disk(&mut self) -> Vec<(u64, u64)> {
+        if self.peers.led.is_empty() || self.host.upgrade().is_none_or(|host| host.spare_bytes() != Some(0)) {
+            return Vec::new();
+        }
+        let able = {
+            let known = self.dials.lock();
+            &known.heard.keys().copied().collect() - &known.avoided()
+        };
+        let (now, mut handed) = (self.env.now(), Vec::new());
+        for (voter_sets, groups) in &self.peers.led {
+            let targets: Vec<u64> =
+                voter_sets.last().into_iter().flat_map(|staying| staying & &able).collect();
+            let begun = groups.iter().filter_map(|Led { group, term }| {
+                Some((*group, self.transfers.begin(now, *group, *term, &targets).ok()?))
+            });
+            let left = IN_A_ROUND - handed.len();
+            handed.extend(begun.take(left));
+        }
+        if !handed.is_empty() {
+            tracing::warn!(
+                id = self.me,
+                groups = handed.len(),
+                "the disk of this node is full: it hands over"
+            );
+        }
         handed
     }
 

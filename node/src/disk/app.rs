@@ -3,15 +3,18 @@
 use std::io::{Read, Write};
 use std::path::PathBuf;
 
+use futures::future::BoxFuture;
 use openraft_client::Protocol;
 
 use super::batch::Batch;
 use super::error::StateError;
+use super::reporter::StateReporter;
 
 /// A replicated application whose state is in a database with transactions and read views. The value that
 /// implements this trait is the open database of one replica.
 /// [`Node::builder_on_disk`](crate::Node::builder_on_disk) runs it. `docs/state-on-disk.md` builds a service on it,
-/// and `DiskSuite`, of the feature `testing`, checks an implementation.
+/// and `DiskSuite`, of the feature `testing`, checks an implementation. Unless you have a database already, implement
+/// [`TableApp`](crate::tables::TableApp) instead.
 ///
 /// The database also keeps a few *records* for the library: pairs of bytes, which say what is applied and which
 /// sessions clients have. Give them a table of their own.
@@ -29,6 +32,9 @@ pub trait DiskApp: Protocol + Sized {
     /// Commands must be deterministic, like those of [`App::apply`](crate::App::apply). If the application
     /// refuses a command, return this as the reply.
     ///
+    /// After an error for [lack of room](StateError::no_room), the node opens the database again, and gives it the
+    /// batch once more unless it has it. So until then, show nobody a batch that fails and is not durable.
+    ///
     /// # Errors
     /// If the database fails. See [`StateError`].
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError>;
@@ -39,6 +45,21 @@ pub trait DiskApp: Protocol + Sized {
     /// # Errors
     /// If the database fails.
     fn sync(&self) -> Result<(), StateError>;
+
+    /// Lets commands go on during a sync. The future must complete when all batches before this call are durable; later
+    /// ones may be durable too. The node calls this between two batches, and may call it again before the future has
+    /// completed. It must not block. Default: `None`, and then the node calls [`sync`](Self::sync), for which commands wait.
+    ///
+    /// Once a future has failed, no later one may succeed.
+    fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
+        None
+    }
+
+    /// The node awaits this before each batch: for a database that keeps batches in memory, and must slow its writers
+    /// down. The future must also complete when the database fails. Default: `None`, always ready.
+    fn ready(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
 
     /// Opens a view. It must show every batch whose `apply` has returned, and must never change.
     ///
@@ -104,6 +125,25 @@ pub trait DiskApp: Protocol + Sized {
     /// rest of your program what has changed, let it begin with that here. This call must not block.
     fn enter_service(&self) {}
 
+    /// Checks all files of the database. Tools such as `doctor` call this on a copy, and then [`snapshot`](Self::snapshot).
+    ///
+    /// # Errors
+    /// If the database is damaged, or fails.
+    fn verify(&self) -> Result<(), StateError> {
+        Ok(())
+    }
+
+    /// Begins to give the unused room of the files back to the file system, for [`Group::shrink_state`](crate::Group::shrink_state).
+    /// Commands and reads go on meanwhile. This must not block. Default: `None`, the database cannot do that.
+    fn shrink(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
+        None
+    }
+
+    /// Is called after [`enter_service`](Self::enter_service) and before the next batch, on a thread that may block.
+    #[doc(hidden)]
+    #[allow(clippy::type_complexity)]
+    const AFTER_ENTERING_SERVICE: Option<fn(&Self) -> Result<(), StateError>> = None;
+
     /// Whether the files are opened through `adapters::system::fs`, which a simulation replaces.
     #[doc(hidden)]
     const USES_SIMULATED_FILES: bool = false;
@@ -118,4 +158,12 @@ pub struct Opening {
     /// An existing directory for all files of the database. If it is empty, create an empty state in it. The
     /// node moves it while it is closed, and removes it with the replica. So do not store its path.
     pub directory: PathBuf,
+    pub(crate) reporter: StateReporter,
+}
+
+impl Opening {
+    /// With this, the database tells the node what happens outside the node's calls.
+    pub fn reporter(&self) -> StateReporter {
+        self.reporter.clone()
+    }
 }

@@ -110,11 +110,22 @@ impl<A: DiskApp> Ledger<A> {
         entries: &EntryRange<NodeTypes<A>>,
         probe: Probe<'_>,
     ) -> Result<Results<A>, StateError> {
-        let (mut results, probe) = (Vec::with_capacity(entries.len()), &mut || probe());
-        let (content, mut has_run) =
-            (Content::Entries { entries, ledger: self, results: &mut results, probe }, false);
+        let mut results = Vec::with_capacity(entries.len());
+        self.apply_into(app, entries, probe, &mut results).map(|()| results)
+    }
+
+    /// Like [`apply_with`](Self::apply_with). If the database fails in its commit, `results` are complete anyway.
+    pub(super) fn apply_into(
+        &mut self,
+        app: &A,
+        entries: &EntryRange<NodeTypes<A>>,
+        probe: Probe<'_>,
+        results: &mut Results<A>,
+    ) -> Result<(), StateError> {
+        let probe = &mut || probe();
+        let (content, mut has_run) = (Content::Entries { entries, ledger: self, results, probe }, false);
         app.apply(Batch { content, has_run: &mut has_run })?;
-        check_has_run(has_run).map(|()| results)
+        check_has_run(has_run)
     }
 
     /// Moves `app` over `cut`, to the position of `meta`. After an error, this value must not be used again.

@@ -6,6 +6,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use openraft_adapters::ClientSessions;
 use openraft_storage_sled::StateOwner;
 
@@ -13,6 +14,8 @@ use super::app::{DiskApp, Opening};
 use super::batch;
 use super::error::StateError;
 use super::records::{Meta, Position, Record, Stored};
+use super::reporter::{NodePool, StateReporter};
+use crate::observe::disk::AnyDisk;
 use crate::offline::any_types::AnyTypes;
 
 /// [`DiskApp`] explains the methods.
@@ -21,6 +24,9 @@ pub(crate) trait Database: Send + Sync {
     fn app(&self) -> &dyn Any;
     fn store(&self, records: Vec<Record>) -> Result<(), StateError>;
     fn sync(&self) -> Result<(), StateError>;
+    fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>>;
+    fn ready(&self) -> Option<BoxFuture<'static, ()>>;
+    fn verify(&self) -> Result<(), StateError>;
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError>;
     fn view(&self) -> Result<Box<dyn View + '_>, StateError>;
 }
@@ -45,6 +51,18 @@ impl<A: DiskApp> Database for A {
 
     fn sync(&self) -> Result<(), StateError> {
         DiskApp::sync(self)
+    }
+
+    fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
+        DiskApp::begin_sync(self)
+    }
+
+    fn ready(&self) -> Option<BoxFuture<'static, ()>> {
+        DiskApp::ready(self)
+    }
+
+    fn verify(&self) -> Result<(), StateError> {
+        DiskApp::verify(self)
     }
 
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
@@ -103,12 +121,17 @@ impl<'a> Export<'a> {
     }
 }
 
-type Open = dyn Fn(&Opening) -> Result<Box<dyn Database>, StateError> + Send + Sync;
+pub(crate) type Open = dyn Fn(&Opening) -> Result<Box<dyn Database>, StateError> + Send + Sync;
 
 /// Opens the databases of a [`DiskApp`]. With it, [`Examination`](crate::Examination) and
 /// [`Survivor`](crate::Survivor) can read a state on disk.
 #[derive(Clone)]
-pub struct StateOpener(Arc<Open>);
+pub struct StateOpener {
+    pub(crate) open: Arc<Open>,
+    pub(crate) pool: Arc<NodePool>,
+    pub(crate) disk: Option<AnyDisk>,
+    pub(crate) only_inspects_tables: bool,
+}
 
 impl fmt::Debug for StateOpener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,17 +142,33 @@ impl fmt::Debug for StateOpener {
 impl StateOpener {
     /// `open` is the function that [`Node::builder_on_disk`](crate::Node::builder_on_disk) gets.
     pub fn new<A: DiskApp>(open: impl Fn(&Opening) -> Result<A, StateError> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(move |opening| {
+        let open = move |opening: &Opening| {
             #[cfg(feature = "testing")]
             if openraft_adapters::system::is_simulated() && !A::USES_SIMULATED_FILES {
                 return crate::testing::mirror::open(opening, &|opening| Ok(Box::new(open(opening)?)));
             }
-            Ok(Box::new(open(opening)?))
-        }))
+            Ok(Box::new(open(opening)?) as Box<dyn Database>)
+        };
+        Self { open: Arc::new(open), pool: Arc::default(), disk: None, only_inspects_tables: false }
+    }
+
+    /// The same, for a node that runs on `disk`.
+    pub(super) fn on(&self, disk: AnyDisk) -> Self {
+        Self { disk: Some(disk), ..self.clone() }
     }
 
     pub(crate) fn open(&self, group: u64, directory: &Path) -> Result<Box<dyn Database>, StateError> {
-        (self.0)(&Opening { group, directory: directory.to_owned() })
+        self.open_with_reporter(group, directory).map(|(database, _)| database)
+    }
+
+    pub(super) fn open_with_reporter(
+        &self,
+        group: u64,
+        directory: &Path,
+    ) -> Result<(Box<dyn Database>, StateReporter), StateError> {
+        let reporter = StateReporter::new(self.pool.clone(), self.disk.clone());
+        let opening = Opening { group, directory: directory.to_owned(), reporter };
+        Ok(((self.open)(&opening)?, opening.reporter))
     }
 
     /// Makes a state in the empty directory `dir`, from a snapshot or else an empty one. Syncs and closes it.

@@ -22,6 +22,7 @@ const WAITING_CHUNKS: usize = 2;
 pub(super) struct Sink {
     offset: u64,
     disk: AnyDisk,
+    state: Arc<DiskState>,
     /// `None` is the end of the content.
     chunks: mpsc::Sender<Option<Bytes>>,
     restored: oneshot::Receiver<Result<(), StorageError>>,
@@ -33,18 +34,18 @@ impl Sink {
         let ((chunks, arriving), (tell, restored)) = (mpsc::channel(WAITING_CHUNKS), oneshot::channel());
         let mut input = Input { held: Bytes::new(), arriving, closing: state.closing().boxed(), end: None };
         let (site, state, meta) = (state.site()?, state.clone(), meta.clone());
-        let disk = site.disk.clone();
+        let (disk, of_sink) = (site.disk.clone(), state.clone());
         let thread = move || {
             let made = site.make(Some((&meta, &mut input)));
             let made = made.map_err(|error| {
-                site.failed(&format!("restoring snapshot {:?} as", meta.snapshot_id), error)
+                state.failed(&site, &format!("restoring snapshot {:?} as", meta.snapshot_id), &error)
             });
             // The sink may have been dropped.
             let _ = tell.send(made.and_then(|part| state.keep_received(meta, part)));
         };
         let started = Thread::start("raft-restore", Box::new(thread));
         started.map_err(|error| StorageError::new("receiving a snapshot", &error))?;
-        Ok(Box::new(Self { offset: 0, disk, chunks, restored }))
+        Ok(Box::new(Self { offset: 0, disk, state: of_sink, chunks, restored }))
     }
 
     async fn result(&mut self) -> Result<(), StorageError> {
@@ -65,7 +66,9 @@ impl SnapshotSink for Sink {
         if let Some(disk) = self.disk.status().filter(|disk| disk.free_bytes < disk.needed_bytes) {
             let reason =
                 format!("the disk has {} MiB left, and needs room for two states", disk.free_bytes >> 20);
-            return Err(StorageError::message("receiving a snapshot", reason));
+            let cause = StorageError::message("receiving a snapshot", reason);
+            self.state.note_shortage(Some(cause.clone()));
+            return Err(cause);
         }
         self.offset += chunk.len() as u64;
         match self.chunks.send(Some(chunk)).await {

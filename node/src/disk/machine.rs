@@ -10,12 +10,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, ready, select};
-use openraft_adapters::system::{scaled, timed};
+use openraft_adapters::system::timed;
 use openraft_adapters::{
-    DurableState, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, SessionResult, Snapshot, SnapshotAccess,
-    SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StateFence, StorageError, StoredMembershipOf,
+    ClientSession, DurableState, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, SessionResult, Snapshot,
+    SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StateFence, StorageError,
+    StoredMembershipOf,
 };
-use openraft_engine::{LogIdOptionExt, Replica};
+use openraft_engine::{Backoff, LogIdOptionExt, Replica};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::app::DiskApp;
@@ -23,20 +25,18 @@ use super::batch::{Ledger, Results};
 use super::database::StateOpener;
 use super::error::StateError;
 use super::incoming::Sink;
+use super::outgoing;
 use super::reader::DiskReader;
 use super::records::{Meta, Position, Stored};
+use super::reporter::NodePool;
+use super::room::{self, Failure};
 use super::site::{Opened, Part};
 use super::state::DiskState;
-use super::{checkpoint, outgoing};
+use super::syncing::{CheckpointBuilder, Unsynced};
 use crate::app::state::{Context, SharedState, StateKind, downcast};
 use crate::app::threads::{CHANGES, LOOKS};
 use crate::app::types::NodeTypes;
-use crate::parts::NodeTypeConfig;
-
-/// The state is synced when applying has taken this long since the last sync, or the entries weigh this much. A
-/// restart applies them again, and some databases reuse their pages only after a sync.
-const SYNC_AFTER: Duration = Duration::from_millis(250);
-const SYNC_AFTER_BYTES: u64 = 8 << 20;
+use crate::observe::disk::Purpose;
 
 /// The states of a node are the databases of `A`.
 pub(crate) struct OnDisk<A>(pub(crate) StateOpener, pub(crate) PhantomData<fn() -> A>);
@@ -58,16 +58,20 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
         snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     ) -> Box<dyn RaftStateMachine<NodeTypes<A>>> {
         let reader: Arc<DiskReader<A>> = downcast(state);
+        context.settings.table_memory.inspect(|bytes| _ = self.0.pool.budget_bytes.set(*bytes));
         Box::new(DiskMachine {
             state: reader.state.clone(),
             _reader: reader,
             context: context.clone(),
-            opener: self.0.clone(),
+            opener: self.0.on(context.disk.clone()),
             group,
             snapshots,
             ledger: None,
+            number: 0,
             checkpoint: None,
             unsynced: Unsynced::default(),
+            syncing: Arc::default(),
+            pauses: None,
         })
     }
 }
@@ -82,16 +86,15 @@ pub(super) struct DiskMachine<A: DiskApp> {
     pub(super) snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     /// `None` while there is no state that can be used.
     pub(super) ledger: Option<Ledger<A>>,
+    /// The number of the state that was last in service.
+    pub(super) number: u64,
     /// What the start tells the core of the last checkpoint.
     pub(super) checkpoint: Option<Meta>,
-    unsynced: Unsynced,
-}
-
-/// What was applied since the last sync.
-#[derive(Clone, Copy, Default)]
-struct Unsynced {
-    time: Duration,
-    bytes: u64,
+    pub(super) unsynced: Unsynced,
+    /// A sync that runs beside the batches has a clone.
+    pub(super) syncing: Arc<()>,
+    /// Set when the database has failed by itself for lack of room, until the next batch.
+    pub(super) pauses: Option<Backoff>,
 }
 
 impl<A: DiskApp> Drop for DiskMachine<A> {
@@ -106,56 +109,98 @@ impl<A: DiskApp> DiskMachine<A> {
     }
 
     /// Does `work` with the database. After an error, that is not used again.
-    async fn change<T: Send + 'static>(
+    pub(super) async fn change<T: Send + 'static>(
         &mut self,
         action: &'static str,
         work: impl FnOnce(&Opened) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, StorageError> {
+    ) -> Result<T, Failure> {
         let (opened, state) = (self.state.current()?, self.state.clone());
-        CHANGES
-            .run(false, move || {
-                work(&opened).map_err(|error| state.write_failed(&opened.site, action, &error))
-            })
-            .await
+        let working = move || {
+            let done = opened.reporter.check().and_then(|()| work(&opened));
+            (done.map_err(|error| state.change_failed(&opened.site, action, &error)), opened)
+        };
+        let (done, opened) = CHANGES.run(false, working).await;
+        if let Err(Failure::NoRoom(_)) = done {
+            self.ledger = None;
+            opened.close().await;
+        }
+        done
     }
 
+    /// Applies `entries` as soon as there is room.
     async fn apply_batch(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Results<A>, StorageError> {
-        self.state.current()?;
-        if self.unsynced.time >= SYNC_AFTER || self.unsynced.bytes >= scaled(SYNC_AFTER_BYTES) {
-            self.sync().await?;
+        let applied = self.apply_patiently(&entries).await;
+        self.end_waiting();
+        applied
+    }
+
+    async fn apply_patiently(
+        &mut self,
+        entries: &EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StorageError> {
+        let mut pauses = room::PAUSES;
+        loop {
+            self.state.current()?;
+            let purpose = Purpose::Change(self.room_for(entries));
+            self.state.await_room("applying entries to", purpose).await?;
+            let results = Arc::default();
+            let applied = self.try_to_apply(entries.clone(), Arc::clone(&results)).await;
+            let results = std::mem::take(&mut *results.lock());
+            let Err(Failure::NoRoom(cause)) = applied else { return Ok(applied.map(|()| results)?) };
+            self.reopen(cause.clone()).await?;
+            if self.position().is_some_and(|position| position.applied == entries.last_log_id()) {
+                // The commit has reached the device in spite of its error.
+                return Ok(results);
+            }
+            self.state.pause(cause, &mut pauses).await?;
         }
+    }
+
+    /// Leaves `results` also if the commit fails.
+    async fn try_to_apply(
+        &mut self,
+        entries: EntryRange<NodeTypes<A>>,
+        results: Arc<Mutex<Results<A>>>,
+    ) -> Result<(), Failure> {
+        self.sync_if_due().await?;
+        let opened = self.state.current()?;
+        if let Some(ready) = opened.database().ready() {
+            self.state.unless_stuck(&opened, ready).await?;
+        }
+        let reporter = opened.reporter.clone();
+        drop(opened);
+        self.state.current()?;
         let mut ledger = self.ledger.take().expect("a state without a fault has its ledger");
         let (weight, end) = (entries.weight(), entries.last_log_id().next_index());
         let is_limited = self.context.settings.limit.is_some();
         let applying = self.change("applying entries to", move |opened| {
-            let (results, time) = timed(|| ledger.apply(opened.database().typed(), &entries));
-            let results = results?;
-            Ok((ledger, results, time, is_limited.then(|| opened.size()).transpose()?))
+            let (app, mut own) = (opened.database().typed(), Vec::with_capacity(entries.len()));
+            let (applied, time) = timed(|| ledger.apply_into(app, &entries, &mut || Ok(()), &mut own));
+            *results.lock() = own;
+            applied?;
+            let (sizes_before, _) = opened.reporter.sizes();
+            // Readers have seen the batch, so it must not be taken back for lack of room.
+            let size = match is_limited.then(|| opened.size()).transpose() {
+                Err(error) if opened.site.lacks_room(&error) => None,
+                size => size?,
+            };
+            Ok((ledger, time, size, sizes_before))
         });
-        let (ledger, results, time, size) = applying.await?;
-        self.unsynced = Unsynced { time: self.unsynced.time + time, bytes: self.unsynced.bytes + weight };
+        let (ledger, time, size, sizes_before) = applying.await?;
+        self.unsynced.add(time, weight);
         self.state.gauges.note_plan(ledger.sessions.plan());
-        self.ledger = Some(ledger);
+        (self.ledger, self.pauses) = (Some(ledger), None);
         self.state.gauges.note(end, size);
-        Ok(results)
-    }
-
-    pub(super) async fn sync(&mut self) -> Result<(), StorageError> {
-        let size =
-            self.change("syncing", |opened| opened.database().sync().and_then(|()| opened.size())).await?;
-        self.unsynced = Unsynced::default();
-        self.state
-            .gauges
-            .note(self.position().and_then(|position| position.applied).next_index(), Some(size));
-        Ok(())
-    }
-
-    /// Syncs the state, and stores its checkpoint.
-    pub(super) async fn make_checkpoint(&mut self) -> Result<(), StorageError> {
-        self.sync().await?;
-        let meta = self.position().expect("it was just synced").meta();
-        checkpoint::write(self.snapshots.writer(&meta)).await?;
-        self.checkpoint = Some(meta);
+        // The size of the batch must not replace one that the database has told since.
+        if let (sizes, size) = reporter.sizes()
+            && sizes != sizes_before
+        {
+            self.state.gauges.note_size(size);
+        }
+        if size.zip(self.context.settings.limit).is_some_and(|(size, limit)| size >= limit) {
+            // A database may count what was deleted until its next sync.
+            self.sync_beside();
+        }
         Ok(())
     }
 
@@ -169,40 +214,68 @@ impl<A: DiskApp> DiskMachine<A> {
     /// Uses `opened` from now on. Returns whether another state was open.
     pub(super) async fn adopt(&mut self, opened: Opened, stored: &Stored) -> Result<bool, StorageError> {
         let sessions = stored.sessions().map_err(|error| opened.site.failed("opening", error))?;
-        // A state that cannot say its size says so again with the next sync.
-        let (opened, size) = CHANGES
-            .run(false, move || {
-                let size = opened.size().ok();
-                (opened, size)
-            })
-            .await;
-        let opened = Arc::new(opened);
-        let had_one = self.state.replace(opened.clone());
-        opened.database().typed::<A>().enter_service();
-        self.state.gauges.note_plan(sessions.plan());
-        self.state.gauges.note_cuts(sessions.cuts());
-        self.ledger = Some(Ledger { position: stored.position.clone(), sessions });
-        self.unsynced = Unsynced::default();
-        self.state.gauges.note(stored.position.applied.next_index(), size);
-        Ok(had_one)
+        Ok(self
+            .put_in_service(Arc::new(opened), Ledger { position: stored.position.clone(), sessions })
+            .await)
     }
 
-    /// Puts `part` in the place of the state. After an error the replica stops, because either may count at the
-    /// next start.
+    /// The same for a state that is as far as `ledger` says.
+    pub(super) async fn put_in_service(&mut self, opened: Arc<Opened>, ledger: Ledger<A>) -> bool {
+        // A state that cannot say its size says so again with the next sync.
+        let (size, opened) = CHANGES.run(false, move || (opened.size().ok(), opened)).await;
+        // Tables must know it before their first view. Another database may tell readers, who must find it then.
+        let (app, is_told_first) = (opened.database().typed::<A>(), A::AFTER_ENTERING_SERVICE.is_some());
+        is_told_first.then(|| app.enter_service());
+        let had_one = self.state.replace(opened.clone());
+        opened.reporter.enter_service(&self.state, &opened);
+        (!is_told_first).then(|| app.enter_service());
+        self.keep_time();
+        self.state.gauges.note_plan(ledger.sessions.plan());
+        self.state.gauges.note_cuts(ledger.sessions.cuts());
+        let end = ledger.position.applied.next_index();
+        (self.ledger, self.number, self.unsynced) = (Some(ledger), opened.number, Unsynced::default());
+        if let Some(call) = A::AFTER_ENTERING_SERVICE {
+            let calling =
+                move || call(opened.database().typed()).unwrap_or_else(|error| opened.reporter.failed(error));
+            CHANGES.run(false, calling).await;
+        }
+        self.state.gauges.note(end, size);
+        had_one
+    }
+
+    /// Starts the task that lets time pass for the tables of the node, if it has any.
+    fn keep_time(&self) {
+        let (NodePool { made, is_ticking, .. }, env) = (&*self.opener.pool, self.context.env.clone());
+        let Some(pool) = made.get().filter(|_| is_ticking.set(()).is_ok()).cloned() else { return };
+        let node = Arc::downgrade(&self.context);
+        self.context.env.spawn("tables", async move {
+            while node.upgrade().is_some_and(|node| node.store.strong_count() > 0) {
+                pool.tick();
+                env.sleep(Duration::from_secs(1)).await;
+            }
+        });
+    }
+
+    /// Puts `part` in the place of the state, if there is room for its checkpoint. After any other error the replica
+    /// stops, because either may count at the next start.
     pub(super) async fn install(&mut self, part: Part) -> Result<(), StorageError> {
         let site = self.state.site()?;
+        let room = site.check_room("replacing", Purpose::Checkpoint);
+        room.inspect_err(|cause| self.state.note_shortage(Some(cause.clone())))?;
         let installed = async {
-            let completed = CHANGES.run(false, move || part.complete()).await;
-            let (opened, stored) = completed.map_err(|error| site.failed("replacing", error))?;
+            let (opened, stored) = self.complete(part).await?;
             let number = opened.number;
             if !self.adopt(opened, &stored).await? {
                 CHANGES.run(false, move || site.set_others_aside(number)).await;
             }
             Ok(())
         };
-        installed
-            .await
-            .inspect_err(|error: &StorageError| self.state.report(StateFault::Failed(error.clone())))
+        let installed = installed.await;
+        self.end_waiting();
+        if let Err(Failure::Fault(cause)) = &installed {
+            self.state.report(StateFault::Failed(cause.clone()));
+        }
+        Ok(installed?)
     }
 
     pub(super) async fn install_received(&mut self, meta: &Meta) -> Result<(), StorageError> {
@@ -231,6 +304,14 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         true
     }
 
+    fn would_execute(&self, write: ClientSession) -> Option<bool> {
+        Some(self.ledger.as_ref()?.sessions.would_execute(&write))
+    }
+
+    fn entries_with_room(&self, entries: &EntryRange<NodeTypes<A>>) -> usize {
+        self.part_that_fits(entries).len()
+    }
+
     fn keeps_plan(&self) -> bool {
         true
     }
@@ -241,6 +322,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
         self.state.current()?;
+        self.state.await_room("noting a cut of the history in", Purpose::Checkpoint).await?;
         let (mut ledger, meta) =
             (self.ledger.take().expect("a state without a fault has its ledger"), meta.clone());
         let passing = self.change("noting a cut of the history in", move |opened| {
@@ -292,9 +374,17 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         &mut self,
         _: StoredMembershipOf<NodeTypes<A>>,
     ) -> Result<Box<dyn SnapshotBuilder<NodeTypes<A>>>, StorageError> {
+        if let Some(builder) = self.begin_checkpoint_beside()? {
+            return Ok(Box::new(builder));
+        }
         self.sync().await?;
         let meta = self.position().expect("it was just synced").meta();
-        Ok(Box::new(CheckpointBuilder { writer: self.snapshots.writer(&meta), meta }))
+        Ok(Box::new(CheckpointBuilder {
+            syncing: None,
+            state: self.state.clone(),
+            snapshots: self.snapshots.clone(),
+            meta,
+        }))
     }
 
     fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<NodeTypes<A>>>> {
@@ -320,23 +410,14 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         self.install_received(meta).await?;
         fence.inspect(|fence| fence.lift());
         // The state is the new one already, and the next start writes its checkpoint.
-        let written = checkpoint::write(self.snapshots.writer(meta)).await;
-        written.inspect_err(|error| self.state.report(StateFault::Failed(error.clone())))?;
+        if let Err(error) = self.store_checkpoint(meta).await {
+            if self.state.may_wait() || !self.state.has_lacked_room() {
+                self.state.report(StateFault::Failed(error.clone()));
+            }
+            return Err(error);
+        }
         self.note_checkpoint().await;
         Ok(())
-    }
-}
-
-struct CheckpointBuilder {
-    writer: Box<dyn SnapshotSink>,
-    meta: Meta,
-}
-
-#[async_trait]
-impl<C: NodeTypeConfig> SnapshotBuilder<C> for CheckpointBuilder {
-    async fn build(self: Box<Self>) -> Result<Meta, StorageError> {
-        let Self { writer, meta } = *self;
-        checkpoint::write(writer).await.map(|()| meta)
     }
 }
 

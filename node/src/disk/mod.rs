@@ -3,6 +3,7 @@
 //! - `app` is the trait, with its `batch` and its `error`. `records` are what the library keeps in the
 //!   database.
 //! - `machine` is the state machine. `start` opens its database, and `verdict` decides what to do with it.
+//!   `syncing` makes it durable, and `room` waits for a full disk. `reporter` is how a database speaks first.
 //! - `state` is what the machine shares with readers, peers and the core. `site` opens and creates databases,
 //!   and `database` hides their type.
 //! - `outgoing` streams from a read view, and `incoming` into a new database.
@@ -20,7 +21,10 @@ pub(crate) mod offline;
 mod outgoing;
 pub(crate) mod reader;
 pub(crate) mod records;
+pub(crate) mod reporter;
+mod room;
 mod site;
 mod start;
 mod state;
+mod syncing;
 pub(crate) mod verdict;

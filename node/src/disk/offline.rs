@@ -29,8 +29,10 @@ impl StoredState {
 
     /// Writes the whole state as a snapshot. `begin` gets its description first, and says where to write.
     pub(crate) fn export<W: Write>(&self, begin: impl FnOnce(Meta) -> W) -> Result<Position, StateError> {
-        let copy = self.copy()?;
-        let database = self.opener.open(self.place.group(), copy.path())?;
+        let copy = (!self.opener.only_inspects_tables).then(|| self.copy()).transpose()?;
+        let dir = copy.as_ref().map_or_else(|| self.place.state(self.number), |copy| copy.path().to_owned());
+        let database = self.opener.open(self.place.group(), &dir)?;
+        database.verify()?;
         let export = Export::of(&*database)?;
         let mut out = begin(export.position.meta());
         export.write(&mut out)?;

@@ -64,7 +64,7 @@ impl SnapshotSource for Source {
 fn ended() -> StorageError {
     StorageError::message(
         "reading a view of the state",
-        "its time is over, its replica has ended, or it has panicked",
+        "its time is over, its replica has ended, the disk is full, or it has panicked",
     )
 }
 
@@ -243,6 +243,7 @@ pub(super) async fn stream<T: Send + 'static>(
 fn supervise(state: &DiskState, current: &Opened, patience: Patience) -> (mpsc::Sender<Request>, Chunks) {
     let ((requests, mut asked), (passed, to_thread)) = (mpsc::channel(1), mpsc::channel(1));
     let (env, closing) = (current.site.env.clone(), state.closing());
+    let wanted_back = current.wanted_back();
     current.site.env.spawn("view", async move {
         let passing = async {
             while let Ok(Some(request)) = env.timeout(patience.idle, asked.recv()).await
@@ -258,6 +259,7 @@ fn supervise(state: &DiskState, current: &Opened, patience: Patience) -> (mpsc::
         tokio::select! {
             biased;
             () = closing => {}
+            () = wanted_back => {}
             () = total => {}
             () = passing => {}
         }

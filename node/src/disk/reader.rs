@@ -77,6 +77,8 @@ impl<A: DiskApp> DiskReader<A> {
             // The work holds the turn, because it goes on if the caller gives up.
             let (_turn, opened) = (turn, self.state.current()?);
             let answer = opened.database().typed::<A>().view().and_then(|view| look(&view));
+            // `look` may have ignored an error.
+            let answer = opened.reporter.check().and(answer);
             answer.map_err(|error| self.state.read_failed(&opened, &error))
         };
         LOOKS.run(false, work).await.map_err(unavailable)
@@ -108,7 +110,7 @@ impl<A: DiskApp> Group<A> {
     /// The stream ends with an error if `write` fails, if it is not read for 30 seconds, and after ten minutes.
     ///
     /// # Errors
-    /// Like [`read`](Self::read). Also if 16 streams of this group are open.
+    /// Like [`read`](Self::read). Also if 16 streams of this group are open, or if old views keep too much memory.
     ///
     /// # Cancellation
     /// The future and the stream may be dropped at any time.
@@ -122,10 +124,19 @@ impl<A: DiskApp> Group<A> {
         let busy =
             |_| ReadError::Unavailable { reason: format!("{STREAMS_AT_ONCE} streams are open already") };
         let place = reader.streams.clone().try_acquire_owned().map_err(busy)?;
+        let site = reader.state.site().map_err(unavailable)?;
+        if site.opener.pool.made.get().is_some_and(|pool| !pool.has_room_for_views()) {
+            let reason =
+                "streams and snapshots under way keep half of the memory for tables; try again later";
+            return Err(ReadError::Unavailable { reason: reason.to_owned() });
+        }
+        drop(site);
         let opening = outgoing::stream(&reader.state, FOR_STREAMS, move |opened, producer| {
             let (_place, view, mut write) = (place, opened.database().typed::<A>().view()?, Some(write));
-            producer
-                .serve((), UNKNOWN_LENGTH, &mut |out| write.take().expect("no read goes back")(&view, out))
+            producer.serve((), UNKNOWN_LENGTH, &mut |out| {
+                let written = write.take().expect("no read goes back")(&view, out);
+                opened.reporter.check().and(written)
+            })
         });
         let ((), source) = opening.await.map_err(unavailable)?;
         let next = async |(source, offset): (outgoing::Source, u64)| {
@@ -134,6 +145,24 @@ impl<A: DiskApp> Group<A> {
             Ok((end > offset).then_some((chunk, (source, end))))
         };
         Ok(try_unfold((source, 0), next).boxed())
+    }
+
+    /// Gives the unused room of this replica's files back to the file system, while commands and reads go on. [Tables](crate::tables)
+    /// copy their rows into a new file for this.
+    ///
+    /// # Errors
+    /// If the disk has no room for that, if the state cannot be used, and if its database has no [`DiskApp::shrink`].
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the work goes on.
+    pub async fn shrink_state(&self) -> Result<(), StorageError> {
+        let opened = downcast::<A, DiskReader<A>>(self.state().clone()).state.current()?;
+        let (shrinking, dir) = (opened.database().typed::<A>().shrink(), opened.site.place.dir());
+        drop(opened);
+        let failed =
+            |cause| StorageError::message(format!("shrinking the state in {}", dir.display()), cause);
+        let shrinking = shrinking.ok_or_else(|| failed("its database cannot do that".to_owned()))?;
+        shrinking.await.map_err(|error| failed(error.to_string()))
     }
 }
 
@@ -160,5 +189,13 @@ impl<A: DiskApp> Node<A> {
         write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
         self.own().stream(consistency, write).await
+    }
+
+    /// Shrinks the files of this node's state of the group 0; see [`Group::shrink_state`].
+    ///
+    /// # Errors
+    /// Like [`Group::shrink_state`].
+    pub async fn shrink_state(&self) -> Result<(), StorageError> {
+        self.own().shrink_state().await
     }
 }

@@ -2,13 +2,15 @@
 
 use std::any::Any;
 use std::io::Read;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::future::BoxFuture;
 use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::in_background;
-use openraft_adapters::{EntryRange, Env, StorageError};
+use openraft_adapters::{EntryRange, Env, StorageError, panic_text};
 use openraft_storage_sled::{StateOwner, StatePlace};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -18,6 +20,7 @@ use super::batch::Ledger;
 use super::database::{Database, StateOpener};
 use super::error::StateError;
 use super::records::{Meta, Stored};
+use super::reporter::StateReporter;
 use crate::app::types::NodeTypes;
 use crate::observe::disk::AnyDisk;
 
@@ -39,9 +42,12 @@ pub(super) struct Site {
 /// An open database. It is closed when this is dropped, on a thread that may block.
 pub(super) struct Opened {
     database: Option<Box<dyn Database>>,
+    pub(super) reporter: StateReporter,
     pub(super) number: u64,
     pub(super) fate: Mutex<Fate>,
     pub(super) site: Arc<Site>,
+    /// True when its streams must end. The last sender is dropped when the database is closed.
+    is_wanted_back: watch::Sender<bool>,
 }
 
 /// What becomes of the files of a state once it is closed.
@@ -52,10 +58,20 @@ pub(super) enum Fate {
     IsSetAside,
 }
 
-/// A new state that is not in use yet. Its files are removed when this is dropped.
+/// A new state that is not in use yet. Its files are removed when this is dropped, unless it is complete.
 pub(super) struct Part {
-    dir: Option<PathBuf>,
+    dir: PathBuf,
+    progress: Progress,
     site: Arc<Site>,
+}
+
+/// Whether a [`Part`] counts at the next start.
+#[derive(Clone, Copy)]
+pub(super) enum Progress {
+    Apart,
+    /// It has its number, and a crash may take that back.
+    InDoubt,
+    Complete(u64),
 }
 
 impl Site {
@@ -66,16 +82,26 @@ impl Site {
 
     /// Opens a complete state, and reads its records.
     pub(super) fn open(self: &Arc<Self>, number: u64) -> Result<(Opened, Stored), StateError> {
-        let database = self.opener.open(self.owner.group, &self.place.state(number))?;
+        let (database, reporter) =
+            self.opener.open_with_reporter(self.owner.group, &self.place.state(number))?;
         // The library has stored records in every state before it gave it its number.
         let stored = database
             .view()?
             .records()?
             .ok_or_else(|| StateError::damaged("its database is empty or gone"))?;
+        let (fate, is_wanted_back) = (Mutex::new(Fate::Stays), watch::Sender::new(false));
         Ok((
-            Opened { database: Some(database), number, fate: Mutex::new(Fate::Stays), site: self.clone() },
+            Opened { database: Some(database), reporter, number, fate, site: self.clone(), is_wanted_back },
             stored,
         ))
+    }
+
+    /// Like [`open`](Self::open), for a state that an earlier process or a failed call has left. The page cache may
+    /// have more of it than the device. Many databases trust their files, and panic on damage.
+    pub(super) fn open_from_device(self: &Arc<Self>, number: u64) -> Result<(Opened, Stored), StateError> {
+        self.place.forget_cached(number)?;
+        catch_unwind(AssertUnwindSafe(|| self.open(number)))
+            .unwrap_or_else(|panic| Err(StateError::damaged(format!("it panics: {}", panic_text(&*panic)))))
     }
 
     /// Makes a new state beside the others, from a snapshot or else an empty one.
@@ -84,7 +110,7 @@ impl Site {
         snapshot: Option<(&Meta, &mut dyn Read)>,
     ) -> Result<Part, StateError> {
         let dir = self.place.begin()?;
-        let part = Part { dir: Some(dir.clone()), site: self.clone() };
+        let part = Part { dir: dir.clone(), progress: Progress::Apart, site: self.clone() };
         self.opener.fill(&dir, self.owner, snapshot).map(|()| part)
     }
 
@@ -117,6 +143,31 @@ impl Opened {
         self.database.as_deref().expect("only the drop takes it")
     }
 
+    /// Completes when the streams of this database must end.
+    pub(super) fn wanted_back(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_wanted_back = self.is_wanted_back.subscribe();
+        // An error means that it is closed.
+        async move { drop(is_wanted_back.wait_for(|is_wanted| *is_wanted).await) }
+    }
+
+    /// Ends its streams, and waits until all its users have let go of it and its files are closed.
+    pub(super) async fn close(self: Arc<Self>) {
+        let mut is_open = self.is_wanted_back.subscribe();
+        self.is_wanted_back.send_replace(true);
+        drop(self);
+        while is_open.changed().await.is_ok() {}
+    }
+
+    /// See [`DiskApp::begin_sync`]. The reporter gets its error too.
+    pub(super) fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
+        let (syncing, reporter) = (self.database().begin_sync()?, self.reporter.clone());
+        Some(Box::pin(async move {
+            syncing.await.inspect_err(|error| reporter.failed(error.duplicate()))?;
+            // A sync that follows a failed one may succeed without the pages that were lost.
+            reporter.check()
+        }))
+    }
+
     /// The size of the state, in bytes.
     pub(super) fn size(&self) -> Result<u64, StateError> {
         let stated = self.database().view()?.size()?;
@@ -128,8 +179,9 @@ impl Drop for Opened {
     fn drop(&mut self) {
         let (database, site, number, fate) =
             (self.database.take(), self.site.clone(), self.number, *self.fate.lock());
+        let is_open = self.is_wanted_back.clone();
         in_background(move || {
-            drop(database);
+            drop((database, is_open));
             site.retire(number, fate);
         });
     }
@@ -138,27 +190,43 @@ impl Drop for Opened {
 impl Part {
     /// Applies entries that directly follow this state, syncs it, and returns its new description.
     pub(super) fn apply<A: DiskApp>(&self, entries: &EntryRange<NodeTypes<A>>) -> Result<Meta, StateError> {
-        let dir = self.dir.as_ref().expect("it is not complete");
-        let database = self.site.opener.open(self.site.owner.group, dir)?;
+        let database = self.site.opener.open(self.site.owner.group, &self.dir)?;
         let stored = database.view()?.records()?.ok_or_else(|| StateError::new("its records are gone"))?;
         let mut ledger = Ledger::<A> { sessions: stored.sessions()?, position: stored.position };
         ledger.apply(database.typed(), entries)?;
         database.sync().map(|()| ledger.position.meta())
     }
 
-    /// Makes this the state that counts, also after a crash, and opens it.
-    pub(super) fn complete(mut self) -> Result<(Opened, Stored), StateError> {
+    /// Makes this the state that counts, also after a crash, and opens it. If only the opening fails, call this again.
+    pub(super) fn complete(&mut self) -> Result<(Opened, Stored), StateError> {
+        if let Progress::Complete(number) = self.progress {
+            return self.site.open_from_device(number);
+        }
         let number = self.site.last_number.fetch_add(1, Ordering::Relaxed) + 1;
-        self.site.place.complete(self.dir.as_ref().expect("only this call takes it"), number)?;
-        self.dir = None;
+        let was_described = !self.site.place.lacks_checkpoint();
+        let completed = self.site.place.complete(&self.dir, number);
+        self.progress = match completed {
+            Ok(()) => Progress::Complete(number),
+            Err(_) if fs::exists(&self.dir) => Progress::Apart,
+            Err(_) => Progress::InDoubt,
+        };
+        if was_described && matches!(self.progress, Progress::Apart) {
+            // If this fails too, a start is less strict with the log.
+            let _ = self.site.place.note_checkpoint();
+        }
+        completed?;
         self.site.open(number)
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        self.progress
     }
 }
 
 impl Drop for Part {
     fn drop(&mut self) {
-        let Some(dir) = self.dir.take() else { return };
-        let site = self.site.clone();
+        let Progress::Apart = self.progress else { return };
+        let (dir, site) = (std::mem::take(&mut self.dir), self.site.clone());
         in_background(move || {
             // Otherwise the next start removes it.
             let _ = fs::remove_dir_all(&dir);

@@ -17,6 +17,7 @@ use super::verdict::{Surroundings, Verdict};
 use crate::app::pipe::CHUNK_BYTES;
 use crate::app::threads::CHANGES;
 use crate::app::types::NodeTypes;
+use crate::observe::disk::Purpose;
 use crate::offline::any_types::AnyTypes;
 
 pub(crate) const OF_ANOTHER_HISTORY: &str = "committed entries of the log contradict it, so the two are copies from \
@@ -46,6 +47,7 @@ impl<A: DiskApp> DiskMachine<A> {
                 })
             }
         };
+        self.state.note_shortage(None);
         let mut unusable = None;
         if self.ledger.is_none() {
             let of_thread = site.clone();
@@ -53,7 +55,7 @@ impl<A: DiskApp> DiskMachine<A> {
                 Ok(Some((opened, stored))) => drop(self.adopt(opened, &stored).await?),
                 Ok(None) => {}
                 Err(error) if error.is_damage() => unusable = Some(site.failed("opening", error)),
-                Err(error) => return Err(site.failed("opening", error)),
+                Err(error) => return Err(self.state.failed(&site, "opening", &error)),
             }
         }
         let stored = self.snapshots.current();
@@ -85,13 +87,14 @@ impl<A: DiskApp> DiskMachine<A> {
                     tracing::error!(group = self.group, %error, "the state is made again from the log");
                     self.state.report(StateFault::Lost(error));
                 }
+                self.state.await_room("creating", Purpose::Checkpoint).await?;
                 let part = CHANGES
                     .run(false, {
                         let site = site.clone();
                         move || site.make(None)
                     })
                     .await;
-                self.install(part.map_err(|error| site.failed("creating", error))?).await?;
+                self.install(part.map_err(|error| self.state.failed(&site, "creating", &error))?).await?;
                 self.checkpoint = None;
             }
             Verdict::Import => match self.import(stored.expect("the verdict has seen it")).await? {
@@ -161,8 +164,7 @@ fn open_newest(site: &Arc<Site>) -> Result<Option<(Opened, Stored)>, StateError>
     site.last_number.store(newest.unwrap_or(0), Ordering::Relaxed);
     place.remove_unfinished()?;
     let Some(number) = newest else { return Ok(None) };
-    place.forget_cached(number)?;
-    let (opened, mut stored) = site.open(number)?;
+    let (opened, mut stored) = site.open_from_device(number)?;
     let found = stored.position.owner;
     if found != site.owner {
         if !place.was_owned_by(found)? {

@@ -1,7 +1,7 @@
 //! `DiskState`: what the state machine of a [`DiskApp`](crate::DiskApp) shares with its readers, with the tasks
 //! that exchange snapshots, and with the core.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use openraft_adapters::{DurableState, StateFault, StorageError};
@@ -20,6 +20,8 @@ pub(super) struct DiskState {
     /// The [`Site`] has its receiver.
     in_use: watch::Sender<()>,
     is_closing: watch::Sender<bool>,
+    /// Whether the core runs.
+    may_wait: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -30,7 +32,15 @@ struct Inner {
     /// A snapshot that was received completely, and is not installed yet.
     received: Option<(Meta, Part)>,
     fault: Option<StateFault>,
+    /// The last call that has failed for lack of room, since the start was last tried.
+    shortage: Option<StorageError>,
     tell: Option<Arc<dyn Fn() + Send + Sync>>,
+}
+
+impl Inner {
+    fn is_current(&self, opened: &Weak<Opened>) -> bool {
+        self.current.as_ref().is_some_and(|current| std::ptr::eq(&**current, opened.as_ptr()))
+    }
 }
 
 /// A leader keeps entries for a transfer only while the disk has this many times the room that a snapshot needs.
@@ -47,6 +57,7 @@ impl DiskState {
             inner: Mutex::default(),
             in_use: watch::Sender::new(()),
             is_closing: watch::Sender::new(false),
+            may_wait: watch::Sender::new(false),
         }
     }
 
@@ -64,8 +75,43 @@ impl DiskState {
         let inner = self.inner.lock();
         match &inner.fault {
             Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
-            _ => inner.current.clone().ok_or_else(closed),
+            _ => inner.current.clone().ok_or_else(|| inner.shortage.clone().unwrap_or_else(closed)),
         }
+    }
+
+    /// Whether `opened` is the database that is in service.
+    pub(super) fn is_current(&self, opened: &Weak<Opened>) -> bool {
+        self.inner.lock().is_current(opened)
+    }
+
+    pub(super) fn check_fault(&self) -> Result<(), StorageError> {
+        match &self.inner.lock().fault {
+            Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn note_shortage(&self, cause: Option<StorageError>) {
+        self.inner.lock().shortage = cause;
+    }
+
+    /// A change of the database has failed for lack of room. From now on, reads fail with `cause`.
+    pub(super) fn withdraw(&self, cause: &StorageError) {
+        let mut inner = self.inner.lock();
+        inner.shortage = Some(cause.clone());
+        let withdrawn = inner.current.take();
+        drop(inner);
+        drop(withdrawn);
+    }
+
+    pub(super) fn may_wait(&self) -> bool {
+        *self.may_wait.borrow()
+    }
+
+    /// Completes when no call may wait any more.
+    pub(super) async fn end_of_waiting(&self) {
+        // This value has the sender.
+        drop(self.may_wait.subscribe().wait_for(|may_wait| !may_wait).await);
     }
 
     /// Uses `new` from now on. The state before it is removed when its last view has ended, or moved aside if it
@@ -95,6 +141,12 @@ impl DiskState {
         };
         let received = self.inner.lock().received.take_if(|(received, _)| received == meta);
         received.map(|(_, part)| part).ok_or_else(missing)
+    }
+
+    /// Lets the core ask whether the state [needs a checkpoint](DurableState::needs_checkpoint).
+    pub(super) fn wake_core(&self) {
+        let tell = self.inner.lock().tell.clone();
+        tell.inspect(|tell| tell());
     }
 
     /// Notes a fault, and tells the core. A failure replaces a loss, and nothing replaces a failure.
@@ -129,11 +181,14 @@ impl DiskState {
     pub(super) fn read_failed(&self, opened: &Arc<Opened>, error: &StateError) -> StorageError {
         let cause = opened.site.failed("reading", error);
         if error.is_damage() {
-            let is_current =
-                |inner: &Inner| inner.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, opened));
-            self.report_if(StateFault::Lost(cause.clone()), is_current);
+            self.report_of(&Arc::downgrade(opened), StateFault::Lost(cause.clone()));
         }
         cause
+    }
+
+    /// Notes a fault of `opened`, unless that was replaced.
+    pub(super) fn report_of(&self, opened: &Weak<Opened>, fault: StateFault) {
+        self.report_if(fault, |inner| inner.is_current(opened));
     }
 
     /// Completes when the replica ends.
@@ -149,6 +204,9 @@ impl DiskState {
         let mut inner = self.inner.lock();
         let files = (inner.site.take(), inner.current.take(), inner.received.take(), inner.tell.take());
         drop(inner);
+        // A handle may keep the gauges.
+        self.gauges.note_waiting(false);
+        self.gauges.note_database_waiting(false);
         drop(files);
     }
 }
@@ -166,6 +224,23 @@ impl DurableState for DiskState {
     fn has_room(&self, bytes: u64) -> bool {
         let disk = self.site().ok().and_then(|site| site.disk.status());
         disk.is_some_and(|disk| disk.free_bytes.saturating_sub(bytes) / ROOM_FACTOR >= disk.needed_bytes)
+    }
+
+    fn has_lacked_room(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.shortage.is_some() && !matches!(inner.fault, Some(StateFault::Failed(_)))
+    }
+
+    fn needs_checkpoint(&self) -> bool {
+        // Only the lane that applies can open the database again.
+        self.may_wait() && self.current().is_ok_and(|opened| opened.lack_of_room().is_some())
+    }
+
+    fn allow_waiting(&self, may_wait: bool) {
+        self.may_wait.send_replace(may_wait);
+        if self.needs_checkpoint() {
+            self.wake_core();
+        }
     }
 
     async fn close(&self) {

@@ -106,6 +106,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     async fn trigger_snapshot(&self) -> Result<bool, Fatal>;
     async fn current_snapshot(&self) -> Result<Option<AnySnapshot>, StorageError>;
     async fn hash_state(&self) -> Option<(Vec<StateHash>, StoredMembership<u64, BasicNode>)>;
+    async fn would_execute(&self, write: ClientSession) -> Option<bool>;
     async fn shutdown(&self) -> Result<(), Fatal>;
 }
 
@@ -209,10 +210,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
     }
 
     async fn write(&self, session: Option<ClientSession>, proposal: Proposal, within: Duration) -> Outcome {
-        let data = proposal.into_inner();
+        let (raft, data) = (self.unscreened(), proposal.into_inner());
         let written = match session {
-            Some(session) => self.client_write_in_session(session, data, within).await,
-            None => self.client_write_within(data, within).await,
+            Some(session) => raft.client_write_in_session(session, data, within).await,
+            None => raft.client_write_within(data, within).await,
         };
         written.map_or_else(not_written, |done| Outcome::done(&(done.log_id, done.reply)))
     }
@@ -290,6 +291,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     async fn hash_state(&self) -> Option<(Vec<StateHash>, StoredMembership<u64, BasicNode>)> {
         Raft::hash_state(self).await.ok().map(|recent| (recent.hashes, recent.membership))
+    }
+
+    async fn would_execute(&self, write: ClientSession) -> Option<bool> {
+        Raft::would_execute(self, write).await
     }
 
     async fn shutdown(&self) -> Result<(), Fatal> {

@@ -36,6 +36,7 @@ use crate::observe::disk::AnyDisk;
 use crate::observe::verdicts::Verdicts;
 use crate::order::forward::Forwarder;
 use crate::plan::Planning;
+use crate::room::known::Rooms;
 use crate::token::requirement::{TokenNetwork, TokenRequirement};
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the
@@ -63,6 +64,9 @@ pub(crate) struct Host {
     pub(crate) disk: AnyDisk,
     /// `None` if the state machine is the program's own.
     pub(crate) states: Option<Arc<dyn StateSizes>>,
+    pub(crate) rooms: Mutex<Rooms>,
+    /// Held while a write asks the voters for their room.
+    pub(crate) asking_for_room: tokio::sync::Mutex<()>,
     pub(crate) app_version: Arc<AppVersion>,
     /// `None` if the state machine is the program's own, or the node can have only its own group.
     pub(crate) planning: Option<Arc<Planning>>,

@@ -14,6 +14,7 @@ use crate::observe::group_info::{self, GroupInfo};
 use crate::observe::role::ReplicaRole;
 use crate::order::forward::Forwarder;
 use crate::order::whois::Found;
+use crate::room::shortages::Shortages;
 
 /// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
 pub(crate) const HOLDINGS_PATH: &str = "/node/v1/holdings";
@@ -37,6 +38,11 @@ pub(crate) struct Holdings {
     /// The groups in which its state differs from another.
     #[serde(default)]
     pub(crate) differences: Differences,
+    #[serde(default)]
+    pub(crate) shortages: Shortages,
+    /// Whether its replicas have [`received_bytes`](HeldReplica::received_bytes). Those of release 0.3.0 do not.
+    #[serde(default)]
+    pub(crate) tells_transfers: bool,
     /// Whether it runs release 0.1.0 or 0.2.0.
     #[serde(skip)]
     pub(crate) of_an_earlier_release: bool,
@@ -67,6 +73,9 @@ pub(crate) struct HeldReplica {
     #[serde(default)]
     pub(crate) last_log: Option<LogId<u64>>,
     pub(crate) unfit: Option<Unfit>,
+    /// How many bytes of a snapshot it has received so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) received_bytes: Option<u64>,
     /// Only a recovery asks for this.
     #[serde(skip)]
     pub(crate) checked: Checked,
@@ -219,11 +228,15 @@ impl Replica {
     pub(crate) fn holdings(&self) -> Holdings {
         let groups = self.host.group_statuses().into_iter();
         let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
+        let incoming = self.host.transfers.list().into_iter().filter(|transfer| !transfer.sends);
+        let received: BTreeMap<u64, u64> =
+            incoming.map(|transfer| (transfer.group, transfer.bytes)).collect();
         let held = |(group, status)| {
             // In this order, the plan's table has at least the entries that are reported as applied.
             let held = HeldReplica::of(group, status);
             let plan_size = self.host.planning.as_ref().and_then(|planning| planning.size_known_by(group));
-            HeldReplica { is_planned: is_planned(group), plan_size, ..held }
+            let received_bytes = received.get(&group).copied();
+            HeldReplica { is_planned: is_planned(group), plan_size, received_bytes, ..held }
         };
         let mut groups: Vec<HeldReplica> = groups.map(held).collect();
         let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());
@@ -243,6 +256,8 @@ impl Replica {
             groups,
             lost_leaders: self.host.dials.lock().faults(),
             differences: self.differences(),
+            shortages: self.shortages(),
+            tells_transfers: true,
             of_an_earlier_release: false,
         }
     }

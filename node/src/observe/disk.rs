@@ -12,6 +12,39 @@ pub(crate) trait DiskProbe: Send + Sync {
     /// Why the log or the database takes no more writes, until the node is started again. The node goes on until one
     /// of its replicas needs such a write, so the operator must be told.
     fn failure(&self) -> Option<String>;
+
+    /// How many bytes of the disk the log may take at once, for its next file.
+    fn log_growth(&self) -> u64;
+}
+
+/// What needs room. As a disk fills, the node gives up the later ones first.
+#[derive(Clone, Copy, Debug)]
+#[cfg(feature = "sled")]
+pub(crate) enum Purpose {
+    /// A state on disk writes so many bytes. It leaves sled its reserve, because sled does not recover from a full disk.
+    Change(u64),
+    /// Without one, the log is not purged.
+    Checkpoint,
+}
+
+impl dyn DiskProbe {
+    /// How many bytes the disk lacks for `purpose`.
+    #[cfg(feature = "sled")]
+    pub(crate) fn lacking(&self, purpose: Purpose) -> u64 {
+        let Some(DiskStatus { free_bytes, needed_bytes, .. }) = self.status() else { return 0 };
+        let wanted = match purpose {
+            Purpose::Change(bytes) => needed_bytes / 2 + bytes,
+            Purpose::Checkpoint => needed_bytes,
+        };
+        wanted.saturating_sub(free_bytes)
+    }
+
+    /// How many bytes are left for new data. The rest is a reserve for the log, for checkpoints, and for commands that
+    /// delete.
+    pub(crate) fn spare_bytes(&self) -> Option<u64> {
+        let DiskStatus { free_bytes, needed_bytes, .. } = self.status()?;
+        Some(free_bytes.saturating_sub(2 * needed_bytes + self.log_growth()))
+    }
 }
 
 pub(crate) type AnyDisk = Arc<dyn DiskProbe>;
@@ -26,6 +59,10 @@ impl DiskProbe for Unknown {
 
     fn failure(&self) -> Option<String> {
         None
+    }
+
+    fn log_growth(&self) -> u64 {
+        0
     }
 }
 
@@ -46,5 +83,9 @@ impl<C: crate::parts::NodeTypeConfig> DiskProbe for std::sync::Weak<openraft_sto
 
     fn failure(&self) -> Option<String> {
         self.upgrade()?.failure().map(|cause| cause.to_string())
+    }
+
+    fn log_growth(&self) -> u64 {
+        self.upgrade().map_or(0, |store| store.log_metrics().next_file_bytes)
     }
 }

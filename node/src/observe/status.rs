@@ -97,6 +97,7 @@ impl Replica {
                 "for a restart, because its log or its database takes no more writes: {cause}"
             ));
         }
+        status.waiting_for.extend(self.waits_for_room());
         status.waiting_for.extend(self.waits_for_snapshots());
         status.waiting_for.extend(waits_for_state(&*self.raft));
         status.waiting_for.extend(self.waits_for_plan());

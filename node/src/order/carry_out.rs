@@ -20,6 +20,7 @@ use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::http::deadline::{self, before};
 use crate::members::sets::named;
+use crate::room::admission::Addition;
 
 /// How long an order waits for a member that does not answer, before it is refused. The leader tries such a member
 /// only about once a second, so one that has just come back may be ready before the leader knows it.
@@ -41,12 +42,13 @@ impl<D> Order<D> {
     }
 }
 
-/// Carries `order` out here, if this node leads `group`, in about `within`.
+/// Carries `order` out here, if this node leads `group`, in about `within`. It has so many `bytes` when it is encoded.
 pub(crate) async fn carry_out(
     raft: &dyn AnyRaft,
     host: &Host,
     group: u64,
     order: Order<Proposal>,
+    bytes: usize,
     within: Duration,
 ) -> Outcome {
     let Host { env, versions, .. } = host;
@@ -61,11 +63,20 @@ pub(crate) async fn carry_out(
             return Outcome::NotTaken(deadline::TIME_IS_OVER.to_owned());
         }
     }
+    let mut addition = None;
     if let Order::Write(data) | Order::WriteInSession(_, data) = &order {
-        if let Some(Err(reason)) = host.states.as_ref().map(|states| states.admit(group, data)) {
-            return Outcome::Refused(reason);
-        }
+        let session = if let Order::WriteInSession(session, _) = &order { Some(*session) } else { None };
+        let adds_data = host.states.as_ref().is_some_and(|states| states.adds_data(data.as_any()));
+        addition = adds_data.then_some(Addition { raft, host, group, session, bytes });
         needed = host.app_version.needed_by(data.as_any());
+    }
+    let mut _room = addition.as_ref().and_then(Addition::admit_now);
+    if let Some(addition) = addition.filter(|_| _room.is_none()) {
+        let begun = env.now();
+        match addition.admit(within).boxed().await {
+            Ok(admitted) => (_room, within) = (admitted, within.saturating_sub(env.now().since(begun))),
+            Err(refusal) => return refusal,
+        }
     }
     if needed > 0 {
         let begun = env.now();

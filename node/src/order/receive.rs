@@ -104,7 +104,7 @@ async fn check_and_carry_out(
                 tracing::info!(id = me, ?order, by = %caller, "another node passes an order on");
             }
             let within = Duration::from_millis(address.within_ms);
-            carry_out(raft, host, group, order, within).await
+            carry_out(raft, host, group, order, body.len(), within).await
         }
         Err(cause) => not_understood(cause),
     }

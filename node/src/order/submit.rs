@@ -118,7 +118,8 @@ impl Replica {
                     reason: format!("it does not decode a second time: {cause}"),
                 })?,
             };
-            return Ok(carry_out(&*self.raft, &self.host, self.group().unwrap_or(0), order, within).await);
+            let group = self.group().unwrap_or(0);
+            return Ok(carry_out(&*self.raft, &self.host, group, order, encoded.len(), within).await);
         }
         let (Some(to), Some(target), Some(cluster_id)) =
             (metrics.current_leader, metrics.leader_address(), self.cluster_id())

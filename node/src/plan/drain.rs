@@ -101,13 +101,15 @@ fn check(view: &View, census: &Census, node: u64) -> Result<(), String> {
     }
     let takes_replicas = |other: &u64| {
         let runs = census.answers_with(*other, view.store_of(*other));
-        *other != node && runs && view.state_of(*other) == Some(NodeState::Up)
+        let has_room =
+            census.answers.get(other).is_some_and(|holdings| holdings.shortages.disk_bytes.is_none());
+        *other != node && runs && has_room && view.state_of(*other) == Some(NodeState::Up)
     };
     let (places, replicas) = (view.node_ids().filter(takes_replicas).count(), view.layout.replicas.into());
     if places < replicas {
         return Err(format!(
             "there is no place for the replicas of node {node}: each group has {replicas}, and of the other nodes only {places} \
-             answer and take replicas. Add a node first"
+             answer, take replicas and have room. Add a node first"
         ));
     }
     let may_vote = |other: u64| {

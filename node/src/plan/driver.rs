@@ -9,6 +9,7 @@ use openraft_client::Consistency;
 use openraft_engine::{ChangePrecondition, LogId, MembershipChange};
 
 use super::beginning::Existing;
+use super::hindrances::{Hindrances, Watch};
 use super::pace::pause_of_a_round;
 use super::rows::NODE;
 use super::silence::{Presence, Presences, Silences, is_unheard};
@@ -45,8 +46,8 @@ async fn lead(node: &Replica, planning: &Planning) {
     };
     let repair_after = planning.settings.wish.unwrap_or(GroupPlan::deferred()).repair_after;
     let silences = Silences::new(&view, repair_after, env.now());
-    let mut driver =
-        Driver { node, planning, first, silences, idle_at: None, presences: Presences::default() };
+    let (presences, watch, hindrances) = Default::default();
+    let mut driver = Driver { node, planning, first, silences, watch, idle_at: None, presences, hindrances };
     loop {
         if let Err(reason) = driver.round().await {
             tracing::debug!(reason, "the plan is not changed now");
@@ -74,9 +75,11 @@ struct Driver<'a> {
     /// A node that has this entry has answered this leader.
     first: Option<LogId<u64>>,
     silences: Silences,
-    /// The plan in which there was nothing to do, with `presences`.
+    watch: Watch,
+    /// The plan in which there was nothing to do, with `presences` and `hindrances`.
     idle_at: Option<View>,
     presences: Presences,
+    hindrances: Hindrances,
 }
 
 impl Driver<'_> {
@@ -87,15 +90,25 @@ impl Driver<'_> {
         let is_idle = self.idle_at.as_ref().is_some_and(|idle| {
             idle.table.is_same_as(&hint.table) && idle.members.log_id == hint.members.log_id
         });
-        if is_idle {
+        if !is_idle {
+            self.watch.note_moves(&hint, &self.presences, node.host.env.now());
+        }
+        self.watch.ask(node, &hint, &self.presences, !is_idle).await;
+        let before = std::mem::replace(&mut self.hindrances, self.watch.hindrances());
+        if is_idle && before == self.hindrances {
             return Ok(());
         }
+        self.idle_at = None;
         let view = planning.confirmed_view(node).await?.ok_or("there is no plan")?;
         if view.members.log_id != hint.members.log_id {
             return Ok(());
         }
-        let mut edits =
-            placing::decide(&view, &self.presences, node.cluster_id().ok_or("the node has ended")?);
+        let mut edits = placing::decide(
+            &view,
+            &self.presences,
+            &self.hindrances,
+            node.cluster_id().ok_or("the node has ended")?,
+        );
         edits.extend(rows_of_removed_nodes(&view));
         let voters = voters::decide(&view, &self.presences, node.raft.replica().node_id);
         self.idle_at = (edits.is_empty() && voters.is_none()).then(|| view.clone());

@@ -4,7 +4,7 @@
 //! - `rows`: what is stored. `view`: the rows together with the members of the cluster.
 //! - `beginning`: the first entries, which may adopt groups that the program has created.
 //! - `driver` runs on the leader of the group 0, and only changes the plan. It decides by `silence` which nodes
-//!   are dead, by `placing` where replicas go, and by `voters` who votes in the group 0.
+//!   are dead, by `hindrances` and `placing` where replicas go, and by `voters` who votes in the group 0.
 //! - `keeper` runs on every node, and changes that node's replicas and the groups that it leads. `steps` decides
 //!   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
 //! - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
@@ -17,6 +17,7 @@ pub(crate) mod drain;
 mod driver;
 mod earlier_history;
 mod guards;
+mod hindrances;
 mod keeper;
 mod own_groups;
 mod pace;

@@ -6,6 +6,7 @@ use openraft_adapters::PlanEdit;
 use openraft_engine::ClusterId;
 use openraft_multi::preferred_leader;
 
+use super::hindrances::Hindrances;
 use super::recovery;
 use super::rows::{GROUP, GroupRow, NODE, NodeState, Stage};
 use super::silence::{Presence, Presences};
@@ -15,14 +16,19 @@ use super::view::View;
 pub(super) const MOVES_PER_NODE: usize = 4;
 
 /// The edits that bring the plan closer to what it should be.
-pub(super) fn decide(view: &View, presences: &Presences, cluster: ClusterId) -> Vec<PlanEdit> {
+pub(super) fn decide(
+    view: &View,
+    presences: &Presences,
+    hindrances: &Hindrances,
+    cluster: ClusterId,
+) -> Vec<PlanEdit> {
     let (recovering, mut rows): (BTreeMap<u64, GroupRow>, BTreeMap<u64, GroupRow>) =
         view.groups().partition(|(_, row)| row.recovery_in(cluster).is_some());
     // A group of which no member of the cluster has a replica stays as it is: nobody could be joined.
     rows.retain(|_, row| {
         if row.is_complete() { !view.holders(row).is_empty() } else { view.may_create(row, cluster) }
     });
-    let mut placer = Placer::new(view, presences, &rows);
+    let mut placer = Placer::new(view, presences, hindrances, &rows);
     for (group, row) in recovering {
         recovery::steps::emptied(view, &row, cluster).inspect(|row| placer.set(group, row));
     }
@@ -63,6 +69,7 @@ struct Load {
 struct Placer<'a> {
     view: &'a View,
     presences: &'a Presences,
+    hindrances: &'a Hindrances,
     zones: BTreeMap<u64, String>,
     /// The nodes that may get replicas.
     targets: BTreeSet<u64>,
@@ -76,9 +83,15 @@ struct Placer<'a> {
 }
 
 impl<'a> Placer<'a> {
-    fn new(view: &'a View, presences: &'a Presences, rows: &BTreeMap<u64, GroupRow>) -> Self {
+    fn new(
+        view: &'a View,
+        presences: &'a Presences,
+        hindrances: &'a Hindrances,
+        rows: &BTreeMap<u64, GroupRow>,
+    ) -> Self {
         let (zones, targets, draining, silent, loads, is_busy, edits) = Default::default();
-        let mut placer = Self { view, presences, zones, targets, draining, silent, loads, is_busy, edits };
+        let mut placer =
+            Self { view, presences, hindrances, zones, targets, draining, silent, loads, is_busy, edits };
         for (node, row) in view.node_ids().filter_map(|node| Some((node, view.node(node)?))) {
             placer.zones.extend(row.zone.map(|zone| (node, zone)));
             placer.draining.extend((row.state != NodeState::Up).then_some(node));
@@ -117,13 +130,16 @@ impl<'a> Placer<'a> {
         self.loads.get(&node).map_or(0, |load| load.replicas)
     }
 
-    fn has_room(&self, node: u64) -> bool {
+    fn may_take(&self, node: u64) -> bool {
         self.loads.get(&node).is_none_or(|load| load.incoming < MOVES_PER_NODE)
     }
 
     fn must_leave(&self, row: &GroupRow, node: u64) -> Option<Reason> {
         match self.presences.of(node) {
             _ if row.declined.contains(&node) => Some(Reason::Lost),
+            _ if self.hindrances.hinder(row.id(), node) && !self.view.is_in_place(row, node) => {
+                Some(Reason::Lost)
+            }
             Presence::Removed => Some(Reason::Lost),
             Presence::Answers if self.draining.contains(&node) => Some(Reason::Drained),
             _ if self.draining.contains(&node) => Some(Reason::Lost),
@@ -140,17 +156,18 @@ impl<'a> Placer<'a> {
     }
 
     /// The best place for a further replica of `group` beside `others`, which is not `except`. The caller checks
-    /// whether it has room: a group waits for a node in a better zone.
+    /// whether it may take one now: a group waits for a node in a better zone.
     fn target(&self, group: u64, row: &GroupRow, others: &[u64], except: Option<u64>) -> Option<u64> {
         let free =
             self.targets.iter().copied().filter(|node| !others.contains(node) && Some(*node) != except);
-        let free = free.filter(|node| !row.declined.contains(node));
+        let free =
+            free.filter(|node| !row.declined.contains(node) && !self.hindrances.hinder(row.id(), *node));
         // Among equals, each group has an order of its own. Otherwise the same nodes would always share groups.
         let order =
             |node: u64| (group ^ node.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
         free.min_by_key(|node| {
             let shuffled = order(*node).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            (self.crowding(*node, others), !self.has_room(*node), self.replicas_on(*node), shuffled)
+            (self.crowding(*node, others), !self.may_take(*node), self.replicas_on(*node), shuffled)
         })
     }
 
@@ -197,7 +214,7 @@ impl<'a> Placer<'a> {
         }
         let others: Vec<u64> = row.wanted.iter().copied().filter(|node| Some(*node) != from).collect();
         match self.target(group, row, &others, from) {
-            Some(to) if self.has_room(to) && (reason != Reason::Drained || self.may_give(from)) => {
+            Some(to) if self.may_take(to) && (reason != Reason::Drained || self.may_give(from)) => {
                 self.shift(group, row, from, Some(to));
                 return true;
             }
@@ -220,7 +237,7 @@ impl<'a> Placer<'a> {
     fn balance(&mut self, group: u64, row: &GroupRow) {
         let gain = |from: u64| {
             let others: Vec<u64> = row.wanted.iter().copied().filter(|node| *node != from).collect();
-            let to = self.target(group, row, &others, Some(from)).filter(|to| self.has_room(*to))?;
+            let to = self.target(group, row, &others, Some(from)).filter(|to| self.may_take(*to))?;
             let zones = self.crowding(from, &others).checked_sub(self.crowding(to, &others))?;
             let replicas = self.replicas_on(from).saturating_sub(self.replicas_on(to) + 1);
             ((zones, replicas) > (0, 0)).then_some((zones, replicas, from, to))

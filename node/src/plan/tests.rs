@@ -9,6 +9,7 @@ use openraft_adapters::{PlanEdit, PlanTable, codec};
 use openraft_client::SlotMap;
 use openraft_engine::{BasicNode, ClusterId, LogId, Membership, StoreId, StoredMembership, Timestamp};
 
+use super::hindrances::{Hindrances, Watch};
 use super::recovery::findings::Findings;
 use super::recovery::steps::{self as recovering, Halted, RecoveryStep};
 use super::retirement::Retirement;
@@ -20,7 +21,7 @@ use super::steps::{self, Held, Me, Step};
 use super::view::View;
 use super::{placing, voters};
 use crate::members::census::tests::cluster;
-use crate::members::holdings::{Checked, Readable};
+use crate::members::holdings::{Checked, HeldReplica, Readable};
 use crate::{LostGroup, LostState};
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -78,6 +79,7 @@ fn held(row: &GroupRow, id: u64, leader: u64) -> Held {
 struct Bench {
     view: View,
     presences: Presences,
+    hindrances: Hindrances,
     index: u64,
 }
 
@@ -87,8 +89,12 @@ impl Bench {
         let layout =
             Layout { slots: SlotMap::even(groups), replicas: 3, begun_by: Some(CLUSTER), is_adopted: false };
         let view = View { table: PlanTable::default(), layout: layout.clone(), members: Arc::default() };
-        let mut bench =
-            Self { view, presences: Presences { are_known: true, ..Presences::default() }, index: 0 };
+        let mut bench = Self {
+            view,
+            presences: Presences { are_known: true, ..Presences::default() },
+            hindrances: Hindrances::default(),
+            index: 0,
+        };
         bench.apply(&[rows::write(&bench.view.table, LAYOUT, &layout)]);
         bench.set_nodes(1..=nodes, zones);
         bench
@@ -129,7 +135,7 @@ impl Bench {
     }
 
     fn decide(&mut self) -> usize {
-        self.apply(&placing::decide(&self.view, &self.presences, CLUSTER))
+        self.apply(&placing::decide(&self.view, &self.presences, &self.hindrances, CLUSTER))
     }
 
     /// Lets the driver decide and the nodes follow, until nothing is left to do. Returns how many replicas moved.
@@ -193,6 +199,41 @@ fn replicas_are_spread_evenly_and_over_all_zones_as_the_cluster_grows() {
 }
 
 #[test]
+fn a_node_without_room_gets_no_replica_and_keeps_those_that_it_has() {
+    let mut bench = Bench::new(20, 5, 0);
+    bench.run();
+    bench.hindrances.full.insert(5);
+    bench.drain(4);
+    bench.run();
+    assert_eq!(bench.loads(), [16, 16, 16, 0, 12]);
+
+    let mut new = Bench::new(20, 4, 0);
+    new.hindrances.full.insert(4);
+    new.run();
+    assert_eq!(new.loads(), [20, 20, 20, 0]);
+    new.hindrances.full.clear();
+    new.run();
+    assert_eq!(new.loads(), [15; 4]);
+}
+
+#[test]
+fn a_move_that_makes_no_progress_gets_another_target() {
+    let mut bench = Bench::new(1, 5, 0);
+    bench.set(1, &GroupRow { wanted: vec![1, 2, 4], ..on(&[1, 2, 3]) });
+    bench.drain(3);
+    let (mut watch, at) = (Watch::default(), |seconds| Timestamp::ZERO + Duration::from_secs(seconds));
+    watch.note_moves(&bench.view, &bench.presences, at(0));
+    // The last two transfers begin again, and get no further than the second.
+    for (seconds, bytes, target) in [(200, 10, 4), (400, 20, 4), (699, 5, 4), (700, 20, 5)] {
+        let held = HeldReplica { received_bytes: Some(bytes), ..HeldReplica::default() };
+        watch.note_progress((GROUP_ID, 4), Some(&held), at(seconds));
+        bench.hindrances = watch.hindrances();
+        bench.decide();
+        assert_eq!(bench.view.group(1).unwrap().wanted, [1, 2, target], "after {seconds} s");
+    }
+}
+
+#[test]
 fn a_new_node_gets_its_share_and_little_else_moves() {
     let mut bench = Bench::new(60, 5, 0);
     assert_eq!((bench.run(), bench.loads()), (0, vec![36; 5]));
@@ -237,7 +278,7 @@ fn the_edits_of_a_deposed_driver_fail_after_those_of_its_successor_and_after_a_d
     let mut bench = Bench::new(1, 5, 0);
     bench.set(1, &on(&[1, 2, 3]));
     bench.drain(1);
-    let old = placing::decide(&bench.view, &bench.presences, CLUSTER);
+    let old = placing::decide(&bench.view, &bench.presences, &bench.hindrances, CLUSTER);
     let before = bench.view.clone();
     assert_eq!((bench.decide(), bench.apply(&old)), (1, 0));
     let target = bench.view.group(1).unwrap().wanted[2];
@@ -442,7 +483,7 @@ fn a_recovered_cluster_creates_no_group_and_enters_those_that_it_has() {
     let (mut bench, recovered) = (Bench::new(3, 3, 0), Me { cluster_id: ClusterId(2), ..me(1) });
     let planned = GroupRow { wanted: vec![1, 2, 9], ..GroupRow::default() };
     bench.set(1, &planned);
-    assert_eq!(placing::decide(&bench.view, &bench.presences, recovered.cluster_id), []);
+    assert_eq!(placing::decide(&bench.view, &bench.presences, &bench.hindrances, recovered.cluster_id), []);
     assert_eq!(steps::without_replica(&bench.view, &planned, recovered), None);
     let kept = Held { group_id: Some(recovered.cluster_id), ..held(&on(&[1]), 1, 1) };
     let entered = GroupRow { stage: Stage::Complete(recovered.cluster_id), ..on(&[1]) };

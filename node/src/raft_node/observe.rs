@@ -59,6 +59,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.why_no_member()
     }
 
+    /// Whether this node's disk is too full for new data, or one of its states waits for room.
+    pub fn lacks_room(&self) -> bool {
+        self.replica.host.spare_bytes() == Some(0)
+    }
+
     /// Why this node knows no leader.
     pub fn why_no_leader(&self) -> String {
         self.replica.why_no_leader()

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft_adapters::codec;
 use openraft_adapters::system::fs::{self, File};
 use tempfile::TempDir;
@@ -94,6 +95,20 @@ impl Database for Mirrored {
         file.sync_all()?;
         fs::rename(&new, &self.simulated.join(PACKED))?;
         Ok(fs::sync_dir(&self.simulated)?)
+    }
+
+    /// Only [`sync`](Self::sync) reaches the simulated disk.
+    fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
+        None
+    }
+
+    /// The database's own threads are not simulated.
+    fn ready(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    fn verify(&self) -> Result<(), StateError> {
+        self.database.verify()
     }
 
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {

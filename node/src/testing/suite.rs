@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use openraft_adapters::system::thread::block_on;
 use openraft_adapters::{ClientSession, Entry, EntryPayload, EntryRange, SESSION_LIFETIME, panic_text};
 use openraft_engine::{BasicNode, ClusterVersion, LogId, LogIdOptionExt, Membership, StoreId};
 use openraft_storage_sled::StateOwner;
@@ -223,11 +224,14 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         let mut synced = 0;
         for number in 0..BATCHES {
             self.apply_and_watch(&mut trial, number, synced, &mut reference)?;
-            reference.crashes.push(("after a commit", synced, pack(trial.dir.path())?));
+            reference.crashes.push(("after a commit", synced, pack_at_rest(trial.dir.path())?));
             if (number + 1).is_multiple_of(SYNC_EVERY) {
-                trial.database.sync()?;
+                match (number / SYNC_EVERY).is_multiple_of(2).then(|| trial.database.begin_sync()).flatten() {
+                    Some(syncing) => block_on(syncing)?,
+                    None => trial.database.sync()?,
+                }
                 synced = number as usize + 1;
-                reference.crashes.push(("after a sync", synced, pack(trial.dir.path())?));
+                reference.crashes.push(("after a sync", synced, pack_at_rest(trial.dir.path())?));
             }
         }
         Ok((trial, reference))
@@ -257,7 +261,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
             let applying = std::panic::AssertUnwindSafe(|| {
                 ledger.apply_with(app, &self.batch(number), &mut || {
                     during.push(scope.spawn(|| self.see(&**database)).join());
-                    crash = Some(pack(dir.path()));
+                    crash = Some(pack_at_rest(dir.path()));
                     Ok(())
                 })
             });
@@ -340,7 +344,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     /// Writes a snapshot twice from one view of a copy of `trial`, before and after the batch `next`.
     fn snapshot_beside_a_write(&self, trial: &Trial<A>, next: u64) -> Checked<(Meta, Vec<u8>)> {
         trial.database.sync()?;
-        let Trial { database, mut ledger, dir: _dir } = self.reopen(&pack(trial.dir.path())?)?;
+        let Trial { database, mut ledger, dir: _dir } = self.reopen(&pack_at_rest(trial.dir.path())?)?;
         let (export, mut first, mut second) = (Export::of(&*database)?, Vec::new(), Vec::new());
         ensure(export.position.applied.next_index() > 0, "batches are lost that were synced")?;
         export.write(&mut first)?;
@@ -366,5 +370,17 @@ impl Read for Trickle<'_> {
             return Err(io::Error::other("planted by the suite"));
         }
         Read::take(&mut self.0, 3).read(out)
+    }
+}
+
+/// A database may write on threads of its own. What is read meanwhile is nothing that a crash could leave.
+fn pack_at_rest(dir: &std::path::Path) -> std::io::Result<Files> {
+    let mut before = pack(dir).map_err(|error| error.kind());
+    loop {
+        let now = pack(dir);
+        if now.as_ref().map_err(std::io::Error::kind) == before.as_ref().map_err(|kind| *kind) {
+            return now;
+        }
+        before = now.map_err(|error| error.kind());
     }
 }

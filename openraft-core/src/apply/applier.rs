@@ -38,6 +38,8 @@ pub(crate) enum StateMachineCommand<C: RaftTypeConfig> {
     CurrentSnapshot { tx: oneshot::Sender<Result<Option<Snapshot<C>>, StorageError>> },
     /// Return the last hashes, by their indexes, and the applied membership.
     Hashes { tx: oneshot::Sender<Result<Hashed<C>, StorageError>> },
+    /// Say whether a write in a session would be executed.
+    WouldExecute { write: ClientSession, tx: oneshot::Sender<Result<Option<bool>, StorageError>> },
 }
 
 pub(crate) type Hashed<C> = (Vec<(u64, Hashing)>, StoredMembershipOf<C>);
@@ -45,7 +47,7 @@ pub(crate) type Hashed<C> = (Vec<(u64, Hashing)>, StoredMembershipOf<C>);
 impl<C: RaftTypeConfig> StateMachineCommand<C> {
     /// Whether the command comes from the core. The core's later commands must wait for it.
     pub(super) fn is_ordered(&self) -> bool {
-        !matches!(self, Self::OpenSink { .. } | Self::CurrentSnapshot { .. } | Self::Hashes { .. })
+        matches!(self, Self::Apply { .. } | Self::BuildSnapshot | Self::InstallSnapshot { .. })
     }
 
     /// Whether both apply entries, and `later` has all those in memory that directly follow.
@@ -126,6 +128,11 @@ impl<C: RaftTypeConfig> Applier<C> {
                 if !tx.is_closed() {
                     let _ = tx.send(Ok(self.recent_hashes().await));
                 }
+                Ok(())
+            }
+            StateMachineCommand::WouldExecute { write, tx } => {
+                // The caller may have given up.
+                let _ = tx.send(Ok(self.machine.would_execute(write).filter(|_| !self.is_lost())));
                 Ok(())
             }
         }
@@ -276,6 +283,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         for mut batch in self.chunks.cut(entries) {
             while let (Some(first), Some(end)) = (batch.first_index(), batch.end_index()) {
                 let cut = self.hashed_within(&batch).map_or(end, |index| index + 1);
+                let cut = cut.min(first + self.machine.entries_with_room(&batch).max(1) as u64);
                 let rest = if cut < end { batch.slice(cut..end) } else { EntryRange::empty() };
                 self.apply_batch(if cut < end { batch.slice(first..cut) } else { batch }).await?;
                 self.hash(cut - 1).await;

@@ -19,8 +19,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use openraft_adapters::{
-    DurableState, EntryRange, Env, Fenced, LogIdOf, RaftTypeConfig, Snapshot, SnapshotAccess, SnapshotMetaOf,
-    SnapshotSink, SnapshotSource, StateFault, StateFence, StorageError, StoredMembershipOf, panic_text,
+    ClientSession, DurableState, EntryRange, Env, Fenced, LogIdOf, RaftTypeConfig, Snapshot, SnapshotAccess,
+    SnapshotMetaOf, SnapshotSink, SnapshotSource, StateFault, StateFence, StorageError, StoredMembershipOf,
+    panic_text,
 };
 use openraft_engine::StateHash;
 use openraft_replication::SnapshotProvider;
@@ -275,6 +276,11 @@ impl<C: RaftTypeConfig> Snapshots<C> {
             hashes.extend(hashing.await.map(|hash| StateHash { index, hash }));
         }
         Ok(RecentHashes { hashes, membership })
+    }
+
+    /// See [`Raft::would_execute`](crate::Raft::would_execute).
+    pub(crate) async fn would_execute(self, write: ClientSession) -> Option<bool> {
+        self.ask("looking at a session", |tx| StateMachineCommand::WouldExecute { write, tx }).await.ok()?
     }
 
     /// The snapshot of which `member` asks for the part at `offset`.

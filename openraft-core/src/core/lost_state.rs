@@ -41,7 +41,16 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.awake.repair.cause.get_or_insert_with(cause);
             return Ok(());
         }
+        self.kept.owes_checkpoint = true;
+        self.checkpoint_if_owed();
         self.check_state()
+    }
+
+    /// A state that asks gets one attempt. It may have to wait for a snapshot that is being built or installed.
+    pub(super) fn checkpoint_if_owed(&mut self) {
+        let is_needed = || self.state_machine.durable().is_some_and(|state| state.needs_checkpoint());
+        self.kept.owes_checkpoint =
+            self.kept.owes_checkpoint && is_needed() && !self.engine.replace_snapshot();
     }
 
     /// Tells the engine whether the state is lost.

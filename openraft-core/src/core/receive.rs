@@ -45,12 +45,14 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.last_snapshot.note_built(took);
                 self.check_room();
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
+                self.checkpoint_if_owed();
             }
             Notification::SnapshotBuilt { result: Err(error), .. } => {
                 self.check_room();
                 tracing::warn!(id = %self.me.node_id, %error, "no snapshot was built; the one before it remains");
                 self.last_snapshot.note(Some(&error));
                 self.engine.handle_snapshot_built(now, None);
+                self.checkpoint_if_owed();
             }
             Notification::SnapshotInstalled { result } => {
                 if let Err(error) = &result {
@@ -59,6 +61,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.last_snapshot.note(result.as_ref().err());
                 self.awake.repair.installs_snapshot(false);
                 self.engine.handle_snapshot_installed(result.is_ok());
+                self.checkpoint_if_owed();
                 self.check_state()?;
             }
             Notification::EntriesDamaged { error } => self.note_damage(error),

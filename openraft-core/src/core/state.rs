@@ -161,6 +161,8 @@ pub(crate) struct Kept<C: RaftTypeConfig> {
     pub(super) state_hashes: Option<Box<StateHashes<C>>>,
     /// How many entries were repaired since the start.
     pub(super) repaired_entries: u64,
+    /// The state has asked for a checkpoint, and none could be ordered yet.
+    pub(super) owes_checkpoint: bool,
     /// The setting, for the [`Notices`] after each sleep.
     pub(super) spare_follower_lag_ms: u64,
 }
@@ -181,6 +183,7 @@ impl<C: RaftTypeConfig> Kept<C> {
             write_counters,
             state_hashes: None,
             repaired_entries: 0,
+            owes_checkpoint: false,
             spare_follower_lag_ms,
         }
     }

@@ -1,9 +1,10 @@
 //! `Raft`: the handle through which an application uses its node.
 //!
 //! `membership` has its methods that change the membership, `trigger` starts an election or a snapshot on
-//! request, and `server` takes the calls of peers.
+//! request, `screen` refuses proposals for the layer above, and `server` takes the calls of peers.
 
 mod membership;
+mod screen;
 mod server;
 pub(crate) mod trigger;
 
@@ -60,11 +61,13 @@ pub struct RaftParts<C: RaftTypeConfig> {
 /// handle too: stop that server as well, or call [`shutdown`](Raft::shutdown).
 pub struct Raft<C: RaftTypeConfig> {
     pub(crate) shared: Arc<HandleState<C>>,
+    /// Whether its writes pass the [screen](Self::screen_writes).
+    is_screened: bool,
 }
 
 impl<C: RaftTypeConfig> Clone for Raft<C> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone() }
+        Self { shared: self.shared.clone(), ..*self }
     }
 }
 
@@ -106,6 +109,7 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) fatal: Arc<OnceLock<Fatal>>,
     /// Has a cause once this node must serve nobody, although its core still runs.
     pub(crate) refusal: OnceLock<Arc<OnceLock<Fatal>>>,
+    pub(crate) screen: OnceLock<screen::Screen<C>>,
     pub(crate) write_times: WriteCounters,
     pub(crate) last_snapshot: LastSnapshot,
     /// Locked by the one caller that waits for a change of the metrics. The others wait for the lock.
@@ -119,6 +123,10 @@ impl<C: RaftTypeConfig> Drop for HandleState<C> {
 }
 
 impl<C: RaftTypeConfig> Raft<C> {
+    pub(crate) fn of(shared: Arc<HandleState<C>>) -> Self {
+        Self { shared, is_screened: true }
+    }
+
     /// The id of this node, and the id of its store.
     pub fn replica(&self) -> ReplicaOf<C> {
         self.shared.me
@@ -260,10 +268,13 @@ impl<C: RaftTypeConfig> Raft<C> {
         &self,
         session: ClientSession,
         data: C::D,
-        within: Duration,
+        mut within: Duration,
     ) -> Result<WriteReply<C>, WriteError<C>> {
         if session.sequence == 0 {
             return Err(WriteError::NoSessions { reason: "the writes of a session are numbered from 1 on" });
+        }
+        if let Some(deciding) = self.screen_in_session(session, &data, within) {
+            within = deciding.await?;
         }
         let weight = proposal_weight::<C>(&data);
         let (tx, rx) = oneshot::channel();
@@ -357,6 +368,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         if self.refuses_clients() {
             return Err(WriteError::NotLeader(self.forward_to(None)));
         }
+        self.screen(&proposals)?;
         let limit = self.shared.config.max_proposal_bytes;
         if weight > limit.saturating_add(ENTRY_OVERHEAD_BYTES) {
             return Err(WriteError::TooLarge { size: weight - ENTRY_OVERHEAD_BYTES, limit });
@@ -495,6 +507,16 @@ impl<C: RaftTypeConfig> Raft<C> {
             Some(snapshots) => snapshots.recent_hashes().await,
             None => Err(StorageError::message("hashing the state", self.fatal())),
         }
+    }
+
+    /// Whether the state machine would execute a write in this session, after all that it has applied. It would not if
+    /// the write is a repetition, or if its session is over. `None` if it
+    /// [does not say](RaftStateMachine::would_execute), if its state is lost, or if the node has stopped.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn would_execute(&self, write: ClientSession) -> Option<bool> {
+        self.shared.snapshots.upgrade()?.would_execute(write).await
     }
 
     /// The metrics of this node. A new leader or membership is published at once. Values that change with

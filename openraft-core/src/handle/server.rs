@@ -55,7 +55,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 }
 
 fn stopped<C: RaftTypeConfig>(shared: Option<Arc<HandleState<C>>>) -> ServerError {
-    let cause = shared.map(|shared| Raft { shared }.fatal()).unwrap_or(crate::Fatal::Stopped);
+    let cause = shared.map(|shared| Raft::of(shared).fatal()).unwrap_or(crate::Fatal::Stopped);
     ServerError::Stopped(cause.to_string())
 }
 
@@ -232,7 +232,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
                 ServerError::Refused(format!("the received snapshot cannot be stored: {error}"))
             })?;
             let Some(shared) = shared.upgrade() else { return Err(stopped::<C>(None)) };
-            let answer = Raft { shared }.ask(|tx| RaftMsg::InstallSnapshot { header, tx });
+            let answer = Raft::of(shared).ask(|tx| RaftMsg::InstallSnapshot { header, tx });
             answer.await
         }
         .boxed()

@@ -90,6 +90,7 @@ async fn apply<C: RaftTypeConfig>(
         let action = format!("reading entries {next}..{end} to apply them");
         let entries =
             reader.read(next..end, max_bytes).await.map_err(|error| StorageError::new(&action, &error))?;
+        let entries = entries.slice(next..next + machine.entries_with_room(&entries).max(1) as u64);
         let read = entries.end_index().filter(|read| *read > next);
         next = read.ok_or_else(|| StorageError::message(action, "the log store returned none"))?;
         match machine.keeps_sessions() {

@@ -1,11 +1,12 @@
 //! Starts a node, as its `options` say. `recover` reads and checks its stores, and `restore` gets the state
-//! from another member if the own snapshot is damaged. `cut` follows a restore or a recovery. Then the
-//! core and its handle are put together.
+//! from another member if the own snapshot is damaged. `cut` follows a restore or a recovery. If
+//! these lack `room`, they are tried again. Then the core and its handle are put together.
 
 mod cut;
 pub(crate) mod options;
 mod recover;
 mod restore;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -13,8 +14,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use openraft_adapters::{DurableState, RaftTypeConfig};
-use openraft_engine::{ClusterVersion, Engine, LogIdOptionExt};
+use openraft_adapters::{DurableState, RaftLogStorage, RaftStateMachine, RaftTypeConfig};
+use openraft_engine::{ClusterVersion, Engine, LogIdOptionExt, RestartState};
 use tokio::sync::{Mutex, oneshot, watch};
 
 use crate::apply::StateMachineLane;
@@ -53,7 +54,8 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Like [`start`](Raft::start). If the node must wait for the snapshot of another member, this first
-    /// sends to `waiting` why the node's own state cannot be restored. Nothing is sent in other starts.
+    /// sends to `waiting` why the node's own state cannot be restored. If it must wait for room on
+    /// its disk, it sends a text that begins with [`FOR_ROOM`](crate::FOR_ROOM). Nothing is sent in other starts.
     ///
     /// # Errors
     /// Like [`start`](Raft::start). If all members refuse to send a snapshot, `waiting` has the text of the
@@ -93,7 +95,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// Otherwise nodes could wait for each other.
     ///
     /// # Errors
-    /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`].
+    /// Like [`start`](Raft::start), [`StartError::NoSnapshotYet`] and [`StartError::NoRoomYet`].
     pub async fn try_start_group(
         parts: RaftParts<C>,
         budget: &SharedBudget,
@@ -106,7 +108,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// Like [`start`](Raft::start), with `options`. The other ways to start are short for this one.
     ///
     /// # Errors
-    /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`] with
+    /// Like [`start`](Raft::start), and [`StartError::NoSnapshotYet`] or [`StartError::NoRoomYet`] with
     /// [`StartOptions::ask_for_snapshot_once`].
     pub async fn start_with(parts: RaftParts<C>, options: StartOptions) -> Result<Raft<C>, StartError<C>> {
         let durable = parts.state_machine.durable_state();
@@ -127,20 +129,27 @@ impl<C: RaftTypeConfig> Raft<C> {
         let RaftParts { config, replica: me, env, network, log, mut state_machine } = parts;
         config.validate()?;
         let fence = state_machine.fence(me);
-        let mut found = match recover(&*log, &mut *state_machine).await {
-            Err(error) if lacks_its_state(&error) && (durable.is_none() || loss().is_some()) => {
-                let config = &config.replication;
-                let donors = fence.as_ref().and_then(|fence| fence.fenced()).map(|fenced| fenced.donors);
-                Restoring { me, env: &env, network: &*network, config, ask, donors }
-                    .take_over(&*log, &mut *state_machine, error)
-                    .await?;
-                recover(&*log, &mut *state_machine).await?
+        let donors = || fence.as_ref().and_then(|fence| fence.fenced()).map(|fenced| fenced.donors);
+        let mut pauses = room::PAUSES;
+        let found = loop {
+            let restoring = Restoring {
+                me,
+                env: &env,
+                network: &*network,
+                config: &config.replication,
+                ask: &ask,
+                donors: donors(),
+            };
+            match Box::pin(prepare(restoring, &*log, &mut *state_machine, config.max_apply_bytes)).await {
+                Err(StartError::Storage(cause))
+                    if durable.as_ref().is_some_and(|state| state.has_lacked_room()) =>
+                {
+                    room::report(&ask, &cause)?;
+                    env.sleep(pauses.next_pause()).await;
+                }
+                found => break found?,
             }
-            found => found?,
         };
-        if loss().is_none() {
-            Box::pin(cut::pass(me, &mut found, &*log, &mut *state_machine, config.max_apply_bytes)).await?;
-        }
         let applied_membership = membership_at::<C>(&found, &*log).await?;
         let applied = found.applied;
         let pending = PendingWrites::new();
@@ -190,6 +199,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         if let Some(state) = &durable {
             let inbox = inbox.clone();
             state.on_fault(Box::new(move || inbox.notify(Notification::StateFault { stopped_at: None })));
+            state.allow_waiting(true);
         }
         if let Some(fence) = &fence {
             let inbox = inbox.clone();
@@ -268,12 +278,37 @@ impl<C: RaftTypeConfig> Raft<C> {
             hooks,
             fatal,
             refusal: OnceLock::new(),
+            screen: OnceLock::new(),
             write_times,
             last_snapshot,
             waiting: Mutex::default(),
             config,
         };
         env.spawn("raft-core", run_core(core));
-        Ok(Raft { shared: Arc::new(shared) })
+        Ok(Raft::of(Arc::new(shared)))
     }
+}
+
+/// Reads the stores, and does what the state needs before the core can run. It may be repeated after an error.
+async fn prepare<C: RaftTypeConfig>(
+    restoring: Restoring<'_, C>,
+    log: &dyn RaftLogStorage<C>,
+    machine: &mut dyn RaftStateMachine<C>,
+    max_apply_bytes: u64,
+) -> Result<RestartState<C::NodeId, C::Node>, StartError<C>> {
+    let durable = machine.durable_state();
+    let is_lost = || durable.as_ref().is_some_and(|state| state.loss().is_some());
+    // A state that could not be made again from the log is lost too, but needs no other member.
+    let lacked_room = || durable.as_ref().is_some_and(|state| state.has_lacked_room());
+    let mut found = match recover(log, machine).await {
+        Err(error) if lacks_its_state(&error) && (durable.is_none() || is_lost()) && !lacked_room() => {
+            restoring.take_over(log, machine, error).await?;
+            recover(log, machine).await?
+        }
+        found => found?,
+    };
+    if !is_lost() {
+        cut::pass(restoring.me, &mut found, log, machine, max_apply_bytes).await?;
+    }
+    Ok(found)
 }

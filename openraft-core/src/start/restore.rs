@@ -46,7 +46,7 @@ pub(super) struct Restoring<'a, C: RaftTypeConfig> {
     pub(super) env: &'a Env,
     pub(super) network: &'a dyn RaftNetworkFactory<C>,
     pub(super) config: &'a ReplicationConfig,
-    pub(super) ask: Ask,
+    pub(super) ask: &'a Ask,
     /// If the state is fenced: the only members whose snapshot may replace it.
     pub(super) donors: Option<Vec<ReplicaOf<C>>>,
 }

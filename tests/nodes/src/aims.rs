@@ -9,6 +9,7 @@ use openraft_adapters::simulation::{DiskCall, DiskCallKind, Machine, Shown, Stri
 use parking_lot::Mutex;
 
 use crate::ask::ask_group;
+use crate::database::is_state;
 use crate::faults::{heal_lines, leader_among};
 use crate::meetings::{During, Event};
 use crate::promises::{Command, gives_vote};
@@ -37,6 +38,10 @@ pub(crate) enum Moment {
     Installation,
     /// The sync of a state on disk.
     StateSync,
+    /// Tables write their changes to their file.
+    Fold,
+    /// They copy their rows into a new file.
+    Rewrite,
     /// It moves its states from memory to disk, or raises the format of its directory.
     Migration,
     /// It stops a replica for the recovery of its group, or makes it the first member of the new one.
@@ -79,7 +84,9 @@ impl Moment {
             Self::Halt => path.ends_with("db"),
             Self::AfterRecord => kind == DiskCallKind::Sync && path.ends_with("db"),
             Self::LogSync => kind == DiskCallKind::Sync && path.extension().is_some_and(|it| it == "segment"),
-            Self::StateSync => kind == DiskCallKind::Sync && path.ends_with("journal"),
+            Self::StateSync => kind == DiskCallKind::Sync && is_state(path),
+            Self::Fold => kind == DiskCallKind::Write && is_state(path),
+            Self::Rewrite => kind == DiskCallKind::Create && path.ends_with("openraft-tables.new"),
             Self::Migration => {
                 kind == DiskCallKind::Create
                     && (path.ends_with("app-states") || path.ends_with("openraft-store.new"))
@@ -93,7 +100,9 @@ impl Moment {
         let is_of_log = call.path.iter().any(|name| name == "log");
         match self {
             Self::Vote | Self::AfterVote | Self::LogSync | Self::Purge | Self::AfterRecord => is_of_log,
-            Self::Checkpoint | Self::Installation | Self::StateSync => !is_of_log,
+            Self::Checkpoint | Self::Installation | Self::StateSync | Self::Fold | Self::Rewrite => {
+                !is_of_log
+            }
             Self::Halt => !is_of_log && !call.path.starts_with(directory().join("app-states/0")),
             Self::StartAfterKill | Self::Migration | Self::Restore => true,
         }
@@ -107,8 +116,8 @@ impl Moment {
             Self::Vote | Self::Purge => 5,
             Self::Checkpoint | Self::Restore => 10,
             Self::Installation | Self::Halt => 16,
-            Self::Migration => 30,
-            Self::StartAfterKill => 50,
+            Self::Migration | Self::Fold => 30,
+            Self::StartAfterKill | Self::Rewrite => 50,
         }
     }
 }
@@ -256,7 +265,7 @@ pub(crate) async fn cause(scene: &Scene, number: u64, id: u64, moment: Moment) {
     let aim = Aim::at(scene, &all, moment);
     match moment {
         Moment::Vote => cause_election(scene, id, group).await,
-        Moment::Purge | Moment::Checkpoint | Moment::StateSync => {
+        Moment::Purge | Moment::Checkpoint | Moment::StateSync | Moment::Fold => {
             tools::take_snapshot(scene.clone(), id, group).await;
         }
         Moment::Migration if matches!(scene.settings.states, States::Moving(_)) => {

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{Group, Node, ReadError};
 
-use crate::journal;
+use crate::database;
 use crate::ledger::{Ledger, is_locked};
 use crate::scene::{Cluster, SECOND};
 
@@ -53,7 +53,7 @@ pub(crate) fn peek<T>(
 fn look_at<T>(replica: &Group<Ledger>, look: impl FnOnce(&Ledger) -> T) -> Option<T> {
     let mut look = Some(look);
     let mut look = |state: &Ledger| look.take().expect("only one of the two calls it")(state);
-    journal::peek(replica.id(), &mut look).unwrap_or_else(|| (!is_locked()).then(|| replica.peek(look)))
+    database::peek(replica.id(), &mut look).unwrap_or_else(|| (!is_locked()).then(|| replica.peek(look)))
 }
 
 /// The state of a replica after a linearizable read.

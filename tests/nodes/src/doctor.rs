@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 use openraft_node::{Examination, GroupExamination, Node};
 
+use crate::database::opener;
 use crate::faults::victim;
-use crate::journal::opener;
 use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{Scene, directory};

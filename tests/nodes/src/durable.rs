@@ -13,7 +13,7 @@ use openraft_node::engine::{LogIdOptionExt, StoreId, Vote};
 use openraft_node::storage_sled::{SledStore, StatePlace};
 use openraft_node::{ClusterId, Examination, LogId, NodeTypes};
 
-use crate::journal;
+use crate::database;
 use crate::ledger::Ledger;
 use crate::scene::directory;
 
@@ -119,7 +119,7 @@ impl Reader {
     }
 
     fn examine(&self, image: Option<Image>) -> Option<Examination> {
-        self.read(image, async { Examination::read_with(directory(), Some(&journal::opener())).await.ok() })
+        self.read(image, async { Examination::read_with(directory(), Some(&database::opener())).await.ok() })
     }
 
     /// The index of a write up to `upto` that the state on disk of `group` has only in the page cache.
@@ -133,7 +133,7 @@ impl Reader {
         let state = state.or_else(|| self.read(disk.copy(directory()), async move { newest() }))?;
         let [durable, cached] = [disk.durable_copy(directory()), disk.copy(directory())].map(|image| {
             let state = state.clone();
-            self.read(image, async move { journal::last_write(&state, upto) })
+            self.read(image, async move { database::last_write(&state, upto) })
         });
         cached.filter(|_| cached > durable)
     }

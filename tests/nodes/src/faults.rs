@@ -5,13 +5,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::ServerState;
+use openraft_node::{Group, ServerState};
 
 use crate::absence::Absence;
-use crate::aims::{self, Moment};
+use crate::aims::{self, Aim, Moment};
+use crate::ask::ask_group;
+use crate::ledger::Ledger;
 use crate::meetings::{During, Event};
 use crate::scene::{SECOND, Scene};
-use crate::{proxy, replies, stranger};
+use crate::{database, proxy, replies, stranger};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
@@ -32,6 +34,10 @@ pub(crate) enum Fault {
     Stranger,
     StalledDisk,
     FullDisk,
+    /// A disk says that it has about as much room as the node keeps in reserve.
+    NearlyFullDisk,
+    /// A replica copies its tables into a new file, and may be struck meanwhile.
+    Shrinking,
     FailingDisk,
     Aimed(Moment),
     /// The clients lose their connections while replies are on their way.
@@ -41,7 +47,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Besides the aimed ones.
+    /// Besides the aimed ones, and those for tables.
     pub(crate) const ALL: [Self; 18] = [
         Self::PowerFailure,
         Self::PowerFailureAtDisk,
@@ -140,16 +146,24 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
             scene.lasts(During::StalledDisk, long);
             return machine.disk().stall(long);
         }
-        Fault::FullDisk => {
-            tell(format!("the disk of node {id} is full for {long:?}"));
+        Fault::Shrinking => return shrink(&scene, number, id).await,
+        Fault::FullDisk | Fault::NearlyFullDisk => {
+            let needed =
+                || scene.cluster.look(id, |node| node.status().disk).ok()?.map(|disk| disk.needed_bytes);
+            let room =
+                matches!(fault, Fault::NearlyFullDisk).then(|| scene.below(1 + 3 * needed().unwrap_or(0)));
+            tell(format!("the disk of node {id} has {} bytes left for {long:?}", room.unwrap_or(0)));
             // Another disk may be full for longer.
             let left =
                 scene.book().lasting.get(&During::FullDisk).map(|until| until.saturating_sub(scene.now()));
             scene.lasts(During::FullDisk, long.max(left.unwrap_or_default()));
             let until = scene.now() + long;
             scene.book().full_until.entry(id).and_modify(|end| *end = until.max(*end)).or_insert(until);
-            machine.disk().set_full(true);
+            // Both at once would be a quota, which sled does not survive.
+            machine.disk().tell_room(room);
+            machine.disk().set_full(room.is_none());
             sleep(long).await;
+            machine.disk().tell_room(None);
             return machine.disk().set_full(false);
         }
         Fault::FailingDisk => {
@@ -188,6 +202,19 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
     }
     sleep(long).await;
     heal_lines(&scene);
+}
+
+async fn shrink(scene: &Scene, number: u64, id: u64) {
+    let group = scene.pick(scene.groups_of(id)).unwrap_or(0);
+    scene.tell(format_args!("{number}: node {id} shrinks the state of the group {group}"));
+    let _aim = scene.chance.one_in(2).then(|| Aim::at(scene, &[scene.cluster.machine(id)], Moment::Rewrite));
+    let shrink = async move |replica: Group<Ledger>| match database::peek(group, |_| ()) {
+        Some(_) => replica.shrink_state().await.map(|()| true),
+        None => Ok(false),
+    };
+    if ask_group(&scene.cluster, (id, group), shrink).await == Ok(true) {
+        scene.count(Event::Shrunk, group);
+    }
 }
 
 /// Lets a paused node run again, unless it is away.

@@ -1,4 +1,4 @@
-//! The [`Ledger`] as a state on disk. Its database is a journal on the simulated disk, which loses what was not synced.
+//! The [`Ledger`] in a database of its own: a journal on the simulated disk, which loses what was not synced.
 //!
 //! The journal has a frame for each transaction. An opening takes the frames before the first one that is not whole.
 //! So most damage only makes the state older, and the library must notice that.
@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use openraft_adapters::codec::{decode_value, encode_value};
 use openraft_adapters::system::fs::{self, File, Open};
-use openraft_node::{App, Batch, DiskApp, LogId, Opening, StateError, StateOpener};
+use openraft_node::{App, Batch, LogId, Opening, StateError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::{FLAWS, Ledger, Write, own_program};
+use crate::database::{Shown, show};
+use crate::ledger::{FLAWS, Ledger, Write};
 use crate::scene::directory;
 
 /// Its length, and a checksum that continues that of the frame before it.
@@ -31,8 +32,8 @@ enum Frame {
 /// What a view shows.
 #[derive(Clone, Default)]
 pub struct Content {
-    ledger: Ledger,
-    records: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) records: BTreeMap<Vec<u8>, Vec<u8>>,
     end: End,
 }
 
@@ -48,64 +49,7 @@ struct End {
 pub(crate) struct Journal {
     file: File,
     content: Mutex<Arc<Content>>,
-}
-
-type Journals = BTreeMap<u64, Weak<Journal>>;
-
-/// For each program that keeps its states on disk, the journal that each group has opened last.
-static OPEN: Mutex<BTreeMap<usize, Journals>> = Mutex::new(BTreeMap::new());
-
-/// Notes where the caller's program keeps its states.
-pub(crate) fn note_start(is_on_disk: bool) {
-    // An earlier program may have had the same number.
-    crate::ledger::take_spoiling();
-    match is_on_disk {
-        true => OPEN.lock().insert(own_program(), Journals::new()),
-        false => OPEN.lock().remove(&own_program()),
-    };
-}
-
-/// `None` if the caller's program keeps its states in memory. Otherwise calls `look`, if `group` has a state.
-pub(crate) fn peek<T>(group: u64, look: impl FnOnce(&Ledger) -> T) -> Option<Option<T>> {
-    let journal = OPEN.lock().get(&own_program())?.get(&group).and_then(Weak::upgrade);
-    Some(journal.map(|journal| look(&journal.content.lock().ledger)))
-}
-
-/// What offline tools need to read the states on disk of these nodes.
-pub fn opener() -> StateOpener {
-    StateOpener::new(open)
-}
-
-/// Opens the journal of a replica, for `Node::builder_on_disk`.
-///
-/// # Errors
-/// If the simulated disk fails.
-pub fn open(opening: &Opening) -> Result<Ledger, StateError> {
-    let mut file = File::private(&opening.directory.join("journal"), Open::Any)?;
-    let (mut bytes, mut content) = (Vec::new(), Content::default());
-    file.read_to_end(&mut bytes).map_err(StateError::damaged)?;
-    while let Some((frame, end)) = next_frame(&bytes[content.end.offset as usize..], content.end) {
-        match decode_value(frame).map_err(StateError::damaged)? {
-            Frame::Restored(ledger) => content.ledger = ledger,
-            Frame::Spoilt(ledger, records) => {
-                content.ledger = ledger;
-                content.store(&records);
-            }
-            Frame::Batch { writes, records } => {
-                for (log_id, write) in &writes {
-                    content.ledger.execute(*log_id, write);
-                }
-                content.store(&records);
-            }
-        }
-        content.end = end;
-    }
-    let journal = Arc::new(Journal { file, content: Mutex::new(Arc::new(content)) });
-    // Not a new one that is still being made, and not a tool's copy.
-    if opening.directory.starts_with(directory()) && opening.directory.extension().is_none() {
-        OPEN.lock().entry(own_program()).or_default().insert(opening.group, Arc::downgrade(&journal));
-    }
-    Ok(Ledger::in_journal(journal))
+    shown: Arc<Shown>,
 }
 
 /// The index of the last write up to `upto` that the state in the directory `state` has.
@@ -154,8 +98,36 @@ impl Content {
 }
 
 impl Journal {
+    pub(crate) fn open(opening: &Opening) -> Result<Self, StateError> {
+        let mut file = File::private(&opening.directory.join("journal"), Open::Any)?;
+        let (mut bytes, mut content) = (Vec::new(), Content::default());
+        file.read_to_end(&mut bytes).map_err(StateError::damaged)?;
+        while let Some((frame, end)) = next_frame(&bytes[content.end.offset as usize..], content.end) {
+            match decode_value(frame).map_err(StateError::damaged)? {
+                Frame::Restored(ledger) => content.ledger = ledger.into(),
+                Frame::Spoilt(ledger, records) => {
+                    content.ledger = ledger.into();
+                    content.store(&records);
+                }
+                Frame::Batch { writes, records } => {
+                    for (log_id, write) in &writes {
+                        Arc::make_mut(&mut content.ledger).execute(*log_id, write);
+                    }
+                    content.store(&records);
+                }
+            }
+            content.end = end;
+        }
+        let shown = Arc::new(Mutex::new(content.ledger.clone()));
+        // Not a new one that is still being made, and not a tool's copy.
+        if opening.directory.starts_with(directory()) && opening.directory.extension().is_none() {
+            show(opening.group, &shown);
+        }
+        Ok(Self { file, content: Mutex::new(Arc::new(content)), shown })
+    }
+
     /// Reads the last frame back, so that a running node meets damage too.
-    fn checked(&self) -> Result<Arc<Content>, StateError> {
+    pub(crate) fn checked(&self) -> Result<Arc<Content>, StateError> {
         let content = self.content.lock().clone();
         let End { begin, offset, checksum_before, .. } = content.end;
         let mut bytes = vec![0; (offset - begin) as usize];
@@ -174,63 +146,34 @@ impl Journal {
         content.end = content.end.after(&frame);
         let head = [(frame.len() as u32).to_le_bytes(), content.end.checksum.to_le_bytes()].concat();
         self.file.write_at(&[head, frame].concat(), content.end.begin)?;
+        *self.shown.lock() = content.ledger.clone();
         *self.content.lock() = Arc::new(content);
         Ok(())
     }
-}
 
-impl DiskApp for Ledger {
-    type View = Arc<Content>;
-
-    const USES_SIMULATED_FILES: bool = true;
-
-    fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
-        let (mut content, mut writes) = (Content::clone(&*self.journal().checked()?), Vec::new());
-        let flaws = App::query(&content.ledger, FLAWS);
+    pub(crate) fn apply(&self, batch: Batch<'_, Ledger>) -> Result<(), StateError> {
+        let (mut content, mut writes) = (Content::clone(&*self.checked()?), Vec::new());
+        let flaws = content.ledger.query(FLAWS);
         let records = batch.run(|log_id, write| {
             writes.push((log_id, write.clone()));
-            Ok(App::apply(&mut content.ledger, log_id, write))
+            Ok(Arc::make_mut(&mut content.ledger).apply(log_id, write))
         })?;
         content.store(&records);
-        if App::query(&content.ledger, FLAWS) != flaws {
+        if content.ledger.query(FLAWS) != flaws {
             // An opening applies the writes again, and would not spoil them.
-            let whole = Frame::Spoilt(content.ledger.clone(), records);
-            return Ok(self.journal().commit(&whole, content)?);
+            let whole = Frame::Spoilt(Ledger::clone(&content.ledger), records);
+            return Ok(self.commit(&whole, content)?);
         }
-        Ok(self.journal().commit(&Frame::Batch { writes, records }, content)?)
+        Ok(self.commit(&Frame::Batch { writes, records }, content)?)
     }
 
-    fn sync(&self) -> Result<(), StateError> {
-        Ok(self.journal().file.sync_data()?)
+    pub(crate) fn sync(&self) -> Result<(), StateError> {
+        Ok(self.file.sync_data()?)
     }
 
-    fn view(&self) -> Result<Arc<Content>, StateError> {
-        self.journal().checked()
-    }
-
-    fn records(view: &Arc<Content>) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
-        Ok(view.records.clone().into_iter().collect())
-    }
-
-    fn query(view: &Arc<Content>, key: u8) -> Result<Option<u64>, StateError> {
-        Ok(App::query(&view.ledger, key))
-    }
-
-    fn snapshot(view: &Arc<Content>, out: &mut dyn io::Write) -> Result<(), StateError> {
-        Ok(App::snapshot(&view.ledger, out)?)
-    }
-
-    fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
-        let ledger = <Self as App>::restore(input)?;
-        let content = Content { ledger: ledger.clone(), ..Content::default() };
-        Ok(self.journal().commit(&Frame::Restored(ledger), content)?)
-    }
-
-    fn size(view: &Arc<Content>) -> Result<Option<u64>, StateError> {
-        Ok(Some(view.ledger.size()))
-    }
-
-    fn hash(view: &Arc<Content>) -> Result<Option<u64>, StateError> {
-        Ok(Some(view.ledger.hash()))
+    pub(crate) fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
+        let ledger = <Ledger as App>::restore(input)?;
+        let content = Content { ledger: ledger.clone().into(), ..Content::default() };
+        Ok(self.commit(&Frame::Restored(ledger), content)?)
     }
 }

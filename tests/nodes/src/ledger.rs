@@ -10,7 +10,7 @@ use openraft_node::{App, LogId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::journal::Journal;
+use crate::database::Database;
 
 /// The key that only a [spoilt](spoil_next_write) write sets: to its name.
 pub const FLAWS: u8 = u8::MAX - 1;
@@ -36,7 +36,7 @@ pub(crate) fn take_spoiling() -> bool {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Ledger {
     /// For each key, the name of the write that has set it, and its ballast.
-    keys: BTreeMap<u8, (u64, Ballast)>,
+    pub(crate) keys: BTreeMap<u8, (u64, Ballast)>,
     /// The names of all writes that were applied.
     pub(crate) names: BTreeSet<u64>,
     pub(crate) position: Position,
@@ -44,7 +44,7 @@ pub struct Ledger {
     pub(crate) wrong: Option<String>,
     /// The database, if this value is a state on disk. Its other fields are empty then.
     #[serde(skip)]
-    journal: Option<Arc<Journal>>,
+    database: Option<Arc<Database>>,
 }
 
 /// How far a replica is.
@@ -56,8 +56,15 @@ pub(crate) struct Position {
     pub(crate) chain: u64,
 }
 
+impl Position {
+    pub(crate) fn after(self, log_id: LogId<u64>, write: &Write) -> Self {
+        let chain = (self.chain.rotate_left(23) ^ write.name).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        Self { index: log_id.index, chain }
+    }
+}
+
 /// Text that only fills segments and snapshots.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ballast(pub(crate) String);
 
 impl fmt::Debug for Ballast {
@@ -100,7 +107,7 @@ impl Write {
 }
 
 /// The reply to a [`Write`].
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     /// What the key held before.
     pub(crate) found: Option<u64>,
@@ -118,12 +125,12 @@ impl Ledger {
         self.position.chain ^ self.query(FLAWS).unwrap_or(0)
     }
 
-    pub(crate) fn in_journal(journal: Arc<Journal>) -> Self {
-        Self { journal: Some(journal), ..Self::default() }
+    pub(crate) fn in_database(database: Database) -> Self {
+        Self { database: Some(database.into()), ..Self::default() }
     }
 
-    pub(crate) fn journal(&self) -> &Journal {
-        self.journal.as_ref().expect("it was opened as a state on disk")
+    pub(crate) fn database(&self) -> &Database {
+        self.database.as_ref().expect("it was opened as a state on disk")
     }
 
     /// Applies a write in no time.
@@ -134,8 +141,7 @@ impl Ledger {
         if let Some(term) = write.term.filter(|term| *term != log_id.leader_id.term) {
             self.wrong.get_or_insert(format!("applied the write {} of term {term} as {log_id}", write.name));
         }
-        let chain = (self.position.chain.rotate_left(23) ^ write.name).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        self.position = Position { index: log_id.index, chain };
+        self.position = self.position.after(log_id, write);
         let found = self.query(write.key);
         if write.expect.is_none_or(|expected| expected == found) {
             self.keys.insert(write.key, (write.name, write.ballast.clone()));

@@ -5,7 +5,8 @@
 //!
 //! - `settings`: the sizes, configurations, features and faults that a seed switches on. `access`: its token or
 //!   certificates.
-//! - `ledger`: the application, and `journal` its database on disk. `clients`: who writes to it and reads from it.
+//! - `ledger`: the application, and `database` its state on disk, in a `journal` or `tabled`.
+//!   `clients`: who writes to it and reads from it.
 //!   `features`: a leader's job, a limit on the state, and versions of the application.
 //! - `scene`: what all parts share. `book`: what they know to be true. `ask`: how they call a node.
 //! - `faults`: what happens to processes, lines and disks, and passes. `supervisor` restarts nodes. `proxy` and
@@ -34,6 +35,7 @@ mod blackout;
 mod book;
 mod clients;
 mod damage;
+mod database;
 mod differing;
 mod diverging;
 mod doctor;
@@ -63,14 +65,15 @@ mod spoil;
 mod stranger;
 mod succession;
 mod supervisor;
+mod tabled;
 mod tools;
 mod twin;
 mod verdict;
 mod watch;
 
+pub use database::{open_journal, opener};
 pub use excuses::Excuses;
-pub use journal::{open as open_journal, opener};
 pub use ledger::{FLAWS, Ledger, Write, Written, spoil_next_write};
 pub use meetings::Meetings;
 use openraft_still_clock as _;
-pub use run::{Outcome, run, run_on_disk, run_with_plan};
+pub use run::{Outcome, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_plan};

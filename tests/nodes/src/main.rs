@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::Parser;
-use openraft_node_simulation::{Excuses, Meetings, run, run_on_disk, run_with_plan};
+use openraft_node_simulation::{
+    Excuses, Meetings, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_plan,
+};
 use openraft_simulation::sim::seeds::{self, Sums};
 use openraft_simulation::sim::{Chosen, Options, ranges, shrink_by};
 
@@ -24,6 +26,9 @@ struct Arguments {
     /// The library's plan places the groups. The odd seeds have their states on disk.
     #[arg(long, conflicts_with = "on_disk")]
     plan: bool,
+    /// The states are in the library's tables, beside a model. It may be given with --plan.
+    #[arg(long, conflicts_with = "on_disk")]
+    tables: bool,
     /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -54,6 +59,8 @@ fn main() -> ExitCode {
     let options =
         |seed| Options { seed, steps: arguments.steps, faults: faults.clone(), shown: arguments.events };
     let (run, kind): (fn(&Options) -> _, _) = match arguments {
+        Arguments { tables: true, plan: true, .. } => (run_on_tables_with_plan, " --tables --plan"),
+        Arguments { tables: true, .. } => (run_on_tables, " --tables"),
         Arguments { plan: true, .. } => (run_with_plan, " --plan"),
         Arguments { on_disk: true, .. } => (run_on_disk, " --on-disk"),
         _ => (run, ""),
@@ -71,6 +78,7 @@ fn main() -> ExitCode {
     outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
     let lacking = match arguments {
         Arguments { coverage: false, .. } => Vec::new(),
+        Arguments { tables: true, .. } => meetings.lacking_on_tables(),
         Arguments { plan: true, .. } => meetings.lacking_with_plan(),
         _ => meetings.lacking(arguments.on_disk),
     };

@@ -49,6 +49,8 @@ pub(crate) enum Event {
     Misfit,
     /// A replica has got the state of another member in the place of its own.
     StateFetched,
+    /// Tables have copied their rows into a new file, on an order.
+    Shrunk,
     /// A replica whose state differs is fenced.
     Fence,
     Replacement,
@@ -259,6 +261,18 @@ const REQUIRED_ON_DISK: &[(Event, During)] = &[
     (Event::Recovery, During::Groups),
 ];
 
+/// The same for those with tables, with or without a plan.
+const REQUIRED_ON_TABLES: &[(Event, During)] = &[
+    (Event::StateFetched, During::Anything),
+    (Event::Shrunk, During::Anything),
+    (Event::Struck(Moment::Fold), During::Anything),
+    (Event::Acknowledgement, During::FullDisk),
+    (Event::Purge, During::Groups),
+    (Event::TornWrite, During::Groups),
+    (Event::Backup, During::Anything),
+    (Event::Recovery, During::Anything),
+];
+
 /// The same for those with a plan.
 const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::Adoption, During::Anything),
@@ -310,6 +324,11 @@ impl Meetings {
     /// The same for runs with a plan.
     pub fn lacking_with_plan(&self) -> Vec<String> {
         self.lacking_of(REQUIRED_WITH_PLAN)
+    }
+
+    /// The same for runs with tables.
+    pub fn lacking_on_tables(&self) -> Vec<String> {
+        self.lacking_of(REQUIRED_ON_TABLES)
     }
 
     fn lacking_of(&self, required: &[(Event, During)]) -> Vec<String> {

@@ -48,7 +48,7 @@ pub struct Outcome {
 /// # Errors
 /// The first violation, with the end of the story that led to it.
 pub fn run(options: &Options) -> Result<Outcome, Box<Failure>> {
-    run_with(options, States::InMemory, false)
+    run_with(options, States::InMemory, &[])
 }
 
 /// Like [`run`], with states on disk. With one seed in four, the nodes begin in memory and move there one by one.
@@ -56,11 +56,15 @@ pub fn run(options: &Options) -> Result<Outcome, Box<Failure>> {
 /// # Errors
 /// Like [`run`].
 pub fn run_on_disk(options: &Options) -> Result<Outcome, Box<Failure>> {
-    run_with(
-        options,
-        if options.seed % 4 == 3 { States::Moving(Default::default()) } else { States::OnDisk },
-        false,
-    )
+    run_with(options, States::on_disk(options.seed), &[])
+}
+
+/// Like [`run_on_disk`], with the states in the library's tables.
+///
+/// # Errors
+/// Like [`run`].
+pub fn run_on_tables(options: &Options) -> Result<Outcome, Box<Failure>> {
+    run_with(options, States::on_disk(options.seed), &[With::Tables])
 }
 
 /// Like [`run`], in a cluster whose plan places the groups. The odd seeds have their states on disk.
@@ -68,17 +72,33 @@ pub fn run_on_disk(options: &Options) -> Result<Outcome, Box<Failure>> {
 /// # Errors
 /// Like [`run`].
 pub fn run_with_plan(options: &Options) -> Result<Outcome, Box<Failure>> {
-    run_with(options, if options.seed % 2 == 1 { States::OnDisk } else { States::InMemory }, true)
+    run_with(options, if options.seed % 2 == 1 { States::OnDisk } else { States::InMemory }, &[With::Plan])
 }
 
-fn run_with(options: &Options, states: States, has_plan: bool) -> Result<Outcome, Box<Failure>> {
+/// Like [`run_with_plan`], with all states in the library's tables.
+///
+/// # Errors
+/// Like [`run`].
+pub fn run_on_tables_with_plan(options: &Options) -> Result<Outcome, Box<Failure>> {
+    run_with(options, States::OnDisk, &[With::Plan, With::Tables])
+}
+
+#[derive(PartialEq)]
+enum With {
+    Plan,
+    Tables,
+}
+
+fn run_with(options: &Options, states: States, with: &[With]) -> Result<Outcome, Box<Failure>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime of one thread").block_on(simulate(options, states, has_plan))
+    runtime.expect("a runtime of one thread").block_on(simulate(options, states, with))
 }
 
-async fn simulate(options: &Options, states: States, has_plan: bool) -> Result<Outcome, Box<Failure>> {
-    let mut plan = SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465);
+async fn simulate(options: &Options, states: States, with: &[With]) -> Result<Outcome, Box<Failure>> {
+    let (mut plan, has_plan) =
+        (SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465), with.contains(&With::Plan));
     let settings = Settings::draw(options.seed, &mut plan, states);
+    let settings = if with.contains(&With::Tables) { settings.with_tables(&mut plan) } else { settings };
     let scene = Scene::new(
         options.seed,
         if has_plan { settings.with_plan(options.seed, &mut plan) } else { settings },

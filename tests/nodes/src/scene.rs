@@ -20,9 +20,9 @@ use crate::access::Access;
 use crate::aims::Aims;
 use crate::ask::ask_group;
 use crate::book::Book;
+use crate::database;
 use crate::durable::Reader;
 use crate::faults::heal_all;
-use crate::journal;
 use crate::ledger::{Ledger, Write, Written};
 use crate::meetings::{During, Event};
 use crate::promises::{self, Promises};
@@ -117,11 +117,11 @@ impl Blueprint {
         // Only a state in memory has `admit_if`.
         let is_on_disk =
             matches!(self.admits, Admits::Anybody) && self.settings.states.are_on_disk(id, &self.chance);
-        journal::note_start(is_on_disk);
-        if is_on_disk {
-            Node::builder_on_disk(id, directory(), journal::open)
-        } else {
-            Node::builder(id, directory())
+        database::note_start(is_on_disk);
+        match self.settings.table_memory {
+            _ if !is_on_disk => Node::builder(id, directory()),
+            Some(bytes) => Node::builder_on_disk(id, directory(), database::open_tables).table_memory(bytes),
+            None => Node::builder_on_disk(id, directory(), database::open_journal),
         }
     }
 

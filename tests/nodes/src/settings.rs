@@ -67,6 +67,10 @@ pub(crate) enum States {
 }
 
 impl States {
+    pub(crate) fn on_disk(seed: u64) -> Self {
+        if seed % 4 == 3 { Self::Moving(Default::default()) } else { Self::OnDisk }
+    }
+
     /// Whether node `id` keeps its states on disk from this start on.
     pub(crate) fn are_on_disk(&self, id: u64, chance: &Chance) -> bool {
         match self {
@@ -84,6 +88,8 @@ impl States {
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) states: States,
+    /// The memory of the library's tables, if states on disk are in these.
+    pub(crate) table_memory: Option<u64>,
     pub(crate) nodes: u64,
     /// How many groups there are at first, besides the group 0.
     pub(crate) groups: u64,
@@ -197,6 +203,7 @@ impl Settings {
         };
         Self {
             states,
+            table_memory: None,
             nodes: nodes[rng.random_range(0..4)],
             groups,
             planned: None,
@@ -217,6 +224,13 @@ impl Settings {
             steps,
             tasks,
         }
+    }
+
+    /// The same with tables. Disks fill more often, and the operator shrinks files.
+    pub(crate) fn with_tables(mut self, rng: &mut SmallRng) -> Self {
+        let more = [Fault::FullDisk, Fault::NearlyFullDisk, Fault::Aimed(Moment::Fold), Fault::Shrinking];
+        self.steps.extend(more.into_iter().map(Step::Fault).filter(|_| rng.random_bool(0.5)));
+        Self { table_memory: Some([64 << 10, 1 << 20, 64 << 20][rng.random_range(0..3)]), ..self }
     }
 
     /// The same faults, in a cluster with a plan.

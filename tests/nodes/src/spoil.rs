@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::simulation::{BLOCK_BYTES, Disk, Image};
 
+use crate::database::is_state;
 use crate::meetings::Event;
 use crate::scene::{Cluster, Scene, directory};
 
@@ -58,11 +59,9 @@ impl Files {
         let path = file.to_string_lossy();
         match self {
             _ if path.contains("set-aside") => 0,
-            Self::States => {
-                3 * usize::from(path.ends_with("/journal")) + usize::from(path.contains("/snapshots/"))
-            }
+            Self::States => 3 * usize::from(is_state(file)) + usize::from(path.contains("/snapshots/")),
             _ if path.ends_with(".segment") => 4 * usize::from(self != Self::Snapshots),
-            _ if path.contains("/snapshots/") || path.ends_with("/journal") => {
+            _ if path.contains("/snapshots/") || is_state(file) => {
                 2 * usize::from(!matches!(self, Self::Segments | Self::SegmentsAlike))
             }
             Self::Segments | Self::SegmentsAlike | Self::Snapshots => 0,

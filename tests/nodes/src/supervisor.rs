@@ -34,6 +34,9 @@ const NEW_STORE: &[&str] = &["holds no store", "being replaced", "runs on anothe
 /// A damaged entry is no reason to stop in this way: the state machine waits until it is repaired.
 const WHILE_APPLYING: &str = "to apply them failed";
 
+/// A state on disk waits for room.
+const OF_A_STATE: &str = "the state in";
+
 #[derive(Default)]
 struct Unit {
     /// What the faults of its disk had done when it was started, and when it was last looked at.
@@ -108,7 +111,7 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
         let is_given_up = scene.book().given_up.contains(&id);
         let faults = [
             (has_failed, FAILURE, "a call of its disk has failed"),
-            (was_full, NO_ROOM, "its disk was full"),
+            (was_full && !cause.contains(OF_A_STATE), NO_ROOM, "its disk was full"),
             (
                 is_harmed && scene.is_damaged(id) && !cause.contains(WHILE_APPLYING),
                 DAMAGE,

@@ -41,11 +41,12 @@ pub(crate) async fn all_in_order(scene: &Scene) {
     }
     for id in scene.members() {
         without_strays(scene, id).await;
-        let health = async |node: Node<Ledger>| {
+        let has_limit = scene.settings.features.has_limit;
+        let health = async move |node: Node<Ledger>| {
             node.raft_node().check_ready().await?;
             let health = node.raft_node().groups_health(2 * SECOND).await;
             // The writes of the clients may have left a state at its limit.
-            let is_at_limit = |fault: &String| fault.contains("has reached its limit");
+            let is_at_limit = |fault: &String| has_limit && fault.contains("has reached its limit");
             let expected = if health.faults().is_empty() { Verdict::Healthy } else { Verdict::Degraded };
             let is_healthy = health.faults().iter().all(is_at_limit)
                 && health.too_few_replicas.is_empty()

@@ -8,9 +8,10 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 12] = [
+pub const WALKED: [&str; 13] = [
     "README.md",
     "docs/getting-started.md",
+    "docs/tables.md",
     "docs/operating.md",
     "docs/backup.md",
     "docs/recovery.md",

@@ -47,6 +47,7 @@ struct State {
     names: Names,
     locks: access::Locks,
     is_full: bool,
+    told_room: Option<u64>,
     stalled_until: Option<Instant>,
     /// How long each read takes.
     read_time: Duration,
@@ -160,6 +161,12 @@ impl Disk {
         self.0.state.lock().is_full = is_full;
     }
 
+    /// Programs that ask are told that so many `bytes` are free, whatever their writes meet: a disk that is nearly
+    /// full, or with [`set_full`](Self::set_full) a quota. With `None` they are told the truth.
+    pub fn tell_room(&self, bytes: Option<u64>) {
+        self.0.state.lock().told_room = bytes;
+    }
+
     /// No sync that begins within `duration` ends before that has passed.
     pub fn stall(&self, duration: Duration) {
         self.0.state.lock().stalled_until = Some(virtual_now() + duration);
@@ -196,13 +203,13 @@ impl Disk {
     pub fn is_impaired(&self) -> bool {
         let state = self.0.state.lock();
         let is_slow = !(state.read_time + state.sync_time).is_zero();
-        state.is_full || is_slow || state.stalled_until > Some(virtual_now())
+        state.is_full || state.told_room.is_some() || is_slow || state.stalled_until > Some(virtual_now())
     }
 
     /// Ends the faults above. Damage stays.
     pub fn heal(&self) {
         let state = &mut *self.0.state.lock();
-        state.aim = None;
+        (state.aim, state.told_room) = (None, None);
         (state.is_full, state.stalled_until, state.read_time) = (false, None, Duration::ZERO);
         (state.sync_time, state.failure_after, state.power_failure_after) = (Duration::ZERO, None, None);
     }
@@ -323,7 +330,8 @@ impl Disk {
     }
 
     pub(super) fn room(&self) -> u64 {
-        if self.0.state.lock().is_full { 0 } else { 1 << 40 }
+        let state = self.0.state.lock();
+        state.told_room.unwrap_or(if state.is_full { 0 } else { 1 << 40 })
     }
 
     pub(super) fn lose_power(&self) {

@@ -1,9 +1,12 @@
 //! Directories and backups of release 0.3.0 and before open for ever. `tests/golden/make.sh` says what they
 //! have.
 
+use std::path::{Path, PathBuf};
+
 use lock_service::{Answer, Command, Query, Reply};
-use openraft_node::{Backup, Consistency, Node};
+use openraft_node::{Backup, Consistency, Examination, Node, StateOpener};
 use openraft_test_support::files::unpack_into;
+use tempfile::TempDir;
 
 const ADDRESS: &str = "127.0.0.1:17393";
 
@@ -14,9 +17,60 @@ async fn a_state_on_disk_and_its_backup_open_whole() {
     }
 }
 
-async fn opens_whole(archive: &str) {
+fn unpack(archive: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     unpack_into(dir.path(), env!("CARGO_MANIFEST_DIR"), archive);
+    dir
+}
+
+fn state_in(dir: &Path) -> PathBuf {
+    let states = dir.join("node/app-states/0").read_dir().unwrap().map(|entry| entry.unwrap().path());
+    states.filter(|path| path.is_dir()).max().unwrap()
+}
+
+#[tokio::test]
+async fn a_migration_begins_again_after_a_crash_and_is_not_repeated_once_it_is_done() {
+    let dir = unpack("c51daad2.tar.gz");
+    let state = state_in(dir.path());
+    std::fs::create_dir(state.join("migrating")).unwrap();
+    std::fs::write(state.join("migrating/openraft-tables"), "half a file").unwrap();
+    for expected in ["synced", "new"] {
+        let builder = Node::builder_on_disk(1, dir.path().join("node"), crate::open).cluster([(1, ADDRESS)]);
+        let node = builder.listen("127.0.0.1:0").start().await.unwrap();
+        let name = if expected == "synced" { "a" } else { "c" };
+        let answer = node.read(Query::Get { name: name.into() }, Consistency::Linearizable).await;
+        assert_eq!(answer, Ok(Answer::Value(Some(expected.to_owned()))));
+        node.write(Command::Set { name: "c".into(), value: Some("new".into()), token: None }).await.unwrap();
+        node.shutdown().await.unwrap();
+        assert!(state.join("locks.redb.migrated").exists() && !state.join("migrating").exists());
+        // The earlier release leaves this if it is started here.
+        std::fs::write(state.join("locks.redb"), "").unwrap();
+    }
+    // A crash between the two renames leaves this.
+    std::fs::remove_file(state.join("locks.redb")).unwrap();
+    std::fs::create_dir(state.join("migrating")).unwrap();
+    std::fs::rename(state.join("openraft-tables"), state.join("migrating/openraft-tables")).unwrap();
+    let builder = Node::builder_on_disk(1, dir.path().join("node"), crate::open).cluster([(1, ADDRESS)]);
+    builder.listen("127.0.0.1:0").start().await.unwrap().shutdown().await.unwrap();
+    assert!(state.join("openraft-tables").exists());
+    assert_eq!(state_in(dir.path()), state);
+}
+
+#[tokio::test]
+async fn damage_in_the_former_file_is_not_migrated() {
+    let dir = unpack("c51daad2.tar.gz");
+    let (state, node) = (state_in(dir.path()), dir.path().join("node"));
+    let mut bytes = std::fs::read(state.join("locks.redb")).unwrap();
+    // The name of a table has no checksum of the service.
+    let found: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"records")).collect();
+    found.into_iter().for_each(|at| bytes[at + 6] ^= 1);
+    std::fs::write(state.join("locks.redb"), bytes).unwrap();
+    let examined = Examination::read_with(&node, Some(&StateOpener::new(crate::open))).await.unwrap();
+    assert!(examined.is_damaged(), "{examined:?}");
+}
+
+async fn opens_whole(archive: &str) {
+    let dir = unpack(archive);
     let token = std::fs::read_to_string(dir.path().join("token")).unwrap().trim().parse().unwrap();
     let backup = Backup::open(dir.path().join("backup")).await.unwrap();
     backup.restore(dir.path().join("restored"), 1, ADDRESS, None).await.unwrap();

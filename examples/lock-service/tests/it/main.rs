@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time.
 
+mod disks;
 mod golden;
 mod mistakes;
 mod processes;
@@ -34,12 +35,12 @@ fn the_service_passes_the_conformance_suite() {
 fn the_guide_shows_this_very_code() {
     let sources = [
         include_str!("../../src/messages.rs"),
-        include_str!("../../src/store.rs"),
         include_str!("../../src/rules.rs"),
         include_str!("../../src/expiry.rs"),
         include_str!("../../src/main.rs"),
         include_str!("main.rs"),
         include_str!("simulated.rs"),
+        include_str!("sqlite.rs"),
     ];
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let guide = include_str!("../../../../docs/state-on-disk.md");

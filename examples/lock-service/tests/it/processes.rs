@@ -48,7 +48,7 @@ impl Service {
 
     fn database(&self, dir: &str) -> PathBuf {
         let states = std::fs::read_dir(self.nodes.dir().join(dir).join("app-states/0")).unwrap();
-        states.map(|entry| entry.unwrap().path().join("locks.redb")).find(|path| path.exists()).unwrap()
+        states.map(|entry| entry.unwrap().path().join("openraft-tables")).find(|path| path.exists()).unwrap()
     }
 }
 
@@ -84,7 +84,7 @@ fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered()
     (1..=3).for_each(|id| service.serve(id, &id.to_string(), &[1, 2, 3]));
     (1..=3).for_each(|id| assert_eq!(service.value_on(id), VALUE));
     service.nodes.stop(2, "TERM");
-    assert!(service.nodes.dir().join("2/set-aside-state-0-1/locks.redb").exists());
+    assert!(service.nodes.dir().join("2/set-aside-state-0-1/openraft-tables").exists());
 
     service.nodes.kill(&[1, 3]);
     service.ok("recover --new-cluster 2");
@@ -109,4 +109,16 @@ fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered()
         assert_eq!(String::from_utf8_lossy(&watch.stdout), printed);
         assert!(String::from_utf8_lossy(&watch.stderr).contains("has cut the history"), "{watch:?}");
     }
+}
+
+#[test]
+fn a_node_with_a_token_serves_only_clients_that_show_it() {
+    let mut service = Service { nodes: NodeProcesses::default(), addresses: addresses(1) };
+    std::fs::write(service.nodes.dir().join("token"), "0123456789abcdef".repeat(4)).unwrap();
+    let (mut serve, list) = (service.command(), format!("1={}", service.addresses[0].1));
+    service.nodes.start(1, serve.args(["serve", "1", "1", &list, "--token-file", "token"]));
+    let set = |variable| service.command().env(variable, "token").args(["set", "a", "b"]).output().unwrap();
+    eventually("a write", || set("LOCKS_TOKEN_FILE").status.success().then_some(()));
+    assert!(!service.run("get a").status.success());
+    assert_eq!(set("LOCKS_TLS_CA").status.code(), Some(2), "a part of TLS must not mean plain text");
 }

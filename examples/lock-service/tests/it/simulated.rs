@@ -1,4 +1,4 @@
-//! The service on redb, in a `TestCluster`.
+//! The service in a `TestCluster`.
 
 use std::time::Duration;
 
@@ -10,7 +10,10 @@ use crate::open;
 
 async fn start(seed: u64) -> TestCluster<Locks> {
     TestCluster::start_on_disk(3, seed, open, |_, builder| {
-        builder.serve_clients().while_leader(end_expired_locks)
+        builder
+            .serve_clients()
+            .while_leader(end_expired_locks)
+            .app_version(Command::VERSION, Command::version)
     })
     .await
 }
@@ -67,4 +70,27 @@ async fn a_watch_sees_each_write_once_although_leaders_lose_power() {
         seen.into_iter().map(|(number, _)| number).collect::<Vec<_>>()
     };
     assert_eq!(tokio::join!(writing, watching).1, [1, 2, 3, 4, 5, 6, 7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn locks_end_together_on_slow_disks_and_with_one_command_once_the_version_is_raised() {
+    const LOCKS: u64 = 40;
+    let cluster = start(3).await;
+    let (client, leader) = (cluster.client(), cluster.leader().await);
+    let applied = || cluster.look(leader, |node| node.status().applied_index.unwrap()).unwrap();
+    let held = async || matches!(client.read(Query::Locks, Consistency::Linearizable).await, Ok(Answer::Locks(locks)) if !locks.is_empty());
+    for most_entries in [LOCKS, 3] {
+        let lock = |name: u64| {
+            client.write(Command::Acquire { name: name.to_string(), holder: "a".into(), ttl_ms: 5_000 })
+        };
+        futures::future::try_join_all((0..LOCKS).map(lock)).await.unwrap();
+        (1..=3).for_each(|id| cluster.machine(id).disk().slow_down_syncs(Duration::from_millis(100)));
+        sleep(Duration::from_secs(4)).await;
+        let before = applied();
+        assert!(held().await);
+        sleep(Duration::from_secs(2)).await;
+        assert!(!held().await && applied() - before <= most_entries, "{} entries", applied() - before);
+        (1..=3).for_each(|id| cluster.machine(id).disk().heal());
+        assert_eq!(cluster.on(leader, async |node| node.raise_app_version(None).await).await.unwrap(), Ok(1));
+    }
 }

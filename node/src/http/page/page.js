@@ -42,7 +42,7 @@ function duration(seconds) {
 // The verdict
 
 /** What the operator should do, the most urgent first. */
-function advice({ verdict, silent, leaderless, misfits, undialled = [], differing = [], bears_failures, too_few_replicas }) {
+function advice({ verdict, silent, leaderless, misfits, undialled = [], differing = [], refusing = [], bears_failures, too_few_replicas }) {
   const steps = [];
   if (silent.length) {
     steps.push(`Start ${named(silent)}, or repair the network between the nodes.`);
@@ -56,7 +56,7 @@ function advice({ verdict, silent, leaderless, misfits, undialled = [], differin
   } else if (bears_failures === 0 && !misfits.length) {
     steps.push("A group needs three voters to outlive one of them: add nodes.");
   }
-  return [...differing, ...steps, ...misfits, ...undialled].slice(0, 5);
+  return [...differing, ...refusing, ...steps, ...misfits, ...undialled].slice(0, 5);
 }
 
 function otherPages() {

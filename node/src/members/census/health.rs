@@ -21,7 +21,8 @@ use crate::parts::GROUP;
 pub enum Verdict {
     /// Every group has a leader and all its replicas.
     Healthy,
-    /// Every group has a leader, but one has too few replicas, a node takes no part in one, or states differ.
+    /// Every group has a leader, but one has too few replicas, a node takes no part in one or takes no more data,
+    /// or states differ.
     Degraded,
     /// A group has no leader. The others may serve.
     Down,
@@ -69,6 +70,10 @@ pub struct GroupsHealth {
     /// sentences that say what to do. Here the group 0 counts too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub differing: Vec<String>,
+    /// The nodes whose disks are full or have failed, and the states that have reached their limit, in sentences that
+    /// say what to do. Here the group 0 counts too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refusing: Vec<String>,
 }
 
 /// What `GET cluster/map` answers: the verdict, and each group but the group 0.
@@ -111,7 +116,14 @@ impl GroupsHealth {
             .then(|| format!("no node leads {}{}", groups(&self.leaderless), self.of_silent_nodes()));
         leaderless
             .into_iter()
-            .chain(self.misfits.iter().chain(&self.undialled).chain(&self.differing).cloned())
+            .chain(
+                self.misfits
+                    .iter()
+                    .chain(&self.undialled)
+                    .chain(&self.differing)
+                    .chain(&self.refusing)
+                    .cloned(),
+            )
             .collect()
     }
 
@@ -126,7 +138,12 @@ impl GroupsHealth {
         let thin = Some(share(&self.too_few_replicas)).filter(|count| *count > 0);
         let thin = thin.map(|count| format!("; too few replicas in {count} of {} groups", self.groups));
         let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: "));
-        format!("{}{lead}{}{}", verdict.unwrap_or_default(), thin.unwrap_or_default(), self.of_silent_nodes())
+        let (verdict, thin) = (verdict.unwrap_or_default(), thin.unwrap_or_default());
+        format!("{verdict}{lead}{thin}{}{}", self.of_refusals(), self.of_silent_nodes())
+    }
+
+    fn of_refusals(&self) -> &'static str {
+        if self.refusing.is_empty() { "" } else { "; a node takes no more data" }
     }
 
     fn of_silent_nodes(&self) -> String {
@@ -146,7 +163,11 @@ impl GroupsHealth {
         let (verdict, mut summary) = match (leaderless.is_empty(), self.bears_failures) {
             (false, _) => (Verdict::Down, format!("no node leads {}", groups(&leaderless))),
             (true, bears) => (
-                if has_faults || !self.too_few_replicas.is_empty() || !self.differing.is_empty() {
+                if has_faults
+                    || !self.too_few_replicas.is_empty()
+                    || !self.differing.is_empty()
+                    || !self.refusing.is_empty()
+                {
                     Verdict::Degraded
                 } else {
                     Verdict::Healthy
@@ -163,8 +184,11 @@ impl GroupsHealth {
         }
         let faults = if has_faults { "; a node takes no part in a group" } else { "" };
         let states = if self.differing.is_empty() { "" } else { "; states differ" };
-        let summary =
-            format!("the cluster is {verdict}: {summary}{faults}{states}{}", self.of_silent_nodes());
+        let summary = format!(
+            "the cluster is {verdict}: {summary}{faults}{states}{}{}",
+            self.of_refusals(),
+            self.of_silent_nodes()
+        );
         Self { verdict: Some(verdict), summary, ..self }
     }
 }
@@ -213,6 +237,7 @@ impl Census {
             silent: self.silent().into_iter().collect(),
             undialled: undialled.collect(),
             differing: advice(self.answers.iter().map(|(id, holdings)| (*id, &holdings.differences))),
+            refusing: self.answers.iter().flat_map(|(id, holdings)| holdings.shortages.advice(*id)).collect(),
             ..GroupsHealth::default()
         };
         health.judged(own_spare.is_some())

@@ -82,7 +82,7 @@ pub struct GroupExamination {
 pub struct StateExamination {
     /// The lengths of its files.
     pub bytes: u64,
-    /// Whether it was read. That needs the application: see
+    /// Whether it was read. Unless it is in [tables](crate::tables), that needs the application: see
     /// [`Examination::read_with`](crate::Examination::read_with).
     pub examined: bool,
     /// The last entry that it has, if it was read and is sound.

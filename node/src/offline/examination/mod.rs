@@ -77,7 +77,7 @@ pub enum ExaminationError {
 }
 
 impl Examination {
-    /// Reads everything in the directory of a node that does not run, except a state on disk.
+    /// Reads everything in the directory of a node that does not run, except a state in a database of the application.
     ///
     /// # Errors
     /// If there is no store, it is in use, or it is damaged in such a way that it cannot be opened. Other
@@ -98,7 +98,8 @@ impl Examination {
     ) -> Result<Self, ExaminationError> {
         let dir = dir.as_ref();
         let store = open(dir, SledStore::open_read_only).await??;
-        let found = Self::of(dir, &store, opener).await?;
+        let opener = opener.cloned().unwrap_or_else(StateOpener::of_any_tables);
+        let found = Self::of(dir, &store, Some(&opener)).await?;
         let obstacles = [
             store.is_recovering().then(|| OpenError::Recovering { dir: dir.to_owned() }.to_string()),
             RejoinNote::read(dir).err(),

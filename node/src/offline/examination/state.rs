@@ -52,6 +52,8 @@ impl GroupExamination {
         if self.has_ended || (number.is_none() && kind != Some(Kind::Checkpoint)) {
             return Ok(());
         }
+        let opener =
+            opener.filter(|opener| number.is_none_or(|number| opener.can_open(&place.state(number))));
         let mut state = StateExamination {
             bytes: number.and_then(|number| place.bytes(number).ok()).unwrap_or(0),
             examined: number.is_none() || opener.is_some() || is_fenced,
@@ -73,6 +75,10 @@ impl GroupExamination {
             match read.unwrap_or_else(|panic| Err(StateError::damaged(panic))) {
                 Ok(found) => position = Some(found),
                 Err(error) if error.is_damage() => damage = Some(error.to_string()),
+                Err(error) if opener.only_inspects_tables => {
+                    tracing::warn!(group, %error, "the tables are not examined");
+                    state.examined = false;
+                }
                 Err(error) => return Err(StorageError::message(reading(&place), error)),
             }
         }

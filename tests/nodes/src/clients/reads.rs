@@ -7,7 +7,7 @@ use openraft_simulation::history::{Op, Outcome};
 
 use super::User;
 use crate::ask::ask_group;
-use crate::journal;
+use crate::database;
 use crate::ledger::{Ledger, POSITION};
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
@@ -118,7 +118,7 @@ pub(crate) async fn ask_deposed_leader(scene: Scene, group: u64, old: u64, new: 
 async fn stream(scene: &Scene, id: u64, group: u64) {
     let (due, how, pause) = (scene.acknowledged(group), consistency(scene), scene.millis(0, 500));
     let read = async move |replica: Group<Ledger>| {
-        if journal::peek(group, |_| ()).is_none() {
+        if database::peek(group, |_| ()).is_none() {
             return Ok(None);
         }
         let pieces = replica.stream(how, |view, out| <Ledger as DiskApp>::snapshot(view, out)).await?;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use openraft_adapters::simulation::{Machine, Strike};
 use openraft_node::{Combination, Comparison, RecoveryError, Survivor};
 
+use crate::database::opener;
 use crate::durable::{Found, Replicas};
-use crate::journal::opener;
 use crate::meetings::Event;
 use crate::scene::Scene;
 

@@ -3,6 +3,7 @@
 mod adopted_groups;
 mod differing_states;
 mod fencing_tokens;
+mod full_disks;
 mod group_backups;
 mod identity;
 mod lost_groups;

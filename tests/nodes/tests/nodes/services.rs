@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Consistency, Leader, NodeBuilder, NodeTypes, OfApp, ReadError, WriteError};
+use openraft_node::{Consistency, Leader, Node, NodeBuilder, NodeTypes, OfApp, ReadError, WriteError};
 use openraft_node_simulation::{Ledger, Write, open_journal};
 use parking_lot::Mutex;
 
@@ -133,6 +133,15 @@ async fn a_write_through_a_follower_can_wait_until_that_has_applied_it() {
     }
 }
 
+/// Gives a write with ballast to the handle of the core.
+async fn write_bare(cluster: &Cluster, id: u64, group: u64) -> Result<(), String> {
+    let write = async move |node: Node<Ledger>| {
+        let written = node.group(group).unwrap().raft().client_write(Write::filling(99, 9, 1)).await;
+        written.map(drop).map_err(|error| error.to_string())
+    };
+    cluster.on(id, write).await.unwrap()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_full_state_refuses_only_what_adds_data_and_shows_its_size() {
     for is_on_disk in [false, true] {
@@ -148,6 +157,8 @@ async fn a_full_state_refuses_only_what_adds_data_and_shows_its_size() {
             matches!(&refused, WriteError::Refused { reason } if reason.contains("its limit is 2500")),
             "{refused}"
         );
+        let bare = write_bare(&cluster, cluster.leader().await, 0).await;
+        assert!(bare.as_ref().is_err_and(|error| error.contains("its limit is 2500")), "{bare:?}");
         let metrics = cluster.look(cluster.leader().await, |node| node.raft_node().prometheus()).unwrap();
         assert!(
             metrics.contains("raft_state_largest_bytes 3000\n")
@@ -197,6 +208,9 @@ async fn a_new_command_is_refused_in_all_groups_until_every_member_knows_it_and_
             async |group| cluster.client_of([1, 2]).group(group).write(Write::filling(1, 1, 1)).await;
         for group in [0, 7] {
             assert!(new_command(group).await.unwrap_err().to_string().contains("needs the version 2"));
+            assert!(
+                write_bare(&cluster, 1 + group / 7, group).await.unwrap_err().contains("needs the version 2")
+            );
         }
         assert!(raise(None).await.unwrap_err().to_string().contains("node 3 knows versions up to 0"));
         cluster.shutdown(3).await;
@@ -208,6 +222,8 @@ async fn a_new_command_is_refused_in_all_groups_until_every_member_knows_it_and_
         sleep(SECOND).await;
         for group in [0, 7] {
             new_command(group).await.unwrap();
+            sleep(SECOND).await;
+            assert_eq!(write_bare(&cluster, 1 + group / 7, group).await, Ok(()));
         }
 
         cluster.join(4).await.unwrap();

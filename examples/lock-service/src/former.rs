@@ -1,0 +1,96 @@
+//! The formats of release 0.3.0, which kept the state in redb. Its nodes and today's exchange snapshots and compare hashes.
+//!
+//! There, each value follows a checksum. A snapshot is a byte for its format, and then each key and each value after its length.
+
+use std::io::{ErrorKind, Read, Write};
+use std::path::Path;
+
+use openraft_node::tables::{View, Writer};
+use openraft_node::{StateError, hash_of};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+
+use crate::rules::DATA;
+
+const FORMAT: u8 = 1;
+
+pub(crate) fn snapshot(tables: &View, out: &mut dyn Write) -> Result<(), StateError> {
+    out.write_all(&[FORMAT])?;
+    for row in tables.range(DATA, ..) {
+        let (key, value) = row?;
+        for part in [&key, &[&checksum(&key, &value), &value[..]].concat()] {
+            out.write_all(&u32::try_from(part.len())?.to_le_bytes())?;
+            out.write_all(part)?;
+        }
+    }
+    // No key is empty.
+    Ok(out.write_all(&[0; 4])?)
+}
+
+pub(crate) fn restore(tables: &mut Writer, input: &mut dyn Read) -> Result<(), StateError> {
+    if read(input, 1)? != [FORMAT] {
+        return Err(StateError::new("a newer lock-service has written this snapshot"));
+    }
+    let mut part =
+        || read(input, 4).and_then(|length| read(input, u32::from_le_bytes(length[..].try_into()?)));
+    while let key = part()?
+        && !key.is_empty()
+    {
+        tables.put(DATA, &key, unseal(&key, &part()?)?);
+    }
+    Ok(())
+}
+
+pub(crate) fn hash(tables: &View) -> Result<u64, StateError> {
+    tables
+        .range(DATA, ..)
+        .try_fold(0, |hash, row| Ok(row.map(|(key, value)| hash_of(&(hash, &key[..], &value[..])))?))
+}
+
+/// Returns the library's records.
+#[allow(clippy::type_complexity)]
+pub(crate) fn copy_database(file: &Path, tables: &mut Writer) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
+    let database = Database::builder().set_cache_size(4 << 20).set_check_integrity_on_open(true).open(file);
+    let (database, mut records) = (database.map_err(failed)?, Vec::new());
+    let view = database.begin_read().map_err(failed)?;
+    for name in ["data", "records"] {
+        let table = view.open_table(TableDefinition::<&[u8], &[u8]>::new(name)).map_err(failed)?;
+        for row in table.iter().map_err(failed)? {
+            let (key, value) = row.map_err(failed)?;
+            match name {
+                "data" => tables.put(DATA, key.value(), unseal(key.value(), value.value())?),
+                _ => records.push((key.value().to_vec(), value.value().to_vec())),
+            }
+        }
+    }
+    Ok(records)
+}
+
+fn failed(error: impl Into<redb::Error>) -> StateError {
+    use redb::Error::{Corrupted, Io, TableDoesNotExist, UpgradeRequired};
+    const EIO: i32 = 5;
+    match error.into() {
+        Io(error)
+            if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+                || error.raw_os_error() == Some(EIO) =>
+        {
+            StateError::damaged(error)
+        }
+        Io(error) => error.into(),
+        error @ (Corrupted(_) | TableDoesNotExist(_) | UpgradeRequired(_)) => StateError::damaged(error),
+        error => error.into(),
+    }
+}
+
+fn read(input: &mut dyn Read, length: u32) -> Result<Vec<u8>, StateError> {
+    let mut bytes = vec![0; length as usize];
+    Ok(input.read_exact(&mut bytes).map(|()| bytes)?)
+}
+
+fn unseal<'a>(key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], StateError> {
+    let whole = sealed.split_first_chunk().filter(|(stated, value)| **stated == checksum(key, value));
+    Ok(whole.ok_or_else(|| StateError::damaged("a value does not match its checksum"))?.1)
+}
+
+fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
+    (crc32fast::hash(key) ^ crc32fast::hash(value)).to_le_bytes()
+}

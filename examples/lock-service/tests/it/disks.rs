@@ -1,0 +1,150 @@
+//! The service on disks that are slow, full or damaged.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use lock_service::{Answer, Command, Locks, Query, Reply, Rules};
+use openraft_node::adapters::simulation::{Conditions, World};
+use openraft_node::{Consistency, Examination, Node, ReadError, TestCluster, WriteError};
+use tokio::time::sleep;
+
+type Cluster = TestCluster<Locks>;
+
+const LIMIT: u64 = 3_000_000;
+
+async fn start(seed: u64) -> Cluster {
+    let create = |id| Node::builder_on_tables(id, Cluster::DIRECTORY, |_| Rules);
+    let cluster =
+        TestCluster::of_builders(World::new(seed, Conditions::default()), 1..=3, create, |_, builder| {
+            let builder =
+                builder.state_limit(LIMIT, |command| matches!(command, Command::Set { value: Some(_), .. }));
+            builder.serve_clients().config(|config| {
+                (config.snapshot_every_entries, config.snapshot_keep_entries, config.purge_pin_bytes) =
+                    (Some(10), 2, 0);
+            })
+        });
+    for id in 1..=3 {
+        cluster.restart(id).await.unwrap();
+    }
+    cluster
+}
+
+async fn set(cluster: &Cluster, name: u32, bytes: usize) -> Result<Reply, WriteError> {
+    let value = (bytes > 0).then(|| format!("value {name}.") + &" ".repeat(bytes));
+    cluster.client().write(Command::Set { name: name.to_string(), value, token: None }).await
+}
+
+async fn has(cluster: &Cluster, id: u64, name: u32, consistency: Consistency) -> Result<bool, ReadError> {
+    let read =
+        async move |node: Node<Locks>| node.read(Query::Get { name: name.to_string() }, consistency).await;
+    Ok(cluster.on(id, read).await.unwrap()? != Answer::Value(None))
+}
+
+fn file(cluster: &Cluster, id: u64, below: &str) -> Option<PathBuf> {
+    let files = cluster.machine(id).disk().files(&Path::new(Cluster::DIRECTORY).join(below));
+    files.into_iter().map(|(file, _)| file).find(|file| file.ends_with("openraft-tables"))
+}
+
+/// What `raftctl doctor` finds, which does not have the application.
+async fn examine_copy(cluster: &Cluster, id: u64) -> Examination {
+    let (dir, other) = (Path::new(Cluster::DIRECTORY), cluster.world().machine());
+    other.disk().put(dir, &cluster.machine(id).disk().copy(dir).unwrap());
+    let fingerprint = || other.disk().copy(dir).unwrap().fingerprint();
+    let (before, found) = (fingerprint(), other.start().run(Examination::read(dir)).await);
+    assert_eq!(fingerprint(), before, "it has only looked");
+    found.unwrap().unwrap()
+}
+
+async fn follower(cluster: &Cluster) -> u64 {
+    cluster.leader().await % 3 + 1
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_write_is_lost_if_all_nodes_lose_power_while_they_fold_and_purge() {
+    for seed in 0..3 {
+        let cluster = start(seed).await;
+        for name in 0..66 {
+            set(&cluster, name, 1_000).await.unwrap();
+            if (name + seed as u32) % 11 == 10 {
+                sleep(Duration::from_millis(u64::from(name) % 20)).await;
+                (1..=3).for_each(|id| cluster.crash(id));
+                futures::future::try_join_all((1..=3).map(|id| cluster.restart(id))).await.unwrap();
+            }
+        }
+        for id in 1..=3 {
+            let events = async |node: Node<Locks>| {
+                node.read(Query::Events { after: 0 }, Consistency::Linearizable).await
+            };
+            assert!(
+                matches!(cluster.on(id, events).await, Ok(Ok(Answer::Events(events))) if events.len() == 66)
+            );
+            assert!(cluster.look(id, |node| node.raft().metrics().borrow().purged.is_some()).unwrap());
+            assert_eq!(
+                file(&cluster, id, "set-aside-state-0-1"),
+                None,
+                "seed {seed}: node {id} has lost its state"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_and_the_scrub_find_a_changed_bit_that_nobody_reads_and_the_replica_fetches_its_state() {
+    let cluster = start(1).await;
+    for name in 0..30 {
+        set(&cluster, name, 1_000).await.unwrap();
+    }
+    sleep(Duration::from_secs(10)).await;
+    let id = follower(&cluster).await;
+    let (machine, file) = (cluster.machine(id), file(&cluster, id, "app-states").unwrap());
+    // Free pages may have the row too.
+    while machine.disk().flip_bit_in(&file, b"value 7.") {}
+    for (examined, is_damaged) in [(id, true), (id % 3 + 1, false)] {
+        let found = examine_copy(&cluster, examined).await;
+        let is_read = found.groups[0].state.as_ref().unwrap().examined;
+        assert!(is_read && found.is_damaged() == is_damaged, "{found:?}");
+    }
+    sleep(Duration::from_secs(300)).await;
+    assert!(self::file(&cluster, id, "set-aside-state-0-1").is_some());
+    assert_eq!(has(&cluster, id, 7, Consistency::Linearizable).await, Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fold_waits_under_a_quota_while_reads_go_on_and_the_node_can_shut_down() {
+    let cluster = start(1).await;
+    set(&cluster, 0, 1).await.unwrap();
+    let id = follower(&cluster).await;
+    let machine = cluster.machine(id);
+    machine.disk().tell_room(Some(1 << 40));
+    // The log has room in its segment, and the tables have to grow.
+    machine.disk().set_full(true);
+    let is_named = async || {
+        let health =
+            cluster.on(id, async |node| node.raft_node().groups_health(Duration::from_secs(2)).await).await;
+        health.unwrap().faults().concat().contains("room")
+    };
+    for name in 1..=40 {
+        set(&cluster, name, 3_000).await.unwrap();
+    }
+    sleep(Duration::from_secs(10)).await;
+    assert!(is_named().await);
+    assert_eq!(has(&cluster, id, 0, Consistency::Stale).await, Ok(true));
+    cluster.shutdown(id).await;
+    cluster.restart(id).await.unwrap();
+    machine.disk().heal();
+    sleep(Duration::from_secs(40)).await;
+    assert_eq!(has(&cluster, id, 40, Consistency::Linearizable).await, Ok(true));
+    assert!(!is_named().await && file(&cluster, id, "set-aside-state-0-1").is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_limit_counts_keys_and_values_and_a_deletion_lifts_it() {
+    let cluster = start(1).await;
+    for name in 0..10 {
+        set(&cluster, name, LIMIT as usize / 10).await.unwrap();
+    }
+    assert!(matches!(set(&cluster, 10, 1).await, Err(WriteError::Refused { .. })));
+    set(&cluster, 0, 0).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    set(&cluster, 10, 1).await.unwrap();
+}

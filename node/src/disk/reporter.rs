@@ -1,0 +1,160 @@
+//! `StateReporter`: what one open database tells its node outside the node's calls, and what it gets from the node.
+
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock, Weak};
+
+use openraft_adapters::StateFault;
+use openraft_adapters::system::thread::SlowMutex;
+use openraft_tables::Pool;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::error::StateError;
+use super::site::{Opened, Site};
+use super::state::DiskState;
+use crate::observe::disk::{AnyDisk, Purpose};
+
+/// Tells the node what happens to a database on threads of its own. It is cheap to clone, and no call blocks.
+#[derive(Clone)]
+pub struct StateReporter(Arc<AssertUnwindSafe<Inner>>);
+
+struct Inner {
+    /// That of the node, which is made when the first database asks for it.
+    pool: Arc<NodePool>,
+    /// `None` in tools.
+    disk: Option<AnyDisk>,
+    told: Mutex<Told>,
+    /// Set when the database enters service. The last is only compared: a thread of the database must never be the one
+    /// that closes it.
+    service: OnceLock<(Weak<DiskState>, Weak<Site>, Weak<Opened>)>,
+}
+
+#[derive(Default)]
+struct Told {
+    failure: Option<StateError>,
+    waits_for_room: bool,
+    /// How many sizes were told, and the last one.
+    sizes: (u64, u64),
+}
+
+/// The memory and the threads of all tables of a node.
+#[derive(Default)]
+pub(crate) struct NodePool {
+    pub(crate) budget_bytes: OnceLock<u64>,
+    pub(crate) made: OnceLock<Pool>,
+    /// Set when the task runs that lets its time pass.
+    pub(super) is_ticking: OnceLock<()>,
+    migrating: SlowMutex<()>,
+}
+
+impl fmt::Debug for StateReporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StateReporter")
+    }
+}
+
+/// So two [`Opening`](crate::Opening)s are equal if their public fields are.
+impl PartialEq for StateReporter {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for StateReporter {}
+
+impl StateReporter {
+    /// The database has failed, as if a call had returned `error`. The node uses no answer that it gives from now on.
+    pub fn failed(&self, error: StateError) {
+        self.0.told.lock().failure.get_or_insert(error);
+        self.pass_failure_on();
+    }
+
+    /// The database has begun to wait for room on its disk, or has ended that. The node names it in its verdict, and does
+    /// not wait for it when it shuts down.
+    pub fn waits_for_room(&self, waits: bool) {
+        self.0.told.lock().waits_for_room = waits;
+        if let Some((state, site, _)) = self.in_service() {
+            state.gauges.note_database_waiting(waits);
+            let group = site.owner.group;
+            match waits {
+                true => tracing::error!(group, "the disk is full: the state waits for room"),
+                false => tracing::info!(group, "the state no longer waits for room"),
+            }
+        }
+    }
+
+    /// [`DiskApp::size`](crate::DiskApp::size) has changed to `bytes` without a batch.
+    pub fn resized(&self, bytes: u64) {
+        let mut told = self.0.told.lock();
+        told.sizes = (told.sizes.0 + 1, bytes);
+        drop(told);
+        self.in_service().inspect(|(state, ..)| state.gauges.note_size(bytes));
+    }
+
+    /// Whether the disk has so many bytes besides the node's reserve. Outside a running node it says yes.
+    pub fn has_room(&self, bytes: u64) -> bool {
+        self.0.disk.as_ref().is_none_or(|disk| disk.lacking(Purpose::Change(bytes)) == 0)
+    }
+
+    pub(super) fn new(pool: Arc<NodePool>, disk: Option<AnyDisk>) -> Self {
+        Self(Arc::new(AssertUnwindSafe(Inner {
+            pool,
+            disk,
+            told: Mutex::default(),
+            service: OnceLock::new(),
+        })))
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        let NodePool { budget_bytes, made, .. } = &*self.0.pool;
+        made.get_or_init(|| budget_bytes.get().map_or_else(Pool::default, |bytes| Pool::new(*bytes)))
+    }
+
+    /// Blocks while another state of the node moves into tables.
+    pub(crate) fn turn_to_migrate(&self) -> MutexGuard<'_, ()> {
+        self.0.pool.migrating.lock()
+    }
+
+    pub(super) fn enter_service(&self, state: &Arc<DiskState>, opened: &Arc<Opened>) {
+        self.0
+            .service
+            .get_or_init(|| (Arc::downgrade(state), Arc::downgrade(&opened.site), Arc::downgrade(opened)));
+        state.gauges.note_database_waiting(self.is_waiting());
+        self.pass_failure_on();
+    }
+
+    /// `None` before the database is the state of its replica, and after that.
+    fn in_service(&self) -> Option<(Arc<DiskState>, Arc<Site>, &Weak<Opened>)> {
+        let (state, site, opened) = self.0.service.get()?;
+        Some((state.upgrade().filter(|state| state.is_current(opened))?, site.upgrade()?, opened))
+    }
+
+    fn pass_failure_on(&self) {
+        let (Err(error), Some((state, site, opened))) = (self.check(), self.in_service()) else { return };
+        let cause = site.failed("keeping", &error);
+        if error.is_damage() {
+            state.report_of(opened, StateFault::Lost(cause));
+        } else if site.lacks_room(&error) {
+            // The disk may have room again when the error is judged next.
+            self.0.told.lock().failure = Some(StateError::no_room(error.to_string()));
+            state.gauges.note_database_waiting(true);
+            state.wake_core();
+        } else {
+            state.report_of(opened, StateFault::Failed(cause));
+        }
+    }
+
+    /// Fails if the database has reported a failure.
+    pub(super) fn check(&self) -> Result<(), StateError> {
+        self.0.told.lock().failure.as_ref().map_or(Ok(()), |error| Err(error.duplicate()))
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.0.told.lock().waits_for_room
+    }
+
+    /// How many sizes were told, and the last one.
+    pub(super) fn sizes(&self) -> (u64, u64) {
+        self.0.told.lock().sizes
+    }
+}

@@ -1,0 +1,171 @@
+//! Where replicas do not arrive: on nodes without room, and in moves that make no progress. Each driver finds that
+//! out anew, and asks only while there is something to place.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::join_all;
+use openraft_engine::{ClusterId, Timestamp};
+
+use super::silence::Presences;
+use super::view::View;
+use crate::host::replica::Replica;
+use crate::members::holdings::{HeldReplica, Holdings};
+
+/// How often the nodes are asked for their room, and how long each may take.
+const ROOM_EVERY: Duration = Duration::from_secs(5);
+const TOLD_WITHIN: Duration = Duration::from_secs(1);
+/// How often the target of a move is asked how far it is.
+const PROGRESS_EVERY: Duration = Duration::from_secs(30);
+/// A move without progress is given up after this time. A large state takes minutes to be synced and opened.
+const STUCK_AFTER: Duration = Duration::from_secs(300);
+/// For this time, its group is not moved to that node again.
+const AVOIDED_FOR: Duration = Duration::from_secs(1_800);
+
+/// A group, and the node that is to get a replica of it.
+type Move = (ClusterId, u64);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Hindrances {
+    /// The nodes whose disks have no room for more data.
+    pub(super) full: BTreeSet<u64>,
+    pub(super) stuck: BTreeSet<Move>,
+}
+
+impl Hindrances {
+    /// Whether a new replica of the group with this id would not arrive on `node`.
+    pub(super) fn hinder(&self, group_id: Option<ClusterId>, node: u64) -> bool {
+        self.full.contains(&node) || group_id.is_some_and(|id| self.stuck.contains(&(id, node)))
+    }
+}
+
+/// The furthest that a new replica has come. A transfer that begins again and again is no progress.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Reached {
+    received_bytes: Option<u64>,
+    logged: Option<u64>,
+    applied: Option<u64>,
+}
+
+struct Watched {
+    reached: Reached,
+    /// When it has last come further, and when its node was last asked.
+    since: Timestamp,
+    asked: Timestamp,
+}
+
+/// What one driver has seen of the rooms and the moves.
+#[derive(Default)]
+pub(super) struct Watch {
+    rooms_asked: Option<Timestamp>,
+    full: BTreeSet<u64>,
+    moves: BTreeMap<Move, Watched>,
+    /// When each move was given up.
+    stuck: BTreeMap<Move, Timestamp>,
+}
+
+impl Watch {
+    pub(super) fn hindrances(&self) -> Hindrances {
+        Hindrances { full: self.full.clone(), stuck: self.stuck.keys().copied().collect() }
+    }
+
+    /// Notes the moves of `view`. That of a node that does not answer is a matter of its silence.
+    pub(super) fn note_moves(&mut self, view: &View, presences: &Presences, now: Timestamp) {
+        let mut before = std::mem::take(&mut self.moves);
+        for (_, row) in view.groups().filter(|(_, row)| row.is_complete() && row.recovery.is_none()) {
+            let voters = row.seats.iter().filter(|seat| seat.votes);
+            // Another target would not help a group without a majority.
+            if 2 * voters.clone().filter(|seat| presences.answers(seat.node)).count() <= voters.count() {
+                continue;
+            }
+            let joining =
+                row.wanted.iter().filter(|node| presences.answers(**node) && !view.is_in_place(&row, **node));
+            for key in joining.filter_map(|node| Some((row.id()?, *node))) {
+                let new = Watched { reached: Reached::default(), since: now, asked: now };
+                self.moves.insert(key, before.remove(&key).unwrap_or(new));
+            }
+        }
+    }
+
+    /// Notes what the target of a move has of its group.
+    pub(super) fn note_progress(&mut self, key: Move, held: Option<&HeldReplica>, now: Timestamp) {
+        let Some(watched) = self.moves.get_mut(&key) else { return };
+        let before = watched.reached;
+        if let Some(held) = held {
+            watched.reached = Reached {
+                received_bytes: before.received_bytes.max(held.received_bytes),
+                logged: before.logged.max(held.last_log.map(|last| last.index)),
+                applied: before.applied.max(held.info.applied_index),
+            };
+        }
+        if watched.reached != before {
+            watched.since = now;
+        } else if now.since(watched.since) >= STUCK_AFTER && self.stuck.insert(key, now).is_none() {
+            tracing::warn!(group_id = %key.0, node = key.1, "a move makes no progress: it gets another target, if there is one");
+        }
+    }
+
+    /// Asks the nodes what is due. `will_place` says whether the driver is about to decide.
+    pub(super) async fn ask(&mut self, node: &Replica, view: &View, presences: &Presences, will_place: bool) {
+        let now = node.host.env.now();
+        self.stuck.retain(|_, at| now.since(*at) < AVOIDED_FOR);
+        let matters = will_place || !(self.full.is_empty() && self.moves.is_empty());
+        if matters && self.rooms_asked.is_none_or(|at| now.since(at) >= ROOM_EVERY) {
+            self.rooms_asked = Some(now);
+            self.ask_for_rooms(node, view, presences).await;
+        }
+        self.ask_for_progress(node, view).await;
+    }
+
+    async fn ask_for_rooms(&mut self, node: &Replica, view: &View, presences: &Presences) {
+        let me = node.raft.replica().node_id;
+        let ask = async |id: u64| match id == me {
+            true => Some((id, node.host.disk.spare_bytes()?)),
+            false => Some((id, node.host.spare_bytes_of(id, view.address_of(id)?, TOLD_WITHIN).await?)),
+        };
+        let asked: Vec<_> =
+            view.node_ids().filter(|id| presences.answers(*id)).map(|id| ask(id).boxed()).collect();
+        self.full.retain(|id| view.store_of(*id).is_some());
+        for (id, spare_bytes) in join_all(asked).await.into_iter().flatten() {
+            if spare_bytes > 0 {
+                self.full.remove(&id);
+            } else if self.full.insert(id) {
+                tracing::warn!(node = id, "the disk of a node is nearly full: the plan gives it no replicas");
+                // Their transfers may be what fills it. It has room again once they are given up.
+                let moves = self.moves.keys().filter(|(_, target)| *target == id);
+                self.stuck.extend(moves.map(|key| (*key, node.host.env.now())));
+            }
+        }
+    }
+
+    async fn ask_for_progress(&mut self, node: &Replica, view: &View) {
+        let (env, me) = (&node.host.env, node.raft.replica().node_id);
+        let mut due = BTreeMap::<u64, Vec<ClusterId>>::new();
+        for ((group_id, id), watched) in &mut self.moves {
+            if env.now().since(watched.asked) >= PROGRESS_EVERY {
+                watched.asked = env.now();
+                due.entry(*id).or_default().push(*group_id);
+            }
+        }
+        let ask = async |id: u64| match id == me {
+            true => Some(node.holdings()),
+            false => env
+                .timeout(TOLD_WITHIN, Holdings::at(&node.host.forwarder, view.address_of(id)?))
+                .await
+                .ok()?,
+        };
+        let asked: Vec<_> = due.keys().map(|id| ask(*id).boxed()).collect();
+        for ((id, groups), holdings) in due.into_iter().zip(join_all(asked).await) {
+            // Release 0.3.0 does not tell how much of a snapshot it has.
+            let Some(holdings) = holdings.filter(|holdings| holdings.id == id && holdings.tells_transfers)
+            else {
+                continue;
+            };
+            for group_id in groups {
+                let held = holdings.groups.iter().find(|held| held.group_id == Some(group_id));
+                self.note_progress((group_id, id), held, env.now());
+            }
+        }
+    }
+}

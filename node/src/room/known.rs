@@ -1,0 +1,141 @@
+//! `Rooms`: what a node knows of the room on its own disk and on those of its peers. Without I/O.
+//!
+//! Nodes tell their room every few seconds, and writes can use up more than the reserve in that time. So a leader
+//! subtracts what it has admitted since, in all its groups, and asks again when nothing is left by this count.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use openraft_adapters::ClientSession;
+use openraft_engine::Timestamp;
+
+/// What a node has told counts for this time. Then it is taken to have room, like a node of an earlier release.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+
+/// What a node has said.
+struct Told {
+    at: Timestamp,
+    spare_bytes: u64,
+    /// [`Rooms::finished`] at the time of the question.
+    includes: u64,
+}
+
+/// Whether a node can take a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    Enough,
+    /// Other commands may have taken what it has told of.
+    Promised,
+    Lacking,
+}
+
+#[derive(Default)]
+pub(crate) struct Rooms {
+    nodes: BTreeMap<u64, Told>,
+    /// The cost of all commands that were admitted since the start, and of those whose writes have ended.
+    admitted: u64,
+    finished: u64,
+    /// How many attempts of each write in a session were admitted, and have not ended.
+    under_way: BTreeMap<(u128, u64), u32>,
+}
+
+/// The moment before a node was asked.
+#[derive(Clone, Copy)]
+pub(crate) struct Asked(u64);
+
+impl Rooms {
+    /// Call this before a node is asked.
+    pub(crate) fn ask(&self) -> Asked {
+        Asked(self.finished)
+    }
+
+    /// `node` has said how many bytes it has left for new data. With `None` it has not answered, or does not say.
+    pub(crate) fn note(
+        &mut self,
+        now: Timestamp,
+        node: u64,
+        Asked(includes): Asked,
+        spare_bytes: Option<u64>,
+    ) {
+        self.nodes.retain(|id, told| *id != node && now.since(told.at) < FORGOTTEN_AFTER);
+        self.nodes.extend(spare_bytes.map(|spare_bytes| (node, Told { at: now, spare_bytes, includes })));
+    }
+
+    /// Whether `node` has told its room within this `time`.
+    pub(super) fn is_fresh(&self, now: Timestamp, node: u64, time: Duration) -> bool {
+        self.nodes.get(&node).is_some_and(|told| now.since(told.at) < time)
+    }
+
+    pub(super) fn of(&self, node: u64, cost: u64) -> Room {
+        self.nodes.get(&node).map_or(Room::Enough, |told| self.room_by(told, cost))
+    }
+
+    pub(super) fn is_enough_everywhere(&self, cost: u64) -> bool {
+        self.nodes.values().all(|told| self.room_by(told, cost) == Room::Enough)
+    }
+
+    fn room_by(&self, told: &Told, cost: u64) -> Room {
+        match told.spare_bytes.checked_sub(cost) {
+            None => Room::Lacking,
+            Some(left) if left < self.admitted - told.includes => Room::Promised,
+            Some(_) => Room::Enough,
+        }
+    }
+
+    pub(super) fn admit(&mut self, cost: u64, session: Option<ClientSession>) {
+        self.admitted += cost;
+        if let Some(ClientSession { client_id, sequence }) = session {
+            *self.under_way.entry((client_id, sequence)).or_default() += 1;
+        }
+    }
+
+    /// The write of a command that was admitted has ended.
+    pub(super) fn finish(&mut self, cost: u64, session: Option<ClientSession>) {
+        self.finished += cost;
+        if let Some(ClientSession { client_id, sequence }) = session
+            && let Some(attempts @ 2..) = self.under_way.remove(&(client_id, sequence))
+        {
+            self.under_way.insert((client_id, sequence), attempts - 1);
+        }
+    }
+
+    pub(super) fn is_under_way(&self, write: ClientSession) -> bool {
+        self.under_way.contains_key(&(write.client_id, write.sequence))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::ZERO;
+
+    #[test]
+    fn what_is_admitted_counts_until_a_node_was_asked_after_its_end() {
+        let mut rooms = Rooms::default();
+        rooms.note(NOW, 2, rooms.ask(), Some(100));
+        rooms.admit(70, None);
+        assert_eq!(
+            [30, 31, 101].map(|cost| rooms.of(2, cost)),
+            [Room::Enough, Room::Promised, Room::Lacking]
+        );
+        let during_the_write = rooms.ask();
+        rooms.finish(70, None);
+        rooms.note(NOW, 2, during_the_write, Some(100));
+        assert!(!rooms.is_enough_everywhere(31));
+        rooms.note(NOW, 2, rooms.ask(), Some(100));
+        assert!(rooms.is_enough_everywhere(100));
+    }
+
+    #[test]
+    fn a_node_that_tells_nothing_is_taken_to_have_room() {
+        let mut rooms = Rooms::default();
+        for node in [2, 3] {
+            rooms.note(NOW, node, rooms.ask(), Some(0));
+        }
+        rooms.note(NOW, 2, rooms.ask(), None);
+        assert_eq!([2, 3, 4].map(|node| rooms.of(node, 1)), [Room::Enough, Room::Lacking, Room::Enough]);
+        rooms.note(NOW + FORGOTTEN_AFTER, 1, rooms.ask(), Some(5));
+        assert_eq!(rooms.of(3, 1), Room::Enough);
+    }
+}

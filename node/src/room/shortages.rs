@@ -1,0 +1,95 @@
+//! `Shortages`: what keeps a node from taking writes, as it tells that to the other members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::dials::report::{DIALS_PATH, Report};
+use crate::host::Host;
+use crate::host::replica::Replica;
+use crate::members::sets::named;
+use crate::order::whois::Found;
+
+/// Release 0.3.0 tells none of this.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Shortages {
+    /// How many bytes are left on its disk, if that is no more than the reserve.
+    pub(crate) disk_bytes: Option<u64>,
+    /// The groups whose states apply nothing until the disk has room.
+    pub(crate) waiting: BTreeSet<u64>,
+    /// The groups that it leads, and whose states have reached the limit.
+    pub(crate) at_limit: BTreeSet<u64>,
+    /// Why its log or its database takes no more writes.
+    pub(crate) failure: Option<String>,
+}
+
+impl Shortages {
+    /// What the verdict says of the node `id`, in sentences that say what to do.
+    pub(crate) fn advice(&self, id: u64) -> impl Iterator<Item = String> + use<> {
+        let failed = self
+            .failure
+            .as_ref()
+            .map(|cause| format!("node {id} takes no more writes until it is restarted: {cause}"));
+        let full = match (self.waiting.is_empty(), self.disk_bytes) {
+            (false, _) => Some(format!(
+                "the disk of node {id} is full, so it applies no entries of {}: make room",
+                named("group", &self.waiting)
+            )),
+            (true, Some(bytes)) => Some(format!(
+                "the disk of node {id} has {} MiB left, which is too little for more data: make room",
+                bytes >> 20
+            )),
+            (true, None) => None,
+        };
+        let limited = (!self.at_limit.is_empty()).then(|| {
+            format!(
+                "node {id} refuses new data in {}, because the state has reached its limit: delete data, or raise the limit",
+                named("group", &self.at_limit)
+            )
+        });
+        [failed, full, limited].into_iter().flatten()
+    }
+}
+
+impl Replica {
+    /// Those of the whole node. Call this on the replica of the group 0.
+    pub(crate) fn shortages(&self) -> Shortages {
+        let Host { disk, states, .. } = &*self.host;
+        let at_limit = states.iter().filter(|states| states.limit().is_some()).flat_map(|states| {
+            let replicas = self.host.running_groups().chain([(0, self.raft.clone())]);
+            replicas.filter(|(group, raft)| states.check_limit(*group).is_err() && raft.metrics().leads())
+        });
+        Shortages {
+            disk_bytes: disk.status().filter(|_| disk.spare_bytes() == Some(0)).map(|disk| disk.free_bytes),
+            waiting: states.as_ref().map(|states| states.waiting()).unwrap_or_default(),
+            at_limit: at_limit.map(|(group, _)| group).collect(),
+            failure: disk.failure(),
+        }
+    }
+
+    /// For the status of the group 0: the states of this node that wait for room.
+    pub(crate) fn waits_for_room(&self) -> Option<String> {
+        let waiting = self.host.states.as_ref().filter(|_| self.group().is_none())?.waiting();
+        let groups = (!waiting.is_empty()).then(|| named("group", &waiting))?;
+        Some(format!("for room on its disk, to apply the entries of {groups}"))
+    }
+}
+
+impl Host {
+    /// How many bytes this node has left for new data, if its disk says so. Under a quota, only a state that waits shows that
+    /// there are none.
+    pub(crate) fn spare_bytes(&self) -> Option<u64> {
+        let waits = self.states.as_ref().is_some_and(|states| !states.waiting().is_empty());
+        if waits { Some(0) } else { self.disk.spare_bytes() }
+    }
+
+    /// Asks the node `id` how many bytes it has left for new data. `None` if it does not say so `within` this time.
+    pub(crate) async fn spare_bytes_of(&self, id: u64, address: &str, within: Duration) -> Option<u64> {
+        match self.env.timeout(within, self.forwarder.ask::<Report>(address, DIALS_PATH)).await {
+            Ok(Found::Node(report)) if report.id == id => report.spare_bytes,
+            _ => None,
+        }
+    }
+}

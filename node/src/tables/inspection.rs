@@ -1,0 +1,57 @@
+//! Verifies tables and reads their records without the application, for `doctor`.
+
+use std::io::Write;
+use std::path::Path;
+
+use openraft_client::Protocol;
+use openraft_engine::LogId;
+use openraft_tables::{View, Writer};
+
+use super::{Store, TableApp};
+use crate::disk::app::Opening;
+use crate::disk::database::StateOpener;
+use crate::disk::error::StateError;
+
+const CACHE_BYTES: usize = 1 << 20;
+
+/// Stands for any application.
+struct Unknown;
+
+impl Protocol for Unknown {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+}
+
+impl TableApp for Unknown {
+    fn apply(&self, _: &mut Writer, _: LogId<u64>, (): &()) -> Result<(), StateError> {
+        Err(StateError::new("only the application can apply a command"))
+    }
+
+    fn query(_: &View, (): ()) -> Result<(), StateError> {
+        Ok(())
+    }
+
+    /// The application may have a form of its own. Every page was verified before this call.
+    fn snapshot(_: &View, _: &mut dyn Write) -> Result<(), StateError> {
+        Ok(())
+    }
+}
+
+impl StateOpener {
+    /// Opens any tables in their place, and changes no byte. It serves only to examine them.
+    pub(crate) fn of_any_tables() -> Self {
+        let inspect = |opening: &Opening| {
+            let tables =
+                openraft_tables::Store::inspect(&opening.directory, opening.reporter.pool(), CACHE_BYTES)?;
+            Ok(Store::on(Unknown, opening, tables))
+        };
+        Self { only_inspects_tables: true, ..Self::new(inspect) }
+    }
+
+    /// Whether this can open the state in `dir`.
+    pub(crate) fn can_open(&self, dir: &Path) -> bool {
+        !self.only_inspects_tables || openraft_tables::Store::is_in(dir).unwrap_or(false)
+    }
+}

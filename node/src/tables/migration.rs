@@ -1,0 +1,121 @@
+//! Moves the state of a former [`DiskApp`](crate::DiskApp) into tables.
+//!
+//! The tables are filled in a subdirectory. When they are durable and verified, the former file gets another name, so that no older
+//! program can go on with it. Then the tables move up. From then on, whatever has the former name does not count.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use openraft_adapters::system::fs::{self, Entry};
+use openraft_storage_sled::StatePlace;
+use openraft_tables::{Error, ErrorKind as TableErrorKind, Pool, Store, Writer};
+
+use super::store::RECORDS;
+use crate::disk::app::Opening;
+use crate::disk::error::StateError;
+
+const UNFINISHED: &str = "migrating";
+const MIGRATED: &str = "migrated";
+const CACHE_BYTES: usize = 4 << 20;
+
+type Records = Vec<(Vec<u8>, Vec<u8>)>;
+type Copy = fn(&Path, &mut Writer) -> Result<Records, StateError>;
+
+/// How the database of a former [`DiskApp`](crate::DiskApp) becomes tables, when its node starts.
+#[derive(Clone, Copy, Debug)]
+pub struct Migration {
+    file: &'static str,
+    copy: Copy,
+}
+
+impl Migration {
+    /// If a state has no tables, and has `file` in its directory, the node calls `copy` with the path of that. `copy` puts
+    /// all rows into the tables, and returns what [`DiskApp::records`](crate::DiskApp::records) did. It must verify the file
+    /// first, or old damage would get new checksums.
+    ///
+    /// The node waits until the disk has room for the file once more, and begins again after a crash. Afterwards the file has
+    /// `.migrated` behind its name, and may be deleted.
+    pub fn new(file: &'static str, copy: Copy) -> Self {
+        Self { file, copy }
+    }
+
+    pub(super) fn run_if_due(self, opening: &Opening) -> Result<(), StateError> {
+        let (dir, unfinished) = (&opening.directory, opening.directory.join(UNFINISHED));
+        if !Store::is_in(dir)? {
+            match fs::entry(&dir.join(self.file)) {
+                Ok(Entry::File(bytes)) => self.prepare(opening, bytes)?,
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+                _ => {}
+            }
+            if Store::is_in(&unfinished)? {
+                // A killed process may have renamed the former file.
+                fs::sync_dir(dir)?;
+                Store::relocate(&unfinished, dir)?;
+            }
+        }
+        remove(&unfinished)
+    }
+
+    /// Fills the subdirectory from the former file, which has `bytes`, and puts that aside.
+    fn prepare(self, Opening { group, directory, reporter }: &Opening, bytes: u64) -> Result<(), StateError> {
+        let (former, unfinished) = (directory.join(self.file), directory.join(UNFINISHED));
+        // Otherwise groups would count on the same room.
+        let _turn = reporter.turn_to_migrate();
+        remove(&unfinished)?;
+        // A tool has no node that knows its disk.
+        if !reporter.has_room(bytes) || StatePlace::room_in(directory) < bytes {
+            let (file, mib) = (self.file, bytes.div_ceil(1 << 20));
+            return Err(StateError::no_room(format!(
+                "moving {file} into tables needs up to {mib} MiB, and the disk lacks them"
+            )));
+        }
+        tracing::info!(group, file = %former.display(), bytes, "the state moves into tables");
+        fs::create_dir(&unfinished, 0o700)?;
+        fs::sync_dir(directory)?;
+        // If they stay, the next attempt removes them.
+        self.fill(&former, &unfinished, reporter.pool()).inspect_err(|_| drop(remove(&unfinished)))?;
+        let kept = directory.join(format!("{}.{MIGRATED}", self.file));
+        fs::rename(&former, &kept)?;
+        tracing::info!(group, file = %kept.display(), "the state is in tables; delete this file when the node serves");
+        Ok(())
+    }
+
+    fn fill(self, former: &Path, dir: &Path, pool: &Pool) -> Result<(), StateError> {
+        let (store, mut copied) = (Store::open(dir, pool, CACHE_BYTES).map_err(of_new_file)?, Ok(()));
+        let loaded = store.load(|tables| {
+            let records = (self.copy)(former, tables);
+            copied = records
+                .map(|records| records.iter().for_each(|(key, value)| tables.put(RECORDS, key, value)));
+            Ok(())
+        });
+        loaded.map_err(of_new_file).and(copied)?;
+        store.sync().and_then(|()| store.verify()).map_err(of_new_file)
+    }
+}
+
+/// Damage of the new file says nothing about the state.
+fn of_new_file(error: Error) -> StateError {
+    match error.kind() {
+        TableErrorKind::Damaged => StateError::new(format!("moving the state into tables: {error}")),
+        _ => error.into(),
+    }
+}
+
+fn remove(dir: &Path) -> Result<(), StateError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => Ok(removed?),
+    }
+}
+
+/// Fails if `dir` has the files of another database, and no tables. New ones would hide those from a later migration.
+pub(super) fn check_nothing_is_left(dir: &Path) -> Result<(), StateError> {
+    let is_foreign = |path: &PathBuf| path.extension().is_none_or(|end| end != MIGRATED && end != "new");
+    match fs::list(dir)?.into_iter().find(is_foreign) {
+        Some(file) if !Store::is_in(dir)? => Err(StateError::new(format!(
+            "it has no tables, but {}: run the program that has written this, or one with a TableApp::migration for it",
+            file.display()
+        ))),
+        _ => Ok(()),
+    }
+}

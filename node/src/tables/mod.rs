@@ -1,0 +1,46 @@
+//! The library's own store: implement [`TableApp`], and run it with [`Node::builder_on_tables`](crate::Node::builder_on_tables).
+//!
+//! Its state is ordered tables of bytes on disk. The library keeps them durable, verifies every byte that it reads, waits
+//! on a full disk, and makes snapshots and a hash. `docs/tables.md` builds a service on it.
+//!
+//! ```
+//! use openraft_node::tables::{Table, TableApp, View, Writer};
+//! use openraft_node::{LogId, Node, Protocol, StateError};
+//!
+//! const DATA: Table = Table::new("data");
+//!
+//! struct Kv;
+//!
+//! impl Protocol for Kv {
+//!     type Command = (String, Vec<u8>);
+//!     type Reply = ();
+//!     type Query = String;
+//!     type Answer = Option<Vec<u8>>;
+//! }
+//!
+//! impl TableApp for Kv {
+//!     fn apply(&self, tables: &mut Writer, _: LogId<u64>, (key, value): &Self::Command) -> Result<(), StateError> {
+//!         tables.put(DATA, key, value);
+//!         Ok(())
+//!     }
+//!
+//!     fn query(tables: &View, key: String) -> Result<Self::Answer, StateError> {
+//!         Ok(tables.get(DATA, key)?)
+//!     }
+//! }
+//!
+//! let builder = Node::builder_on_tables(1, "/var/lib/kv", |_group| Kv);
+//! ```
+
+mod app;
+mod inspection;
+mod migration;
+mod store;
+
+pub use app::TableApp;
+pub use migration::Migration;
+pub use openraft_tables::{
+    Error as TableError, ErrorKind as TableErrorKind, KeyRange, Prefix, Rows, Sizes, SlottedTable, Table,
+    View, Writer,
+};
+pub use store::Store;

@@ -1,0 +1,223 @@
+//! `Store`: the [`DiskApp`] that runs a [`TableApp`].
+
+use std::fmt;
+use std::io::{Read, Write};
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::BoxFuture;
+use openraft_adapters::system::thread::SlowMutex;
+use openraft_client::Protocol;
+use openraft_tables::{Error, Observer, Table, View};
+
+use super::TableApp;
+use super::migration::check_nothing_is_left;
+use crate::disk::app::{DiskApp, Opening};
+use crate::disk::batch::Batch;
+use crate::disk::error::StateError;
+use crate::disk::reporter::StateReporter;
+
+pub(super) const RECORDS: Table = Table::local("records");
+
+/// The caches of the group 0 and of each other group. The system's page cache is the one that they share.
+const CACHE_BYTES: [usize; 2] = [32 << 20, 512 << 10];
+
+/// The state of one replica of `A`. It is the type of the node: `Node<Store<A>>`, `Leader<Store<A>>`.
+pub struct Store<A> {
+    app: A,
+    tables: openraft_tables::Store,
+    reporter: StateReporter,
+    is_in_service: AtomicBool,
+    /// Whether the application has been shown these tables. It is locked from a commit until the application has seen that.
+    is_published: SlowMutex<bool>,
+}
+
+impl<A> fmt::Debug for Store<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Store")
+    }
+}
+
+impl<A: TableApp> Store<A> {
+    /// Opens the tables, or creates them. [`Node::builder_on_tables`](crate::Node::builder_on_tables) calls this; you need
+    /// it for a [`StateOpener`](crate::StateOpener). The group 0 gets a cache of 32 MiB, and each other one of 512 KiB.
+    ///
+    /// # Errors
+    /// If they are damaged, or the disk fails.
+    pub fn of(app: A, opening: &Opening) -> Result<Self, StateError> {
+        Self::with_cache(app, opening, CACHE_BYTES[usize::from(opening.group != 0)])
+    }
+
+    /// Like [`of`](Self::of), with a cache of `cache_bytes`.
+    ///
+    /// # Errors
+    /// Like [`of`](Self::of).
+    pub fn with_cache(app: A, opening: &Opening, cache_bytes: usize) -> Result<Self, StateError> {
+        app.migration().map_or(Ok(()), |migration| migration.run_if_due(opening))?;
+        check_nothing_is_left(&opening.directory)?;
+        let tables = openraft_tables::Store::open(&opening.directory, opening.reporter.pool(), cache_bytes)?;
+        Ok(Self::on(app, opening, tables))
+    }
+
+    pub(super) fn on(app: A, opening: &Opening, tables: openraft_tables::Store) -> Self {
+        let (is_in_service, is_published) = (AtomicBool::new(false), SlowMutex::new(false));
+        Self { app, tables, reporter: opening.reporter(), is_in_service, is_published }
+    }
+
+    /// Like [`with_cache`](Self::with_cache), for an application without settings.
+    ///
+    /// # Errors
+    /// Like [`of`](Self::of).
+    pub fn open(opening: &Opening, cache_bytes: usize) -> Result<Self, StateError>
+    where
+        A: Default,
+    {
+        Self::with_cache(A::default(), opening, cache_bytes)
+    }
+
+    /// The application.
+    pub fn app(&self) -> &A {
+        &self.app
+    }
+
+    /// [`DiskApp::apply`], for a type of your own that passes all its calls on to this one.
+    ///
+    /// # Errors
+    /// Like [`TableApp::apply`].
+    #[doc(hidden)]
+    pub fn apply_for<B>(&self, batch: Batch<'_, B>) -> Result<(), StateError>
+    where
+        B: Protocol<Command = A::Command, Reply = A::Reply>,
+    {
+        let mut is_published = self.tables.write(|tables| {
+            batch.history_cut().map_or(Ok(()), |cut| self.app.pass_cut(tables, cut))?;
+            for (key, value) in batch.run(|log_id, command| self.app.apply(tables, log_id, command))? {
+                match value {
+                    Some(value) => tables.put(RECORDS, key, value),
+                    None => tables.delete(RECORDS, key),
+                }
+            }
+            Ok::<_, StateError>(self.is_published.lock())
+        })?;
+        self.publish(&mut is_published)
+    }
+
+    /// Shows the tables to the application, if they are in service.
+    fn publish(&self, is_published: &mut bool) -> Result<(), StateError> {
+        if self.is_in_service.load(Ordering::Relaxed) {
+            // What the application has seen must count, also if a fold has failed meanwhile.
+            let view = self.tables.view();
+            let published = self.app.published(&view).or_else(|error| checked(&view, |_| Err(error)));
+            published.inspect_err(|error| self.reporter.failed(error.duplicate()))?;
+            *is_published = true;
+        }
+        Ok(())
+    }
+}
+
+/// Damage counts, whatever `read` has made of its error.
+fn checked<T>(view: &View, read: impl FnOnce(&View) -> Result<T, StateError>) -> Result<T, StateError> {
+    let result = read(view);
+    view.check()?;
+    result
+}
+
+impl<A: TableApp> Protocol for Store<A> {
+    type Command = A::Command;
+    type Reply = A::Reply;
+    type Query = A::Query;
+    type Answer = A::Answer;
+}
+
+impl<A: TableApp> DiskApp for Store<A> {
+    type View = View;
+
+    const USES_SIMULATED_FILES: bool = true;
+
+    fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
+        self.apply_for(batch)
+    }
+
+    fn sync(&self) -> Result<(), StateError> {
+        Ok(self.tables.sync()?)
+    }
+
+    fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
+        let syncing = self.tables.begin_sync();
+        Some(Box::pin(async { Ok(syncing.await?) }))
+    }
+
+    fn ready(&self) -> Option<BoxFuture<'static, ()>> {
+        Some(Box::pin(self.tables.ready()))
+    }
+
+    fn view(&self) -> Result<View, StateError> {
+        let mut is_published = self.is_published.lock();
+        if !*is_published {
+            self.publish(&mut is_published)?;
+        }
+        Ok(self.tables.view())
+    }
+
+    fn records(view: &View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
+        Ok(view.range(RECORDS, ..).collect::<Result<_, _>>()?)
+    }
+
+    fn query(view: &View, query: A::Query) -> Result<A::Answer, StateError> {
+        checked(view, |view| A::query(view, query))
+    }
+
+    fn snapshot(view: &View, out: &mut dyn Write) -> Result<(), StateError> {
+        checked(view, |view| A::snapshot(view, out))
+    }
+
+    fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
+        self.tables.load(|tables| self.app.restore(tables, input))
+    }
+
+    fn size(view: &View) -> Result<Option<u64>, StateError> {
+        checked(view, A::size).map(Some)
+    }
+
+    fn hash(view: &View) -> Result<Option<u64>, StateError> {
+        checked(view, A::hash)
+    }
+
+    fn verify(&self) -> Result<(), StateError> {
+        Ok(self.tables.verify()?)
+    }
+
+    fn shrink(&self) -> Option<BoxFuture<'static, Result<(), StateError>>> {
+        let shrinking = self.tables.shrink();
+        Some(Box::pin(async { Ok(shrinking.await?) }))
+    }
+
+    const AFTER_ENTERING_SERVICE: Option<fn(&Self) -> Result<(), StateError>> =
+        Some(|store| store.view().map(drop));
+
+    fn enter_service(&self) {
+        self.is_in_service.store(true, Ordering::Relaxed);
+        self.tables.serve(Box::new(Reporting::<A>(self.reporter.clone(), PhantomData)));
+    }
+}
+
+struct Reporting<A>(StateReporter, PhantomData<fn() -> A>);
+
+impl<A: TableApp> Observer for Reporting<A> {
+    fn failed(&self, error: &Error) {
+        self.0.failed(error.clone().into());
+    }
+
+    fn waits_for_room(&self, waits: bool) {
+        self.0.waits_for_room(waits);
+    }
+
+    fn resized(&self, view: &View) {
+        // A read that fails has reported that.
+        let _ = A::size(view).map(|bytes| self.0.resized(bytes));
+    }
+
+    fn has_room(&self, bytes: u64) -> bool {
+        self.0.has_room(bytes)
+    }
+}

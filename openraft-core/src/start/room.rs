@@ -1,0 +1,27 @@
+//! The start of a node whose disk has no room for what its state must write first.
+
+use std::time::Duration;
+
+use openraft_adapters::{RaftTypeConfig, StorageError};
+use openraft_engine::Backoff;
+
+use super::restore::Ask;
+use crate::{FOR_ROOM, StartError};
+
+/// The pauses between two attempts.
+pub(super) const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
+
+/// Says that an attempt has failed with `cause`, and that the start waits.
+///
+/// # Errors
+/// If the caller tries again itself.
+pub(super) fn report<C: RaftTypeConfig>(ask: &Ask, cause: &StorageError) -> Result<(), StartError<C>> {
+    let Ask::UntilOneSends(waiting) = ask else {
+        return Err(StartError::NoRoomYet { cause: cause.to_string() });
+    };
+    tracing::error!(error = %cause, "the disk is full: the start waits for room");
+    if let Some(waiting) = waiting {
+        waiting.send_replace(format!("{FOR_ROOM} ({cause})"));
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! `Error`: why a call has failed.
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// Why a call has failed. After an error of its file, a store fails every call with that error until it is opened again.
+#[derive(Clone, Debug)]
+pub struct Error {
+    kind: ErrorKind,
+    message: Arc<str>,
+}
+
+/// What can mend an [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The file does not hold what was written, or cannot be read. Only another copy helps.
+    Damaged,
+    /// The disk or a quota is full. The store can be opened again, and has all that was synced.
+    NoRoom,
+    /// Anything else.
+    Other,
+}
+
+impl Error {
+    /// What can mend it.
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    pub(crate) fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
+        Self { kind, message: message.to_string().into() }
+    }
+
+    pub(crate) fn damaged(message: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Damaged, message)
+    }
+
+    pub(crate) fn other(message: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::Other, message)
+    }
+
+    pub(crate) fn closed() -> Self {
+        Self::other("the tables are closed")
+    }
+
+    pub(crate) fn of_io(action: impl fmt::Display, cause: &io::Error) -> Self {
+        let kind = if is_lack_of_room(cause) { ErrorKind::NoRoom } else { ErrorKind::Other };
+        Self::new(kind, format_args!("{action}: {cause}"))
+    }
+}
+
+pub(crate) fn is_lack_of_room(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Error {}

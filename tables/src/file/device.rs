@@ -1,0 +1,113 @@
+//! `Device`: the file itself, and what the operating system knows of it.
+
+use std::fs::TryLockError;
+use std::io;
+use std::num::NonZeroU64;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use openraft_adapters::system::fs::{File, LockKind, Open};
+use parking_lot::Mutex;
+
+use crate::error::Error;
+
+/// A locked file. One that is opened only for reading keeps its changes in memory, because redb writes when it opens a
+/// database.
+pub(super) struct Device {
+    file: File,
+    unwritten: Option<Mutex<Unwritten>>,
+}
+
+#[derive(Default)]
+struct Unwritten {
+    len: Option<u64>,
+    /// In their order, each with its position.
+    writes: Vec<(u64, Vec<u8>)>,
+}
+
+impl Device {
+    pub(super) fn open(path: &Path, how: Open) -> Result<Self, Error> {
+        let failed = |error| Error::of_io(format_args!("opening {}", path.display()), &error);
+        let (file, is_read_only) = (File::private(path, how).map_err(failed)?, how == Open::Read);
+        match file.try_lock(if is_read_only { LockKind::Shared } else { LockKind::Exclusive }) {
+            Ok(()) => Ok(Self { file, unwritten: is_read_only.then(Mutex::default) }),
+            Err(TryLockError::WouldBlock) => {
+                Err(Error::other(format_args!("{} is open already", path.display())))
+            }
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
+    }
+
+    pub(super) fn is_read_only(&self) -> bool {
+        self.unwritten.is_some()
+    }
+
+    pub(super) fn len(&self) -> io::Result<u64> {
+        self.unwritten.as_ref().and_then(|unwritten| unwritten.lock().len).map_or_else(|| self.file.len(), Ok)
+    }
+
+    /// What the file takes of the disk. redb doubles its length, and the new half has no blocks yet.
+    pub(super) fn allocated_bytes(&self) -> io::Result<u64> {
+        self.file.real().map_or_else(|| self.file.len(), |file| Ok(512 * file.metadata()?.blocks()))
+    }
+
+    pub(super) fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+        let Some(unwritten) = &self.unwritten else { return self.file.read_at(bytes, at) };
+        let end = at + bytes.len() as u64;
+        if end > self.len()? {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let (stored, added) = bytes.split_at_mut((self.file.len()?.clamp(at, end) - at) as usize);
+        self.file.read_at(stored, at)?;
+        added.fill(0);
+        for (start, written) in &unwritten.lock().writes {
+            let (from, to) = (at.max(*start), end.min(start + written.len() as u64));
+            if from < to {
+                let part = &written[(from - start) as usize..(to - start) as usize];
+                bytes[(from - at) as usize..(to - at) as usize].copy_from_slice(part);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        let Some(unwritten) = &self.unwritten else { return self.file.write_at(bytes, at) };
+        unwritten.lock().writes.push((at, bytes.to_vec()));
+        Ok(())
+    }
+
+    pub(super) fn set_len(&self, len: u64) -> io::Result<()> {
+        let Some(unwritten) = &self.unwritten else { return self.file.set_len(len) };
+        unwritten.lock().len = Some(len);
+        Ok(())
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        if self.is_read_only() { Ok(()) } else { self.file.sync_data() }
+    }
+
+    /// The next read of `bytes` from `at` on, or of the rest, goes to the device unless they are changed.
+    #[cfg_attr(
+        not(any(target_os = "linux", target_os = "android", target_os = "freebsd")),
+        allow(unused_variables)
+    )]
+    pub(super) fn drop_cached(&self, at: u64, bytes: Option<NonZeroU64>) {
+        self.file.simulated().inspect(|file| file.drop_cached());
+        #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
+        // It fails only for what is no file.
+        self.file
+            .real()
+            .inspect(|file| _ = rustix::fs::fadvise(file, at, bytes, rustix::fs::Advice::DontNeed));
+    }
+
+    pub(super) fn unlock(&self) {
+        // Closing the file releases it too, but only when a child that is being started has closed its copy.
+        let _ = self.file.unlock();
+    }
+}
+
+impl Drop for Device {
+    fn drop(&mut self) {
+        self.unlock();
+    }
+}

@@ -1,0 +1,222 @@
+//! Reads version 3 of redb's file format, as its `docs/design.md` describes it. No input makes this panic.
+//!
+//! A header names the roots of two *catalogues*: one of the user's tables, and one of redb's own. Each is a B+ tree whose
+//! rows name the roots of further trees. Whatever names a page also has the XXH3-128 of its used part.
+
+use twox_hash::XxHash3_128;
+
+use crate::error::Error;
+
+pub(crate) const PAGE_BYTES: u64 = 4096;
+pub(super) const HEADER_BYTES: usize = 320;
+const VERSION: u8 = 3;
+const PAGES_IN_A_REGION: u64 = 1 << 20;
+const LEAF: u8 = 1;
+const BRANCH: u8 = 2;
+
+/// A little-endian number.
+pub(super) fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
+    Some(bytes.get(at..)?.get(..width)?.iter().rev().fold(0, |high, byte| high << 8 | u64::from(*byte)))
+}
+
+pub(super) fn offset(bytes: &[u8], at: usize) -> Option<usize> {
+    number(bytes, at, 4)?.try_into().ok()
+}
+
+/// How many pages of [`PAGE_BYTES`] the page with this number has.
+pub(super) fn extent(page_number: u64) -> u64 {
+    1 << (page_number >> 59)
+}
+
+/// How the pages of a tree are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Shape {
+    /// The width of all keys and that of all values, or [`Self::ANY`].
+    key: u8,
+    value: u8,
+    is_catalogue: bool,
+}
+
+impl Shape {
+    const ANY: u8 = u8::MAX;
+    const CATALOGUE: Self = Self { key: Self::ANY, value: Self::ANY, is_catalogue: true };
+}
+
+/// What a page knows of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Link {
+    pub(super) at: u64,
+    pub(super) bytes: u64,
+    /// The low 32 bits.
+    pub(super) sum: u32,
+    pub(super) shape: Shape,
+}
+
+impl Link {
+    fn read(bytes: &[u8], number_at: usize, sum_at: usize, shape: Shape) -> Option<Self> {
+        let page_number = number(bytes, number_at, 8)?;
+        let (pages, region) = (extent(page_number), (page_number >> 20) % (1 << 20));
+        let index = page_number.checked_rem(PAGES_IN_A_REGION / pages)?;
+        let at = PAGE_BYTES * (1 + region * PAGES_IN_A_REGION + index * pages);
+        Some(Self { at, bytes: PAGE_BYTES * pages, sum: number(bytes, sum_at, 4)? as u32, shape })
+    }
+}
+
+/// The catalogues of the commit that counts.
+pub(super) struct Header {
+    pub(super) data: Option<Link>,
+    pub(super) system: Option<Link>,
+}
+
+impl Header {
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
+        let damaged = || Error::damaged("the header of the tables does not match its checksum");
+        let header = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(damaged)?;
+        // No checksum covers the bit that selects the commit. If it changes, the file is an older one, or damaged.
+        let (commit, sum) = header[64 + 128 * usize::from(header[9] & 1)..][..128].split_at(112);
+        let geometry = [12, 16, 20].map(|at| number(header, at, 4));
+        if XxHash3_128::oneshot(commit).to_le_bytes() != sum
+            || geometry != [PAGE_BYTES, 0, PAGES_IN_A_REGION].map(Some)
+        {
+            return Err(damaged());
+        }
+        if commit[0] != VERSION {
+            return Err(super::base::of_newer_release());
+        }
+        let root = |is_there: usize, at| {
+            (commit[is_there] != 0)
+                .then(|| Link::read(commit, at, at + 8, Shape::CATALOGUE).ok_or_else(damaged))
+        };
+        Ok(Self { data: root(1, 8).transpose()?, system: root(2, 40).transpose()? })
+    }
+}
+
+/// Keys or values that follow each other in a page.
+#[derive(Clone, Copy)]
+struct Column {
+    start: usize,
+    width: u8,
+    /// Where the page lists their ends, unless they have one width.
+    ends_at: usize,
+}
+
+impl Column {
+    fn list_bytes(width: u8, count: usize) -> usize {
+        if width == Shape::ANY { 4 * count } else { 0 }
+    }
+
+    /// Where the first `count` items end.
+    fn end(self, page: &[u8], count: usize) -> Option<usize> {
+        match self.width {
+            Shape::ANY if count > 0 => offset(page, self.ends_at + 4 * (count - 1)),
+            width => self.start.checked_add(usize::from(width) * count),
+        }
+    }
+
+    fn item(self, page: &[u8], index: usize) -> Option<&[u8]> {
+        page.get(self.end(page, index)?..self.end(page, index + 1)?)
+    }
+}
+
+/// A verified page of a tree.
+pub(super) struct Node<'a> {
+    page: &'a [u8],
+    shape: Shape,
+    /// Of its keys. A branch has one child more.
+    pub(super) count: usize,
+    keys: Column,
+    /// `None` in a branch.
+    values: Option<Column>,
+}
+
+impl<'a> Node<'a> {
+    /// `None` unless `page` has this sum.
+    pub(super) fn verified(page: &'a [u8], shape: Shape, sum: u32) -> Option<Self> {
+        let count = number(page, 2, 2)? as usize;
+        let (key_list, value_list) =
+            (Column::list_bytes(shape.key, count), Column::list_bytes(shape.value, count));
+        let keys = |ends_at, lists| Column { start: ends_at + lists, width: shape.key, ends_at };
+        let (keys, values) = match page[0] {
+            BRANCH => (keys(8 + 24 * (count + 1), key_list), None),
+            LEAF => {
+                let keys = keys(4, key_list + value_list);
+                (
+                    keys,
+                    Some(Column { start: keys.end(page, count)?, width: shape.value, ends_at: 4 + key_list }),
+                )
+            }
+            _ => return None,
+        };
+        let page = page.get(..values.unwrap_or(keys).end(page, count)?)?;
+        (XxHash3_128::oneshot(page) as u32 == sum).then_some(Self { page, shape, count, keys, values })
+    }
+
+    pub(super) fn is_leaf(&self) -> bool {
+        self.values.is_some()
+    }
+
+    /// In a branch, no key of the child `index` is greater, and every key of the next child is.
+    pub(super) fn key(&self, index: usize) -> Option<&'a [u8]> {
+        self.keys.item(self.page, index)
+    }
+
+    pub(super) fn value(&self, index: usize) -> Option<&'a [u8]> {
+        self.values?.item(self.page, index)
+    }
+
+    /// The children of a branch, or the roots that a leaf of a catalogue names.
+    pub(super) fn links(&self) -> Option<Vec<Link>> {
+        let child =
+            |index| Link::read(self.page, 8 + 16 * (self.count + 1) + 8 * index, 8 + 16 * index, self.shape);
+        match (self.is_leaf(), self.shape.is_catalogue) {
+            (false, _) => (0..=self.count).map(child).collect(),
+            (true, true) => {
+                let roots: Option<Vec<_>> =
+                    (0..self.count).map(|index| root_of(self.value(index)?)).collect();
+                Some(roots?.into_iter().flatten().collect())
+            }
+            (true, false) => Some(Vec::new()),
+        }
+    }
+}
+
+/// The root of the table that a row of a catalogue defines. An empty table has none.
+pub(super) fn root_of(definition: &[u8]) -> Option<Option<Link>> {
+    let width = |at| match definition.get(at)? {
+        0 => Some(Shape::ANY),
+        _ => u8::try_from(number(definition, at + 1, 4)?).ok().filter(|width| *width != Shape::ANY),
+    };
+    let shape = Shape { key: width(42)?, value: width(47)?, is_catalogue: false };
+    if definition[9] == 0 { Some(None) } else { Link::read(definition, 10, 18, shape).map(Some) }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn no_page_makes_the_reader_panic_even_if_its_sum_is_right() {
+        let (mut rng, mut verified) = (SmallRng::seed_from_u64(1), 0);
+        for _ in 0..3_000 {
+            // Small numbers lead further than random ones.
+            let mut page: Vec<u8> =
+                (0..96).map(|_| [0, 0, 0, 0, 1, 2, 60, rng.random()][rng.random_range(0..8)]).collect();
+            page[..4].copy_from_slice(&[rng.random_range(1..=2), 0, rng.random_range(0..3), 0]);
+            let [key, value] = [(); 2].map(|()| [Shape::ANY, 0, 5, 60][rng.random_range(0..4)]);
+            let shape = Shape { key, value, is_catalogue: rng.random() };
+            let sums = (0..=page.len()).map(|used| XxHash3_128::oneshot(&page[..used]) as u32);
+            for node in sums.filter_map(|sum| Node::verified(&page, shape, sum)) {
+                verified += 1;
+                let items = (0..node.count).flat_map(|index| [node.key(index), node.value(index)]);
+                assert!(items.flatten().all(|item| item.len() <= page.len()));
+                assert!(node.links().is_none_or(|links| links.len() <= node.count + 1));
+            }
+            assert!(Header::parse(&page.repeat(4)).is_err());
+            assert!(root_of(&page).flatten().is_none_or(|link| link.at.is_multiple_of(PAGE_BYTES)));
+        }
+        assert!(verified > 300, "{verified}");
+    }
+}

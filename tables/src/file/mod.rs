@@ -1,0 +1,179 @@
+//! The database on disk: one file of redb, whose every commit is durable and has two phases.
+//!
+//! - This file opens, creates and replaces it. `transaction` changes it, and `base` reads it.
+//! - `pages` is what redb has in the place of a file. It verifies each page, with `sums`. `device` is the real file.
+//! - `format` reads redb's pages. `scrub` walks through all of them, and `usage` counts those in use.
+//!
+//! The file is never closed cleanly. So each opening is one after a crash, and a stop needs neither time nor room.
+
+mod base;
+mod device;
+mod format;
+mod pages;
+mod scrub;
+mod sums;
+mod transaction;
+mod usage;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+pub(crate) use base::{Base, StoredRow};
+use device::Device;
+pub(crate) use format::PAGE_BYTES;
+use openraft_adapters::system::fs::{self, Open};
+pub(crate) use pages::Owner;
+use pages::{Backend, Pages};
+use redb::ReadableDatabase;
+pub(crate) use scrub::Scrub;
+use transaction::Tables;
+
+use crate::error::Error;
+
+/// No database of an application has this name.
+pub(crate) const NAME: &str = "openraft-tables";
+/// A file that is not complete yet. An opening removes it.
+const NEW_NAME: &str = "openraft-tables.new";
+
+pub(crate) struct Database {
+    redb: redb::Database,
+    pages: Arc<Pages>,
+    dir: PathBuf,
+    cache_bytes: usize,
+}
+
+/// Whether `call` finds `path`.
+pub(crate) fn is_there<T>(path: &Path, call: fn(&Path) -> io::Result<T>) -> Result<bool, Error> {
+    match call(path) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::of_io(path.display(), &error)),
+    }
+}
+
+fn sync_dir(dir: &Path) -> Result<(), Error> {
+    fs::sync_dir(dir).map_err(|error| Error::of_io(format_args!("syncing {}", dir.display()), &error))
+}
+
+impl Database {
+    pub(crate) fn open_or_create(dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
+        if !is_there(&dir.join(NAME), fs::entry)? {
+            let new = NewFile::create(dir, cache_bytes)?;
+            new.database().commit(Some(0), |_| Ok(()))?;
+            return new.take_name();
+        }
+        let device = Device::open(&dir.join(NAME), Open::Existing)?;
+        is_there(&dir.join(NEW_NAME), fs::remove_file)?;
+        // A killed process may have renamed the file. Later folds must not go to one whose name a power failure takes.
+        sync_dir(dir)?;
+        Self::on_existing(device, dir, cache_bytes)
+    }
+
+    pub(crate) fn inspect(dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
+        Self::on_existing(Device::open(&dir.join(NAME), Open::Read)?, dir, cache_bytes)
+    }
+
+    fn on_existing(device: Device, dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
+        // After a failed sync, the page cache shows what the device lacks.
+        device.drop_cached(0, None);
+        match device.len().map_err(|error| Error::of_io("measuring the file of the tables", &error))? {
+            // redb would make an empty database in it.
+            0 => Err(Error::damaged("the file of the tables is empty")),
+            _ => Self::on(device, dir, cache_bytes),
+        }
+    }
+
+    fn on(device: Device, dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
+        let pages = Arc::new(Pages::new(device));
+        let opened =
+            redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(Backend(pages.clone()));
+        let redb = opened.map_err(|error| pages.explain(error))?;
+        Ok(Arc::new(Self { redb, pages, dir: dir.to_owned(), cache_bytes }))
+    }
+
+    /// Begins the file that is to replace this one.
+    pub(crate) fn begin_successor(&self) -> Result<NewFile, Error> {
+        match self.pages.device.is_read_only() {
+            true => Err(Error::other("the tables were opened only for a look")),
+            false => NewFile::create(&self.dir, self.cache_bytes),
+        }
+    }
+
+    pub(crate) fn report_to(&self, owner: Weak<dyn Owner>) {
+        self.pages.report_to(owner);
+    }
+
+    /// Runs one durable transaction. `hash` is that of the writes up to its end.
+    pub(crate) fn commit<T>(
+        &self,
+        hash: Option<u64>,
+        work: impl FnOnce(&mut Tables<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        // If no reader needs the pages that a commit gives up, redb frees them in a second commit that is not durable. The
+        // next readers would write that one out, under a lock of the fold, and wait there on a full disk.
+        let _reader = self.redb.begin_read().map_err(|error| self.pages.explain(error))?;
+        let mut transaction = self.redb.begin_write().map_err(|error| self.pages.explain(error))?;
+        // An opening then reads only a few pages. This also gives the commit two phases: with one, redb would read torn
+        // pages after a crash, on purpose.
+        transaction.set_quick_repair(true);
+        let mut tables = Tables::new(&transaction, &self.pages)?;
+        let done = work(&mut tables)?;
+        tables.finish(hash)?;
+        transaction.commit().map_err(|error| self.pages.explain(error))?;
+        // redb goes on after some failed writes.
+        self.pages.check().map(|()| done)
+    }
+
+    /// From now on, every call fails. Returns the first error that the file has had.
+    pub(crate) fn fail(&self, error: Error) -> Error {
+        self.pages.fail(error)
+    }
+
+    /// Lets another store open the file, although views may still have it.
+    pub(crate) fn close(&self) {
+        self.pages.close();
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // Before redb's drop, which would commit.
+        self.close();
+    }
+}
+
+/// A database under [`NEW_NAME`]. Its errors are not those of the store. If it is dropped, it is removed.
+pub(crate) struct NewFile(Option<Arc<Database>>);
+
+impl NewFile {
+    fn create(dir: &Path, cache_bytes: usize) -> Result<Self, Error> {
+        let path = dir.join(NEW_NAME);
+        let device = Device::open(&path, Open::Any)?;
+        let emptied = device.set_len(0).map_err(|error| Error::of_io(path.display(), &error));
+        let created = emptied.and_then(|()| Database::on(device, dir, cache_bytes));
+        // Otherwise the next opening removes it.
+        Ok(Self(Some(created.inspect_err(|_| drop(fs::remove_file(&path)))?)))
+    }
+
+    pub(crate) fn database(&self) -> &Database {
+        self.0.as_ref().expect("only the end of this value takes it")
+    }
+
+    /// Makes it the file of the store, durably.
+    pub(crate) fn take_name(mut self) -> Result<Arc<Database>, Error> {
+        let dir = &self.database().dir;
+        fs::rename(&dir.join(NEW_NAME), &dir.join(NAME)).map_err(|error| {
+            Error::of_io(format_args!("renaming {NEW_NAME} in {}", dir.display()), &error)
+        })?;
+        sync_dir(dir)?;
+        Ok(self.0.take().expect("only the end of this value takes it"))
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        // Otherwise the next opening removes it.
+        self.0.take().inspect(|database| drop(fs::remove_file(&database.dir.join(NEW_NAME))));
+    }
+}

@@ -1,0 +1,203 @@
+//! `Pages`: what redb has in the place of a file. It hands out no page that is not verified, keeps the first error for
+//! ever, and waits for room inside a write.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::{fmt, io};
+
+use openraft_adapters::system::scaled;
+use parking_lot::Mutex;
+use redb::{BackendError, StorageBackend};
+
+use super::device::Device;
+use super::format::{HEADER_BYTES, Header};
+use super::sums::Sums;
+use crate::error::{Error, is_lack_of_room};
+
+/// The file is synced after each slice of a fold. Otherwise a sync of the log would wait behind all of it.
+const SLICE_BYTES: u64 = 1 << 20;
+
+/// The store whose file this is.
+pub(crate) trait Owner: Send + Sync {
+    fn failed(&self, error: &Error);
+
+    /// Calls `has_room` now and then until it says yes, if the store waits for room at all.
+    fn await_room(&self, has_room: &mut dyn FnMut() -> bool);
+}
+
+pub(super) struct Pages {
+    pub(super) device: Device,
+    sums: Sums,
+    /// As it was last written.
+    header: Mutex<Vec<u8>>,
+    unsynced_bytes: AtomicU64,
+    fault: OnceLock<Error>,
+    owner: OnceLock<Weak<dyn Owner>>,
+}
+
+impl Pages {
+    pub(super) fn new(device: Device) -> Self {
+        Self {
+            device,
+            sums: Sums::default(),
+            header: Mutex::default(),
+            unsynced_bytes: AtomicU64::new(0),
+            fault: OnceLock::new(),
+            owner: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn report_to(&self, owner: Weak<dyn Owner>) {
+        self.owner.get_or_init(|| owner);
+    }
+
+    fn owner(&self) -> Option<Arc<dyn Owner>> {
+        self.owner.get()?.upgrade()
+    }
+
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.fault.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Returns the first error.
+    pub(super) fn fail(&self, error: Error) -> Error {
+        if self.fault.get().is_none() {
+            // First, so that the owner knows of it before any caller does.
+            self.owner().inspect(|owner| owner.failed(&error));
+        }
+        self.fault.get_or_init(|| error).clone()
+    }
+
+    pub(super) fn close(&self) {
+        self.fault.get_or_init(Error::closed);
+        self.device.unlock();
+    }
+
+    /// An error of redb. After one of the file, redb says only that there was one.
+    pub(super) fn explain(&self, error: impl Into<redb::Error>) -> Error {
+        self.fail(match error.into() {
+            error @ redb::Error::ValueTooLarge(_) => {
+                Error::other(format_args!("a row is too large: {error}"))
+            }
+            // The file has answered every call, so its content is not what redb expects.
+            error => Error::damaged(format_args!("the database of the tables is not consistent: {error}")),
+        })
+    }
+
+    /// Reads without verifying. What cannot be read twice is damaged.
+    pub(super) fn load(&self, bytes: &mut [u8], at: u64) -> Result<(), Error> {
+        self.check()?;
+        self.device.read(bytes, at).or_else(|_| self.device.read(bytes, at)).map_err(|error| {
+            self.fail(Error::damaged(format_args!(
+                "the file of the tables cannot be read at byte {at}: {error}"
+            )))
+        })
+    }
+
+    pub(super) fn mismatch(&self, at: u64) -> Error {
+        self.fail(Error::damaged(format_args!(
+            "the page at byte {at} of the tables does not match its checksum"
+        )))
+    }
+
+    /// The header that was last written.
+    pub(super) fn header(&self) -> Result<Header, Error> {
+        let header = self.header.lock().clone();
+        Header::parse(&header).map_err(|error| self.fail(error))
+    }
+
+    /// Fails unless the device has that header.
+    pub(super) fn verify_header(&self) -> Result<(), Error> {
+        let mut found = [0; HEADER_BYTES];
+        self.load(&mut found, 0)?;
+        if *self.header.lock() == found { Ok(()) } else { Err(self.mismatch(0)) }
+    }
+
+    fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), Error> {
+        self.load(bytes, at)?;
+        match at {
+            // redb first reads only the magic number, and checks it.
+            0 if bytes.len() < HEADER_BYTES => {}
+            0 => {
+                let header = Header::parse(bytes).map_err(|error| self.fail(error))?;
+                self.sums.learn_header(&header, self.len()?);
+                *self.header.lock() = bytes[..HEADER_BYTES].to_vec();
+            }
+            _ => self.sums.verify(at, bytes).ok_or_else(|| self.mismatch(at))?,
+        }
+        Ok(())
+    }
+
+    fn write(&self, at: u64, bytes: &[u8]) -> Result<(), Error> {
+        self.change("writing to", || self.device.write(bytes, at))?;
+        match at {
+            0 => *self.header.lock() = bytes[..HEADER_BYTES.min(bytes.len())].to_vec(),
+            _ => self.sums.note_written(at, bytes),
+        }
+        let unsynced = self.unsynced_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        if unsynced + bytes.len() as u64 >= scaled(SLICE_BYTES) { self.sync() } else { Ok(()) }
+    }
+
+    /// Unlike a sync, `call` may be repeated: it changes all that the one before may have changed.
+    fn change(&self, action: &str, call: impl Fn() -> io::Result<()>) -> Result<(), Error> {
+        self.check()?;
+        let (mut done, lacks_room) =
+            (call(), |done: &io::Result<()>| done.as_ref().is_err_and(is_lack_of_room));
+        if let Some(owner) = self.owner().filter(|_| lacks_room(&done)) {
+            owner.await_room(&mut || {
+                done = call();
+                !lacks_room(&done)
+            });
+        }
+        done.map_err(|error| self.failed_in(action, &error))
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        self.check()?;
+        self.unsynced_bytes.store(0, Ordering::Relaxed);
+        self.device.sync().map_err(|error| self.failed_in("syncing", &error))
+    }
+
+    fn len(&self) -> Result<u64, Error> {
+        self.check()?;
+        self.device.len().map_err(|error| self.failed_in("measuring", &error))
+    }
+
+    pub(super) fn failed_in(&self, action: &str, cause: &io::Error) -> Error {
+        self.fail(Error::of_io(format_args!("{action} the file of the tables"), cause))
+    }
+}
+
+pub(super) struct Backend(pub(super) Arc<Pages>);
+
+impl fmt::Debug for Backend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Backend")
+    }
+}
+
+fn for_redb<T>(result: Result<T, Error>) -> Result<T, BackendError> {
+    result.map_err(|error| BackendError::Other(error.into()))
+}
+
+impl StorageBackend for Backend {
+    fn len(&self) -> Result<u64, BackendError> {
+        for_redb(self.0.len())
+    }
+
+    fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), BackendError> {
+        for_redb(self.0.read(at, bytes))
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        for_redb(self.0.change("resizing", || self.0.device.set_len(len)))
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        for_redb(self.0.sync())
+    }
+
+    fn write(&self, at: u64, bytes: &[u8]) -> Result<(), BackendError> {
+        for_redb(self.0.write(at, bytes))
+    }
+}

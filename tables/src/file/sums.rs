@@ -1,0 +1,74 @@
+//! `Sums`: the checksum that each page must have.
+//!
+//! redb stores the sums of the roots in its header, and those of a page's children in that page. It reads a page only after
+//! the one that names it, so each sum is known in time. A page that was written since the opening is compared with what was
+//! written. Any other page is refused. So a write that the disk has lost is noticed too, and nothing more is stored.
+
+use parking_lot::Mutex;
+
+use super::format::{Header, Link, Node, PAGE_BYTES, Shape};
+
+/// 8 bytes for each page of the file.
+#[derive(Default)]
+pub(super) struct Sums(Mutex<Vec<Expected>>);
+
+#[derive(Clone, Copy)]
+enum Expected {
+    Nothing,
+    /// The CRC-32 of all its bytes.
+    Written(u32),
+    Stated(u32, Shape),
+}
+
+const _: () = assert!(size_of::<Expected>() == 8);
+
+fn number(at: u64) -> usize {
+    (at / PAGE_BYTES) as usize
+}
+
+fn cover(pages: &mut Vec<Expected>, count: usize) {
+    if pages.len() < count {
+        pages.resize(count, Expected::Nothing);
+    }
+}
+
+impl Sums {
+    pub(super) fn learn_header(&self, header: &Header, file_bytes: u64) {
+        cover(&mut self.0.lock(), number(file_bytes));
+        self.learn(header.data.into_iter().chain(header.system));
+    }
+
+    /// A link to a page behind the end of the file is of no use: that page is refused.
+    fn learn(&self, links: impl IntoIterator<Item = Link>) {
+        let mut pages = self.0.lock();
+        for link in links {
+            match pages.get_mut(number(link.at)) {
+                None | Some(Expected::Written(_)) => {}
+                Some(expected) => *expected = Expected::Stated(link.sum, link.shape),
+            }
+        }
+    }
+
+    pub(super) fn note_written(&self, at: u64, page: &[u8]) {
+        let (sum, mut pages) = (crc32fast::hash(page), self.0.lock());
+        cover(&mut pages, number(at) + 1);
+        pages[number(at)] = Expected::Written(sum);
+    }
+
+    /// `None` if `page` is not what the file must have at `at`.
+    pub(super) fn verify(&self, at: u64, page: &[u8]) -> Option<()> {
+        let expected = *self.0.lock().get(number(at))?;
+        match expected {
+            Expected::Nothing => None,
+            // Its children were written too, or were named by the page that it replaces.
+            Expected::Written(sum) => (crc32fast::hash(page) == sum).then_some(()),
+            Expected::Stated(sum, shape) => {
+                let links = Node::verified(page, shape, sum)?.links()?;
+                if !links.is_empty() {
+                    self.learn(links);
+                }
+                Some(())
+            }
+        }
+    }
+}

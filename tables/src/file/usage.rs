@@ -1,0 +1,92 @@
+//! Counts the pages in use, from what redb stores for its own recovery. Its `stats` would read the whole file.
+
+use super::format::{PAGE_BYTES, extent, number, offset};
+use super::pages::Pages;
+use super::scrub::Walk;
+use crate::error::Error;
+
+/// The first byte of a key of the table `allocator_state` whose row describes a region.
+const REGION: u8 = 3;
+
+/// The bytes of the pages that the last commit needs.
+pub(super) fn bytes_in_use(pages: &Pages) -> Result<u64, Error> {
+    let (walk, mut allocated, mut given_up) = (Walk { pages, asks_device: false }, 0, 0);
+    for (name, root) in walk.tables(pages.header()?.system)? {
+        match &name[..] {
+            b"allocator_state" => walk.rows(root, &mut |key, row| {
+                allocated += if key.first() == Some(&REGION) { allocated_in(row)? } else { 0 };
+                Some(())
+            })?,
+            // Only older views need these.
+            b"data_pages_unreachable" | b"system_pages_unreachable" => {
+                walk.rows(root, &mut |_, list| listed_in(list).map(|listed| given_up += listed))?;
+            }
+            _ => {}
+        }
+    }
+    Ok(PAGE_BYTES * (1 + allocated.saturating_sub(given_up)))
+}
+
+/// A region has its highest order, its number of pages, and for each order the end of a bitmap. Then the bitmaps follow.
+fn allocated_in(region: &[u8]) -> Option<u64> {
+    let (orders, mut allocated) = (usize::from(*region.first()?) + 1, number(region, 4, 4)?);
+    let mut start = 8 + 4 * orders;
+    for order in 0..orders {
+        let end = offset(region, 8 + 4 * order)?;
+        allocated = allocated.checked_sub(free_in(region.get(start..end)?)?.checked_shl(order as u32)?)?;
+        start = end;
+    }
+    Some(allocated)
+}
+
+/// A bitmap has its number of levels, and the end of each. The last level has its length, and a zero for each free extent.
+fn free_in(bitmap: &[u8]) -> Option<u64> {
+    let levels = offset(bitmap, 0)?;
+    let start = if levels > 1 { offset(bitmap, 4 * (levels - 1))? } else { 8 };
+    let bits = bitmap.get(start..offset(bitmap, 4 * levels)?)?.get(4..)?;
+    Some(bits.iter().map(|byte| u64::from(byte.count_zeros())).sum())
+}
+
+/// A list has its length in two bytes, and then the numbers of pages.
+fn listed_in(list: &[u8]) -> Option<u64> {
+    (0..number(list, 0, 2)? as usize).map(|index| number(list, 2 + 8 * index, 8).map(extent)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Database;
+    use super::super::format::Link;
+    use super::*;
+    use crate::table::Table;
+
+    fn bytes_below(walk: &Walk<'_>, link: Link) -> u64 {
+        let mut page = vec![0; link.bytes as usize];
+        walk.pages.load(&mut page, link.at).unwrap();
+        let links =
+            super::super::format::Node::verified(&page, link.shape, link.sum).unwrap().links().unwrap();
+        link.bytes + links.into_iter().map(|link| bytes_below(walk, link)).sum::<u64>()
+    }
+
+    #[test]
+    fn the_count_is_that_of_a_walk_through_all_pages() {
+        let dir = tempfile::tempdir().unwrap();
+        let (database, mut views) = (Database::open_or_create(dir.path(), 1 << 20).unwrap(), Vec::new());
+        for round in 0..12_usize {
+            let change = |tables: &mut super::super::Tables<'_>| {
+                let mut table = tables.open(Table::new("data").name)?;
+                let value = |key: usize| (round < 8).then(|| vec![0; key * round * 97 % 9_000]);
+                (0..200)
+                    .try_for_each(|key| table.set(&(key * (round % 8)).to_be_bytes(), value(key).as_deref()))
+            };
+            database.commit(None, change).unwrap();
+            views.extend((round % 5 == 0).then(|| database.base().unwrap()));
+            let (walk, header) =
+                (Walk { pages: &database.pages, asks_device: false }, database.pages.header().unwrap());
+            let walked: u64 =
+                header.data.into_iter().chain(header.system).map(|root| bytes_below(&walk, root)).sum();
+            // redb frees the former copy of its own state only after it has stored the new one.
+            let counted = bytes_in_use(&database.pages).unwrap();
+            assert!((walked..=walked + 8 * PAGE_BYTES).contains(&counted), "{round}: {counted} for {walked}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Ordered tables of bytes on disk, for a state that has a log of its own.
+//!
+//! A [`Store`] writes each batch to memory. A *fold* later moves many batches into the file, in one durable transaction
+//! on a thread of the [`Pool`]. After a crash the store has the batches of its last fold, and its user applies the others
+//! again. Every page is verified when it is read. `docs/internals/tables.md` has the design and the formats.
+//!
+//! ```
+//! use openraft_tables::{Error, Pool, Store, Table};
+//!
+//! const FRUIT: Table = Table::new("fruit");
+//!
+//! # let dir = tempfile::tempdir().unwrap();
+//! let store = Store::open(dir.path(), &Pool::default(), 1 << 20)?;
+//! store.write(|tables| Ok::<_, Error>(tables.put(FRUIT, "apple", "red")))?;
+//! assert_eq!(store.view().get(FRUIT, "apple")?, Some(b"red".to_vec()));
+//! store.sync()?;
+//! # Ok::<(), Error>(())
+//! ```
+//!
+//! # Layout
+//!
+//! - `table`, `span`: names, the layout of keys, and ranges of keys. `error`: what can go wrong.
+//! - `file`: the database on disk. Only this module knows redb.
+//! - `layer`: the changes that are in memory. `budget` counts their bytes.
+//! - `view`, `rows`: reads, which merge two layers with the file. `writer`: one batch.
+//! - `store`: the handle. `shared`: when a layer is frozen, and who waits for what.
+//! - `worker`: folds, and the other work on the file. `rewrite`: copies the rows into a smaller file.
+//! - `pool`: the threads and the budget that stores share.
+//! - `stream`: all tables as one stream of bytes.
+
+mod budget;
+mod error;
+mod file;
+mod layer;
+mod pool;
+mod rewrite;
+mod rows;
+mod shared;
+mod span;
+mod store;
+mod stream;
+mod table;
+mod view;
+mod worker;
+mod writer;
+
+pub use error::{Error, ErrorKind};
+pub use pool::Pool;
+pub use rows::Rows;
+pub use span::{KeyRange, Prefix};
+pub use store::{Observer, Store};
+pub use table::{SlottedTable, Table};
+pub use view::{Sizes, View};
+pub use writer::Writer;

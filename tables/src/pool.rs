@@ -1,0 +1,163 @@
+//! `Pool`: the memory and the threads that stores share.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use openraft_adapters::system::thread::Thread;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::budget::Budget;
+use crate::shared::Shared;
+
+const DEFAULT_BYTES: u64 = 64 << 20;
+const THREADS: usize = 2;
+
+/// One budget of memory and two threads, for any number of stores. It is cheap to clone, and has no thread while no
+/// store has work. The default has 64 MiB.
+#[derive(Clone)]
+pub struct Pool(Arc<Inner>);
+
+struct Inner {
+    budget: Arc<Budget>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The one whose scrub comes next is first.
+    stores: VecDeque<Weak<Shared>>,
+    /// Those that have work.
+    queue: VecDeque<Weak<Shared>>,
+    threads: usize,
+    /// How many threads wait for room on a disk. Others work in their place: their folds may need no room.
+    waiting: usize,
+}
+
+impl Default for Pool {
+    fn default() -> Self {
+        Self::new(DEFAULT_BYTES)
+    }
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").field("used_bytes", &self.used_bytes()).finish()
+    }
+}
+
+impl Pool {
+    /// A pool whose stores have about `budget_bytes` of changes in memory at most. Each store may exceed that by one batch.
+    /// A fold has an eighth of it, and at most 4 MiB.
+    pub fn new(budget_bytes: u64) -> Self {
+        Self(Arc::new(Inner { budget: Arc::new(Budget::new(budget_bytes)), state: Mutex::default() }))
+    }
+
+    /// How many bytes of changes are in memory, with those that only old views keep.
+    pub fn used_bytes(&self) -> u64 {
+        self.0.budget.used()
+    }
+
+    /// Whether old views keep at most half of the budget. Otherwise, open no view that lives long.
+    pub fn has_room_for_views(&self) -> bool {
+        self.0.budget.has_room_for_views()
+    }
+
+    /// About how many bytes of their disk the stores may take at most, to fold what is in memory now. Write no more while
+    /// the disk lacks them: a fold that waits for room takes each byte that becomes free.
+    pub fn room_for_folds(&self) -> u64 {
+        self.0.budget.room.load(Ordering::Relaxed)
+    }
+
+    /// Begins to fold all that is in memory.
+    pub fn fold_all(&self) {
+        self.stores().iter().for_each(|store| _ = store.want_fold());
+    }
+
+    /// Whether the fold of any store waits for room.
+    pub fn waits_for_room(&self) -> bool {
+        self.0.state.lock().waiting > 0
+    }
+
+    /// Call this once a second. It folds changes that are five seconds old. It also lets one store in service verify
+    /// the next MiB of its file, which each does from its first minute on, with an hour of rest after each pass.
+    pub fn tick(&self) {
+        let mut scrubbing = None;
+        for (place, store) in self.stores().iter().enumerate() {
+            scrubbing = store.tick(scrubbing.is_none()).then_some(place).or(scrubbing);
+        }
+        let mut state = self.0.state.lock();
+        let passed = scrubbing.map_or(0, |place| place + 1).min(state.stores.len());
+        state.stores.rotate_left(passed);
+        self.staff(state);
+    }
+
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
+        &self.0.budget
+    }
+
+    pub(crate) fn add(&self, store: &Arc<Shared>) {
+        self.0.state.lock().stores.push_back(Arc::downgrade(store));
+    }
+
+    pub(crate) fn remove(&self, store: &Shared) {
+        self.0.state.lock().stores.retain(|other| !std::ptr::eq(other.as_ptr(), store));
+    }
+
+    fn stores(&self) -> Vec<Arc<Shared>> {
+        self.0.state.lock().stores.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Orders the fold of the largest active layer, if all together have too much.
+    pub(crate) fn relieve(&self) {
+        if self.0.budget.wants_fold() {
+            let sized = self.stores().into_iter().map(|store| (store.unordered_bytes(), store));
+            if let Some((1.., largest)) = sized.max_by_key(|(bytes, _)| *bytes) {
+                largest.want_fold();
+            }
+        }
+    }
+
+    pub(crate) fn enqueue(&self, store: Weak<Shared>) {
+        let mut state = self.0.state.lock();
+        state.queue.push_back(store);
+        self.staff(state);
+    }
+
+    /// Another thread may take the caller's place while `wait` runs.
+    pub(crate) fn step_aside(&self, wait: impl FnOnce()) {
+        let mut state = self.0.state.lock();
+        state.waiting += 1;
+        self.staff(state);
+        wait();
+        self.0.state.lock().waiting -= 1;
+    }
+
+    /// Starts a thread if there is work and a place for it.
+    fn staff(&self, mut state: MutexGuard<'_, State>) {
+        if state.queue.is_empty() || state.threads >= THREADS + state.waiting {
+            return;
+        }
+        state.threads += 1;
+        drop(state);
+        let pool = self.clone();
+        if let Err(error) = Thread::start("raft-fold", Box::new(move || pool.work())) {
+            self.0.state.lock().threads -= 1;
+            tracing::warn!(%error, "no thread could be started for a fold; the next tick tries again");
+        }
+    }
+
+    fn work(&self) {
+        loop {
+            let mut state = self.0.state.lock();
+            let is_needed = state.threads <= THREADS + state.waiting;
+            let Some(store) = state.queue.pop_front_if(|_| is_needed) else {
+                state.threads -= 1;
+                return;
+            };
+            drop(state);
+            store.upgrade().inspect(|store| store.work_for_pool());
+        }
+    }
+}

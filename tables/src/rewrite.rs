@@ -1,0 +1,133 @@
+//! Gives room back to the file system: copies the rows into a new file, which then takes the name of the old one.
+//!
+//! The copy goes through the tables in slices, between the folds. Each fold goes into both files. So the new file has the
+//! same rows up to the place of the copy, and no other rows behind it.
+
+use std::sync::Arc;
+
+use crate::error::{Error, ErrorKind};
+use crate::file::{Base, Database, NewFile};
+use crate::layer::Layer;
+use crate::span::{self, Direction, End, Span};
+use crate::table::OwnedName;
+use crate::view::Sizes;
+
+/// After a rewrite, the next one waits for so many folds, or until half of the rows are gone.
+const FOLDS_BETWEEN_REWRITES: u32 = 256;
+
+/// Decides when a store shrinks by itself.
+#[derive(Default)]
+pub(crate) struct Waste {
+    /// What was in use when the last rewrite began, and the folds since.
+    last: Option<(u64, u32)>,
+}
+
+impl Waste {
+    pub(crate) fn note_fold(&mut self) {
+        self.last = self.last.map(|(in_use, folds)| (in_use, folds.saturating_add(1)));
+    }
+
+    pub(crate) fn note_rewrite(&mut self, sizes: Sizes) {
+        self.last = Some((sizes.in_use, 0));
+    }
+
+    /// Steady writes need up to three versions of each page, and small files may keep `slack_bytes`.
+    pub(crate) fn is_large(&self, sizes: Sizes, slack_bytes: u64) -> bool {
+        let is_allowed = |(in_use, folds)| folds >= FOLDS_BETWEEN_REWRITES || sizes.in_use < in_use / 2;
+        sizes.allocated > slack_bytes + 4 * sizes.in_use && self.last.is_none_or(is_allowed)
+    }
+}
+
+/// If it is dropped, the new file is removed.
+pub(crate) struct Rewrite {
+    file: NewFile,
+    progress: Progress,
+}
+
+enum Progress {
+    Beginning,
+    /// The table and the key with which the next slice begins.
+    At(OwnedName, Vec<u8>),
+    Complete,
+}
+
+type HasRoom<'a> = &'a dyn Fn(u64) -> bool;
+
+fn check_room(has_room: HasRoom<'_>, bytes: u64) -> Result<(), Error> {
+    let lacking = || {
+        format!(
+            "the disk has no room for a copy of the tables, which needs {} MiB more",
+            bytes.div_ceil(1 << 20)
+        )
+    };
+    if has_room(bytes) { Ok(()) } else { Err(Error::new(ErrorKind::NoRoom, lacking())) }
+}
+
+impl Rewrite {
+    pub(crate) fn begin(base: &Base, has_room: HasRoom<'_>) -> Result<Self, Error> {
+        check_room(has_room, base.sizes.in_use)?;
+        Ok(Self { file: base.database().begin_successor()?, progress: Progress::Beginning })
+    }
+
+    /// Copies about `slice_bytes`. `base` must have `folded`, and no other fold that the new file lacks.
+    pub(crate) fn step(
+        mut self,
+        base: &Base,
+        folded: Option<&Layer>,
+        slice_bytes: u64,
+        has_room: HasRoom<'_>,
+    ) -> Result<Self, Error> {
+        check_room(has_room, slice_bytes.min(base.sizes.in_use))?;
+        self.progress = self.file.database().commit(base.hash, |tables| {
+            folded.map_or(Ok(()), |layer| tables.apply(layer))?;
+            let mut copied = 0;
+            for name in base.names() {
+                let from = match &self.progress {
+                    Progress::At(table, _) if name < table.get() => continue,
+                    Progress::At(table, key) if name == table.get() => key.clone(),
+                    _ => Vec::new(),
+                };
+                let mut table = tables.open(name)?;
+                for row in base.scan(name, &Span { from, end: End::Never }, Direction::Up) {
+                    let row = row?;
+                    table.set(row.key(), Some(row.value()))?;
+                    // An empty row takes time too.
+                    copied += (16 + row.key().len() + row.value().len()) as u64;
+                    if copied >= slice_bytes {
+                        return Ok(Progress::At(name.owned(), span::after(row.key())));
+                    }
+                }
+            }
+            Ok(Progress::Complete)
+        })?;
+        if self.is_complete() {
+            // One bit without a checksum selects the commit before the last. So that one must have all rows too.
+            self.file.database().commit(base.hash, |_| Ok(()))?;
+        }
+        Ok(self)
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        matches!(self.progress, Progress::Complete)
+    }
+
+    /// After an error, either file may have the name, and the store must end.
+    pub(crate) fn finish(self) -> Result<Arc<Database>, Error> {
+        self.file.take_name()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_grows_again_at_once_is_not_rewritten_again_at_once() {
+        let (mut waste, sizes) = (Waste::default(), |allocated, in_use| Sizes { allocated, in_use, data: 0 });
+        assert!(!waste.is_large(sizes(500, 100), 100) && waste.is_large(sizes(501, 100), 100));
+        waste.note_rewrite(sizes(501, 100));
+        assert!(!waste.is_large(sizes(900, 50), 100) && waste.is_large(sizes(900, 49), 100));
+        (0..FOLDS_BETWEEN_REWRITES).for_each(|_| waste.note_fold());
+        assert!(waste.is_large(sizes(900, 100), 100));
+    }
+}

@@ -1,0 +1,174 @@
+//! `Rows`: merges the layers and the file, for a range.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::iter::{self, FusedIterator, Peekable};
+
+use crate::error::Error;
+use crate::file::StoredRow;
+use crate::layer::Layer;
+use crate::span::{Direction, Span};
+use crate::table::{Name, Table};
+use crate::view::Layers;
+
+/// A read that passes over this many deletions of a layer asks for its fold.
+const MANY_DELETIONS: u32 = 512;
+
+/// The rows of a [range](crate::View::range), each a key and a value. It ends after its first error.
+pub struct Rows<'a> {
+    layers: &'a Layers,
+    name: Name<'a>,
+    /// Stored keys have so many bytes before the caller's key.
+    prefix_bytes: usize,
+    /// `None` after the end.
+    span: Option<Span>,
+    /// By [`Direction`], once it is used: its scan, and the last row of that.
+    ends: [Option<(Scan<'a>, Option<Row<'a>>)>; 2],
+}
+
+pub(crate) enum Row<'a> {
+    InMemory(&'a [u8], &'a [u8]),
+    Stored(StoredRow<'a>),
+}
+
+/// Rows in one direction.
+pub(crate) type Scan<'a> = Box<dyn Iterator<Item = Result<Row<'a>, Error>> + 'a>;
+
+impl Row<'_> {
+    pub(crate) fn key(&self) -> &[u8] {
+        match self {
+            Self::InMemory(key, _) => key,
+            Self::Stored(row) => row.key(),
+        }
+    }
+
+    pub(crate) fn value(&self) -> &[u8] {
+        match self {
+            Self::InMemory(_, value) => value,
+            Self::Stored(row) => row.value(),
+        }
+    }
+}
+
+impl Layers {
+    pub(crate) fn scan<'a>(&'a self, name: Name<'a>, span: Span, direction: Direction) -> Scan<'a> {
+        self.scan_below(0, name, span, direction)
+    }
+
+    /// Leaves out the newest `depth` layers.
+    fn scan_below<'a>(&'a self, depth: usize, name: Name<'a>, span: Span, direction: Direction) -> Scan<'a> {
+        if span.is_empty() {
+            return Box::new(iter::empty());
+        }
+        let Some(layer) = self.in_memory().nth(depth) else {
+            return Box::new(self.base.scan(name, &span, direction).map(|row| row.map(Row::Stored)));
+        };
+        let below = move |span| self.scan_below(depth + 1, name, span, direction);
+        let Some(changes) = layer.table(name) else { return below(span) };
+        // So the rows of a deleted range are never read.
+        let older = changes.gaps(span.clone(), direction).flat_map(below).peekable();
+        let mut rows = changes.rows.range::<[u8], _>(span);
+        let newer =
+            iter::from_fn(move || direction.next(&mut rows)).map(|(key, value)| (&**key, value.as_deref()));
+        Box::new(Merge { layer, direction, newer: newer.peekable(), older, deletions: 0 })
+    }
+}
+
+/// The changes of one layer, over the rows below it.
+struct Merge<'a, N: Iterator, O: Iterator> {
+    layer: &'a Layer,
+    direction: Direction,
+    newer: Peekable<N>,
+    older: Peekable<O>,
+    /// How many it has passed over since its last row.
+    deletions: u32,
+}
+
+impl<'a, N, O> Iterator for Merge<'a, N, O>
+where
+    N: Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    O: Iterator<Item = Result<Row<'a>, Error>>,
+{
+    type Item = Result<Row<'a>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let order = match (self.newer.peek(), self.older.peek(), self.direction) {
+                // Nobody knows which keys the error hides.
+                (None, ..) | (_, Some(Err(_)), _) => Ordering::Greater,
+                (Some(_), None, _) => Ordering::Less,
+                (Some((key, _)), Some(Ok(row)), Direction::Up) => (*key).cmp(row.key()),
+                (Some((key, _)), Some(Ok(row)), Direction::Down) => row.key().cmp(key),
+            };
+            let older = if order.is_ge() { self.older.next() } else { None };
+            let row = match if order.is_le() { self.newer.next() } else { None } {
+                None => older,
+                Some((key, Some(value))) => Some(Ok(Row::InMemory(key, value))),
+                Some((_, None)) => {
+                    self.deletions += 1;
+                    if self.deletions == MANY_DELETIONS {
+                        self.layer.note_slow_read();
+                    }
+                    continue;
+                }
+            };
+            self.deletions = 0;
+            return row;
+        }
+    }
+}
+
+impl<'a> Rows<'a> {
+    pub(crate) fn new(layers: &'a Layers, table: Table<'a>, span: Span) -> Self {
+        Self {
+            layers,
+            name: table.name,
+            prefix_bytes: table.prefix().len(),
+            span: Some(span),
+            ends: [None, None],
+        }
+    }
+
+    fn step(&mut self, direction: Direction) -> Option<<Self as Iterator>::Item> {
+        let row = self.find(direction).transpose();
+        if !matches!(row, Some(Ok(_))) {
+            self.span = None;
+        }
+        row
+    }
+
+    #[allow(clippy::type_complexity)]
+    fn find(&mut self, direction: Direction) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
+        let Some(span) = &self.span else { return Ok(None) };
+        self.layers.base.check()?;
+        let [up, down] = &mut self.ends;
+        let (own, other) = if direction == Direction::Up { (up, down) } else { (down, up) };
+        let (scan, last) =
+            own.get_or_insert_with(|| (self.layers.scan(self.name, span.clone(), direction), None));
+        let met = other.as_ref().and_then(|(_, last)| last.as_ref()).map(Row::key);
+        *last = scan.next().transpose()?.filter(|row| Some(row.key()) != met);
+        Ok(last.as_ref().map(|row| (row.key()[self.prefix_bytes..].to_vec(), row.value().to_vec())))
+    }
+}
+
+impl Iterator for Rows<'_> {
+    type Item = Result<(Vec<u8>, Vec<u8>), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.step(Direction::Up)
+    }
+}
+
+impl DoubleEndedIterator for Rows<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.step(Direction::Down)
+    }
+}
+
+impl FusedIterator for Rows<'_> {}
+
+impl fmt::Debug for Rows<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Rows({})", self.name)
+    }
+}

@@ -1,0 +1,405 @@
+//! `Shared`: what writer, readers and folds of one store have in common. It decides when a layer is frozen.
+//!
+//! No call to the disk or to the observer is made under its lock.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use openraft_adapters::panic_text;
+use openraft_adapters::system::thread::{block_on, sleep};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+
+use crate::budget::{Budget, Stage};
+use crate::error::Error;
+use crate::file::{Base, Owner};
+use crate::layer::Layer;
+use crate::pool::Pool;
+use crate::store::Observer;
+use crate::view::{Layers, Origin, View};
+use crate::worker::{Frozen, Orders, Reply, Worker};
+
+/// A layer that has had changes for so many ticks is folded, so that the sizes are true and a start has little to do.
+const OLDEST_LAYER_TICKS: u32 = 5;
+/// How often a fold tries again on a full disk.
+const ROOM_PAUSE: Duration = Duration::from_millis(200);
+
+pub(crate) struct Shared {
+    me: Weak<Self>,
+    pool: Pool,
+    pub(crate) observer: OnceLock<Box<dyn Observer>>,
+    state: Mutex<State>,
+}
+
+/// Batches are numbered from 1 at each opening. `durable <= frozen.batch <= last` and `wanted <= last`.
+struct State {
+    view: View,
+    last: u64,
+    frozen: Option<Frozen>,
+    durable: u64,
+    /// Somebody waits for the fold of this batch.
+    wanted: u64,
+    /// A writer has a clone of the active layer. So that must not be frozen.
+    is_writing: bool,
+    /// The age of the first change in the active layer.
+    ticks: u32,
+    /// Whoever works on the file takes it from here.
+    worker: Option<Box<Worker>>,
+    is_queued: bool,
+    /// Each waits for a rewrite that begins after the fold of its batch.
+    rewrites: Vec<(u64, Reply)>,
+    wants_scrub: bool,
+    wants_release: bool,
+    fault: Option<Error>,
+}
+
+impl State {
+    fn layers(&mut self) -> &mut Layers {
+        Arc::make_mut(&mut self.view.0)
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        self.fault.clone().map_or(Ok(()), Err)
+    }
+
+    /// Whether the active layer is full, and cannot be frozen yet.
+    fn is_full(&self, budget: &Budget) -> bool {
+        self.frozen.is_some() && self.view.0.active.bytes >= budget.fold_bytes()
+    }
+
+    fn freeze_if_due(&mut self, budget: &Arc<Budget>) {
+        let active = &self.view.0.active;
+        let is_due =
+            self.wanted > self.durable || active.bytes >= budget.fold_bytes() || active.slows_reads();
+        if !is_due || self.last == self.durable || self.frozen.is_some() || self.is_writing {
+            return;
+        }
+        let layers = self.layers();
+        let (layer, hash) = (std::mem::replace(&mut layers.active, Layer::new(budget.clone())), layers.hash);
+        layer.book(Stage::Frozen);
+        layers.frozen = Some(layer.clone());
+        (self.frozen, self.ticks) = (Some(Frozen { layer, hash, batch: self.last }), 0);
+    }
+
+    /// Whether the worker is free, and has something to do.
+    fn has_work(&self) -> bool {
+        let is_ordered = self.frozen.is_some()
+            || self.wants_scrub
+            || self.wants_release
+            || self.rewrites.iter().any(|(batch, _)| *batch <= self.durable);
+        self.fault.is_none() && self.worker.as_ref().is_some_and(|worker| is_ordered || worker.is_rewriting())
+    }
+
+    fn outcome(&self, batch: u64) -> Option<Result<(), Error>> {
+        self.fault.clone().map(Err).or((self.durable >= batch).then_some(Ok(())))
+    }
+}
+
+impl Shared {
+    pub(crate) fn new(pool: &Pool, worker: Worker, base: Base) -> Arc<Self> {
+        let (database, hash) = (worker.database().clone(), base.hash);
+        let layers =
+            Layers { active: Layer::new(pool.budget().clone()), frozen: None, base: base.into(), hash };
+        let state = Mutex::new(State {
+            view: View(layers.into(), Origin::Store),
+            last: 0,
+            frozen: None,
+            durable: 0,
+            wanted: 0,
+            is_writing: false,
+            ticks: 0,
+            worker: Some(worker.into()),
+            is_queued: false,
+            rewrites: Vec::new(),
+            wants_scrub: false,
+            wants_release: false,
+            fault: None,
+        });
+        let shared = Arc::new_cyclic(|me| Self {
+            me: me.clone(),
+            pool: pool.clone(),
+            observer: OnceLock::new(),
+            state,
+        });
+        database.report_to(shared.owner());
+        pool.add(&shared);
+        shared
+    }
+
+    pub(crate) fn owner(&self) -> Weak<dyn Owner> {
+        self.me.clone()
+    }
+
+    fn budget(&self) -> &Arc<Budget> {
+        self.pool.budget()
+    }
+
+    pub(crate) fn fold_bytes(&self) -> u64 {
+        self.budget().fold_bytes()
+    }
+
+    pub(crate) fn serve(&self, observer: Box<dyn Observer>) {
+        let is_first = self.observer.set(observer).is_ok();
+        let fault = self.state.lock().fault.clone().filter(|_| is_first);
+        fault.zip(self.observer.get()).inspect(|(fault, observer)| observer.failed(fault));
+    }
+
+    fn is_sound(&self) -> bool {
+        self.state.lock().fault.is_none()
+    }
+
+    pub(crate) fn view(&self) -> View {
+        self.state.lock().view.clone()
+    }
+
+    /// Every change of the state ends here: it starts what has become due.
+    fn advance(&self, mut state: MutexGuard<'_, State>) {
+        if state.fault.is_none() {
+            state.freeze_if_due(self.budget());
+        }
+        let needs_thread = !state.is_queued && state.has_work();
+        state.is_queued |= needs_thread;
+        drop(state);
+        if needs_thread {
+            self.pool.enqueue(self.me.clone());
+        }
+        self.budget().changed.notify_waiters();
+    }
+
+    pub(crate) async fn ready(self: Arc<Self>) {
+        let budget = self.budget();
+        let is_ready = || {
+            let state = self.state.lock();
+            (state.fault.is_some() || !(state.is_full(budget) || budget.is_used_up())).then_some(())
+        };
+        budget.until(is_ready).await;
+    }
+
+    /// Blocks until `look` has a result. Meanwhile the caller works on the file itself, since the threads of the pool may
+    /// all be busy.
+    fn work_until<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
+        loop {
+            let found = block_on(self.budget().until(|| {
+                let mut state = self.state.lock();
+                look(&mut state).map(Some).or(state.has_work().then_some(None))
+            }));
+            match found {
+                Some(found) => return found,
+                None => self.work(),
+            }
+        }
+    }
+
+    /// Takes the turn to write.
+    pub(crate) fn begin(&self) -> Result<View, Error> {
+        self.work_until(|state| match state.check() {
+            Err(error) => Some(Err(error)),
+            Ok(()) if state.is_writing || state.is_full(self.budget()) => None,
+            Ok(()) => {
+                state.is_writing = true;
+                Some(Ok(View(state.view.0.clone(), Origin::Writer)))
+            }
+        })
+    }
+
+    /// Gives the turn back, with the result of the batch if it has one.
+    pub(crate) fn end(&self, written: Option<&Arc<Layers>>) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        let (checked, before) = (state.check(), state.view.clone());
+        state.is_writing = false;
+        if let Some(written) = written.filter(|_| checked.is_ok()) {
+            // A fold may have changed the layers below meanwhile.
+            let layers = state.layers();
+            (layers.active, layers.hash) = (written.active.clone(), written.hash);
+            layers.active.book(Stage::Active);
+            layers.active.book_room(layers.base.sizes.in_use);
+            state.last += 1;
+        }
+        self.advance(state);
+        drop(before);
+        self.pool.relieve();
+        checked
+    }
+
+    /// Orders the fold of all batches so far, and returns the number of the last.
+    pub(crate) fn want_fold(&self) -> u64 {
+        let mut state = self.state.lock();
+        let last = state.last;
+        state.wanted = last;
+        self.advance(state);
+        last
+    }
+
+    pub(crate) async fn folded(&self, batch: u64) -> Result<(), Error> {
+        self.budget().until(|| self.state.lock().outcome(batch)).await
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        let batch = self.want_fold();
+        self.work_until(|state| state.outcome(batch))
+    }
+
+    pub(crate) fn want_rewrite(&self) -> oneshot::Receiver<Result<(), Error>> {
+        let (batch, (reply, replied)) = (self.want_fold(), oneshot::channel());
+        let mut state = self.state.lock();
+        match state.check() {
+            Ok(()) => state.rewrites.push((batch, reply)),
+            Err(error) => drop(reply.send(Err(error))),
+        }
+        self.advance(state);
+        replied
+    }
+
+    /// The bytes of the active layer, unless its fold is ordered already.
+    pub(crate) fn unordered_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        let last_frozen = state.frozen.as_ref().map_or(state.durable, |frozen| frozen.batch);
+        if state.fault.is_some() || state.wanted > last_frozen { 0 } else { state.view.0.active.bytes }
+    }
+
+    /// See [`Pool::tick`]. Returns whether it has taken the offer to scrub.
+    pub(crate) fn tick(&self, may_scrub: bool) -> bool {
+        let mut state = self.state.lock();
+        state.ticks += u32::from(state.view.0.active.bytes > 0);
+        if state.ticks >= OLDEST_LAYER_TICKS {
+            state.wanted = state.last;
+        }
+        let is_sound = state.fault.is_none() && self.observer.get().is_some();
+        let worker = state.worker.as_mut().filter(|_| is_sound);
+        let (scrubs, releases) =
+            worker.map(|worker| (worker.tick() && may_scrub, worker.can_release())).unwrap_or_default();
+        state.wants_scrub |= scrubs;
+        state.wants_release |= releases;
+        if state.has_work() || state.wanted > state.durable || state.view.0.active.slows_reads() {
+            self.advance(state);
+        }
+        scrubs
+    }
+
+    /// A thread of the pool has taken this store from the queue.
+    pub(crate) fn work_for_pool(&self) {
+        self.state.lock().is_queued = false;
+        self.work();
+    }
+
+    /// Does one step of the work on the file, unless another thread does.
+    fn work(&self) {
+        let mut state = self.state.lock();
+        let has_work = state.has_work();
+        let Some(worker) = state.worker.take_if(|_| has_work) else { return };
+        let (durable, is_rewriting) = (state.durable, worker.is_rewriting());
+        let due = state.rewrites.extract_if(.., |(batch, _)| *batch <= durable && !is_rewriting);
+        let rewrites = due.map(|(_, reply)| reply).collect();
+        let orders =
+            Orders { frozen: state.frozen.clone(), rewrites, scrub: std::mem::take(&mut state.wants_scrub) };
+        state.wants_release = false;
+        drop(state);
+        // The store has the error.
+        let _ = self.lend(worker, |worker| worker.step(self, orders));
+    }
+
+    /// Waits until nobody else works on the file.
+    pub(crate) fn with_worker<T>(
+        &self,
+        work: impl FnOnce(&mut Worker) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let worker = block_on(self.budget().until(|| {
+            let mut state = self.state.lock();
+            state.fault.clone().map(Err).or_else(|| state.worker.take().map(Ok))
+        }));
+        self.lend(worker?, work)
+    }
+
+    /// Any error of `work` ends the store.
+    fn lend<T>(
+        &self,
+        mut worker: Box<Worker>,
+        work: impl FnOnce(&mut Worker) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let panicked = |panic: Box<_>| {
+            Err(Error::other(format_args!("the database has panicked: {}", panic_text(&*panic))))
+        };
+        let done = catch_unwind(AssertUnwindSafe(|| work(&mut worker))).unwrap_or_else(panicked);
+        if let Err(error) = &done {
+            self.failed(&worker.database().fail(error.clone()));
+        }
+        let fault = self.state.lock().fault.clone();
+        fault.inspect(|fault| worker.give_up(fault));
+        let mut state = self.state.lock();
+        state.worker = Some(worker);
+        self.advance(state);
+        self.pool.relieve();
+        done
+    }
+
+    /// Readers use `base` from now on. With `folded`, it has the frozen layer. Returns the base before it.
+    pub(crate) fn publish(&self, base: Arc<Base>, folded: Option<u64>) -> Arc<Base> {
+        let mut state = self.state.lock();
+        let before = state.view.clone();
+        state.layers().base = base;
+        if let Some(batch) = folded {
+            state.layers().frozen.take().inspect(|layer| layer.book(Stage::Kept));
+            (state.frozen, state.durable) = (None, batch);
+        }
+        self.advance(state);
+        self.observer.get().inspect(|observer| self.tell_sizes(&***observer));
+        before.0.base.clone()
+    }
+
+    /// Tells them again if a batch has ended meanwhile. Under steady writes, the next fold does that.
+    fn tell_sizes(&self, observer: &dyn Observer) {
+        let mut view = self.view();
+        for _ in 0..3 {
+            observer.resized(&view);
+            if Arc::ptr_eq(&std::mem::replace(&mut view, self.view()).0, &view.0) {
+                return;
+            }
+        }
+    }
+
+    /// Notes the first fault. Returns whether this is the one.
+    fn stop(&self, error: &Error) -> bool {
+        let mut state = self.state.lock();
+        if state.fault.is_some() {
+            return false;
+        }
+        state.fault = Some(error.clone());
+        state.view.0.in_memory().for_each(|layer| layer.book(Stage::Kept));
+        // Those who have asked may have given up.
+        state.rewrites.drain(..).for_each(|(_, reply)| drop(reply.send(Err(error.clone()))));
+        true
+    }
+
+    pub(crate) fn close(&self) {
+        self.stop(&Error::closed());
+        self.view().0.base.database().fail(Error::closed());
+        self.budget().changed.notify_waiters();
+        block_on(self.budget().until(|| self.state.lock().worker.take())).close();
+        self.pool.remove(self);
+    }
+}
+
+impl Owner for Shared {
+    fn failed(&self, error: &Error) {
+        if self.is_sound() {
+            self.observer.get().inspect(|observer| observer.failed(error));
+        }
+        if self.stop(error) {
+            self.view().0.base.database().fail(error.clone());
+            self.budget().changed.notify_waiters();
+        }
+    }
+
+    fn await_room(&self, has_room: &mut dyn FnMut() -> bool) {
+        let Some(observer) = self.observer.get() else { return };
+        observer.waits_for_room(true);
+        self.pool.step_aside(|| {
+            sleep(ROOM_PAUSE);
+            while self.is_sound() && !has_room() {
+                sleep(ROOM_PAUSE);
+            }
+        });
+        observer.waits_for_room(false);
+    }
+}

@@ -1,0 +1,173 @@
+//! `Store`: the handle of the tables in one directory.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use openraft_adapters::system::fs;
+
+use crate::error::Error;
+use crate::file::{self, Database, Scrub};
+use crate::pool::Pool;
+use crate::shared::Shared;
+use crate::view::View;
+use crate::worker::Worker;
+use crate::writer::Writer;
+
+/// The tables in one directory.
+///
+/// Dropping it is like a crash: what was not synced may be lost, and its views fail. The drop blocks until a call to the
+/// disk that is under way has returned.
+pub struct Store(Arc<Shared>);
+
+/// The user of a store [in service](Store::serve). It is called on any thread, and must not block or call the store.
+pub trait Observer: Send + Sync {
+    /// The store has failed, and takes no more calls. This comes before any caller gets the error, and may come twice.
+    fn failed(&self, error: &Error);
+
+    /// A fold has begun to wait for room on the disk, or has ended that.
+    fn waits_for_room(&self, waits: bool);
+
+    /// A fold has ended, or the file has shrunk. `view` has the new [sizes](View::sizes).
+    fn resized(&self, view: &View);
+
+    /// Whether the store may take so many more bytes of the disk for a while, in order to shrink.
+    fn has_room(&self, bytes: u64) -> bool;
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Store")
+    }
+}
+
+impl Store {
+    /// Opens the tables in the existing directory `dir`, or creates them. All that they hold is durable then. The store
+    /// keeps up to `cache_bytes` of pages in memory, besides the budget of `pool`.
+    ///
+    /// # Errors
+    /// If the file is damaged, is open already, or is of a newer release, and if the disk fails or is full.
+    pub fn open(dir: &Path, pool: &Pool, cache_bytes: usize) -> Result<Self, Error> {
+        Self::start(Database::open_or_create(dir, cache_bytes)?, pool)
+    }
+
+    /// Opens the tables in `dir` without changing a byte there. Writes stay in memory. No other store may have them open.
+    ///
+    /// # Errors
+    /// Like [`open`](Self::open), and if there are none.
+    pub fn inspect(dir: &Path, pool: &Pool, cache_bytes: usize) -> Result<Self, Error> {
+        Self::start(Database::inspect(dir, cache_bytes)?, pool)
+    }
+
+    fn start(database: Arc<Database>, pool: &Pool) -> Result<Self, Error> {
+        let base = database.base()?;
+        Ok(Self(Shared::new(pool, Worker::new(database), base)))
+    }
+
+    /// Whether `dir` has tables.
+    ///
+    /// # Errors
+    /// If the disk cannot tell.
+    pub fn is_in(dir: &Path) -> Result<bool, Error> {
+        file::is_there(&dir.join(file::NAME), fs::entry)
+    }
+
+    /// Moves the closed tables in `from` to the directory `to` on the same disk, atomically and durably.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn relocate(from: &Path, to: &Path) -> Result<(), Error> {
+        let moved = fs::rename(&from.join(file::NAME), &to.join(file::NAME)).and_then(|()| fs::sync_dir(to));
+        moved.map_err(|error| Error::of_io(format_args!("moving the tables to {}", to.display()), &error))
+    }
+
+    /// From now on, a fold waits for room on a full disk instead of failing, the store shrinks when it has much unused
+    /// room, and [`Pool::tick`] scrubs it. A second call does nothing.
+    pub fn serve(&self, observer: Box<dyn Observer>) {
+        self.0.serve(observer);
+    }
+
+    /// The tables after the last batch. This does not block.
+    pub fn view(&self) -> View {
+        self.0.view()
+    }
+
+    /// Completes when the next batch fits into memory, or the store has failed.
+    pub fn ready(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.0.clone().ready()
+    }
+
+    /// Runs one batch. Views show all of it when this returns, and nothing of it after an error. It is durable with the
+    /// next fold. Unless the store is [ready](Self::ready), this may block until a fold has ended.
+    ///
+    /// # Errors
+    /// That of `work`. Also if a read has failed, even one whose error `work` has ignored.
+    pub fn write<T, E: From<Error>>(&self, work: impl FnOnce(&mut Writer) -> Result<T, E>) -> Result<T, E> {
+        finish(Writer::for_batch(&self.0)?, work)
+    }
+
+    /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store after an error.
+    /// The tables have no [hash](View::hash_of_writes) afterwards, unless `work` [imports](Writer::import) one.
+    ///
+    /// # Errors
+    /// Like [`write`](Self::write).
+    pub fn load<T, E: From<Error>>(&self, work: impl FnOnce(&mut Writer) -> Result<T, E>) -> Result<T, E> {
+        finish(Writer::for_load(&self.0)?, work)
+    }
+
+    /// Begins to make all batches so far durable, and completes when they are. Later batches go on meanwhile. The fold
+    /// goes on if the future is dropped.
+    ///
+    /// # Errors
+    /// If the store fails or is dropped first.
+    pub fn begin_sync(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (shared, batch) = (self.0.clone(), self.0.want_fold());
+        async move { shared.folded(batch).await }
+    }
+
+    /// Blocks until all batches so far are durable.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn sync(&self) -> Result<(), Error> {
+        self.0.sync()
+    }
+
+    /// Begins to give the unused room of the file back to the file system. It copies the rows into a new file, while reads
+    /// and writes go on. The old one is freed when its last view has ended.
+    ///
+    /// # Errors
+    /// If the disk has no room for the copy, or fails. The store goes on with its old file then, unless it has failed.
+    pub fn shrink(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let shrunk = self.0.want_rewrite();
+        async { shrunk.await.unwrap_or_else(|_| Err(Error::closed())) }
+    }
+
+    /// Reads every page in use from the device, and verifies it.
+    ///
+    /// # Errors
+    /// If one is damaged.
+    pub fn verify(&self) -> Result<(), Error> {
+        let mut scrub = Scrub::default();
+        while !self.0.with_worker(|worker| worker.database().scrub(&mut scrub, self.0.fold_bytes()))? {}
+        Ok(())
+    }
+}
+
+fn finish<T, E: From<Error>>(
+    mut writer: Writer,
+    work: impl FnOnce(&mut Writer) -> Result<T, E>,
+) -> Result<T, E> {
+    let done = work(&mut writer);
+    // The caller may have turned damage into another error.
+    writer.check_all()?;
+    let done = done?;
+    writer.commit()?;
+    Ok(done)
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}

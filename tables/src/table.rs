@@ -1,0 +1,148 @@
+//! The names of tables, and the layout of their keys.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use openraft_adapters::slots::slot_of;
+
+const LONGEST_NAME: usize = 64;
+
+/// An ordered map from bytes to bytes. It needs no creation: a table that was never written is empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Table<'a> {
+    pub(crate) name: Name<'a>,
+    routing_key: &'a [u8],
+}
+
+/// A table whose rows are kept by the slot of a routing key, such as a directory or a tenant. So they can move to
+/// another group with that slot. Rows are in order only within one routing key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlottedTable(&'static str);
+
+/// Tables of different kinds may have the same text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Name<'a>(pub(crate) Kind, pub(crate) &'a str);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OwnedName(Kind, Box<str>);
+
+/// The number is the first byte of the table's name in the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub(crate) enum Kind {
+    Local = b'l',
+    Plain = b'p',
+    Slotted = b's',
+}
+
+impl Table<'static> {
+    /// The table with this name, which is stored with its rows.
+    ///
+    /// # Panics
+    /// Unless `name` has 1 to 64 bytes.
+    pub const fn new(name: &'static str) -> Self {
+        Self { name: Name(Kind::Plain, checked(name)), routing_key: &[] }
+    }
+
+    /// Like [`new`](Self::new), for a table with routing keys.
+    pub const fn slotted(name: &'static str) -> SlottedTable {
+        SlottedTable(checked(name))
+    }
+
+    /// A table that describes this copy of the data. Hash, size and export leave it out.
+    #[doc(hidden)]
+    pub const fn local(name: &'static str) -> Self {
+        Self { name: Name(Kind::Local, checked(name)), routing_key: &[] }
+    }
+}
+
+const fn checked(name: &str) -> &str {
+    assert!(is_valid(name), "the name of a table has 1 to 64 bytes");
+    name
+}
+
+const fn is_valid(name: &str) -> bool {
+    !name.is_empty() && name.len() <= LONGEST_NAME
+}
+
+impl SlottedTable {
+    /// The rows of one routing key, as a table of their own.
+    pub fn of(self, routing_key: &(impl AsRef<[u8]> + ?Sized)) -> Table<'_> {
+        Table { name: Name(Kind::Slotted, self.0), routing_key: routing_key.as_ref() }
+    }
+}
+
+impl Table<'_> {
+    /// What all stored keys of this table begin with. With a routing key, that is its slot in two bytes, big-endian, its
+    /// length in LEB128, and its bytes. So a range of slots is one range of keys. This never changes.
+    pub(crate) fn prefix(&self) -> Vec<u8> {
+        if self.name.0 != Kind::Slotted {
+            return Vec::new();
+        }
+        let (mut prefix, mut length) =
+            (slot_of(self.routing_key).to_be_bytes().to_vec(), self.routing_key.len());
+        while length >= 0x80 {
+            prefix.push(length as u8 | 0x80);
+            length >>= 7;
+        }
+        prefix.push(length as u8);
+        prefix.extend_from_slice(self.routing_key);
+        prefix
+    }
+
+    pub(crate) fn stored_key<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
+        match self.name.0 {
+            Kind::Slotted => [&self.prefix()[..], key].concat().into(),
+            Kind::Local | Kind::Plain => key.into(),
+        }
+    }
+}
+
+impl<'a> Name<'a> {
+    /// Reads what `Display` writes.
+    pub(crate) fn parse(stored: &'a str) -> Option<Self> {
+        let is_kind = |kind: &Kind| stored.as_bytes().starts_with(&[*kind as u8, b':']);
+        let kind = [Kind::Local, Kind::Plain, Kind::Slotted].into_iter().find(is_kind)?;
+        Some(Self(kind, &stored[2..])).filter(|name| is_valid(name.1))
+    }
+
+    pub(crate) fn owned(self) -> OwnedName {
+        OwnedName(self.0, self.1.into())
+    }
+
+    pub(crate) fn is_data(self) -> bool {
+        self.0 != Kind::Local
+    }
+}
+
+impl OwnedName {
+    pub(crate) fn get(&self) -> Name<'_> {
+        Name(self.0, &self.1)
+    }
+}
+
+impl fmt::Display for Name<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.0 as u8 as char, self.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_layout_of_slotted_keys_never_changes() {
+        let table = Table::slotted("objects");
+        assert_eq!(&*table.of("a").stored_key(b"key"), b"\x3e\x43\x01akey");
+        assert_eq!(&*table.of("").stored_key(b""), [0, 0, 0]);
+        assert_eq!(table.of(&[7; 300]).prefix()[2..5], [0xac, 0x02, 7]);
+    }
+
+    #[test]
+    fn names_are_read_back_and_others_are_refused() {
+        let name = Table::slotted("a:b").of("").name;
+        assert_eq!((name.to_string(), Name::parse("s:a:b")), ("s:a:b".to_owned(), Some(name)));
+        assert!(["", "p", "p:", "x:a", "pé", "totals"].iter().all(|text| Name::parse(text).is_none()));
+    }
+}

@@ -1,0 +1,125 @@
+//! `View`: the tables after one batch.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::error::Error;
+use crate::file::Base;
+use crate::layer::Layer;
+use crate::rows::Rows;
+use crate::span::{KeyRange, Span};
+use crate::table::{Name, Table};
+
+/// The tables after one batch. A view never changes, and opening or cloning one costs nothing. Its reads may block.
+///
+/// While it lives, the file cannot use the pages of its rows again, and up to two layers stay in memory.
+#[derive(Clone)]
+pub struct View(pub(crate) Arc<Layers>, pub(crate) Origin);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Store,
+    /// It must show nothing that depends on folds, or on how this copy was made.
+    Writer,
+}
+
+/// From the newest to the oldest.
+#[derive(Clone)]
+pub(crate) struct Layers {
+    pub(crate) active: Layer,
+    pub(crate) frozen: Option<Layer>,
+    pub(crate) base: Arc<Base>,
+    pub(crate) hash: Option<u64>,
+}
+
+/// How large a store is, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sizes {
+    /// What its file takes of the disk, as of the last fold.
+    pub allocated: u64,
+    /// The part of that which holds rows. The rest is used again, or given back when the store shrinks.
+    pub in_use: u64,
+    /// Its keys and values. A row that was replaced or deleted counts until the next fold.
+    pub data: u64,
+}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("View")
+    }
+}
+
+impl View {
+    /// The value of `key`, if it has one.
+    ///
+    /// # Errors
+    /// If the file is damaged or has failed.
+    pub fn get(&self, table: Table<'_>, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        self.find(table.name, &table.stored_key(key.as_ref()))
+    }
+
+    fn find(&self, name: Name<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        self.check()?;
+        match self.0.in_memory().find_map(|layer| layer.table(name)?.get(key)) {
+            Some(value) => Ok(value.map(<[u8]>::to_vec)),
+            None => self.0.base.get(name, key),
+        }
+    }
+
+    /// The keys of a range with their values, in the order of their bytes. [`rev`](Iterator::rev) goes from the end.
+    pub fn range<'a>(&'a self, table: Table<'a>, keys: impl KeyRange) -> Rows<'a> {
+        Rows::new(&self.0, table, Span::of(table, keys.ends()))
+    }
+
+    /// A hash of all writes so far, in their order. It does not depend on the borders of batches, and an export carries it.
+    /// `None` if the tables were loaded in another way.
+    ///
+    /// # Panics
+    /// In a batch: copies with the same rows could decide differently.
+    pub fn hash_of_writes(&self) -> Option<u64> {
+        self.refuse_in_batch("hash_of_writes");
+        self.0.hash
+    }
+
+    /// How large the store is.
+    ///
+    /// # Panics
+    /// In a batch: copies with the same rows could decide differently.
+    pub fn sizes(&self) -> Sizes {
+        self.refuse_in_batch("sizes");
+        let mut sizes = self.0.base.sizes;
+        sizes.data += self.0.in_memory().map(|layer| layer.data_bytes).sum::<u64>();
+        sizes
+    }
+
+    fn refuse_in_batch(&self, call: &str) {
+        assert!(
+            self.1 == Origin::Store,
+            "{call} differs between replicas, so no command may use it: count in a row of your own"
+        );
+    }
+
+    /// Fails if any read of the file has failed, whatever its caller did with the error.
+    ///
+    /// # Errors
+    /// The first error of the file.
+    pub fn check(&self) -> Result<(), Error> {
+        self.0.base.check()
+    }
+}
+
+impl Layers {
+    pub(crate) fn in_memory(&self) -> impl Iterator<Item = &Layer> {
+        [&self.active].into_iter().chain(&self.frozen)
+    }
+
+    /// The tables that may have rows, in the order of their names.
+    pub(crate) fn names(&self) -> Vec<Name<'_>> {
+        let changed = self.in_memory().flat_map(Layer::tables).map(|(name, _)| name);
+        let mut names: Vec<_> = changed.chain(self.base.names()).collect();
+        names.sort();
+        names.dedup();
+        names
+    }
+}

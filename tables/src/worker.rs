@@ -1,0 +1,158 @@
+//! `Worker`: all work on the file of one store. One thread has it at a time.
+//!
+//! Only the worker begins and ends transactions of the database. That holds ordinary locks during its calls to the disk, and
+//! so no reader ever waits for one of them.
+
+use std::sync::Arc;
+
+use openraft_adapters::system::scaled;
+use tokio::sync::oneshot;
+
+use crate::error::Error;
+use crate::file::{Base, Database, Scrub};
+use crate::layer::Layer;
+use crate::rewrite::{Rewrite, Waste};
+use crate::shared::Shared;
+
+/// The ticks before the first pass of the scrub, and between two passes.
+const FIRST_REST: u64 = 60;
+const REST: u64 = 3_600;
+
+pub(crate) type Reply = oneshot::Sender<Result<(), Error>>;
+
+/// A layer that takes no more changes, with its last batch and the hash after that.
+#[derive(Clone)]
+pub(crate) struct Frozen {
+    pub(crate) layer: Layer,
+    pub(crate) hash: Option<u64>,
+    pub(crate) batch: u64,
+}
+
+/// What one step is to do.
+pub(crate) struct Orders {
+    pub(crate) frozen: Option<Frozen>,
+    /// Those who wait for a rewrite that begins now.
+    pub(crate) rewrites: Vec<Reply>,
+    pub(crate) scrub: bool,
+}
+
+pub(crate) struct Worker {
+    database: Arc<Database>,
+    /// Earlier bases. Each is dropped here, when no view has it any more.
+    retired: Vec<Arc<Base>>,
+    rewrite: Option<Rewrite>,
+    /// Those who wait for `rewrite`.
+    replies: Vec<Reply>,
+    waste: Waste,
+    scrub: Scrub,
+    rest_ticks: u64,
+}
+
+impl Worker {
+    pub(crate) fn new(database: Arc<Database>) -> Self {
+        Self {
+            database,
+            retired: Vec::new(),
+            rewrite: None,
+            replies: Vec::new(),
+            waste: Waste::default(),
+            scrub: Scrub::default(),
+            rest_ticks: scaled(FIRST_REST),
+        }
+    }
+
+    pub(crate) fn database(&self) -> &Arc<Database> {
+        &self.database
+    }
+
+    pub(crate) fn is_rewriting(&self) -> bool {
+        self.rewrite.is_some()
+    }
+
+    /// Returns whether the scrub is due.
+    pub(crate) fn tick(&mut self) -> bool {
+        self.rest_ticks = self.rest_ticks.saturating_sub(1);
+        self.rest_ticks == 0
+    }
+
+    /// Whether a step would close a file that a rewrite has replaced.
+    pub(crate) fn can_release(&self) -> bool {
+        self.retired
+            .iter()
+            .any(|base| Arc::strong_count(base) == 1 && !Arc::ptr_eq(base.database(), &self.database))
+    }
+
+    pub(crate) fn step(
+        &mut self,
+        shared: &Shared,
+        Orders { frozen, rewrites, scrub }: Orders,
+    ) -> Result<(), Error> {
+        self.replies.extend(rewrites);
+        self.release();
+        if let Some(Frozen { layer, hash, batch }) = &frozen {
+            self.database.commit(*hash, |tables| tables.apply(layer))?;
+            self.retired.push(shared.publish(self.database.base()?.into(), Some(*batch)));
+            self.waste.note_fold();
+        }
+        self.continue_rewrite(shared, frozen.as_ref().map(|frozen| &frozen.layer))?;
+        if scrub && self.database.scrub(&mut self.scrub, shared.fold_bytes() / 4)? {
+            (self.scrub, self.rest_ticks) = (Scrub::default(), scaled(REST));
+        }
+        Ok(())
+    }
+
+    fn release(&mut self) {
+        self.retired.retain(|base| Arc::strong_count(base) > 1);
+    }
+
+    /// Begins a rewrite if one is due, and copies its next slice. `folded` is what this step has folded.
+    fn continue_rewrite(&mut self, shared: &Shared, folded: Option<&Layer>) -> Result<(), Error> {
+        let (base, observer) = (shared.view().0.base.clone(), shared.observer.get());
+        let has_room = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
+        let slice_bytes = 2 * shared.fold_bytes();
+        let is_wasteful = observer.is_some() && self.waste.is_large(base.sizes, 2 * slice_bytes);
+        let copied = match self.rewrite.take() {
+            Some(rewrite) => rewrite.step(&base, folded, slice_bytes, &has_room),
+            None if is_wasteful || !self.replies.is_empty() => {
+                self.waste.note_rewrite(base.sizes);
+                Rewrite::begin(&base, &has_room)
+                    .and_then(|rewrite| rewrite.step(&base, None, slice_bytes, &has_room))
+            }
+            None => return Ok(()),
+        };
+        match copied {
+            Ok(rewrite) if rewrite.is_complete() => {
+                self.database = rewrite.finish()?;
+                self.database.report_to(shared.owner());
+                self.retired.push(shared.publish(self.database.base()?.into(), None));
+                drop(base);
+                self.release();
+                self.answer(&Ok(()));
+            }
+            Ok(rewrite) => self.rewrite = Some(rewrite),
+            Err(error) => {
+                base.check()?;
+                tracing::warn!(%error, "the tables keep their file, and give no room back");
+                self.answer(&Err(error));
+            }
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, result: &Result<(), Error>) {
+        // Those who have asked may have given up.
+        self.replies.drain(..).for_each(|reply| drop(reply.send(result.clone())));
+    }
+
+    /// The store has failed with `error`.
+    pub(crate) fn give_up(&mut self, error: &Error) {
+        self.rewrite = None;
+        self.answer(&Err(error.clone()));
+    }
+
+    /// Views may keep the files open, but cannot use them.
+    pub(crate) fn close(self) {
+        let earlier = self.retired.iter().map(|base| base.database());
+        earlier.chain([&self.database]).for_each(|database| database.close());
+    }
+}

@@ -1,0 +1,153 @@
+//! `Writer`: one batch.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use twox_hash::XxHash3_64;
+
+use crate::error::Error;
+use crate::shared::Shared;
+use crate::span::{End, KeyRange, Span};
+use crate::table::{Name, Table};
+use crate::view::{Layers, View};
+
+/// The tables during a batch. It is also a [`View`], which shows the writes so far.
+///
+/// To change rows while you go through them, read from a clone of that view: `let before = View::clone(tables)`.
+pub struct Writer {
+    view: View,
+    shared: Arc<Shared>,
+    mode: Mode,
+    has_changes: bool,
+}
+
+enum Mode {
+    Batch,
+    /// It commits whenever its layer is full.
+    Load,
+    /// It no longer has the store's turn to write: it is committed, or has this error.
+    Over(Option<Error>),
+}
+
+/// What a write does. The number goes into the hash.
+#[derive(Clone, Copy)]
+enum Action {
+    Put = 1,
+    Delete = 2,
+    DeleteRange = 3,
+    DeleteFrom = 4,
+}
+
+impl Deref for Writer {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
+impl fmt::Debug for Writer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Writer")
+    }
+}
+
+impl Writer {
+    /// Sets the value of `key`. Key and value may have up to 1 GiB each.
+    pub fn put(&mut self, table: Table<'_>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.set(table.name, &table.stored_key(key.as_ref()), Some(value.as_ref()));
+    }
+
+    /// Deletes `key`, if it is there.
+    pub fn delete(&mut self, table: Table<'_>, key: impl AsRef<[u8]>) {
+        self.set(table.name, &table.stored_key(key.as_ref()), None);
+    }
+
+    /// Deletes all keys of a range. This reads nothing from the disk, however many there are.
+    pub fn delete_range(&mut self, table: Table<'_>, keys: impl KeyRange) {
+        self.delete_span(table.name, Span::of(table, keys.ends()));
+    }
+
+    pub(crate) fn set(&mut self, name: Name<'_>, key: &[u8], value: Option<&[u8]>) {
+        let action = if value.is_some() { Action::Put } else { Action::Delete };
+        if let Some(layers) = self.change(action, name, key, value.unwrap_or_default()) {
+            layers.active.set(name, key, value);
+        }
+    }
+
+    fn delete_span(&mut self, name: Name<'_>, span: Span) {
+        let layers = match &span.end {
+            _ if span.is_empty() => None,
+            End::Before(end) => self.change(Action::DeleteRange, name, &span.from, end),
+            End::Never => self.change(Action::DeleteFrom, name, &span.from, &[]),
+        };
+        if let Some(layers) = layers {
+            layers.active.delete_range(name, span);
+        }
+    }
+
+    /// Takes a write into the hash, and returns where it goes. After a load has failed, it goes nowhere.
+    fn change(&mut self, action: Action, name: Name<'_>, key: &[u8], rest: &[u8]) -> Option<&mut Layers> {
+        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.fold_bytes() {
+            match self.commit().and_then(|()| self.shared.begin()) {
+                Ok(view) => (self.view, self.mode) = (view, Mode::Load),
+                Err(error) => self.mode = Mode::Over(Some(error)),
+            }
+        }
+        let layers = self.layers()?;
+        if name.is_data() {
+            let parts = [&[action as u8, name.0 as u8], name.1.as_bytes(), key, rest];
+            layers.hash = layers.hash.map(|hash| parts.into_iter().fold(hash, XxHash3_64::oneshot_with_seed));
+        }
+        Some(layers)
+    }
+
+    fn layers(&mut self) -> Option<&mut Layers> {
+        self.has_changes = true;
+        (!matches!(self.mode, Mode::Over(_))).then(|| Arc::make_mut(&mut self.view.0))
+    }
+
+    pub(crate) fn set_hash(&mut self, hash: Option<u64>) {
+        if let Some(layers) = self.layers() {
+            layers.hash = hash;
+        }
+    }
+
+    pub(crate) fn for_batch(shared: &Arc<Shared>) -> Result<Self, Error> {
+        Ok(Self { view: shared.begin()?, shared: shared.clone(), mode: Mode::Batch, has_changes: false })
+    }
+
+    pub(crate) fn for_load(shared: &Arc<Shared>) -> Result<Self, Error> {
+        let mut writer = Self::for_batch(shared)?;
+        writer.mode = Mode::Load;
+        writer.set_hash(None);
+        Ok(writer)
+    }
+
+    /// Fails if the batch can no longer be committed.
+    pub(crate) fn check_all(&self) -> Result<(), Error> {
+        match &self.mode {
+            Mode::Over(error) => Err(error.clone().unwrap_or_else(Error::closed)),
+            Mode::Batch | Mode::Load => self.view.check(),
+        }
+    }
+
+    /// Shows the batch to later views, unless one of its reads has failed.
+    pub(crate) fn commit(&mut self) -> Result<(), Error> {
+        if let Mode::Over(error) = std::mem::replace(&mut self.mode, Mode::Over(None)) {
+            return Err(error.unwrap_or_else(Error::closed));
+        }
+        let reads = self.view.check();
+        self.shared.end((self.has_changes && reads.is_ok()).then_some(&self.view.0)).and(reads)
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        if !matches!(self.mode, Mode::Over(_)) {
+            // The caller has an error of its own, or panics.
+            let _ = self.shared.end(None);
+        }
+    }
+}
