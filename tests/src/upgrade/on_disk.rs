@@ -150,11 +150,13 @@ impl Run<'_> {
         if end == End::StateLost {
             std::fs::remove_dir_all(data.join("app-states")).map_err(|error| error.to_string())?;
         }
-        if *program == self.settings.from {
+        let goes_back = *program == self.settings.from;
+        if goes_back {
             way_back(&self.settings.to, &data, &self.first_format)?;
         }
         let log = || std::fs::read_to_string(clients.log(id)).unwrap_or_default();
-        let fetches = log().matches(FETCHED).count() + usize::from(end == End::StateLost);
+        // The earlier release cannot read the tables, to which its state was moved. It fetches the state from another node.
+        let fetches = log().matches(FETCHED).count() + usize::from(end == End::StateLost || goes_back);
         let node = clients.serve(id, program)?;
         clients.ask(id, &json!("Locks"))?;
         poll_within(PATIENCE, || (log().matches(FETCHED).count() == fetches).then_some(()))
