@@ -5,7 +5,7 @@
 //! Each module knows only those above it.
 //!
 //! - [`api`]: the messages, their JSON form, their errors, and which requests are well-formed.
-//! - [`store`]: revisions, transactions, leases and users in redb. It is deterministic, and has no clock and no tasks.
+//! - [`store`]: revisions, transactions, leases and users, in the library's tables. It is deterministic, and has no clock and no tasks.
 //! - [`server`]: the calls, watches and the deadlines of leases, and the port on which clients reach them.
 //! - [`program`]: etcd's flags, the process of a member, the import, and the demo.
 

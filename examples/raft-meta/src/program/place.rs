@@ -73,7 +73,7 @@ pub(super) async fn place_to_take(
 /// Whether the member `id` has a row. `member add` makes one, and `member remove` takes it back unless the member has run.
 /// So one that has run can come back by `member replace`.
 pub(super) async fn is_expected(node: Node<Store>, id: u64) -> Result<bool, ReadError> {
-    let rows = node.read_with(Consistency::Linearizable, |view| view.guarded(|view| view.members())).await?;
+    let rows = node.read_with(Consistency::Linearizable, |view| view.members()).await?;
     Ok(rows.iter().any(|row| row.id == id))
 }
 

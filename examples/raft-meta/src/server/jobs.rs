@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::future::join3;
 use openraft_node::Leader;
 
+use super::shared::State;
 use super::{Retention, Shared};
-use crate::store::{Action, Expiry, SWEEP_STEP, Store};
+use crate::store::{Action, Expiry, Store, sweep_step};
 
 /// A new leader ends no lease for this long, so that clients can find it.
 const GRACE: Duration = Duration::from_secs(3);
@@ -33,10 +34,16 @@ async fn expire(shared: &Shared, leader: &Leader<Store>) {
 }
 
 async fn sweep(shared: &Shared, leader: &Leader<Store>) {
+    let is_due = |state: &State| !state.head.is_swept_to(state.head.compacted);
     loop {
-        shared.until(|state| !state.head.is_swept_to(state.head.compacted)).await;
-        if leader.write(Action::Sweep(SWEEP_STEP).into()).await.is_err() {
-            shared.env.sleep(PAUSE).await;
+        shared.until(is_due).await;
+        let (mut counted, mut step) = (shared.state().written, 0);
+        while is_due(&shared.state()) {
+            let written = shared.state().written;
+            step = sweep_step(step, written - std::mem::replace(&mut counted, written));
+            if leader.write(Action::Sweep(step).into()).await.is_err() {
+                shared.env.sleep(PAUSE).await;
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, ETCD_VERSION, Empty, Error,
     HashKvRequest, HashKvResponse, HeaderOnly, Member, MoveLeaderRequest, SnapshotResponse, StatusResponse,
 };
-use crate::store::{Action, Head};
+use crate::store::{Action, Head, View};
 
 const ANNOUNCES_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
@@ -55,10 +55,11 @@ impl Server {
     }
 
     pub(super) async fn own_status(&self) -> Result<StatusResponse, Error> {
-        let (head, file_bytes) = match self.head_if_fenced() {
-            Some(head) => (head.clone(), head.used_bytes),
+        let (head, file_bytes, bytes_in_use) = match self.head_if_fenced() {
+            Some(head) => (head.clone(), head.used_bytes, head.used_bytes),
             None => {
-                self.read(Consistency::Stale, |view| Ok((view.head().clone(), view.file_bytes()?))).await?
+                let look = |view: &View| Ok((view.head().clone(), view.file_bytes()?, view.bytes_in_use()));
+                self.read(Consistency::Stale, look).await?
             }
         };
         let (status, header) = (self.node.status(), self.header(head.revision));
@@ -80,17 +81,17 @@ impl Server {
                 .into_iter()
                 .chain(alarms)
                 .collect(),
-            // An empty database has a few pages too.
-            db_size_in_use: (head.used_bytes + (16 << 10)).min(file_bytes).cast_signed(),
+            db_size_in_use: bytes_in_use.cast_signed(),
             is_learner: status.role == "learner",
             header,
         })
     }
 
-    /// The alarms that clients have raised, and this member's own: while its quota is used up, and while its state differs from
-    /// that of the majority.
+    /// The alarms that clients have raised, and this member's own: while its quota or its disk is used up, and while its state
+    /// differs from that of the majority.
     pub(super) fn alarms(&self, head: &Head) -> Vec<AlarmMember> {
-        let is_full = self.shared.settings.quota_bytes.is_some_and(|quota| head.used_bytes >= quota);
+        let is_at_quota = self.shared.settings.quota_bytes.is_some_and(|quota| head.used_bytes >= quota);
+        let is_full = is_at_quota || self.node.raft_node().lacks_room();
         let own = [(is_full, AlarmType::NoSpace), (self.check_state().is_err(), AlarmType::Corrupt)];
         let own = own
             .into_iter()
@@ -175,28 +176,15 @@ impl Server {
         Ok(sealed.boxed())
     }
 
-    /// Shrinks this member's file. It answers nothing meanwhile, so a leader hands over first.
+    /// Shrinks this member's file. It serves meanwhile.
     pub async fn defragment(&self, _: Empty) -> Result<HeaderOnly, Error> {
         self.check_root(Consistency::Linearizable).await?;
-        let status = self.node.status();
-        if status.leader == Some(status.id)
-            && status.members.iter().any(|member| member.voter && member.id != status.id)
-        {
-            self.node.transfer_leader(None).await.map_err(|error| Error::TIMED_OUT.because(error))?;
-        }
-        let (before, _) = self.shared.state().defragmentations;
-        let outcome = self.write(Action::Defragment(Empty {})).await?;
         tokio::select! {
             biased;
-            () = self.shared.until(|state| state.defragmentations.0 > before) => {}
+            shrunk = self.node.shrink_state() => shrunk.map_err(|error| Error::new(tonic::Code::Aborted, error.to_string()))?,
             error = self.interruption(false) => return Err(error),
         }
-        match self.shared.state().defragmentations {
-            (_, true) => Ok(HeaderOnly { header: self.header(outcome.revision) }),
-            (_, false) => Err(Error::new(
-                tonic::Code::Aborted,
-                "a backup, a snapshot or a long read uses the file: try again later",
-            )),
-        }
+        let revision = self.shared.state().head.revision;
+        Ok(HeaderOnly { header: self.header(revision) })
     }
 }

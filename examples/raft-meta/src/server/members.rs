@@ -32,8 +32,7 @@ pub struct Expected {
 /// The route [`EXPECTED_PATH`].
 pub fn peer_routes(node: Node<Store>) -> Router {
     let expected = async |State(node): State<Node<Store>>| {
-        let rows =
-            node.read_with(Consistency::Linearizable, |view| view.guarded(|view| view.members())).await;
+        let rows = node.read_with(Consistency::Linearizable, |view| view.members()).await;
         let rows = rows.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
         let (status, address) = (node.status(), |url: String| Some(url.parse::<Url>().ok()?.address));
         let joined = status

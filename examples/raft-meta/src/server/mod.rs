@@ -146,7 +146,7 @@ impl Server {
         consistency: Consistency,
         look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
-        let read = self.node.read_with(consistency, |view| view.guarded(look)).await;
+        let read = self.node.read_with(consistency, look).await;
         read.or_else(|error| self.check_state().and(Err(error.into())))
     }
 
@@ -203,7 +203,7 @@ impl From<WriteError> for Error {
             }
             (_, Effect::NotTaken) => Self::NO_LEADER,
             (_, Effect::Overloaded) => Self::TOO_MANY_REQUESTS,
-            // The size of the request is checked before, so this is the quota.
+            // The size of the request is checked before, so this is the quota or a full disk.
             (_, Effect::Refused) => Self::NO_SPACE,
             _ => Self::TIMED_OUT,
         };

@@ -93,10 +93,10 @@ async fn metrics(State(server): State<Server>) -> Response {
         ),
         ("etcd_server_is_leader", "1 if this member leads.", i64::from(status.leader == server.id())),
         ("etcd_server_is_learner", "1 if this member has no vote.", i64::from(status.is_learner)),
-        ("etcd_mvcc_db_total_size_in_bytes", "The length of the database's file.", status.db_size),
+        ("etcd_mvcc_db_total_size_in_bytes", "What the file of the state takes of the disk.", status.db_size),
         (
             "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "The bytes of all stored versions.",
+            "The part of that which holds rows.",
             status.db_size_in_use,
         ),
         ("etcd_debugging_mvcc_current_revision", "The last revision.", revision),

@@ -29,7 +29,7 @@ pub struct Settings {
     pub retention: Option<Retention>,
     /// While the stored versions weigh this much, puts and grants are refused.
     pub quota_bytes: Option<u64>,
-    /// The database's cache.
+    /// The cache of the tables.
     pub cache_bytes: usize,
     /// The last events, which watchers get without a read of the database.
     pub ring_bytes: usize,

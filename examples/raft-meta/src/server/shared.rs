@@ -72,8 +72,8 @@ pub(super) struct State {
     pub(super) is_announced: bool,
     /// How often it has learned of a leader.
     pub(super) leaders: u64,
-    /// How many defragmentations have ended, and whether the last one was done.
-    pub(super) defragmentations: (u64, bool),
+    /// How many events this process has applied.
+    pub(super) written: u64,
 }
 
 /// The place for the answer to one command.
@@ -117,7 +117,7 @@ impl Shared {
                 deadlines: Deadlines::new(env.now()),
                 is_announced: false,
                 leaders: 0,
-                defragmentations: (0, false),
+                written: 0,
             }),
             changed: Notify::new(),
             hub: Mutex::new(Hub::new(settings.ring_bytes)),
@@ -154,7 +154,7 @@ impl Shared {
         let builder = builder.config(configure).compare_states_every(COMPARED_EVERY).fence_differing_states();
         match self.settings.quota_bytes {
             Some(bytes) => builder.state_limit(bytes, Command::adds_data),
-            None => builder,
+            None => builder.adds_data(Command::adds_data),
         }
     }
 
@@ -236,6 +236,7 @@ impl Observer for Shared {
         }
         let (mut state, now) = (self.state(), self.env.now());
         changes.leases.into_iter().for_each(|(id, lease)| state.deadlines.set(id, lease, now));
+        state.written += changes.written;
         let before = std::mem::replace(&mut state.head, head);
         if before.compacted != state.head.compacted || !before.is_swept_to(before.compacted) {
             self.changed.notify_waiters();
@@ -245,10 +246,6 @@ impl Observer for Shared {
         for (request, answer) in changes.answers {
             answers.entry(request).and_modify(|place| *place = Some(answer));
         }
-    }
-
-    fn defragmented(&self, is_done: bool) {
-        self.change(|state| state.defragmentations = (state.defragmentations.0 + 1, is_done));
     }
 }
 

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use openraft_node::StateError;
+use openraft_node::tables::View as Tables;
 use prost::Message;
-use redb::ReadableTable;
 
 use super::Fault;
-use super::rows::{self, AccountKey, FORMAT_WITH_ACCOUNTS, Sealed, failed};
+use super::former::{ROLE, USER};
+use super::head::FORMAT_WITH_ACCOUNTS;
+use super::rows::{self, ROLES, USERS};
 use super::writer::Writer;
 use crate::api::{
     Empty, Error, Permission, RoleGrantPermissionRequest, RoleRevokePermissionRequest, UserGrantRoleRequest,
@@ -15,10 +17,6 @@ use crate::api::{
 
 /// The role that may do everything, and the user that must have it.
 pub(super) const ROOT: &str = "root";
-
-/// The first part of an [`AccountKey`].
-pub(super) const USER: u8 = 0;
-pub(super) const ROLE: u8 = 1;
 
 /// A user. The first four fields are those of etcd's files.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -100,27 +98,12 @@ pub enum AccountChange {
     RevokePermission(RoleRevokePermissionRequest),
 }
 
-pub(super) fn user(
-    accounts: &impl ReadableTable<AccountKey, Sealed>,
-    name: &str,
-) -> Result<Option<User>, StateError> {
-    rows::get(accounts, (USER, name.as_bytes()))
+pub(super) fn user(tables: &Tables, name: &str) -> Result<Option<User>, StateError> {
+    rows::get(tables, USERS, name)
 }
 
-pub(super) fn role(
-    accounts: &impl ReadableTable<AccountKey, Sealed>,
-    name: &str,
-) -> Result<Option<Role>, StateError> {
-    rows::get(accounts, (ROLE, name.as_bytes()))
-}
-
-/// All users, or all roles.
-pub(super) fn all<M: Message + Default>(
-    accounts: &impl ReadableTable<AccountKey, Sealed>,
-    kind: u8,
-) -> Result<Vec<M>, StateError> {
-    let of_kind = accounts.range((kind, &[][..])..(kind + 1, &[][..])).map_err(failed)?;
-    of_kind.map(|row| Ok(rows::entry(row)?.1)).collect()
+pub(super) fn role(tables: &Tables, name: &str) -> Result<Option<Role>, StateError> {
+    rows::get(tables, ROLES, name)
 }
 
 impl Writer<'_> {
@@ -131,7 +114,7 @@ impl Writer<'_> {
         match change {
             AccountChange::Enable(_) if is_enabled => return Ok(()),
             AccountChange::Enable(key) => {
-                let root = user(&self.accounts, ROOT)?.ok_or(Error::NO_ROOT_USER)?;
+                let root = user(self.tables, ROOT)?.ok_or(Error::NO_ROOT_USER)?;
                 refuse_if(!root.has_role(ROOT), Error::NO_ROOT_ROLE)?;
                 (self.head.auth_enabled_at, self.head.token_key) = (Some(next), key.to_vec().into());
             }
@@ -141,20 +124,20 @@ impl Writer<'_> {
             }
             AccountChange::AddUser(new) => {
                 refuse_if(new.name.is_empty(), Error::USER_EMPTY)?;
-                refuse_if(user(&self.accounts, &new.name)?.is_some(), Error::USER_EXISTS)?;
-                self.keep_user(&User { password_set_at: next, ..new.clone() })?;
+                refuse_if(user(self.tables, &new.name)?.is_some(), Error::USER_EXISTS)?;
+                self.keep_user(&User { password_set_at: next, ..new.clone() });
             }
             AccountChange::SetPassword(User { name, password, .. }) => {
                 self.keep_user(&User {
                     password: password.clone(),
                     password_set_at: next,
                     ..self.user(name)?
-                })?;
+                });
             }
             AccountChange::DeleteUser(name) => {
                 spare_root(name == ROOT)?;
                 self.user(name)?;
-                rows::remove(&mut self.accounts, (USER, name.as_bytes()))?;
+                self.tables.delete(USERS, name);
             }
             AccountChange::GrantRole(UserGrantRoleRequest { user, role }) => {
                 let mut user = self.user(user)?;
@@ -163,26 +146,27 @@ impl Writer<'_> {
                 }
                 let Err(at) = user.roles.binary_search(role) else { return Ok(()) };
                 user.roles.insert(at, role.clone());
-                self.keep_user(&user)?;
+                self.keep_user(&user);
             }
             AccountChange::RevokeRole(UserRevokeRoleRequest { name, role }) => {
                 spare_root(name == ROOT && role == ROOT)?;
                 let user = self.user(name)?;
                 refuse_if(!user.has_role(role), Error::ROLE_NOT_GRANTED)?;
-                self.take_role(user, role)?;
+                self.take_role(user, role);
             }
             AccountChange::AddRole(name) => {
                 refuse_if(name.is_empty(), Error::ROLE_EMPTY)?;
-                refuse_if(role(&self.accounts, name)?.is_some(), Error::ROLE_EXISTS)?;
-                self.keep_role(&Role { name: name.clone(), permissions: Vec::new() })?;
+                refuse_if(role(self.tables, name)?.is_some(), Error::ROLE_EXISTS)?;
+                self.keep_role(&Role { name: name.clone(), permissions: Vec::new() });
             }
             AccountChange::DeleteRole(name) => {
                 spare_root(name == ROOT)?;
                 self.role(name)?;
-                rows::remove(&mut self.accounts, (ROLE, name.as_bytes()))?;
-                for user in all::<User>(&self.accounts, USER)?.into_iter().filter(|user| user.has_role(name))
+                self.tables.delete(ROLES, name);
+                for user in
+                    rows::all::<User>(self.tables, USERS)?.into_iter().filter(|user| user.has_role(name))
                 {
-                    self.take_role(user, name)?;
+                    self.take_role(user, name);
                 }
             }
             AccountChange::GrantPermission(request) => self.grant_permission(request)?,
@@ -201,34 +185,40 @@ impl Writer<'_> {
             None => role.permissions.push(new.clone()),
         }
         role.permissions.sort_by(|one, other| one.key.cmp(&other.key));
-        Ok(self.keep_role(&role)?)
+        self.keep_role(&role);
+        Ok(())
     }
 
     fn revoke_permission(&mut self, request: &RoleRevokePermissionRequest) -> Result<(), Fault> {
         let mut role = self.role(&request.role)?;
         let is_meant = |old: &mut Permission| old.key == request.key && old.range_end == request.range_end;
         refuse_if(role.permissions.extract_if(.., is_meant).count() == 0, Error::PERMISSION_NOT_GRANTED)?;
-        Ok(self.keep_role(&role)?)
+        self.keep_role(&role);
+        Ok(())
     }
 
     fn user(&self, name: &str) -> Result<User, Fault> {
-        Ok(user(&self.accounts, name)?.ok_or(Error::USER_NOT_FOUND)?)
+        Ok(user(self.tables, name)?.ok_or(Error::USER_NOT_FOUND)?)
     }
 
     fn role(&self, name: &str) -> Result<Role, Fault> {
-        Ok(role(&self.accounts, name)?.ok_or(Error::ROLE_NOT_FOUND)?)
+        Ok(role(self.tables, name)?.ok_or(Error::ROLE_NOT_FOUND)?)
     }
 
-    fn take_role(&mut self, mut user: User, role: &str) -> Result<(), StateError> {
+    fn take_role(&mut self, mut user: User, role: &str) {
         user.roles.retain(|own| own != role);
-        self.keep_user(&user)
+        self.keep_user(&user);
     }
 
-    pub(super) fn keep_user(&mut self, user: &User) -> Result<(), StateError> {
-        rows::insert(&mut self.accounts, (USER, user.name.as_bytes()), user).map(|sum| self.head.absorb(sum))
+    pub(super) fn keep_user(&mut self, user: &User) {
+        let row = user.encode_to_vec();
+        self.head.absorb(&[&[USER], user.name.as_bytes()], &row);
+        self.tables.put(USERS, &user.name, row);
     }
 
-    pub(super) fn keep_role(&mut self, role: &Role) -> Result<(), StateError> {
-        rows::insert(&mut self.accounts, (ROLE, role.name.as_bytes()), role).map(|sum| self.head.absorb(sum))
+    pub(super) fn keep_role(&mut self, role: &Role) {
+        let row = role.encode_to_vec();
+        self.head.absorb(&[&[ROLE], role.name.as_bytes()], &row);
+        self.tables.put(ROLES, &role.name, row);
     }
 }

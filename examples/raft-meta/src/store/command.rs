@@ -68,7 +68,8 @@ pub enum Action {
     /// Gives up such a member.
     #[prost(uint64, tag = "15")]
     Forget(u64),
-    /// Lets the process that waits for the answer shrink its file. It goes through the log, because only `apply` may write.
+    /// Lets the process that waits for the answer shrink its file, while later commands wait. Members of release 0.3.0 write
+    /// this. Call `Node::shrink_state` instead.
     #[prost(message, tag = "16")]
     Defragment(Empty),
 }

@@ -2,11 +2,9 @@
 
 use openraft_node::StateError;
 use prost::Message;
-use redb::ReadableTable;
 
 use super::View;
-use super::keyspace::Keyspace;
-use super::rows::{self, IndexKey, Place, Sealed, Version, failed};
+use super::versions::{Keyspace, Stored};
 use crate::api::{Event, EventType, KeyValue, Span};
 
 /// A page ends with the revision in which it has reached one of these.
@@ -77,17 +75,20 @@ impl Page {
     }
 }
 
-impl<I: ReadableTable<IndexKey, Sealed>, E: ReadableTable<Place, Sealed>> Keyspace<I, E> {
-    /// The event that has written `kv`.
-    pub(super) fn event(&self, kv: KeyValue, with_prev_kv: bool) -> Result<Event, StateError> {
+impl Keyspace<'_> {
+    /// What a watcher is told of a version.
+    pub(super) fn event(
+        self,
+        Stored { link, kv, .. }: Stored,
+        with_prev_kv: bool,
+    ) -> Result<Event, StateError> {
         let is_creation = kv.create_revision == kv.mod_revision;
-        let before =
-            if with_prev_kv && !is_creation { self.find(&kv.key, kv.mod_revision - 1)? } else { None };
+        let before = self.walk_back(link.filter(|_| with_prev_kv && !is_creation), kv.mod_revision - 1)?;
         let kind = if kv.version == 0 { EventType::Delete } else { EventType::Put };
         Ok(Event {
             kind: kind.into(),
             kv: Some(kv),
-            prev_kv: before.map(|found| self.load(found.place)).transpose()?,
+            prev_kv: before.map(|before| before.kv).filter(|before| before.version != 0),
         })
     }
 }
@@ -95,32 +96,27 @@ impl<I: ReadableTable<IndexKey, Sealed>, E: ReadableTable<Place, Sealed>> Keyspa
 impl View {
     /// The events from the revision `from` on, and not beyond `through`. `None` if `from` is compacted.
     pub fn page(&self, selection: &Selection, from: i64, through: i64) -> Result<Option<Page>, StateError> {
-        let (head, keys) = (self.head(), &self.keys);
+        let (head, keys) = (self.head(), self.keys());
         if from < head.compacted {
             return Ok(None);
         }
         if through > head.revision {
             return Err(StateError::new(format!("the state ends before revision {through}")));
         }
-        let written: Box<dyn Iterator<Item = Result<KeyValue, StateError>>> = if selection.span.is_single() {
-            let key = &selection.span.start()[..];
-            let versions = keys.index.range((key, from, 0)..=(key, i64::MAX, 0)).map_err(failed)?;
-            Box::new(versions.map(|row| {
-                let (place, _) = rows::entry::<_, Version>(row)?;
-                keys.load((place.value().1, place.value().2))
-            }))
-        } else {
-            Box::new(keys.events.range((from, 0)..).map_err(failed)?.map(|row| Ok(rows::entry(row)?.1)))
+        let written: Box<dyn Iterator<Item = Result<Stored, StateError>>> = match selection.span.is_single() {
+            true => Box::new(keys.events_of(selection.span.start(), (from, 0))),
+            false => Box::new(keys.events((from, 0))),
         };
         let mut page = Page::through(through);
-        for kv in written {
-            let kv = kv?;
+        for stored in written {
+            let stored = stored?;
+            let kv = &stored.kv;
             if !page.covers(kv.mod_revision) {
                 break;
             }
-            if selection.wants(&kv) {
-                let with_prev_kv = selection.wants_prev_kv(&kv) && kv.mod_revision > head.compacted;
-                page.push(keys.event(kv, with_prev_kv)?);
+            if selection.wants(kv) {
+                let with_prev_kv = selection.wants_prev_kv(kv) && kv.mod_revision > head.compacted;
+                page.push(keys.event(stored, with_prev_kv)?);
             }
         }
         Ok(Some(page))

@@ -18,7 +18,8 @@ use openraft_node::StateError;
 use prost::Message;
 
 use super::bolt::{Bolt, is_bolt};
-use super::rows::{FORMAT_WITH_ACCOUNTS, Place};
+use super::head::FORMAT_WITH_ACCOUNTS;
+use super::rows::Place;
 use super::snapshot::{Content, Row, write_rows};
 use super::{Head, Lease, Role, User};
 use crate::api::{AlarmMember, AlarmType, KeyValue};

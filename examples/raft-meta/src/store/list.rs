@@ -1,6 +1,6 @@
 //! Ranges in the order of their keys: long ones in pieces, and pages without counting the rest again.
 //!
-//! One walk over the index gives the count and the length of the answer. Each later piece is read at the same revision, from
+//! One walk over the keys gives the count and the length of the answer. Each later piece is read at the same revision, from
 //! a view of its own. So a client that reads slowly holds one piece, and no view.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use openraft_node::StateError;
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::keyspace::Found;
+use super::versions::Version;
 use super::{Fault, View};
 use crate::api::{Error, KeyValue, RangeRequest, RangeResponse, ResponseHeader, Span};
 
@@ -57,11 +57,11 @@ fn after(key: &[u8]) -> Bytes {
 }
 
 /// The length of a key in a `RangeResponse`, with its tag and its own length.
-fn length_of(request: &RangeRequest, key: &[u8], found: Found) -> u64 {
+fn length_of(request: &RangeRequest, key: &[u8], found: Version) -> u64 {
     let framed = |bytes: usize| 1 + prost::length_delimiter_len(bytes) + bytes;
     framed(match request.keys_only {
         true => framed(key.len()) + found.without_value(Bytes::new()).encoded_len(),
-        false => found.version.bytes as usize,
+        false => found.bytes as usize,
     }) as u64
 }
 
@@ -76,7 +76,7 @@ impl View {
             RangeResponse { header: ResponseHeader::at(self.head().revision), ..Default::default() };
         let (mut taken, mut bytes, mut rest, mut last, mut counted_to_last) =
             (0, 0, None::<Rest>, Vec::new(), 0);
-        self.keys.scan(&request.span(), revision, &mut |key, found| {
+        self.keys().scan(&request.span(), revision, &mut |key, found| {
             answer.count += 1;
             if !found.is_within(request) {
                 return Ok(true);
@@ -114,7 +114,7 @@ impl View {
     /// so the answer is right if no key is missing.
     pub fn list_on(&self, mut rest: Rest) -> Result<(Vec<KeyValue>, Option<Rest>), Fault> {
         let (mut kvs, mut bytes, request) = (Vec::new(), 0, &mut rest.request);
-        self.keys.scan(&request.span(), request.revision, &mut |key, found| {
+        self.keys().scan(&request.span(), request.revision, &mut |key, found| {
             if found.is_within(request) {
                 bytes += length_of(request, key, found);
                 kvs.push(self.listed(request, key, found)?);
@@ -128,10 +128,10 @@ impl View {
         Ok((kvs, (keys > 0).then(|| Rest { keys, bytes: rest.bytes.saturating_sub(bytes), ..rest })))
     }
 
-    fn listed(&self, request: &RangeRequest, key: &[u8], found: Found) -> Result<KeyValue, StateError> {
+    fn listed(&self, request: &RangeRequest, key: &[u8], found: Version) -> Result<KeyValue, StateError> {
         match request.keys_only {
             true => Ok(found.without_value(Bytes::copy_from_slice(key))),
-            false => self.keys.load(found.place),
+            false => self.keys().load(&found),
         }
     }
 }

@@ -5,87 +5,59 @@
 //!
 //! # Layout
 //!
-//! - this file: [`Store`], which is the [`DiskApp`], and what it tells its [`Observer`].
-//! - `command`: what the log holds.
-//! - `rows`: the tables, and the checksum of each row. `panics`: damage that redb does not report.
-//! - `keyspace`: versions of keys, and ranges. `plan`: which operations a transaction carries out, and whether it may.
+//! - this file: what the store tells its [`Observer`].
+//! - `command`: what the log holds. `rules`: the application, for the library. `replica`: [`Store`], which runs it.
+//! - `rows`: the tables. `head`: the revision, and all else that the store has once.
+//! - `versions`: the history of each key. `keyspace`: ranges. `plan`: which operations a transaction carries out, and whether it may.
 //! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
 //! - `accounts`: users and roles. `rights`: what they allow.
 //! - `view`: reads. `list`: long answers. `history`: the events for a watcher.
 //! - `snapshot`: the whole state as a stream. `import`: such a stream from a snapshot of etcd, whose file `bolt` reads.
+//!   `former`: one from the database of release 0.3.0.
 //! - `bump`: the order to raise the revision after a recovery.
 
 mod accounts;
 mod bolt;
 mod bump;
 mod command;
+mod former;
+mod head;
 mod history;
 mod import;
 mod keyspace;
 mod list;
-mod panics;
 mod plan;
+mod replica;
 mod rights;
 mod rows;
+mod rules;
 mod snapshot;
 mod sweep;
+mod versions;
 mod view;
 mod writer;
 
-use std::fs::File;
-use std::io::{Read, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
-
-use openraft_node::{Batch, DiskApp, Opening, Protocol, StateError};
-use parking_lot::{Mutex, RwLock};
-use redb::{CompactionError, CompactionMode, Database, Durability, ReadableDatabase, ReadableTable};
+use openraft_node::StateError;
 
 pub use self::accounts::{AccountChange, AccountCommand, Role, User};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::bolt::fnv;
 pub use self::bump::Bump;
 pub use self::command::{Action, Command, Expiry, Renewal};
+pub use self::head::Head;
 pub use self::history::{Page, Selection};
 pub use self::import::{Import, Imported};
-use self::list::Counts;
 pub use self::list::Rest;
-use self::panics::panic_is_damage;
+pub use self::replica::Store;
 pub use self::rights::{Caller, Rights, Use};
-pub use self::rows::{Head, Lease};
-use self::rows::{RECORDS, failed};
+pub use self::rows::Lease;
 pub use self::snapshot::raise_revision;
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::snapshot::{read_rows, write_rows};
 pub use self::sweep::SWEEP_STEP;
+pub(crate) use self::sweep::sweep_step;
 pub use self::view::View;
-use self::writer::Writer;
-use crate::api::{AlarmMember, Error, Event, RequestOp, ResponseOp};
-
-/// A defragmentation looks so often, with this pause, whether all views have ended.
-const LOOKS_FOR_VIEWS: u32 = 200;
-const PAUSE: Duration = Duration::from_millis(10);
-
-/// The database of one replica.
-pub struct Store {
-    /// Only a defragmentation needs it for itself.
-    database: RwLock<Database>,
-    counts: Arc<Counts>,
-    /// The database's file, for its length.
-    file: Arc<File>,
-    /// Until the node uses this database.
-    waiting: Mutex<Option<Introduction>>,
-    observer: OnceLock<Arc<dyn Observer>>,
-    /// Views wait for this, so that no client reads a revision before the observer knows it.
-    publishing: RwLock<()>,
-    bump: Option<Bump>,
-    /// Whether the order of `bump` was carried out since the last sync.
-    is_bumped: AtomicBool,
-}
-
-/// The observer, and what it is told first.
-type Introduction = (Arc<dyn Observer>, Head, Vec<Lease>);
+use crate::api::{AlarmMember, Error, Event, ResponseOp};
 
 /// The part of a server that follows its store. Its calls hold up writes, so they must not wait.
 pub trait Observer: Send + Sync {
@@ -101,8 +73,10 @@ pub trait Observer: Send + Sync {
     /// A batch is committed, and the next view will show it.
     fn applied(&self, head: Head, changes: Changes);
 
-    /// The defragmentation that this process has asked for is over. It is not done if a view was open for too long.
-    fn defragmented(&self, is_done: bool);
+    /// The [`Action::Defragment`] of this process is over. It is not done if the disk had no room for it.
+    fn defragmented(&self, is_done: bool) {
+        let _ = is_done;
+    }
 }
 
 /// What a batch has done.
@@ -114,7 +88,12 @@ pub struct Changes {
     pub leases: Vec<(i64, Option<Lease>)>,
     /// By [`Command::request`].
     pub answers: Vec<(u64, Result<Outcome, Error>)>,
+    /// How many events it has written.
+    pub(crate) written: u64,
     wants_defragmentation: bool,
+    /// What the observer has said at its beginning, if there is one, less the events so far.
+    process: Option<u64>,
+    room_for_events: usize,
 }
 
 /// What a command has done. Each kind fills in what it has.
@@ -135,7 +114,7 @@ pub struct Outcome {
 pub enum Fault {
     /// The request is wrong, on every replica.
     Refused(Error),
-    /// This replica's database has failed.
+    /// This replica's tables have failed.
     Failed(StateError),
 }
 
@@ -157,170 +136,5 @@ pub(crate) fn divide<T>(result: Result<T, Fault>) -> Result<Result<T, Error>, St
         Ok(answer) => Ok(Ok(answer)),
         Err(Fault::Refused(error)) => Ok(Err(error)),
         Err(Fault::Failed(error)) => Err(error),
-    }
-}
-
-impl Store {
-    /// Opens the database with a cache of `cache_bytes`, or creates it.
-    ///
-    /// # Errors
-    /// If redb fails, or a later release has written the database.
-    pub fn open(
-        opening: &Opening,
-        cache_bytes: usize,
-        observer: Option<Arc<dyn Observer>>,
-    ) -> Result<Self, StateError> {
-        panic_is_damage(|| Self::open_file(opening, cache_bytes, observer))
-    }
-
-    /// The same store, which follows the order in `bump` when a recovery has cut its history.
-    #[must_use]
-    pub fn with_bump(mut self, bump: Bump) -> Self {
-        self.bump = Some(bump);
-        self
-    }
-
-    fn open_file(
-        opening: &Opening,
-        cache_bytes: usize,
-        observer: Option<Arc<dyn Observer>>,
-    ) -> Result<Self, StateError> {
-        let path = opening.directory.join("meta.redb");
-        let database = Database::builder().set_cache_size(cache_bytes).create(&path).map_err(failed)?;
-        let store = Self {
-            database: RwLock::new(database),
-            counts: Arc::default(),
-            file: Arc::new(File::open(path)?),
-            waiting: Mutex::new(None),
-            observer: OnceLock::new(),
-            publishing: RwLock::new(()),
-            bump: None,
-            is_bumped: AtomicBool::new(false),
-        };
-        // A view can open only tables that exist.
-        store.change(|_| Ok(()))?;
-        if let Some(observer) = observer {
-            let view = store.view()?;
-            *store.waiting.lock() = Some((observer, view.head().clone(), view.leases()?));
-        }
-        Ok(store)
-    }
-
-    /// Runs one transaction, and does not sync it.
-    fn change(&self, work: impl FnOnce(&mut Writer<'_>) -> Result<(), StateError>) -> Result<(), StateError> {
-        let observer = self.observer.get();
-        let mut transaction = self.database.read().begin_write().map_err(failed)?;
-        transaction.set_durability(Durability::None)?;
-        let mut writer = Writer::open(&transaction, observer.map(|observer| &**observer))?;
-        work(&mut writer)?;
-        let (head, changes) = writer.close()?;
-        let publishing = self.publishing.write();
-        transaction.commit().map_err(failed)?;
-        let Some(observer) = observer else { return Ok(()) };
-        let wants_defragmentation = changes.wants_defragmentation;
-        observer.applied(head, changes);
-        drop(publishing);
-        if wants_defragmentation {
-            observer.defragmented(self.defragment()?);
-        }
-        Ok(())
-    }
-
-    /// Shrinks the file. Reads wait meanwhile. Returns `false` if a view did not end in time.
-    fn defragment(&self) -> Result<bool, StateError> {
-        let mut database = self.database.write();
-        for _ in 0..LOOKS_FOR_VIEWS {
-            match database.compact(CompactionMode::Balanced) {
-                Err(CompactionError::TransactionInProgress) => std::thread::sleep(PAUSE),
-                done => {
-                    drop(database);
-                    return done.map_err(failed).and_then(|_| self.sync()).map(|()| true);
-                }
-            }
-        }
-        Ok(false)
-    }
-}
-
-impl Protocol for Store {
-    type Command = Command;
-    /// The node that was asked makes the answer when it applies the command itself.
-    type Reply = ();
-    /// One that changes nothing.
-    type Query = RequestOp;
-    type Answer = Result<ResponseOp, Error>;
-}
-
-impl DiskApp for Store {
-    type View = View;
-
-    fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
-        self.guarded(|| {
-            self.change(|writer| {
-                if let Some(bump) = self.bump.as_ref().filter(|_| batch.history_cut().is_some())
-                    && let Some(by) = bump.ordered()?
-                {
-                    writer.raise_revision(by)?;
-                    self.is_bumped.store(true, Ordering::Relaxed);
-                }
-                let records = batch.run(|log_id, command| writer.execute(log_id.index, command))?;
-                records.iter().try_for_each(|(key, value)| writer.set_record(key, value.as_deref()))
-            })
-        })
-    }
-
-    fn sync(&self) -> Result<(), StateError> {
-        self.guarded(|| {
-            let mut transaction = self.database.read().begin_write().map_err(failed)?;
-            // Otherwise the start after a crash reads the whole file.
-            transaction.set_quick_repair(true);
-            transaction.commit().map_err(failed)
-        })?;
-        let done = self.bump.as_ref().filter(|_| self.is_bumped.swap(false, Ordering::Relaxed));
-        Ok(done.map_or(Ok(()), |bump| bump.order(None))?)
-    }
-
-    fn view(&self) -> Result<View, StateError> {
-        let publishing = self.publishing.read();
-        let transaction = self.database.read().begin_read().map_err(failed)?;
-        drop(publishing);
-        panic_is_damage(|| View::open(transaction, self.file.clone(), self.counts.clone()))
-    }
-
-    fn records(view: &View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
-        panic_is_damage(|| {
-            let records = view.table(RECORDS)?;
-            let rows = records.iter().map_err(failed)?;
-            rows.map(|row| {
-                row.map(|(key, value)| (key.value().to_vec(), value.value().to_vec())).map_err(failed)
-            })
-            .collect()
-        })
-    }
-
-    fn query(view: &View, query: RequestOp) -> Result<Self::Answer, StateError> {
-        view.guarded(|view| divide(view.answer(&query, &Rights::ALL)))
-    }
-
-    fn snapshot(view: &View, out: &mut dyn Write) -> Result<(), StateError> {
-        panic_is_damage(|| snapshot::write(view, out))
-    }
-
-    fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
-        snapshot::restore(self, input)
-    }
-
-    fn size(view: &View) -> Result<Option<u64>, StateError> {
-        Ok(Some(view.head().used_bytes))
-    }
-
-    fn hash(view: &View) -> Result<Option<u64>, StateError> {
-        Ok(Some(view.head().hash))
-    }
-
-    fn enter_service(&self) {
-        if let Some((observer, head, leases)) = self.waiting.lock().take() {
-            self.observer.get_or_init(|| observer).replaced(head, leases);
-        }
     }
 }

@@ -1,11 +1,9 @@
 //! `Step`: which operations a request carries out. They are all chosen, and checked, before the first one changes anything.
 
 use openraft_node::StateError;
-use redb::ReadableTable;
 
-use super::Fault;
-use super::keyspace::Keyspace;
-use super::rows::{Head, IndexKey, Place, Sealed};
+use super::versions::Keyspace;
+use super::{Fault, Head};
 use crate::api::{
     Compare, CompareTarget, DeleteRangeRequest, Error, KeyValue, Op, PutRequest, RangeRequest, Relation,
     RequestOp, ResponseHeader, ResponseOp, Span, TxnResponse,
@@ -73,8 +71,8 @@ pub(super) fn conclude(mut response: ResponseOp, revision: i64) -> ResponseOp {
     response
 }
 
-impl<I: ReadableTable<IndexKey, Sealed>, E: ReadableTable<Place, Sealed>> Keyspace<I, E> {
-    pub(super) fn plan<'a>(&self, request: &'a RequestOp, revision: i64) -> Result<Step<'a>, Fault> {
+impl Keyspace<'_> {
+    pub(super) fn plan<'a>(self, request: &'a RequestOp, revision: i64) -> Result<Step<'a>, Fault> {
         Ok(Step::Single(match request.op().ok_or(Error::KEY_NOT_FOUND)? {
             Op::Range(range) => Single::Range(range),
             Op::Put(put) => Single::Put(put),
@@ -93,11 +91,10 @@ impl<I: ReadableTable<IndexKey, Sealed>, E: ReadableTable<Place, Sealed>> Keyspa
     }
 
     /// A range without keys compares as zeros, but has no value.
-    fn holds(&self, condition: &Compare, revision: i64) -> Result<bool, StateError> {
+    fn holds(self, condition: &Compare, revision: i64) -> Result<bool, StateError> {
         let (mut holds, of_values) = (None, condition.target() == CompareTarget::Value);
         self.scan(&Span::new(&condition.key, &condition.range_end), revision, &mut |_, found| {
-            let kv =
-                if of_values { self.load(found.place)? } else { found.without_value(Default::default()) };
+            let kv = if of_values { self.load(&found)? } else { found.without_value(Default::default()) };
             Ok(*holds.insert(holds_for(condition, &kv)))
         })?;
         Ok(holds.unwrap_or_else(|| !of_values && holds_for(condition, &KeyValue::default())))

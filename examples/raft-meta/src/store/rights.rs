@@ -2,12 +2,11 @@
 //! between the check and the deed.
 
 use openraft_node::StateError;
+use openraft_node::tables::View as Tables;
 use prost::Message;
-use redb::ReadableTable;
 
-use super::Fault;
 use super::accounts::{ROOT, Role, User, role, user};
-use super::rows::{self, AccountKey, Head, LeaseKey, Sealed};
+use super::{Fault, Head, rows};
 use crate::api::{Error, Op, Permission, PermissionType, RequestOp, Span};
 
 /// Who asks, as the member that was asked has found.
@@ -53,14 +52,10 @@ impl Rights {
     /// Those of the role `root`, and of everybody while authentication is off.
     pub const ALL: Self = Self(None);
 
-    pub(super) fn of(
-        caller: Option<&Caller>,
-        head: &Head,
-        accounts: &impl ReadableTable<AccountKey, Sealed>,
-    ) -> Result<Self, Fault> {
+    pub(super) fn of(caller: Option<&Caller>, head: &Head, tables: &Tables) -> Result<Self, Fault> {
         let Some(enabled_at) = head.auth_enabled_at else { return Ok(Self::ALL) };
         let Caller { name, login } = caller.ok_or(Error::USER_EMPTY)?;
-        let user = match (user(accounts, name)?, login) {
+        let user = match (user(tables, name)?, login) {
             (Some(user), Some(login)) if *login >= enabled_at.max(user.password_set_at) => user,
             (_, Some(_)) => return Err(Error::INVALID_TOKEN.into()),
             (user, None) => user.unwrap_or_default(),
@@ -70,7 +65,7 @@ impl Rights {
         }
         let mut permissions = Vec::new();
         for name in &user.roles {
-            permissions.extend(role(accounts, name)?.into_iter().flat_map(|role: Role| role.permissions));
+            permissions.extend(role(tables, name)?.into_iter().flat_map(|role: Role| role.permissions));
         }
         permissions.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(Self(Some(Limited { user, permissions })))
@@ -106,11 +101,7 @@ impl Rights {
     }
 
     /// Checks the conditions and both branches, however deep, so that no answer tells of a key that may not be read.
-    pub(super) fn check_request(
-        &self,
-        request: &RequestOp,
-        lease_keys: &impl ReadableTable<LeaseKey, Sealed>,
-    ) -> Result<(), Fault> {
+    pub(super) fn check_request(&self, request: &RequestOp, tables: &Tables) -> Result<(), Fault> {
         let (span, gives_before) = match request.op().filter(|_| self.0.is_some()) {
             None => return Ok(()),
             Some(Op::Range(range)) => return Ok(self.check(Use::Read, &range.span())?),
@@ -119,12 +110,12 @@ impl Rights {
                     .iter()
                     .try_for_each(|it| self.check(Use::Read, &Span::new(&it.key, &it.range_end)))?;
                 let mut inner = txn.success.iter().chain(&txn.failure);
-                return inner.try_for_each(|inner| self.check_request(inner, lease_keys));
+                return inner.try_for_each(|inner| self.check_request(inner, tables));
             }
             Some(Op::Delete(delete)) => (Span::new(&delete.key, &delete.range_end), delete.prev_kv),
             Some(Op::Put(put)) => {
                 // Its key would keep the owner of the others from renewing the lease.
-                self.check_lease(Use::Write, put.lease, lease_keys)?;
+                self.check_lease(Use::Write, put.lease, tables)?;
                 (Span::of(put.key.clone()), put.prev_kv)
             }
         };
@@ -133,16 +124,11 @@ impl Rights {
     }
 
     /// Checks each key of a lease.
-    pub(super) fn check_lease(
-        &self,
-        wanted: Use,
-        lease: i64,
-        lease_keys: &impl ReadableTable<LeaseKey, Sealed>,
-    ) -> Result<(), Fault> {
+    pub(super) fn check_lease(&self, wanted: Use, lease: i64, tables: &Tables) -> Result<(), Fault> {
         if self.0.is_none() || lease == 0 {
             return Ok(());
         }
-        rows::keys_of(lease_keys, lease)?
+        rows::keys_of(tables, lease)
             .try_for_each(|key: Result<_, StateError>| Ok(self.check(wanted, &Span::of(key?))?))
     }
 }

@@ -1,22 +1,20 @@
 //! The whole state as a stream, for a peer or a backup.
 //!
 //! It is the format as one byte, and then rows, each behind its length of four bytes: the events in their order, the leases,
-//! the members, the users, the roles, and last the head. The index and the keys of leases are made again from the events.
+//! the members, the users, the roles, and last the head. The other tables are made again from the events.
 
 use std::io::{Read, Write};
 
 use bytes::Bytes;
-use openraft_node::{DiskApp, StateError};
+use openraft_node::StateError;
+use openraft_node::tables::Writer as Tables;
 use prost::Message;
-use redb::ReadableTable;
 
-use super::rows::{self, FORMAT, Head, Lease, Version, failed};
+use super::head::FORMAT;
+use super::versions::Stored;
 use super::writer::Writer;
-use super::{Role, Store, User, View};
+use super::{Changes, Head, Lease, Role, User, View};
 use crate::api::{KeyValue, Member};
-
-/// A restore syncs after this many bytes, so that redb can use its pages again.
-const RESTORED_AT_ONCE: usize = 32 << 20;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Row {
@@ -93,19 +91,9 @@ fn read_row(input: &mut dyn Read) -> Result<Row, StateError> {
     Ok(Row::decode(Bytes::from(bytes))?)
 }
 
-/// Also reads the rows that it does not write, so that the library's `doctor` finds their damage.
 pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> {
-    view.table(rows::LEASE_KEYS)?
-        .iter()
-        .map_err(failed)?
-        .try_for_each(|row| rows::entry::<_, ()>(row).map(drop))?;
-    let mut index = view.keys.index.iter().map_err(failed)?;
-    let events = view.keys.events.iter().map_err(failed)?.map(|row| {
-        rows::entry::<_, Version>(
-            index.next().ok_or_else(|| StateError::damaged("the index lacks an event"))?,
-        )?;
-        let (place, kv) = rows::entry(row)?;
-        Ok(Row { position: place.value().1, content: Some(Content::Event(kv)) })
+    let events = view.keys().events((i64::MIN, 0)).map(|event| {
+        event.map(|Stored { place, kv, .. }| Row { position: place.1, content: Some(Content::Event(kv)) })
     });
     let leases = view.leases()?.into_iter().map(Content::Lease);
     let rest = leases
@@ -113,8 +101,7 @@ pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> 
         .chain(view.users()?.into_iter().map(Content::User))
         .chain(view.roles()?.into_iter().map(Content::Role))
         .chain([Content::Head(view.head().clone())]);
-    write_rows(&mut events.chain(rest.map(|content| Ok(content.into()))), out)?;
-    index.next().map_or(Ok(()), |_| Err(StateError::damaged("the index names an event that is gone")))
+    write_rows(&mut events.chain(rest.map(|content| Ok(content.into()))), out)
 }
 
 /// Copies a snapshot, adds `by` to its revision, and marks all earlier ones as compacted. So each client that knows a revision
@@ -137,30 +124,37 @@ pub fn raise_revision(input: &mut dyn Read, out: &mut dyn Write, by: i64) -> Res
     Ok(raised)
 }
 
-pub(super) fn restore(store: &Store, input: &mut dyn Read) -> Result<(), StateError> {
-    let mut rows = read_rows(input)?.peekable();
-    while rows.peek().is_some() {
-        store.change(|writer| {
-            let mut bytes = 0;
-            while let Some(row) = rows.next_if(|_| bytes < RESTORED_AT_ONCE).transpose()? {
-                bytes += row.encoded_len();
-                restore_row(writer, row)?;
+/// Fills empty tables with the rows of a snapshot. Returns what their events weigh.
+pub(super) fn restore(
+    tables: &mut Tables,
+    rows: &mut dyn Iterator<Item = Result<Row, StateError>>,
+) -> Result<u64, StateError> {
+    let (mut used_bytes, mut place) = (0, None);
+    Writer::run(tables, &mut Changes::default(), |writer| {
+        for row in rows {
+            let row = row?;
+            match row.content.ok_or_else(later)? {
+                Content::Event(kv) => {
+                    // Otherwise a version could be its own predecessor.
+                    if place.replace((kv.mod_revision, row.position)) >= place {
+                        return Err(StateError::new(format!(
+                            "the events of revision {} are not in order",
+                            kv.mod_revision
+                        )));
+                    }
+                    let last = writer.keys().last(&kv.key)?;
+                    writer.store(&Stored::new(row.position, kv, last.as_ref()), last.as_ref());
+                }
+                Content::Lease(lease) => _ = writer.keep_lease(lease),
+                Content::Member(member) => writer.keep_member(&member),
+                Content::User(user) => writer.keep_user(&user),
+                Content::Role(role) => writer.keep_role(&role),
+                Content::Head(head) => {
+                    used_bytes = std::mem::replace(&mut writer.head, head.known()?).used_bytes
+                }
             }
-            Ok(())
-        })?;
-        store.sync()?;
-    }
-    Ok(())
-}
-
-fn restore_row(writer: &mut Writer<'_>, row: Row) -> Result<(), StateError> {
-    match row.content.ok_or_else(later)? {
-        Content::Event(kv) => writer.store(row.position, &kv, writer.keys.find(&kv.key, i64::MAX)?)?,
-        Content::Lease(lease) => drop(rows::insert(&mut writer.leases, lease.id, &lease)?),
-        Content::Member(member) => drop(rows::insert(&mut writer.members, member.id, &member)?),
-        Content::User(user) => writer.keep_user(&user)?,
-        Content::Role(role) => writer.keep_role(&role)?,
-        Content::Head(head) => writer.head = head.known()?,
-    }
-    Ok(())
+        }
+        Ok(())
+    })?;
+    Ok(used_bytes)
 }

@@ -1,18 +1,26 @@
-//! Compaction. It sets one number; then the leader writes small commands that delete what is given up.
+//! Compaction. It sets one number; then the leader writes commands that delete what is given up.
 //!
 //! So all replicas have the same rows at the same log index, and other writes get their turn between two steps. No answer
 //! depends on how far the sweep is.
 
 use openraft_node::StateError;
-use redb::ReadableTable;
+use openraft_node::tables::View as Tables;
 
 use super::Fault;
-use super::rows::{self, Place, Version, failed};
+use super::versions::Keyspace;
 use super::writer::Writer;
-use crate::api::{Error, KeyValue};
+use crate::api::Error;
 
-/// How many events one step looks at.
+/// How many events a step looks at while nobody else writes.
 pub const SWEEP_STEP: u32 = 256;
+/// Other writes wait for a step, and its deletions are in memory together.
+const LONGEST_STEP: u64 = 1 << 16;
+
+/// The size of the step after the `last` one, if so many events were `written` meanwhile. A step waits behind the clients' writes,
+/// so one of a fixed size would fall behind them. This one gains as much as they add, unless that is a single large write.
+pub(crate) fn sweep_step(last: u32, written: u64) -> u32 {
+    written.saturating_mul(2).min(4 * u64::from(last)).clamp(SWEEP_STEP.into(), LONGEST_STEP) as u32
+}
 
 impl Writer<'_> {
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), Fault> {
@@ -30,41 +38,18 @@ impl Writer<'_> {
     /// Goes on through the events up to the compacted revision. Each deletes the versions that it has replaced, and a deletion
     /// then deletes itself. But the events of the compacted revision stay, because a watch may begin there.
     pub(super) fn sweep(&mut self, most: u32) -> Result<(), StateError> {
-        let compacted = self.head.compacted;
+        // No event removes a later one.
+        let (compacted, before) = (self.head.compacted, Tables::clone(self.tables));
+        let mut events = Keyspace(&before).events((self.head.sweep_revision, self.head.sweep_position));
         for _ in 0..most {
-            let from = (self.head.sweep_revision, self.head.sweep_position);
-            let next = self
-                .keys
-                .events
-                .range(from..)
-                .map_err(failed)?
-                .next()
-                .map(rows::entry::<_, KeyValue>)
-                .transpose()?;
-            let next = next
-                .map(|(place, kv)| (place.value(), kv))
-                .filter(|((revision, _), _)| *revision <= compacted);
-            let Some(((revision, position), kv)) = next else {
+            let Some(event) = events.next().transpose()?.filter(|event| event.place.0 <= compacted) else {
                 (self.head.sweep_revision, self.head.sweep_position) = (compacted + 1, 0);
                 break;
             };
-            let end = (revision, position + u32::from(kv.version == 0));
-            self.remove_versions(&kv.key, end.min((compacted, 0)))?;
+            let (revision, position) = event.place;
+            let end = (revision, position + u32::from(event.kv.version == 0));
+            self.remove_versions(event, end.min((compacted, 0)))?;
             (self.head.sweep_revision, self.head.sweep_position) = (revision, position + 1);
-        }
-        Ok(())
-    }
-
-    fn remove_versions(&mut self, key: &[u8], (revision, position): Place) -> Result<(), StateError> {
-        let mut doomed = Vec::new();
-        for row in self.keys.index.range((key, i64::MIN, 0)..(key, revision, position)).map_err(failed)? {
-            let (place, version) = rows::entry::<_, Version>(row)?;
-            doomed.push((place.value().1, place.value().2, version.bytes));
-        }
-        for (revision, position, bytes) in doomed {
-            rows::remove(&mut self.keys.index, (key, revision, position))?;
-            rows::remove(&mut self.keys.events, (revision, position))?;
-            self.head.used_bytes = self.head.used_bytes.saturating_sub(bytes);
         }
         Ok(())
     }

@@ -1,14 +1,14 @@
-//! `Writer`: carries out the commands of one batch.
+//! `Writer`: carries out one command.
 
 use bytes::Bytes;
 use openraft_node::StateError;
+use openraft_node::tables::Writer as Tables;
 use prost::Message;
-use redb::{ReadableTableMetadata, Table, WriteTransaction};
 
-use super::keyspace::{Found, Keyspace};
 use super::plan::{Single, Step, conclude};
-use super::rows::{self, AccountKey, Head, IndexKey, Lease, LeaseKey, Place, Sealed, Version, failed};
-use super::{Action, Caller, Changes, Command, Fault, Observer, Outcome, Page, Renewal, Rights, Use, divide};
+use super::rows::{self, HEAD, LEASES, Lease, MEMBERS, number_key};
+use super::versions::{Keyspace, Stored, Version};
+use super::{Action, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Use, divide};
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, DeleteRangeResponse, Error,
     KeyValue, LeaseGrantRequest, Member, PutRequest, PutResponse, RequestOp, ResponseHeader, ResponseOp,
@@ -20,67 +20,36 @@ const LEAST_TTL: i64 = 2;
 const MOST_TTL: i64 = 9_000_000_000;
 /// How many alarms are kept. Clients can raise them for any member id.
 const MOST_ALARMS: usize = 256;
-/// A deletion has this many keys in memory at a time.
+/// A deletion looks up this many keys at a time. Its events stay in memory until the next fold.
 const DELETED_AT_ONCE: usize = 1_024;
 
-pub(super) struct Writer<'t> {
-    pub(super) keys: Keyspace<Table<'t, IndexKey, Sealed>, Table<'t, Place, Sealed>>,
-    pub(super) leases: Table<'t, i64, Sealed>,
-    lease_keys: Table<'t, LeaseKey, Sealed>,
-    pub(super) members: Table<'t, u64, Sealed>,
-    pub(super) accounts: Table<'t, AccountKey, Sealed>,
-    heads: Table<'t, (), Sealed>,
-    records: Table<'t, &'static [u8], &'static [u8]>,
+pub(super) struct Writer<'a> {
+    pub(super) tables: &'a mut Tables,
     pub(super) head: Head,
     /// How many events the revision after that of `head` has so far.
     position: u32,
-    changes: Changes,
-    /// That of the observer, if there is one.
-    process: Option<u64>,
-    room_for_events: usize,
+    /// Those of the whole batch.
+    changes: &'a mut Changes,
 }
 
-impl<'t> Writer<'t> {
-    pub(super) fn open(
-        transaction: &'t WriteTransaction,
-        observer: Option<&dyn Observer>,
-    ) -> Result<Self, StateError> {
-        let (heads, records) =
-            (rows::open(transaction, rows::HEAD)?, rows::open(transaction, rows::RECORDS)?);
-        let head = match Head::read(&heads)? {
-            Some(head) => head,
-            None if records.is_empty().map_err(failed)? => Head::first(),
-            None => return Err(StateError::damaged("the row with the revision is gone")),
-        };
-        Ok(Self {
-            keys: Keyspace {
-                index: rows::open(transaction, rows::INDEX)?,
-                events: rows::open(transaction, rows::EVENTS)?,
-            },
-            leases: rows::open(transaction, rows::LEASES)?,
-            lease_keys: rows::open(transaction, rows::LEASE_KEYS)?,
-            members: rows::open(transaction, rows::MEMBERS)?,
-            accounts: rows::open(transaction, rows::ACCOUNTS)?,
-            heads,
-            records,
-            head,
-            position: 0,
-            changes: Changes { events: observer.map(|_| Vec::new()), ..Changes::default() },
-            process: observer.map(Observer::process),
-            room_for_events: observer.map_or(0, Observer::room_for_events),
-        })
-    }
-
-    pub(super) fn close(mut self) -> Result<(Head, Changes), StateError> {
-        rows::insert(&mut self.heads, (), &self.head)?;
-        Ok((self.head, self.changes))
-    }
-
-    pub(super) fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StateError> {
-        match value {
-            Some(value) => self.records.insert(key, value).map(drop).map_err(failed),
-            None => self.records.remove(key).map(drop).map_err(failed),
+impl<'a> Writer<'a> {
+    /// Runs `work`, and stores the head that it leaves.
+    pub(super) fn run(
+        tables: &'a mut Tables,
+        changes: &'a mut Changes,
+        work: impl FnOnce(&mut Self) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        let head = Head::read(tables)?;
+        let mut writer = Self { tables, head: head.clone(), position: 0, changes };
+        work(&mut writer)?;
+        if writer.head != head {
+            writer.tables.put(HEAD, [], writer.head.encode_to_vec());
         }
+        Ok(())
+    }
+
+    pub(super) fn keys(&self) -> Keyspace<'_> {
+        Keyspace(self.tables)
     }
 
     /// See [`Head::raise_revision`].
@@ -92,7 +61,7 @@ impl<'t> Writer<'t> {
 
     /// `index` is that of the command in the log.
     pub(super) fn execute(&mut self, index: u64, command: &Command) -> Result<(), StateError> {
-        let is_awaited = self.process == Some(command.process);
+        let is_awaited = self.changes.process == Some(command.process);
         let outcome = divide(self.carry_out(index, command, is_awaited))?;
         if is_awaited {
             let outcome = outcome.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
@@ -133,13 +102,15 @@ impl<'t> Writer<'t> {
                     }
                 }
             }
-            Action::Announce(member) => drop(rows::insert(&mut self.members, member.id, member)?),
+            Action::Announce(member) => self.keep_member(member),
             Action::Alarm(request) => outcome.alarm = self.change_alarm(request),
             Action::Accounts(command) => self.change_accounts(command.change.as_ref().ok_or_else(later)?)?,
             Action::Expect(member) => self.expect(member)?,
             Action::Forget(id) => {
-                if rows::get::<_, Member>(&self.members, *id)?.is_some_and(|row| !row.peer_urls.is_empty()) {
-                    rows::remove(&mut self.members, *id)?;
+                if rows::get::<Member>(self.tables, MEMBERS, id.to_be_bytes())?
+                    .is_some_and(|row| !row.peer_urls.is_empty())
+                {
+                    self.tables.delete(MEMBERS, id.to_be_bytes());
                 }
             }
             Action::Defragment(_) => self.changes.wants_defragmentation |= is_awaited,
@@ -148,14 +119,14 @@ impl<'t> Writer<'t> {
     }
 
     fn rights(&self, caller: Option<&Caller>) -> Result<Rights, Fault> {
-        Rights::of(caller, &self.head, &self.accounts)
+        Rights::of(caller, &self.head, self.tables)
     }
 
     fn check_rights(&self, action: &Action, caller: Option<&Caller>) -> Result<(), Fault> {
         match action {
-            Action::Keys(request) => self.rights(caller)?.check_request(request, &self.lease_keys),
+            Action::Keys(request) => self.rights(caller)?.check_request(request, self.tables),
             Action::Grant(_) => self.rights(caller).map(drop),
-            Action::Revoke(id) => self.rights(caller)?.check_lease(Use::Write, *id, &self.lease_keys),
+            Action::Revoke(id) => self.rights(caller)?.check_lease(Use::Write, *id, self.tables),
             // Each of its leases has a caller of its own.
             Action::Renew(_) => Ok(()),
             _ => Ok(self.rights(caller)?.check_root()?),
@@ -164,14 +135,19 @@ impl<'t> Writer<'t> {
 
     /// Two processes must not find one id by their URL, nor one process two.
     fn expect(&mut self, member: &Member) -> Result<(), Fault> {
-        let rows: Vec<Member> = rows::all(&self.members)?;
+        let rows: Vec<Member> = rows::all(self.tables, MEMBERS)?;
         if rows.iter().any(|row| row.id != member.id && row.peer_urls == member.peer_urls) {
             return Err(Error::URL_EXISTS.into());
         }
         if rows.iter().any(|row| row.id == member.id && row.peer_urls.is_empty()) {
             return Err(Error::MEMBER_NOT_FOUND.because("it has started meanwhile: ask again").into());
         }
-        Ok(rows::insert(&mut self.members, member.id, member).map(drop)?)
+        self.keep_member(member);
+        Ok(())
+    }
+
+    pub(super) fn keep_member(&mut self, member: &Member) {
+        self.tables.put(MEMBERS, member.id.to_be_bytes(), member.encode_to_vec());
     }
 
     /// The revision that a read sees now.
@@ -185,11 +161,11 @@ impl<'t> Writer<'t> {
     }
 
     fn change_keys(&mut self, request: &RequestOp, is_awaited: bool) -> Result<ResponseOp, Fault> {
-        let step = self.keys.plan(request, self.head.revision)?;
+        let step = self.keys().plan(request, self.head.revision)?;
         self.check_puts(&step)?;
         step.check_reads(&self.head)?;
         let response = step.run(&mut |single| match single {
-            Single::Range(range) if is_awaited => self.keys.range(range, self.present()).map(Into::into),
+            Single::Range(range) if is_awaited => self.keys().range(range, self.present()).map(Into::into),
             Single::Range(_) => Ok(ResponseOp::default()),
             Single::Put(put) => self.put(put).map(Into::into),
             Single::Delete(delete) => self.delete(delete, is_awaited).map(Into::into),
@@ -210,7 +186,7 @@ impl<'t> Writer<'t> {
                     let lacks_lease = put.lease != 0 && self.lease(put.lease)?.is_none();
                     let lacks_key = (put.ignore_value || put.ignore_lease)
                         && (deleted_from.is_some_and(|from| *from <= put.key)
-                            || self.keys.find(&put.key, i64::MAX)?.is_none());
+                            || self.keys().find(&put.key, i64::MAX)?.is_none());
                     // If it lacks both, etcd names the key in a transaction, and otherwise the lease.
                     match (lacks_key, lacks_lease, step) {
                         (false, false, _) => {}
@@ -227,19 +203,20 @@ impl<'t> Writer<'t> {
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<PutResponse, StateError> {
-        let (revision, found) = (self.head.revision + 1, self.keys.find(&request.key, i64::MAX)?);
+        let (revision, last) = (self.head.revision + 1, self.keys().last(&request.key)?);
+        let found = last.filter(Version::is_live);
         let is_needed = request.prev_kv || request.ignore_value;
-        let before = found.filter(|_| is_needed).map(|found| self.keys.load(found.place)).transpose()?;
+        let before = found.filter(|_| is_needed).map(|found| self.keys().load(&found)).transpose()?;
         let kept_value = before.as_ref().filter(|_| request.ignore_value).map(|before| before.value.clone());
         let kv = KeyValue {
             key: request.key.clone(),
-            create_revision: found.map_or(revision, |found| found.version.create_revision),
+            create_revision: found.map_or(revision, |found| found.create_revision),
             mod_revision: revision,
-            version: found.map_or(1, |found| found.version.version + 1),
+            version: found.map_or(1, |found| found.version + 1),
             value: kept_value.unwrap_or_else(|| request.value.clone()),
-            lease: found.filter(|_| request.ignore_lease).map_or(request.lease, |found| found.version.lease),
+            lease: found.filter(|_| request.ignore_lease).map_or(request.lease, |found| found.lease),
         };
-        self.add_event(&kv, found)?;
+        self.add_event(kv, last)?;
         Ok(PutResponse { header: ResponseHeader::at(revision), prev_kv: before.filter(|_| request.prev_kv) })
     }
 
@@ -251,16 +228,16 @@ impl<'t> Writer<'t> {
         let (mut from, mut response) = (request.key.clone(), DeleteRangeResponse::default());
         loop {
             let mut doomed = Vec::new();
-            self.keys.scan(&Span::new(&from, &request.range_end), i64::MAX, &mut |key, found| {
+            self.keys().scan(&Span::new(&from, &request.range_end), i64::MAX, &mut |key, found| {
                 doomed.push((Bytes::copy_from_slice(key), found));
                 Ok(doomed.len() < DELETED_AT_ONCE)
             })?;
             let is_all = doomed.len() < DELETED_AT_ONCE;
             for (key, found) in doomed {
                 if request.prev_kv && is_awaited {
-                    response.prev_kvs.push(self.keys.load(found.place)?);
+                    response.prev_kvs.push(self.keys().load(&found)?);
                 }
-                self.add_deletion(key.clone(), Some(found))?;
+                self.add_deletion(key.clone(), found)?;
                 response.deleted += 1;
                 from = key;
             }
@@ -270,65 +247,46 @@ impl<'t> Writer<'t> {
         }
     }
 
-    fn add_deletion(&mut self, key: Bytes, before: Option<Found>) -> Result<(), StateError> {
-        self.add_event(&KeyValue { key, mod_revision: self.head.revision + 1, ..KeyValue::default() }, before)
+    fn add_deletion(&mut self, key: Bytes, last: Version) -> Result<(), StateError> {
+        self.add_event(
+            KeyValue { key, mod_revision: self.head.revision + 1, ..KeyValue::default() },
+            Some(last),
+        )
     }
 
-    /// Adds `kv` to the open revision, and keeps it for the observer.
-    fn add_event(&mut self, kv: &KeyValue, before: Option<Found>) -> Result<(), StateError> {
-        self.store(self.position, kv, before)?;
+    /// Adds `kv` to the open revision, and keeps it for the observer. `last` is the version that it replaces.
+    fn add_event(&mut self, kv: KeyValue, last: Option<Version>) -> Result<(), StateError> {
+        let mut stored = Stored::new(self.position, kv, last.as_ref());
+        self.store(&stored, last.as_ref());
         self.position += 1;
-        self.changes.events.take_if(|_| self.room_for_events == 0);
-        if let Some(events) = &mut self.changes.events {
+        let Changes { events, room_for_events, written, .. } = self.changes;
+        *written += 1;
+        events.take_if(|_| *room_for_events == 0);
+        if let Some(kept) = events {
             // The bytes of the request would keep its whole command in memory.
-            let own = KeyValue {
-                key: Bytes::copy_from_slice(&kv.key),
-                value: Bytes::copy_from_slice(&kv.value),
-                ..*kv
-            };
-            let event = self.keys.event(own, true)?;
-            match self.room_for_events.checked_sub(Page::weight_of(&event)) {
+            let KeyValue { key, value, .. } = &mut stored.kv;
+            (*key, *value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            let event = Keyspace(self.tables).event(stored, true)?;
+            match room_for_events.checked_sub(Page::weight_of(&event)) {
                 Some(left) => {
-                    self.room_for_events = left;
-                    events.push(event);
+                    *room_for_events = left;
+                    kept.push(event);
                 }
-                None => self.changes.events = None,
+                None => *events = None,
             }
         }
         Ok(())
     }
 
-    /// Writes a version of a key into all tables. `before` is its last version so far.
-    pub(super) fn store(
-        &mut self,
-        position: u32,
-        kv: &KeyValue,
-        before: Option<Found>,
-    ) -> Result<(), StateError> {
-        let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
-        let version = Version { create_revision, version, lease, bytes: kv.encoded_len() as u64 };
-        let checksum = rows::insert(&mut self.keys.events, (mod_revision, position), kv)?;
-        rows::insert(&mut self.keys.index, (&kv.key[..], mod_revision, position), &version)?;
-        let lease_before = before.map_or(0, |before| before.version.lease);
-        if lease_before != lease && lease_before != 0 {
-            rows::remove(&mut self.lease_keys, (lease_before, &kv.key[..]))?;
-        }
-        if lease_before != lease && lease != 0 {
-            rows::insert(&mut self.lease_keys, (lease, &kv.key[..]), &())?;
-        }
-        self.head.used_bytes += version.bytes;
-        self.head.absorb(checksum);
-        Ok(())
-    }
-
     fn lease(&self, id: i64) -> Result<Option<Lease>, StateError> {
-        rows::get(&self.leases, id)
+        rows::get(self.tables, LEASES, number_key(id))
     }
 
     /// Stores a lease, and returns its time to live.
-    fn keep(&mut self, lease: Lease) -> Result<i64, StateError> {
+    pub(super) fn keep_lease(&mut self, lease: Lease) -> i64 {
         self.changes.leases.push((lease.id, Some(lease)));
-        rows::insert(&mut self.leases, lease.id, &lease).map(|_| lease.ttl)
+        self.tables.put(LEASES, number_key(lease.id), lease.encode_to_vec());
+        lease.ttl
     }
 
     fn grant(&mut self, request: &LeaseGrantRequest, index: u64) -> Result<i64, Fault> {
@@ -338,37 +296,30 @@ impl<'t> Writer<'t> {
         if self.lease(request.id)?.is_some() {
             return Err(Error::LEASE_EXISTS.into());
         }
-        Ok(self.keep(Lease { id: request.id, ttl: request.ttl.max(LEAST_TTL), renewed: index })?)
+        Ok(self.keep_lease(Lease { id: request.id, ttl: request.ttl.max(LEAST_TTL), renewed: index }))
     }
 
     /// Returns the time to live, or 0 if there is no such lease.
     fn renew(&mut self, id: i64, caller: Option<&Caller>, index: u64) -> Result<i64, Fault> {
-        self.rights(caller)?.check_lease(Use::Write, id, &self.lease_keys)?;
-        Ok(self.lease(id)?.map_or(Ok(0), |lease| self.keep(Lease { renewed: index, ..lease }))?)
+        self.rights(caller)?.check_lease(Use::Write, id, self.tables)?;
+        Ok(self.lease(id)?.map_or(0, |lease| self.keep_lease(Lease { renewed: index, ..lease })))
     }
 
     /// Its keys go in one revision, in their order.
     fn revoke(&mut self, id: i64) -> Result<(), StateError> {
-        let first_keys = |writer: &Self| {
-            rows::keys_of(&writer.lease_keys, id)?.take(DELETED_AT_ONCE).collect::<Result<Vec<_>, _>>()
-        };
-        while let keys = first_keys(self)?
-            && !keys.is_empty()
-        {
-            for key in keys {
-                let found = self.keys.find(&key, i64::MAX)?.filter(|found| found.version.lease == id);
-                self.add_deletion(
-                    key,
-                    Some(
-                        found
-                            .ok_or_else(|| StateError::damaged("a lease has a key that does not name it"))?,
-                    ),
-                )?;
-            }
+        let before = openraft_node::tables::View::clone(self.tables);
+        for key in rows::keys_of(&before, id) {
+            let key = key?;
+            let last = self.keys().last(&key)?.filter(|last| last.lease == id);
+            self.add_deletion(
+                key,
+                last.ok_or_else(|| StateError::new("a lease has a key that does not name it"))?,
+            )?;
         }
         self.end_revision();
         self.changes.leases.push((id, None));
-        rows::remove(&mut self.leases, id)
+        self.tables.delete(LEASES, number_key(id));
+        Ok(())
     }
 
     fn change_alarm(&mut self, request: &AlarmRequest) -> Option<AlarmMember> {

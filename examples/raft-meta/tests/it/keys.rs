@@ -1,14 +1,16 @@
 //! Keys, where etcd cannot be the reference: faults, limits, and requests on which it would stop.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::join_all;
 use raft_meta::api::{Error, MAX_NESTING};
 use raft_meta::server::{Retention, Settings};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::members::{IDS, Members};
-use crate::plain::{list, number, revision};
+use crate::plain::{list, number, revision, written};
 
 fn all() -> Value {
     json!({"key": "\0", "range_end": "\0"})
@@ -135,11 +137,10 @@ async fn the_hash_of_a_revision_is_the_same_on_all_members_and_during_a_sweep() 
             .map(|it| it["hash"].clone())
     };
     client.ok("kv/compaction", json!({"revision": 8})).await;
-    let (at_first, size) =
-        (hash(1, 9).await, client.ok("maintenance/status", json!({})).await["dbSizeInUse"].clone());
+    let (at_first, size) = (hash(1, 9).await, members.head(1).await.used_bytes);
     client.put("a", "").await;
     sleep(Duration::from_secs(5)).await;
-    assert!(number(&client.ok("maintenance/status", json!({})).await["dbSizeInUse"]) < number(&size));
+    assert!(members.head(1).await.used_bytes < size);
     for id in IDS {
         assert!(
             hash(id, 9).await == at_first && hash(id, 8).await != at_first && hash(id, 0).await != at_first
@@ -151,21 +152,119 @@ async fn the_hash_of_a_revision_is_the_same_on_all_members_and_during_a_sweep() 
 #[tokio::test(start_paused = true)]
 async fn a_compaction_goes_in_steps_between_writes_and_gives_the_room_back() {
     let members = Members::start(5).await;
-    let client = members.client(members.cluster.leader().await);
-    let status = async || client.ok("maintenance/status", json!({})).await;
+    let leader = members.cluster.leader().await;
+    let (client, stored) = (members.client(leader), async || members.head(leader).await.used_bytes);
+    let in_use = async || {
+        sleep(Duration::from_secs(6)).await;
+        number(&client.ok("maintenance/status", json!({})).await["dbSizeInUse"])
+    };
     let puts: Vec<_> = (0..100)
         .map(|key| json!({"request_put": {"key": key.to_string(), "value": "x".repeat(100)}}))
         .collect();
     for _ in 0..12 {
         client.ok("kv/txn", json!({"success": puts})).await;
     }
-    let before = status().await;
+    let (before, in_use_before) = (stored().await, in_use().await);
     let compacting = client.ok("kv/compaction", json!({"revision": 13, "physical": true}));
-    let writing = async { (client.put("a", "1").await, client.put("a", "2").await, status().await) };
-    let (_, (_, _, meanwhile)) = tokio::join!(compacting, writing);
-    let [before, meanwhile, after] = [before, meanwhile, status().await].map(|it| number(&it["dbSizeInUse"]));
+    let writing = async { (client.put("a", "1").await, client.put("a", "2").await, stored().await) };
+    let ((_, (_, _, meanwhile)), after) = (tokio::join!(compacting, writing), stored().await);
     assert!(after < meanwhile && after < before / 4, "{before} {meanwhile} {after}");
+    assert!(in_use().await < in_use_before - (before - after).cast_signed());
     assert_eq!(client.ok("kv/range", all()).await["count"], 101);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_compaction_gains_on_clients_that_never_pause() {
+    let members =
+        Members::start_configured(7, Settings::default(), |config| config.snapshot_every_entries = None)
+            .await;
+    let client = members.client(members.cluster.leader().await);
+    let puts: Vec<_> = (0..128).map(|key| json!({"request_put": {"key": key.to_string()}})).collect();
+    let write = async |rounds| {
+        for _ in 0..rounds {
+            client.ok("kv/txn", json!({"success": puts})).await;
+        }
+    };
+    let eight_clients = |rounds| join_all([rounds; 8].map(write));
+    eight_clients(3).await;
+    tokio::select! {
+        biased;
+        done = client.ok("kv/compaction", json!({"revision": 25, "physical": true})) => assert_eq!(revision(&done), 25),
+        _ = eight_clients(8) => panic!("steps of 256 events would need twelve rounds"),
+    }
+}
+
+/// A search for an old version begins at marks that only long histories have.
+#[tokio::test(start_paused = true)]
+async fn every_version_of_a_key_with_a_long_history_is_found_also_after_compactions_and_a_snapshot() {
+    let members = Members::start(8).await;
+    let [leader, behind, _] = members.roles().await;
+    let (client, mut values) = (members.client(leader), BTreeMap::new());
+    members.cluster.partition(&[behind]);
+    for step in 0..80 {
+        match step {
+            _ if step % 7 == 3 => _ = client.put("key\0", "another").await,
+            40 | 42 | 44 | 79 => {
+                values
+                    .insert(revision(&client.ok("kv/deleterange", json!({"key": "key"})).await), Value::Null);
+            }
+            _ => _ = values.insert(client.put("key", &step.to_string()).await, json!(step.to_string())),
+        }
+    }
+    members.cluster.heal();
+    members.settle().await;
+    let last = *values.last_key_value().unwrap().0;
+    let value_at = |revision| values.range(..=revision).next_back().map_or(&Value::Null, |(_, value)| value);
+    for (oldest, id) in [(2, leader), (21, behind), (44, leader), (last, behind)] {
+        let client = members.client(id);
+        client.ok("kv/compaction", json!({"revision": oldest, "physical": true})).await;
+        for revision in oldest..=last {
+            let range = json!({"key": "k", "range_end": "key\0", "revision": revision});
+            assert_eq!(
+                &client.ok("kv/range", range).await["kvs"][0]["value"],
+                value_at(revision),
+                "at {revision}"
+            );
+        }
+        for from in (oldest..=last).step_by(17) {
+            let page = client
+                .watch(json!({"key": "key", "start_revision": from, "prev_kv": true}))
+                .await
+                .next()
+                .await
+                .unwrap();
+            let events = list(&page["events"]);
+            assert!(
+                events.iter().map(written).eq(values.range(from..).map(|(revision, _)| *revision)),
+                "from {from}"
+            );
+            for event in events.iter().filter(|event| written(event) > oldest) {
+                assert_eq!(&event["prev_kv"]["value"], value_at(written(event) - 1), "{event}");
+            }
+        }
+    }
+    client.ok("kv/deleterange", all()).await;
+    client.ok("kv/compaction", json!({"revision": client.put("last", "").await, "physical": true})).await;
+    assert!(members.head(leader).await.used_bytes < 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_whose_disks_fill_refuse_puts_and_still_read_delete_and_compact() {
+    let members = Members::start(9).await;
+    let client = members.client(1);
+    let alarms = async || list(&client.ok("maintenance/alarm", json!({})).await["alarms"]).len();
+    client.put("a", "1").await;
+    let needed = members.cluster.look(1, |node| node.status().disk).unwrap().unwrap().needed_bytes;
+    IDS.into_iter().for_each(|id| members.cluster.machine(id).disk().tell_room(Some(2 * needed)));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(client.ask("kv/put", json!({"key": "b"})).await, Err(Error::NO_SPACE));
+    assert_eq!((client.get("a").await, alarms().await), (json!("1"), 1));
+    let deleted = revision(&client.ok("kv/deleterange", all()).await);
+    client.ok("kv/compaction", json!({"revision": deleted, "physical": true})).await;
+    client.ok("maintenance/defragment", json!({})).await;
+    IDS.into_iter().for_each(|id| members.cluster.machine(id).disk().tell_room(None));
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!((client.put("b", "").await, alarms().await), (deleted + 1, 0));
 }
 
 #[tokio::test(start_paused = true)]

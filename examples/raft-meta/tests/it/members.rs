@@ -8,11 +8,11 @@ use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
 use futures::{SinkExt, StreamExt, TryStreamExt, stream};
 use openraft_node::adapters::simulation::{Conditions, World};
-use openraft_node::{Config, Env, TestCluster};
+use openraft_node::{Config, Consistency, Env, Node, TestCluster};
 use parking_lot::Mutex;
 use raft_meta::api::Error;
 use raft_meta::server::{Answer, Context, Credentials, Encoded, Method, Server, Settings, Shared};
-use raft_meta::store::Store;
+use raft_meta::store::{Head, Store};
 
 use crate::client::{Client, Messages, Place, broken};
 use crate::plain::Form;
@@ -119,6 +119,13 @@ impl Members {
     pub(crate) async fn needs_snapshot(&self, id: u64) -> bool {
         let metrics = |id| self.cluster.look(id, |node| node.raft().metrics().borrow().clone()).unwrap();
         metrics(self.cluster.leader().await).purged > metrics(id).applied
+    }
+
+    pub(crate) async fn head(&self, id: u64) -> Head {
+        let read = async |node: Node<Store>| {
+            node.read_with(Consistency::Stale, |view| Ok(view.head().clone())).await
+        };
+        self.cluster.on(id, read).await.unwrap().unwrap()
     }
 
     /// Panics if the library has found that the states of two members differ.

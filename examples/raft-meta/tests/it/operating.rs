@@ -77,23 +77,23 @@ async fn a_learner_is_added_before_it_runs_and_is_promoted_moved_and_removed() {
 }
 
 #[tokio::test]
-async fn a_defragmentation_shrinks_the_file_of_a_member_that_has_handed_over() {
-    // No election may give the lead back by chance.
-    let mut processes = Processes::start(RAFT_META, 2, &["--election-timeout=3000"]);
-    let clients = [0, 1].map(|member| processes.client(member, Form::Grpc));
-    let status = async |client: &Client| client.ok("maintenance/status", json!({})).await;
-    let leads = |status: &Value| status["leader"] == status["header"]["member_id"];
+async fn a_defragmentation_shrinks_the_file_and_leaves_most_of_it_in_use() {
+    let mut processes = Processes::start(RAFT_META, 1, &[]);
+    let (member, client) = (0, &processes.client(0, Form::Grpc));
+    let sizes = async || {
+        let status = client.ok("maintenance/status", json!({})).await;
+        ["dbSize", "dbSizeInUse"].map(|name| number(&status[name]))
+    };
     for _ in 0..20 {
-        clients[0].put("a", &"x".repeat(200_000)).await;
+        client.put("a", &"x".repeat(200_000)).await;
     }
-    let last = clients[0].put("a", "small").await;
-    let member = usize::from(!leads(&status(&clients[0]).await));
-    let client = &clients[member];
+    client.ok("maintenance/defragment", json!({})).await;
+    let [full, in_use] = sizes().await;
+    assert!((4_000_000..6_000_000).contains(&in_use) && in_use > full / 10 * 9, "{in_use} of {full}");
+    let last = client.put("a", "small").await;
     client.ok("kv/compaction", json!({"revision": last, "physical": true})).await;
-    let before = status(client).await;
-    until_done(client, "maintenance/defragment", json!({})).await;
-    let after = status(client).await;
-    assert!(number(&after["dbSize"]) < number(&before["dbSize"]) / 4 && !leads(&after), "{before} {after}");
+    client.ok("maintenance/defragment", json!({})).await;
+    assert!(sizes().await[0] < full / 4, "{:?} after {full}", sizes().await);
     processes.nodes.kill(&[member]);
     processes.launch(member, &[]);
     processes.wait_for(member);

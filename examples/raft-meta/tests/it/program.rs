@@ -93,9 +93,10 @@ fn a_directory_of_etcd_and_a_certificate_without_https_are_refused_and_nothing_i
 fn damage(processes: &Processes, harm: fn(&mut [u8], usize)) {
     let states = std::fs::read_dir(processes.nodes.dir().join("m1.etcd/app-states/0")).unwrap();
     let file =
-        states.map(|entry| entry.unwrap().path().join("meta.redb")).find(|path| path.exists()).unwrap();
+        states.map(|entry| entry.unwrap().path().join("openraft-tables")).find(|path| path.exists()).unwrap();
     let mut bytes = std::fs::read(&file).unwrap();
     let found: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"a-value-to-find")).collect();
+    assert!(!found.is_empty());
     found.into_iter().for_each(|at| harm(&mut bytes, at));
     std::fs::write(&file, bytes).unwrap();
 }
@@ -138,6 +139,8 @@ async fn a_member_is_stopped_replaced_repaired_and_at_last_recovered_alone() {
     let listed = clients[0].ok("cluster/member/list", json!({"linearizable": true})).await;
     assert_eq!(list(&listed["members"]).iter().filter(|member| member["name"] == "m2").count(), 1);
 
+    // This brings the value into the file.
+    processes.client(1, Form::Grpc).ok("maintenance/defragment", json!({})).await;
     processes.nodes.stop(1, "TERM");
     damage(&processes, |bytes, at| bytes[at] ^= 1);
     assert!(
@@ -299,6 +302,8 @@ async fn a_page_of_zeros_is_repaired_from_the_others() {
     let (client, value) = (processes.client(0, Form::Grpc), "a-value-to-find");
     while client.ask("kv/put", json!({"key": "a", "value": value})).await.is_err() {}
     assert_eq!(processes.client(1, Form::Grpc).get("a").await, value);
+    // This brings the value into the file.
+    processes.client(1, Form::Grpc).ok("maintenance/defragment", json!({})).await;
     processes.nodes.stop(1, "TERM");
     damage(&processes, |bytes, at| bytes[at / 4_096 * 4_096..][..4_096].fill(0));
     processes.launch(1, &[]);

@@ -1,8 +1,13 @@
 //! What is on disk: the library's conformance suite, and the files of release 0.3.0 and before.
 
-use openraft_node::DiskSuite;
-use raft_meta::api::{Error, Json, LeaseGrantRequest, RequestOp};
-use raft_meta::store::{AccountChange, AccountCommand, Action, Renewal, Store};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use openraft_node::{DiskSuite, TestCluster};
+use raft_meta::api::{Empty, Error, Json, LeaseGrantRequest, RequestOp};
+use raft_meta::store::{
+    AccountChange, AccountCommand, Action, Changes, Command, Head, Lease, Observer, Renewal, Store,
+};
 use serde_json::{Value, json};
 
 use crate::plain::{Form, list, written};
@@ -42,6 +47,57 @@ fn the_store_passes_the_conformance_suite() {
     DiskSuite::new(|opening| Store::open(opening, 1 << 20, None), command, move || (0..20).map(at).collect())
         .run()
         .unwrap();
+}
+
+/// Counts the defragmentations that are done.
+#[derive(Default)]
+struct Defragmentations(AtomicU32);
+
+impl Observer for Defragmentations {
+    fn process(&self) -> u64 {
+        7
+    }
+
+    fn room_for_events(&self) -> usize {
+        0
+    }
+
+    fn replaced(&self, _: Head, _: Vec<Lease>) {}
+
+    fn applied(&self, _: Head, _: Changes) {}
+
+    fn defragmented(&self, is_done: bool) {
+        self.0.fetch_add(is_done.into(), Ordering::Relaxed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_command_of_release_0_3_0_still_defragments_the_member_that_has_written_it() {
+    let done = Arc::new(Defragmentations::default());
+    let observer = done.clone();
+    let open = move |opening: &_| Store::open(opening, 1 << 20, Some(observer.clone()));
+    let cluster = TestCluster::start_on_disk(1, 1, open, |_, builder| builder).await;
+    for process in [6, 7] {
+        let command = Command { process, ..Action::Defragment(Empty {}).into() };
+        cluster.on(1, async |node| node.write(command).await).await.unwrap().unwrap();
+    }
+    assert_eq!(done.0.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn damage_in_the_former_file_is_not_migrated() {
+    let processes = Processes::new(RAFT_META, 1);
+    processes.unpack("c51daad2.tar.gz");
+    let states = processes.nodes.dir().join("member/app-states/0").read_dir().unwrap();
+    let file =
+        states.map(|state| state.unwrap().path().join("meta.redb")).find(|file| file.exists()).unwrap();
+    let mut bytes = std::fs::read(&file).unwrap();
+    assert!(processes.ok("doctor member").contains("Every checksum is right"));
+    // The name of this table is in no row, and the copy does not need it.
+    let found: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"lease_keys")).collect();
+    found.into_iter().for_each(|at| bytes[at + 9] ^= 1);
+    std::fs::write(&file, bytes).unwrap();
+    assert!(String::from_utf8_lossy(&processes.run("doctor member").stdout).contains("the state is damaged"));
 }
 
 /// `tests/golden/make.sh` says what they have.

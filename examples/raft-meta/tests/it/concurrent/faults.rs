@@ -53,11 +53,11 @@ impl Fault {
     fn may_end(self, struck: u64, id: u64) -> bool {
         match self {
             Self::PowerFailureEverywhere => true,
-            // A member ends when it cannot write its state.
-            Self::PowerFailureAtDisk | Self::FullDisk | Self::DamagedLog | Self::DamagedState => id == struck,
+            Self::PowerFailureAtDisk | Self::DamagedLog | Self::DamagedState => id == struck,
             Self::Partition
             | Self::Pause
             | Self::StalledDisk
+            | Self::FullDisk
             | Self::Transfer
             | Self::LostDisk
             | Self::Guest => false,

@@ -115,6 +115,18 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
     };
     let verdict = judge::judge(&load::run(&clients, seed, steps).await, LEAST_REAL);
     eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
+    // A lease may still end, or a sweep go on, between two backups.
+    soon(async { while state_of(&processes, 0).await != state_of(&processes, 2).await {} }).await;
+}
+
+/// All rows of a member as it streams them, with its hash, its size and the place of its sweep.
+async fn state_of(processes: &Processes, member: usize) -> Vec<u8> {
+    let (file, mut state) = (processes.nodes.dir().join("state.backup"), Vec::new());
+    processes.ok(&format!("backup state.backup --stale --endpoints {}", processes.addresses[member][1]));
+    let backup = openraft_node::Backup::open(&file).await.unwrap();
+    backup.rewrite_state(&mut std::io::sink(), |old, _| Ok(old.read_to_end(&mut state).map(drop)?)).unwrap();
+    std::fs::remove_file(file).unwrap();
+    state
 }
 
 #[test]

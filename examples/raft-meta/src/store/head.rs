@@ -1,0 +1,108 @@
+//! `Head`: what is true of the store as a whole.
+
+use bytes::Bytes;
+use openraft_node::StateError;
+use openraft_node::tables::View as Tables;
+use prost::Message;
+
+use super::former::checksum;
+use super::rows;
+use crate::api::{AlarmMember, AlarmType, Error};
+
+/// A state gets a higher format when it first has something that earlier programs must not skip.
+pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT_WITH_ACCOUNTS: u32 = 2;
+
+/// What is true of the store as a whole.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Head {
+    #[prost(uint32, tag = "1")]
+    pub(super) format: u32,
+    /// The last revision.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    /// The oldest revision that can be read. -1 before the first compaction.
+    #[prost(int64, tag = "3")]
+    pub compacted: i64,
+    /// With the next field, the place at which the sweep goes on.
+    #[prost(int64, tag = "4")]
+    pub(super) sweep_revision: i64,
+    #[prost(uint32, tag = "5")]
+    pub(super) sweep_position: u32,
+    /// Of all events and accounts that were written so far, in their order.
+    #[prost(fixed64, tag = "6")]
+    pub(super) hash: u64,
+    /// What the stored events weigh.
+    #[prost(uint64, tag = "7")]
+    pub used_bytes: u64,
+    /// The alarms that are raised.
+    #[prost(message, repeated, tag = "8")]
+    pub alarms: Vec<AlarmMember>,
+    /// Counts the changes of users and roles, and of the next field.
+    #[prost(uint64, tag = "9")]
+    pub auth_revision: u64,
+    /// That count when authentication was enabled. `None` while it is off.
+    #[prost(uint64, optional, tag = "10")]
+    pub auth_enabled_at: Option<u64>,
+    /// Signs tokens.
+    #[prost(bytes = "bytes", tag = "11")]
+    pub token_key: Bytes,
+}
+
+impl Head {
+    /// That of an empty store.
+    pub fn first() -> Self {
+        Self { format: FORMAT, revision: 1, compacted: -1, ..Self::default() }
+    }
+
+    pub(super) fn read(tables: &Tables) -> Result<Self, StateError> {
+        rows::get(tables, rows::HEAD, [])?.map_or_else(|| Ok(Self::first()), Self::known)
+    }
+
+    pub(super) fn known(self) -> Result<Self, StateError> {
+        match self.format {
+            FORMAT | FORMAT_WITH_ACCOUNTS => Ok(self),
+            format => Err(StateError::new(format!(
+                "a later release of raft-meta has written this state, in format {format}"
+            ))),
+        }
+    }
+
+    /// Takes a new row into the hash. Members of every release compare that, so `key` has the form of [`checksum`].
+    pub(super) fn absorb(&mut self, key: &[&[u8]], content: &[u8]) {
+        let checksum = checksum(key, content);
+        self.hash = (self.hash ^ u64::from(checksum)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+    }
+
+    /// Gives up the history before `revision`.
+    pub(super) fn compact(&mut self, revision: i64) {
+        // The events of the revision that was the oldest have all stayed, and its deletions can go now.
+        (self.sweep_revision, self.sweep_position) =
+            (self.sweep_revision, self.sweep_position).min((self.compacted, 0));
+        self.compacted = revision;
+    }
+
+    /// Adds `by` to the revision, and marks all earlier ones as compacted.
+    pub(super) fn raise_revision(&mut self, by: i64) -> Result<(), StateError> {
+        let raised = self.revision.saturating_add(by);
+        if raised > i64::MAX / 2 {
+            return Err(StateError::new(format!("the revision {} cannot be raised so far", self.revision)));
+        }
+        self.revision = raised;
+        self.compact(raised);
+        Ok(())
+    }
+
+    /// Whether all is deleted that a compaction at `revision` has given up.
+    pub fn is_swept_to(&self, revision: i64) -> bool {
+        self.sweep_revision > revision
+    }
+
+    pub(super) fn check_alarms(&self, adds_data: impl FnOnce() -> bool) -> Result<(), Error> {
+        let is_raised = |kind| self.alarms.iter().any(|alarm| alarm.alarm() == kind);
+        if is_raised(AlarmType::Corrupt) {
+            return Err(Error::CORRUPT);
+        }
+        if is_raised(AlarmType::NoSpace) && adds_data() { Err(Error::NO_SPACE) } else { Ok(()) }
+    }
+}

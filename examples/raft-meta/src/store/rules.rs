@@ -1,0 +1,122 @@
+//! `Rules`: the application that the library runs on its tables.
+
+use std::io::{Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use openraft_node::tables::{Migration, TableApp, View as Tables, Writer as TableWriter};
+use openraft_node::{HistoryCut, LogId, Protocol, StateError};
+use parking_lot::Mutex;
+
+use super::writer::Writer;
+use super::{Bump, Changes, Command, Head, Observer, Rights, View, divide, former, rows, snapshot};
+use crate::api::{Error, RequestOp, ResponseOp};
+
+#[derive(Default)]
+pub(super) struct Rules {
+    pub(super) observer: Option<Arc<dyn Observer>>,
+    /// Set when the observer has been told of these tables. The node also applies commands to tables that it only prepares.
+    is_observed: AtomicBool,
+    /// What the batch has done so far, if it has had a command.
+    changes: Mutex<Option<Changes>>,
+    pub(super) bump: Mutex<Option<Bump>>,
+    /// Whether the order of `bump` was carried out since the last sync.
+    pub(super) is_bumped: AtomicBool,
+    /// Whether the last batch has had an [`Action::Defragment`](super::Action::Defragment) of this process.
+    pub(super) wants_defragmentation: AtomicBool,
+}
+
+impl Rules {
+    pub(super) fn new(observer: Option<Arc<dyn Observer>>) -> Self {
+        Self { observer, ..Self::default() }
+    }
+
+    fn no_changes(&self) -> Changes {
+        let observer = self.observer.as_ref().filter(|_| self.is_observed.load(Ordering::Relaxed));
+        Changes {
+            events: observer.map(|_| Vec::new()),
+            process: observer.map(|observer| observer.process()),
+            room_for_events: observer.map_or(0, |observer| observer.room_for_events()),
+            ..Changes::default()
+        }
+    }
+
+    fn change(
+        &self,
+        tables: &mut TableWriter,
+        work: impl FnOnce(&mut Writer<'_>) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        // No lock is held during a read of the disk.
+        let taken = self.changes.lock().take();
+        let mut changes = taken.unwrap_or_else(|| self.no_changes());
+        Writer::run(tables, &mut changes, work)?;
+        *self.changes.lock() = changes.process.is_some().then_some(changes);
+        Ok(())
+    }
+}
+
+impl Protocol for Rules {
+    type Command = Command;
+    type Reply = ();
+    type Query = RequestOp;
+    type Answer = Result<ResponseOp, Error>;
+}
+
+impl TableApp for Rules {
+    fn apply(
+        &self,
+        tables: &mut TableWriter,
+        log_id: LogId<u64>,
+        command: &Command,
+    ) -> Result<(), StateError> {
+        self.change(tables, |writer| writer.execute(log_id.index, command))
+    }
+
+    fn query(tables: &Tables, query: RequestOp) -> Result<Self::Answer, StateError> {
+        divide(View::of(tables.clone(), Arc::default())?.answer(&query, &Rights::ALL))
+    }
+
+    fn pass_cut(&self, tables: &mut TableWriter, _: HistoryCut) -> Result<(), StateError> {
+        let bump = self.bump.lock().clone();
+        if let Some(by) = bump.as_ref().map_or(Ok(None), Bump::ordered)? {
+            self.change(tables, |writer| writer.raise_revision(by))?;
+            self.is_bumped.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    fn published(&self, tables: &Tables) -> Result<(), StateError> {
+        let Some(observer) = &self.observer else { return Ok(()) };
+        let head = Head::read(tables)?;
+        if self.is_observed.load(Ordering::Relaxed) {
+            let taken = self.changes.lock().take();
+            let changes = taken.unwrap_or_else(|| self.no_changes());
+            self.wants_defragmentation.store(changes.wants_defragmentation, Ordering::Relaxed);
+            observer.applied(head, changes);
+        } else {
+            observer.replaced(head, rows::all(tables, rows::LEASES)?);
+            self.is_observed.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    fn snapshot(tables: &Tables, out: &mut dyn Write) -> Result<(), StateError> {
+        snapshot::write(&View::of(tables.clone(), Arc::default())?, out)
+    }
+
+    fn restore(&self, tables: &mut TableWriter, input: &mut dyn Read) -> Result<(), StateError> {
+        snapshot::restore(tables, &mut snapshot::read_rows(input)?).map(drop)
+    }
+
+    fn hash(tables: &Tables) -> Result<Option<u64>, StateError> {
+        Ok(Some(Head::read(tables)?.hash))
+    }
+
+    fn size(tables: &Tables) -> Result<u64, StateError> {
+        Ok(Head::read(tables)?.used_bytes)
+    }
+
+    fn migration(&self) -> Option<Migration> {
+        Some(Migration::new(former::FILE, former::copy_database))
+    }
+}
