@@ -97,6 +97,8 @@ pub use error::{
     ChangeMembershipError, FOR_ROOM, ForwardToLeader, InitializeError, ReadIndexError, StartError,
     TransferError, WriteError, WriteLimit,
 };
+#[doc(hidden)]
+pub use handle::screen::Objection;
 pub use handle::trigger::Trigger;
 pub use handle::{Raft, RaftParts};
 pub use host::Sleepers;

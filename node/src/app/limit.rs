@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft_client::Protocol;
-use openraft_core::Raft;
+use openraft_core::{Objection, Raft};
 
 use super::groups::GroupStates;
 use super::state::StateSettings;
@@ -42,8 +42,12 @@ pub(crate) fn screen_writes<A: Protocol>(
     if sizes.limit().is_some() || version.has_rule() {
         let (sizes, version) = (sizes.clone(), version.clone());
         raft.screen_writes(Box::new(move |command, stated| {
-            version.screen(command, stated)?;
-            if sizes.adds_data(command) { sizes.check_limit(group) } else { Ok(()) }
+            version.screen(command, stated).map_err(Objection::ToAppending)?;
+            if sizes.adds_data(command) {
+                sizes.check_limit(group).map_err(Objection::ToExecuting)
+            } else {
+                Ok(())
+            }
         }));
     }
 }

@@ -4,7 +4,7 @@
 //! request, `screen` refuses proposals for the layer above, and `server` takes the calls of peers.
 
 mod membership;
-mod screen;
+pub(crate) mod screen;
 mod server;
 pub(crate) mod trigger;
 

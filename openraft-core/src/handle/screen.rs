@@ -9,8 +9,19 @@ use super::Raft;
 use crate::WriteError;
 use crate::inbox::message::Proposals;
 
-/// Gets a proposal, and the version of the application in the last membership. Fails with the reason for a refusal.
-pub(crate) type Screen<C> = Box<dyn Fn(&<C as RaftTypeConfig>::D, u16) -> Result<(), String> + Send + Sync>;
+/// Gets a proposal, and the version of the application in the last membership.
+pub(crate) type Screen<C> =
+    Box<dyn Fn(&<C as RaftTypeConfig>::D, u16) -> Result<(), Objection> + Send + Sync>;
+
+/// Why a [screen](Raft::screen_writes) refuses a proposal.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum Objection {
+    /// No log may have it, not even as an entry that is never executed: a member may be unable to decode it.
+    ToAppending(String),
+    /// It must not be executed. A session may repeat it, since that executes nothing.
+    ToExecuting(String),
+}
 
 impl<C: RaftTypeConfig> Raft<C> {
     /// From now on, a write fails with [`WriteError::Refused`] if `screen` does. A second call does nothing.
@@ -25,17 +36,26 @@ impl<C: RaftTypeConfig> Raft<C> {
         Self { shared: self.shared.clone(), is_screened: false }
     }
 
-    /// Fails if the screen refuses `data`. Only the leader's state and version count.
-    fn screen_one(&self, data: &C::D) -> Result<(), WriteError<C>> {
-        let Some(screen) = self.shared.screen.get().filter(|_| self.is_screened) else { return Ok(()) };
+    /// The error for `data` if the screen refuses it, and whether a repetition may pass. Only the leader's state and version count.
+    fn objection(&self, data: &C::D) -> Option<(WriteError<C>, bool)> {
+        let screen = self.shared.screen.get().filter(|_| self.is_screened)?;
         let (version, leader) = {
             let metrics = self.shared.metrics.borrow();
             (metrics.membership.membership.app_version(), metrics.current_leader)
         };
-        screen(data, version).map_err(|reason| match leader == Some(self.shared.me.node_id) {
-            true => WriteError::Refused { reason },
-            false => self.forward_to(leader).into(),
-        })
+        let (reason, may_repeat) = match screen(data, version).err()? {
+            Objection::ToAppending(reason) => (reason, false),
+            Objection::ToExecuting(reason) => (reason, true),
+        };
+        let leads = leader == Some(self.shared.me.node_id);
+        Some((
+            if leads { WriteError::Refused { reason } } else { self.forward_to(leader).into() },
+            may_repeat,
+        ))
+    }
+
+    fn screen_one(&self, data: &C::D) -> Result<(), WriteError<C>> {
+        self.objection(data).map_or(Ok(()), |(error, _)| Err(error))
     }
 
     pub(super) fn screen(&self, proposals: &Proposals<C>) -> Result<(), WriteError<C>> {
@@ -47,22 +67,22 @@ impl<C: RaftTypeConfig> Raft<C> {
         }
     }
 
-    /// `None` if a write in `session` passes. Otherwise this decides, and returns what is left of `within`: a repetition passes
-    /// too, and gets its first reply.
+    /// `None` if a write in `session` passes. Otherwise this decides, and returns what is left of `within`: a repetition
+    /// passes too if it may be appended, and gets its first reply.
     pub(super) fn screen_in_session(
         &self,
         session: ClientSession,
         data: &C::D,
         within: Duration,
     ) -> Option<BoxFuture<'_, Result<Duration, WriteError<C>>>> {
-        let (refusal, env) = (self.screen_one(data).err()?, &self.shared.env);
+        let ((refusal, may_repeat), env) = (self.objection(data)?, &self.shared.env);
         Some(Box::pin(async move {
             let end = env.now() + within;
             // When this blank entry is applied, every earlier attempt is too.
             self.change_plan(&[], within).await?;
             match env.timeout(end.since(env.now()), self.would_execute(session)).await {
                 Ok(Some(true)) => Err(refusal),
-                Ok(Some(false)) => Ok(end.since(env.now())),
+                Ok(Some(false)) if may_repeat => Ok(end.since(env.now())),
                 _ => Err(WriteError::OutcomeUnknown {
                     reason: "the write is refused, but may repeat an earlier one",
                 }),

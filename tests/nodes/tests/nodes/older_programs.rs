@@ -41,6 +41,20 @@ async fn an_older_leader_gets_no_new_command_from_a_newer_follower() {
     assert!(written.is_err(), "the version is 0, and the old program has {:?}", key_on(&cluster, 3, 1).await);
 }
 
+/// Such a write is never executed, but an older program may be unable to decode its entry.
+#[tokio::test(start_paused = true)]
+async fn a_new_command_in_a_session_that_is_over_reaches_no_log() {
+    let (cluster, _) = with_programs(3, &[]).await;
+    let write = async |node: Node<Ledger>| {
+        let mut session = node.open_session().await.unwrap();
+        (session.client_id, session.sequence) = (!session.client_id, 1);
+        node.raft().client_write_in_session(session, Write::filling(1, 1, 1), SECOND).await.map(drop)
+    };
+    let written = cluster.on(cluster.leader().await, write).await.unwrap();
+    // The error of a session comes from an entry that was applied.
+    assert!(written.as_ref().is_err_and(|error| error.to_string().contains("is refused")), "{written:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_older_program_that_is_refused_at_its_start_applies_nothing() {
     let (cluster, old) = with_programs(3, &[]).await;
