@@ -47,7 +47,8 @@ pub trait TableApp: Protocol + Sized {
     /// the rest of your program what has changed. No read sees a change before this call has returned, so it should be quick.
     ///
     /// # Errors
-    /// Like [`apply`](Self::apply).
+    /// If a read fails. Any other error stops the replica. Return the error of a read, or call [`View::check`], before you tell
+    /// anybody: the replica fetches its state in any case, but cannot take back what you have told.
     fn published(&self, tables: &View) -> Result<(), StateError> {
         let _ = tables;
         Ok(())
