@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use openraft_adapters::system::thread::Thread;
+use openraft_adapters::system::thread::{Condvar, Thread};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::budget::Budget;
@@ -13,15 +14,20 @@ use crate::shared::Shared;
 
 const DEFAULT_BYTES: u64 = 64 << 20;
 const THREADS: usize = 2;
+/// How long a thread waits for more work. Each fold renews much of a store's cache, and glibc keeps the freed pages in the arena of
+/// the thread that has allocated them. With a new thread for each fold, every arena would grow to the size of the cache.
+const LINGER: Duration = Duration::from_secs(10);
 
-/// One budget of memory and two threads, for any number of stores. It is cheap to clone, and has no thread while no
-/// store has work. The default has 64 MiB.
+/// One budget of memory and two threads, for any number of stores. It is cheap to clone, and its threads end when no
+/// store has had work for a while. The default has 64 MiB.
 #[derive(Clone)]
 pub struct Pool(Arc<Inner>);
 
 struct Inner {
     budget: Arc<Budget>,
     state: Mutex<State>,
+    /// Wakes the threads that linger.
+    changed: Condvar,
 }
 
 #[derive(Default)]
@@ -31,6 +37,8 @@ struct State {
     /// Those that have work.
     queue: VecDeque<Weak<Shared>>,
     threads: usize,
+    /// How many of them wait for work.
+    lingering: usize,
     /// How many threads wait for room on a disk. Others work in their place: their folds may need no room.
     waiting: usize,
 }
@@ -51,7 +59,11 @@ impl Pool {
     /// A pool whose stores have about `budget_bytes` of changes in memory at most. Each store may exceed that by one batch.
     /// A fold has an eighth of it, and at most 4 MiB.
     pub fn new(budget_bytes: u64) -> Self {
-        Self(Arc::new(Inner { budget: Arc::new(Budget::new(budget_bytes)), state: Mutex::default() }))
+        Self(Arc::new(Inner {
+            budget: Arc::new(Budget::new(budget_bytes)),
+            state: Mutex::default(),
+            changed: Condvar::default(),
+        }))
     }
 
     /// How many bytes of changes are in memory, with those that only old views keep.
@@ -103,6 +115,7 @@ impl Pool {
 
     pub(crate) fn remove(&self, store: &Shared) {
         self.0.state.lock().stores.retain(|other| !std::ptr::eq(other.as_ptr(), store));
+        self.0.changed.notify_all();
     }
 
     fn stores(&self) -> Vec<Arc<Shared>> {
@@ -134,9 +147,12 @@ impl Pool {
         self.0.state.lock().waiting -= 1;
     }
 
-    /// Starts a thread if there is work and a place for it.
+    /// Wakes a thread if there is work, or starts one if there is a place for it.
     fn staff(&self, mut state: MutexGuard<'_, State>) {
-        if state.queue.is_empty() || state.threads >= THREADS + state.waiting {
+        if !state.queue.is_empty() {
+            self.0.changed.notify_all();
+        }
+        if state.queue.len() <= state.lingering || state.threads >= THREADS + state.waiting {
             return;
         }
         state.threads += 1;
@@ -152,6 +168,12 @@ impl Pool {
         loop {
             let mut state = self.0.state.lock();
             let is_needed = state.threads <= THREADS + state.waiting;
+            if is_needed {
+                state.lingering += 1;
+                let is_idle = |state: &mut State| state.queue.is_empty() && !state.stores.is_empty();
+                self.0.changed.wait_while_for(&mut state, is_idle, LINGER);
+                state.lingering -= 1;
+            }
             let Some(store) = state.queue.pop_front_if(|_| is_needed) else {
                 state.threads -= 1;
                 return;

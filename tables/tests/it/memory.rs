@@ -1,12 +1,15 @@
 //! The budget of memory, and when folds happen.
 
+use std::sync::Arc;
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use openraft_adapters::simulation::Conditions;
+use openraft_adapters::simulation::{Conditions, DiskCallKind};
 use openraft_adapters::system::thread::block_on;
-use openraft_tables::Store;
+use openraft_tables::{Error, Observer, Pool, Store, View, Writer};
+use parking_lot::Mutex;
 
 use crate::model::{DATA, write};
 use crate::rig::{BUDGET, DIR, Rig, Told};
@@ -94,4 +97,58 @@ async fn deletions_are_folded_early_if_reads_have_to_pass_them() {
     assert!(rig.with(&store, |store| store.view().range(DATA, ..).next().is_none()).await);
     rig.tick(1).await;
     assert_eq!(rig.pool.used_bytes(), 0);
+}
+
+/// Otherwise a sync of the log would wait behind all of it.
+#[tokio::test(start_paused = true)]
+async fn a_large_fold_is_synced_in_slices() {
+    let rig = Rig::new(1);
+    let (store, runs) = (rig.open(DIR).await.unwrap(), Arc::new(Mutex::new(vec![0])));
+    let of_disk = runs.clone();
+    rig.disk().aim(move |call| {
+        let mut runs = of_disk.lock();
+        if call.kind == DiskCallKind::Sync {
+            runs.push(0)
+        } else {
+            *runs.last_mut()? += 1
+        }
+        None
+    });
+    let fill =
+        |tables: &mut Writer| (0..1_000_u32).for_each(|key| tables.put(DATA, key.to_be_bytes(), [1; 1_000]));
+    rig.with(&store, move |store| write(store, fill).and(store.sync())).await.unwrap();
+    // At the scale of the simulation, a slice has 16 pages.
+    let runs = runs.lock().clone();
+    assert!(runs.iter().sum::<u32>() > 250 && runs.iter().all(|writes| *writes <= 20), "{runs:?}");
+}
+
+/// glibc gives each new thread another arena, and each of those would keep a cache's worth of freed pages.
+#[test]
+fn the_same_two_threads_do_all_folds() {
+    struct Threads(Arc<Mutex<Vec<ThreadId>>>);
+    impl Observer for Threads {
+        fn failed(&self, _: &Error) {}
+
+        fn waits_for_room(&self, _: bool) {}
+
+        fn resized(&self, _: &View) {
+            let (mut seen, id) = (self.0.lock(), std::thread::current().id());
+            if !seen.contains(&id) {
+                seen.push(id);
+            }
+        }
+
+        fn has_room(&self, _: u64) -> bool {
+            true
+        }
+    }
+    let (dir, threads) = (tempfile::tempdir().unwrap(), Arc::default());
+    let store = Store::open(dir.path(), &Pool::default(), 1 << 20).unwrap();
+    store.serve(Box::new(Threads(Arc::clone(&threads))));
+    for key in 0..20 {
+        put(&store, key);
+        block_on(store.begin_sync()).unwrap();
+        store.verify().unwrap();
+    }
+    assert!((1..=2).contains(&threads.lock().len()), "{threads:?}");
 }
