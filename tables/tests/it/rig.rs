@@ -118,7 +118,7 @@ impl Drop for Rig {
 
 /// What a store has told its observer.
 #[derive(Clone, Default)]
-pub(crate) struct Told(Arc<(Mutex<Option<Error>>, AtomicBool)>);
+pub(crate) struct Told(Arc<(Mutex<Option<Error>>, AtomicBool, AtomicBool)>);
 
 impl Told {
     pub(crate) fn by(store: &Store) -> Self {
@@ -134,6 +134,11 @@ impl Told {
     pub(crate) fn waits(&self) -> bool {
         self.0.1.load(Ordering::Relaxed)
     }
+
+    /// Sets whether it denies the store room for a copy.
+    pub(crate) fn deny_room(&self, denies: bool) {
+        self.0.2.store(denies, Ordering::Relaxed);
+    }
 }
 
 impl Observer for Told {
@@ -148,6 +153,6 @@ impl Observer for Told {
     fn resized(&self, _: &View) {}
 
     fn has_room(&self, _: u64) -> bool {
-        true
+        !self.0.2.load(Ordering::Relaxed)
     }
 }

@@ -56,13 +56,18 @@ fn the_pool_knows_beforehand_what_scattered_deletions_take() {
 }
 
 #[test]
-fn a_store_in_service_shrinks_by_itself_when_most_rows_are_gone() {
+fn a_store_in_service_shrinks_by_itself_when_most_rows_are_gone_and_a_copy_has_room() {
     let (store, dir) = filled();
     let full = on_disk(&dir);
-    Told::by(&store);
-    write(&store, |tables| tables.delete_range(DATA, ..(ROWS - 10).to_be_bytes())).and(store.sync()).unwrap();
-    // This waits for the step of the fold, which has copied the rest too.
-    store.verify().unwrap();
-    assert!(on_disk(&dir) < full / 10, "{} of {full}", on_disk(&dir));
+    let told = Told::by(&store);
+    for is_denied in [true, true, true, false] {
+        told.deny_room(is_denied);
+        write(&store, |tables| tables.delete_range(DATA, ..(ROWS - 10).to_be_bytes()))
+            .and(store.sync())
+            .unwrap();
+        // This waits for the step of the fold, which has copied the rest too.
+        store.verify().unwrap();
+        assert_eq!(on_disk(&dir) > full / 10, is_denied, "{} of {full}", on_disk(&dir));
+    }
     assert_eq!(store.view().range(DATA, ..).map(Result::unwrap).count(), 10);
 }
