@@ -244,8 +244,10 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<u64> {
         let copy = to.join(path.file_name().unwrap_or_default());
         unreadable += match fs::entry(&path)? {
             Entry::Dir => fs::create_dir(&copy, 0o700).and_then(|()| copy_dir(&path, &copy))?,
-            // It is what a migration has put aside, and nobody reads it.
-            Entry::File(_) if path.extension().is_some_and(|end| end == "migrated") => 0,
+            // It is what a migration has put aside. Only its name matters.
+            Entry::File(_) if path.extension().is_some_and(|end| end == "migrated") => {
+                File::private(&copy, Open::New).map(|_| 0)?
+            }
             Entry::File(_) => {
                 let (input, mut output) = (File::open(&path)?, File::private(&copy, Open::New)?);
                 fs::copy_readable(|bytes, at| input.read_at(bytes, at), input.len()?, &mut output)?

@@ -1,7 +1,7 @@
 //! Moves the state of a former [`DiskApp`](crate::DiskApp) into tables.
 //!
 //! The tables are filled in a subdirectory. When they are durable and verified, the former file gets another name, so that no older
-//! program can go on with it. Then the tables move up. From then on, whatever has the former name does not count.
+//! program can go on with it. From then on, whatever has the former name does not count. Then the tables move up.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -42,9 +42,14 @@ impl Migration {
     pub(super) fn run_if_due(self, opening: &Opening) -> Result<(), StateError> {
         let (dir, unfinished) = (&opening.directory, opening.directory.join(UNFINISHED));
         if !Store::is_in(dir)? {
-            match fs::entry(&dir.join(self.file)) {
-                Ok(Entry::File(bytes)) => self.prepare(opening, bytes)?,
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+            match (length_of(&dir.join(self.file))?, length_of(&self.kept_in(dir))?) {
+                (Some(bytes), None) => self.prepare(opening, bytes)?,
+                (Some(_), Some(_)) if !Store::is_in(&unfinished)? => {
+                    let file = self.file;
+                    return Err(StateError::damaged(format!(
+                        "its tables are gone. If {file} has the state, move {file}.{MIGRATED} away"
+                    )));
+                }
                 _ => {}
             }
             if Store::is_in(&unfinished)? {
@@ -54,6 +59,10 @@ impl Migration {
             }
         }
         remove(&unfinished)
+    }
+
+    fn kept_in(self, dir: &Path) -> PathBuf {
+        dir.join(format!("{}.{MIGRATED}", self.file))
     }
 
     /// Fills the subdirectory from the former file, which has `bytes`, and puts that aside.
@@ -74,7 +83,7 @@ impl Migration {
         fs::sync_dir(directory)?;
         // If they stay, the next attempt removes them.
         self.fill(&former, &unfinished, reporter.pool()).inspect_err(|_| drop(remove(&unfinished)))?;
-        let kept = directory.join(format!("{}.{MIGRATED}", self.file));
+        let kept = self.kept_in(directory);
         fs::rename(&former, &kept)?;
         tracing::info!(group, file = %kept.display(), "the state is in tables; delete this file when the node serves");
         Ok(())
@@ -98,6 +107,14 @@ fn of_new_file(error: Error) -> StateError {
     match error.kind() {
         TableErrorKind::Damaged => StateError::new(format!("moving the state into tables: {error}")),
         _ => error.into(),
+    }
+}
+
+fn length_of(file: &Path) -> Result<Option<u64>, StateError> {
+    match fs::entry(file) {
+        Ok(Entry::File(bytes)) => Ok(Some(bytes)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(None),
     }
 }
 

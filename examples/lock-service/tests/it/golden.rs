@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use lock_service::{Answer, Command, Query, Reply};
-use openraft_node::{Backup, Consistency, Examination, Node, StateOpener};
+use lock_service::{Answer, Command, Query, Reply, Rules};
+use openraft_node::tables::{Store, TableApp, View, Writer};
+use openraft_node::{Backup, Consistency, Examination, LogId, Node, Protocol, StateError, StateOpener};
 use openraft_test_support::files::unpack_into;
 use tempfile::TempDir;
 
@@ -46,14 +47,14 @@ async fn a_migration_begins_again_after_a_crash_and_is_not_repeated_once_it_is_d
         // The earlier release leaves this if it is started here.
         std::fs::write(state.join("locks.redb"), "").unwrap();
     }
-    // A crash between the two renames leaves this.
-    std::fs::remove_file(state.join("locks.redb")).unwrap();
+    // A crash between the two renames leaves this. The empty file of the earlier release is there too.
     std::fs::create_dir(state.join("migrating")).unwrap();
     std::fs::rename(state.join("openraft-tables"), state.join("migrating/openraft-tables")).unwrap();
     let builder = Node::builder_on_disk(1, dir.path().join("node"), crate::open).cluster([(1, ADDRESS)]);
     builder.listen("127.0.0.1:0").start().await.unwrap().shutdown().await.unwrap();
     assert!(state.join("openraft-tables").exists());
     assert_eq!(state_in(dir.path()), state);
+    assert!(state.join("locks.redb.migrated").metadata().unwrap().len() > 0);
 }
 
 #[tokio::test]
@@ -67,6 +68,42 @@ async fn damage_in_the_former_file_is_not_migrated() {
     std::fs::write(state.join("locks.redb"), bytes).unwrap();
     let examined = Examination::read_with(&node, Some(&StateOpener::new(crate::open))).await.unwrap();
     assert!(examined.is_damaged(), "{examined:?}");
+    let builder = Node::builder_on_disk(1, &node, crate::open).cluster([(1, ADDRESS)]);
+    // The log still has all entries, so the node makes its state anew.
+    let node = builder.listen("127.0.0.1:0").start().await.unwrap();
+    let answer = node.read(Query::Get { name: "a".into() }, Consistency::Linearizable).await;
+    assert_eq!(answer, Ok(Answer::Value(Some("synced".to_owned()))));
+    node.shutdown().await.unwrap();
+    assert!(dir.path().join("node/set-aside-state-0-1/locks.redb").exists() && !state.exists());
+}
+
+#[tokio::test]
+async fn a_program_without_the_migration_does_not_hide_the_former_file() {
+    struct Forgetful;
+    impl Protocol for Forgetful {
+        type Command = Command;
+        type Reply = Reply;
+        type Query = Query;
+        type Answer = Answer;
+    }
+    impl TableApp for Forgetful {
+        fn apply(
+            &self,
+            tables: &mut Writer,
+            log_id: LogId<u64>,
+            command: &Command,
+        ) -> Result<Reply, StateError> {
+            Rules.apply(tables, log_id, command)
+        }
+
+        fn query(tables: &View, query: Query) -> Result<Answer, StateError> {
+            Rules::query(tables, query)
+        }
+    }
+    let (dir, opener) =
+        (unpack("c51daad2.tar.gz"), StateOpener::new(|opening| Store::of(Forgetful, opening)));
+    let said = format!("{:?}", Examination::read_with(dir.path().join("node"), Some(&opener)).await);
+    assert!(said.contains("it has no tables") && said.contains("locks.redb"), "{said}");
 }
 
 async fn opens_whole(archive: &str) {
