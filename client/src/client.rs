@@ -486,7 +486,7 @@ impl<A: Protocol> Client<A> {
                 }
                 if let Some(mut error) = refusal(&target, &answer) {
                     if (path, error.code) == ("slots", Code::UnknownRoute) {
-                        error.message += ". Or it runs an earlier release, which knows no keys";
+                        error.message += ". If its program does, it needs release 0.3.0 or later for keys";
                     }
                     self.routes.cluster.refused(&answer.headers);
                     // A node that has made the client follow serves it now.

@@ -469,3 +469,11 @@ async fn recover_groups_waits_while_the_survivors_read_their_replicas() {
     assert!(said.contains("ok, recovered groups: 1") && !said.contains("refused"), "{said}");
     assert_eq!(*asked.lock().unwrap(), "GGPPGG");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_fails_for_a_state_at_its_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_nodes, all) =
+        cluster_with(dir.path(), |builder| builder.state_size(|_| 10).state_limit(10, |_| true)).await;
+    comes_to_say(&all, &["health", "--cluster"], 1, "the state has reached its limit").await;
+}

@@ -206,6 +206,15 @@ impl<C: RaftTypeConfig> Replicas<C> {
                     other => log_failure(group, other),
                 };
                 match awaited {
+                    // A later start would not write the first membership. Nobody has heard of it, so it is created anew.
+                    Some(Awaited::Room) if start == Start::Founding => Life::Ended {
+                        record: Box::new(GroupRecord {
+                            group_id: None,
+                            stage: GroupStage::Removed,
+                            ..record
+                        }),
+                        data: Remains::Unknown,
+                    },
                     Some(awaited) => Life::Restoring {
                         record: Box::new(record),
                         reason,
@@ -237,8 +246,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let started = Raft::start_with(core_parts, options.ask_for_snapshot_once()).await;
         *awaited = match &started {
             Err(StartError::NoSnapshotYet { .. }) => Some(Awaited::Snapshot),
-            // A later start would not write the first membership.
             Err(StartError::NoRoomYet { cause }) if start == Start::Founding => {
+                *awaited = Some(Awaited::Room);
                 return Err(GroupError::failed(group, cause));
             }
             Err(StartError::NoRoomYet { .. }) => Some(Awaited::Room),

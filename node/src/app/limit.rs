@@ -30,6 +30,9 @@ pub(crate) trait StateSizes: Send + Sync {
 
     /// The groups whose states apply nothing until the disk has room.
     fn waiting(&self) -> BTreeSet<u64>;
+
+    /// How many bytes of new data the states can take without larger files.
+    fn reusable_bytes(&self) -> u64;
 }
 
 /// Lets the limit and the version of the application hold for writes through [`Node::raft`](crate::Node::raft) too.
@@ -92,5 +95,9 @@ impl<A: Protocol> StateSizes for Sizes<A> {
     fn waiting(&self) -> BTreeSet<u64> {
         let all = self.states.all().into_iter();
         all.filter(|(_, state)| state.gauges().waits_for_room()).map(|(group, _)| group).collect()
+    }
+
+    fn reusable_bytes(&self) -> u64 {
+        self.states.all().iter().map(|(_, state)| state.gauges().reusable_bytes()).sum()
     }
 }

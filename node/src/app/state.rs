@@ -59,6 +59,8 @@ pub(crate) struct Gauges {
     is_waiting: AtomicBool,
     /// Whether its database waits for room on a thread of its own.
     is_database_waiting: AtomicBool,
+    /// How many bytes of new data its database can take without a larger file.
+    reusable_bytes: AtomicU64,
     changed: Notify,
     plan: Mutex<PlanTable>,
     /// Is told when `plan` changes.
@@ -151,6 +153,15 @@ impl Gauges {
     #[cfg(feature = "sled")]
     pub(crate) fn note_database_waiting(&self, is_waiting: bool) {
         self.is_database_waiting.store(is_waiting, Ordering::Relaxed);
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn note_reusable(&self, bytes: u64) {
+        self.reusable_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn reusable_bytes(&self) -> u64 {
+        self.reusable_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn waits_for_room(&self) -> bool {

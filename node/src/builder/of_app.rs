@@ -239,7 +239,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
 
     /// Says which commands add data. A leader refuses these with [`WriteError::Refused`](crate::WriteError::Refused)
     /// unless a quorum of the voters that answer has room on its disks. So the rest of the room is left to commands
-    /// that delete. Default: no command is refused, and all wait once the disks are full.
+    /// that delete. Default: no command is refused, and all wait once the disks are full. A write through the bare
+    /// [`Node::raft`](crate::Node::raft) is not refused for lack of room.
     ///
     /// The repetition of a write in a session gets the reply of its first attempt, also while new writes are refused.
     pub fn adds_data(mut self, adds_data: fn(&A::Command) -> bool) -> Self {

@@ -29,6 +29,9 @@ pub(crate) struct Report {
     /// How many bytes its disk has left for new data. Release 0.3.0 does not tell it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) spare_bytes: Option<u64>,
+    /// Whether those are only in the files that it has, so that no new replica fits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_disk_full: bool,
     /// By the node that was dialled.
     pub(super) dials: BTreeMap<u64, Dial>,
     /// How long its last round of dials took.

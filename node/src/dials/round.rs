@@ -42,10 +42,10 @@ impl Replica {
     pub(crate) fn dial_report(&self) -> Report {
         let (id, cluster_id) = (self.raft.replica().node_id, self.cluster_id());
         let (cluster_name, replaces) = (Some(self.host.cluster_name.clone()), self.host.replaced_clusters());
-        let spare_bytes = self.host.spare_bytes();
+        let (spare_bytes, is_disk_full) = (self.host.spare_bytes(), self.host.is_disk_full());
         let (alone, known) = (self.place_if_alone(), self.host.dials.lock());
         let (dials, round) = (known.dials(self.host.env.now()), known.round);
-        Report { id, cluster_id, cluster_name, replaces, alone, spare_bytes, dials, round }
+        Report { id, cluster_id, cluster_name, replaces, alone, spare_bytes, is_disk_full, dials, round }
     }
 
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.

@@ -6,6 +6,7 @@
 
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -34,6 +35,9 @@ pub(super) struct Patience {
 
 /// A peer may be out of reach for some minutes, and then continue.
 const FOR_SNAPSHOTS: Patience = Patience { idle: Duration::from_secs(600), total: None };
+
+/// On a full disk, a stream ends if its thread waits for the same read at two looks. Each write beside its view takes new room.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 struct Request {
     offset: u64,
@@ -71,6 +75,8 @@ fn ended() -> StorageError {
 /// The writing end of a stream.
 pub(super) struct Chunks {
     requests: mpsc::Receiver<Request>,
+    /// Set while the thread waits for a read.
+    is_idle: Arc<AtomicBool>,
     /// It was received, and asks for another chunk than the one that was there.
     waiting: Option<Request>,
     chunk: Vec<u8>,
@@ -93,9 +99,18 @@ enum Stop {
 pub(super) type Produce<'a> = &'a mut dyn FnMut(&mut dyn Write) -> Result<(), StateError>;
 
 impl Chunks {
+    fn next_request(&mut self) -> Option<Request> {
+        self.waiting.take().or_else(|| {
+            self.is_idle.store(true, Ordering::Relaxed);
+            let request = block_on(self.requests.recv());
+            self.is_idle.store(false, Ordering::Relaxed);
+            request
+        })
+    }
+
     /// Answers reads with what `produce` writes, until the stream ends.
     fn serve(&mut self, produce: Produce<'_>) -> Result<(), StateError> {
-        self.waiting = self.waiting.take().or_else(|| block_on(self.requests.recv()));
+        self.waiting = self.next_request();
         while self.waiting.is_some() {
             (self.number, self.stop) = (0, None);
             self.chunk.clear();
@@ -129,7 +144,7 @@ impl Chunks {
         let (chunk, start) =
             (Bytes::from(std::mem::take(&mut self.chunk)), self.number as u64 * self.chunk_bytes as u64);
         self.number += 1;
-        while let Some(request) = self.waiting.take().or_else(|| block_on(self.requests.recv())) {
+        while let Some(request) = self.next_request() {
             let within = request.offset.checked_sub(start);
             let Some(within) = within.filter(|within| is_last || *within < chunk.len() as u64) else {
                 self.waiting = Some(request);
@@ -165,7 +180,7 @@ impl Chunks {
 
     /// Answers the next read with `error`.
     fn fail(mut self, error: &StorageError) {
-        if let Some(request) = self.waiting.take().or_else(|| block_on(self.requests.recv())) {
+        if let Some(request) = self.next_request() {
             // The reader may have given up.
             let _ = request.answer.send(Err(error.clone()));
         }
@@ -243,12 +258,25 @@ pub(super) async fn stream<T: Send + 'static>(
 fn supervise(state: &DiskState, current: &Opened, patience: Patience) -> (mpsc::Sender<Request>, Chunks) {
     let ((requests, mut asked), (passed, to_thread)) = (mpsc::channel(1), mpsc::channel(1));
     let (env, closing) = (current.site.env.clone(), state.closing());
-    let wanted_back = current.wanted_back();
+    let (wanted_back, disk) = (current.wanted_back(), current.site.disk.clone());
+    let is_idle = Arc::new(AtomicBool::new(false));
+    let thread_is_idle = is_idle.clone();
     current.site.env.spawn("view", async move {
         let passing = async {
-            while let Ok(Some(request)) = env.timeout(patience.idle, asked.recv()).await
-                && passed.send(request).await.is_ok()
-            {}
+            let (mut unread, mut was_idle) = (Duration::ZERO, false);
+            while unread < patience.idle {
+                let Ok(request) = env.timeout(LOOK_EVERY, asked.recv()).await else {
+                    let is_idle = thread_is_idle.load(Ordering::Relaxed);
+                    if was_idle && is_idle && disk.spare_bytes() == Some(0) {
+                        return;
+                    }
+                    (unread, was_idle) = (unread + LOOK_EVERY, is_idle);
+                    continue;
+                };
+                let Some(request) = request else { return };
+                let Ok(()) = passed.send(request).await else { return };
+                (unread, was_idle) = (Duration::ZERO, false);
+            }
         };
         let total = async {
             match patience.total {
@@ -268,7 +296,16 @@ fn supervise(state: &DiskState, current: &Opened, patience: Patience) -> (mpsc::
     let (chunk, checksums) = (Vec::new(), Vec::new());
     (
         requests,
-        Chunks { requests: to_thread, waiting: None, chunk, chunk_bytes, number: 0, checksums, stop: None },
+        Chunks {
+            requests: to_thread,
+            is_idle,
+            waiting: None,
+            chunk,
+            chunk_bytes,
+            number: 0,
+            checksums,
+            stop: None,
+        },
     )
 }
 

@@ -107,7 +107,8 @@ impl<A: DiskApp> Group<A> {
     /// `consistency` requires. `write` runs on a thread of its own, and blocks while the stream is not read. In
     /// a route, give the stream to `axum::body::Body::from_stream`.
     ///
-    /// The stream ends with an error if `write` fails, if it is not read for 30 seconds, and after ten minutes.
+    /// The stream ends with an error if `write` fails, if it is not read for 30 seconds, or for 10 on a full disk, and after
+    /// ten minutes.
     ///
     /// # Errors
     /// Like [`read`](Self::read). Also if 16 streams of this group are open, or if old views keep too much memory.

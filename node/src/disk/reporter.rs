@@ -33,6 +33,7 @@ struct Inner {
 struct Told {
     failure: Option<StateError>,
     waits_for_room: bool,
+    reusable_bytes: u64,
     /// How many sizes were told, and the last one.
     sizes: (u64, u64),
 }
@@ -91,6 +92,12 @@ impl StateReporter {
         self.in_service().inspect(|(state, ..)| state.gauges.note_size(bytes));
     }
 
+    /// The database can take so many bytes of new data without a larger file.
+    pub(crate) fn can_reuse(&self, bytes: u64) {
+        self.0.told.lock().reusable_bytes = bytes;
+        self.in_service().inspect(|(state, ..)| state.gauges.note_reusable(bytes));
+    }
+
     /// Whether the disk has so many bytes besides the node's reserve. Outside a running node it says yes.
     pub fn has_room(&self, bytes: u64) -> bool {
         self.0.disk.as_ref().is_none_or(|disk| disk.lacking(Purpose::Change(bytes)) == 0)
@@ -120,6 +127,7 @@ impl StateReporter {
             .service
             .get_or_init(|| (Arc::downgrade(state), Arc::downgrade(&opened.site), Arc::downgrade(opened)));
         state.gauges.note_database_waiting(self.is_waiting());
+        state.gauges.note_reusable(self.0.told.lock().reusable_bytes);
         self.pass_failure_on();
     }
 

@@ -207,6 +207,7 @@ impl DiskState {
         // A handle may keep the gauges.
         self.gauges.note_waiting(false);
         self.gauges.note_database_waiting(false);
+        self.gauges.note_reusable(0);
         drop(files);
     }
 }

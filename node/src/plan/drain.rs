@@ -101,8 +101,8 @@ fn check(view: &View, census: &Census, node: u64) -> Result<(), String> {
     }
     let takes_replicas = |other: &u64| {
         let runs = census.answers_with(*other, view.store_of(*other));
-        let has_room =
-            census.answers.get(other).is_some_and(|holdings| holdings.shortages.disk_bytes.is_none());
+        let shortages = census.answers.get(other).map(|holdings| &holdings.shortages);
+        let has_room = shortages.is_some_and(|it| it.disk_bytes.is_none() && it.waiting.is_empty());
         *other != node && runs && has_room && view.state_of(*other) == Some(NodeState::Up)
     };
     let (places, replicas) = (view.node_ids().filter(takes_replicas).count(), view.layout.replicas.into());

@@ -70,7 +70,7 @@ impl Watch {
         Hindrances { full: self.full.clone(), stuck: self.stuck.keys().copied().collect() }
     }
 
-    /// Notes the moves of `view`. That of a node that does not answer is a matter of its silence.
+    /// Notes the moves of `view`. Also those to silent nodes: one whose disk stalls takes no entries, but never counts as dead.
     pub(super) fn note_moves(&mut self, view: &View, presences: &Presences, now: Timestamp) {
         let mut before = std::mem::take(&mut self.moves);
         for (_, row) in view.groups().filter(|(_, row)| row.is_complete() && row.recovery.is_none()) {
@@ -79,8 +79,7 @@ impl Watch {
             if 2 * voters.clone().filter(|seat| presences.answers(seat.node)).count() <= voters.count() {
                 continue;
             }
-            let joining =
-                row.wanted.iter().filter(|node| presences.answers(**node) && !view.is_in_place(&row, **node));
+            let joining = row.wanted.iter().filter(|node| !view.is_in_place(&row, **node));
             for key in joining.filter_map(|node| Some((row.id()?, *node))) {
                 let new = Watched { reached: Reached::default(), since: now, asked: now };
                 self.moves.insert(key, before.remove(&key).unwrap_or(new));
@@ -120,15 +119,18 @@ impl Watch {
 
     async fn ask_for_rooms(&mut self, node: &Replica, view: &View, presences: &Presences) {
         let me = node.raft.replica().node_id;
-        let ask = async |id: u64| match id == me {
-            true => Some((id, node.host.disk.spare_bytes()?)),
-            false => Some((id, node.host.spare_bytes_of(id, view.address_of(id)?, TOLD_WITHIN).await?)),
+        let ask = async |id: u64| {
+            let report = match id == me {
+                true => node.dial_report(),
+                false => node.host.report_of(id, view.address_of(id)?, TOLD_WITHIN).await?,
+            };
+            Some((id, report.spare_bytes? > 0 && !report.is_disk_full))
         };
         let asked: Vec<_> =
             view.node_ids().filter(|id| presences.answers(*id)).map(|id| ask(id).boxed()).collect();
         self.full.retain(|id| view.store_of(*id).is_some());
-        for (id, spare_bytes) in join_all(asked).await.into_iter().flatten() {
-            if spare_bytes > 0 {
+        for (id, has_room) in join_all(asked).await.into_iter().flatten() {
+            if has_room {
                 self.full.remove(&id);
             } else if self.full.insert(id) {
                 tracing::warn!(node = id, "the disk of a node is nearly full: the plan gives it no replicas");
@@ -160,6 +162,9 @@ impl Watch {
             // Release 0.3.0 does not tell how much of a snapshot it has.
             let Some(holdings) = holdings.filter(|holdings| holdings.id == id && holdings.tells_transfers)
             else {
+                // If the node is down, its silence decides.
+                let moves = self.moves.iter_mut().filter(|((_, target), _)| *target == id);
+                moves.for_each(|(_, watched)| watched.since = env.now());
                 continue;
             };
             for group_id in groups {

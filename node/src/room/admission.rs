@@ -59,7 +59,7 @@ impl<'a> Addition<'a> {
         if !rooms.is_fresh(now, me, OWN_DISK_FRESH_FOR) {
             let asked = rooms.ask();
             // A disk that does not say its room has enough.
-            rooms.note(now, me, asked, self.host.disk.spare_bytes().or(Some(u64::MAX)));
+            rooms.note(now, me, asked, self.host.spare_bytes_on_disk().or(Some(u64::MAX)));
         }
         rooms.is_enough_everywhere(self.cost()).then(|| {
             rooms.admit(self.cost(), self.session);
@@ -153,8 +153,8 @@ impl<'a> Addition<'a> {
         let ask = async |id: u64, address: &str| {
             let asked = host.rooms.lock().ask();
             let spare_bytes = match id == metrics.id {
-                true => host.disk.spare_bytes(),
-                false => host.spare_bytes_of(id, address, TOLD_WITHIN).await,
+                true => host.spare_bytes_on_disk(),
+                false => host.report_of(id, address, TOLD_WITHIN).await.and_then(|report| report.spare_bytes),
             };
             host.rooms.lock().note(host.env.now(), id, asked, spare_bytes);
         };

@@ -38,7 +38,7 @@ impl Shortages {
                 named("group", &self.waiting)
             )),
             (true, Some(bytes)) => Some(format!(
-                "the disk of node {id} has {} MiB left, which is too little for more data: make room",
+                "the disk of node {id} has {} MiB left, and its files can grow no more: make room",
                 bytes >> 20
             )),
             (true, None) => None,
@@ -62,7 +62,7 @@ impl Replica {
             replicas.filter(|(group, raft)| states.check_limit(*group).is_err() && raft.metrics().leads())
         });
         Shortages {
-            disk_bytes: disk.status().filter(|_| disk.spare_bytes() == Some(0)).map(|disk| disk.free_bytes),
+            disk_bytes: disk.status().filter(|_| self.host.is_disk_full()).map(|disk| disk.free_bytes),
             waiting: states.as_ref().map(|states| states.waiting()).unwrap_or_default(),
             at_limit: at_limit.map(|(group, _)| group).collect(),
             failure: disk.failure(),
@@ -82,13 +82,23 @@ impl Host {
     /// there are none.
     pub(crate) fn spare_bytes(&self) -> Option<u64> {
         let waits = self.states.as_ref().is_some_and(|states| !states.waiting().is_empty());
-        if waits { Some(0) } else { self.disk.spare_bytes() }
+        if waits { Some(0) } else { self.spare_bytes_on_disk() }
     }
 
-    /// Asks the node `id` how many bytes it has left for new data. `None` if it does not say so `within` this time.
-    pub(crate) async fn spare_bytes_of(&self, id: u64, address: &str, within: Duration) -> Option<u64> {
+    /// What the disk and the files of the states have for new data.
+    pub(crate) fn spare_bytes_on_disk(&self) -> Option<u64> {
+        self.disk.spare_bytes_with(|| self.states.as_ref().map_or(0, |states| states.reusable_bytes()))
+    }
+
+    /// Whether the disk has no room for new files. Those of the states may still have some.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.disk.spare_bytes() == Some(0)
+    }
+
+    /// Asks the node `id` for its report. `None` if that does not come `within` this time.
+    pub(crate) async fn report_of(&self, id: u64, address: &str, within: Duration) -> Option<Report> {
         match self.env.timeout(within, self.forwarder.ask::<Report>(address, DIALS_PATH)).await {
-            Ok(Found::Node(report)) if report.id == id => report.spare_bytes,
+            Ok(Found::Node(report)) if report.id == id => Some(*report),
             _ => None,
         }
     }

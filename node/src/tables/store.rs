@@ -6,9 +6,10 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
+use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::Protocol;
-use openraft_tables::{Error, Observer, Table, View};
+use openraft_tables::{Error, Observer, Sizes, Table, View};
 
 use super::TableApp;
 use super::migration::check_nothing_is_left;
@@ -21,6 +22,7 @@ pub(super) const RECORDS: Table = Table::local("records");
 
 /// The caches of the group 0 and of each other group. The system's page cache is the one that they share.
 const CACHE_BYTES: [usize; 2] = [32 << 20, 512 << 10];
+const KEPT_FOR_FOLDS_BYTES: u64 = 16 << 20;
 
 /// The state of one replica of `A`. It is the type of the node: `Node<Store<A>>`, `Leader<Store<A>>`.
 pub struct Store<A> {
@@ -197,8 +199,15 @@ impl<A: TableApp> DiskApp for Store<A> {
 
     fn enter_service(&self) {
         self.is_in_service.store(true, Ordering::Relaxed);
+        self.reporter.can_reuse(reusable_bytes(&self.tables.view()));
         self.tables.serve(Box::new(Reporting::<A>(self.reporter.clone(), PhantomData)));
     }
+}
+
+/// Folds need some of the unused room for their own copies of pages, and not every gap fits a large row.
+fn reusable_bytes(view: &View) -> u64 {
+    let Sizes { allocated, in_use, .. } = view.sizes();
+    (allocated - in_use).saturating_sub(scaled(KEPT_FOR_FOLDS_BYTES)) / 2
 }
 
 struct Reporting<A>(StateReporter, PhantomData<fn() -> A>);
@@ -213,6 +222,7 @@ impl<A: TableApp> Observer for Reporting<A> {
     }
 
     fn resized(&self, view: &View) {
+        self.0.can_reuse(reusable_bytes(view));
         // A read that fails has reported that.
         let _ = A::size(view).map(|bytes| self.0.resized(bytes));
     }

@@ -166,6 +166,7 @@ impl<A: App> TestCluster<A> {
 
 impl<A: DiskApp> TestCluster<A> {
     /// Like [`start_with`](Self::start_with), for a state on disk. `open` is what [`Node::builder_on_disk`] gets.
+    /// For a [`client`](Self::client), `build` must call `serve_clients`.
     ///
     /// # Panics
     /// Like [`start`](Self::start).

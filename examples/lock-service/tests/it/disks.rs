@@ -1,10 +1,14 @@
 //! The service on disks that are slow, full or damaged.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use lock_service::{Answer, Command, Locks, Query, Reply, Rules};
 use openraft_node::adapters::simulation::{Conditions, World};
+use openraft_node::adapters::system::thread;
+use openraft_node::tables::TableApp;
 use openraft_node::{Consistency, Examination, Node, ReadError, TestCluster, WriteError};
 use tokio::time::sleep;
 
@@ -147,4 +151,107 @@ async fn the_limit_counts_keys_and_values_and_a_deletion_lifts_it() {
     set(&cluster, 0, 0).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     set(&cluster, 10, 1).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_cannot_read_a_block_fetches_its_state() {
+    let cluster = start(1).await;
+    for name in 0..30 {
+        set(&cluster, name, 1_000).await.unwrap();
+    }
+    sleep(Duration::from_secs(10)).await;
+    let id = follower(&cluster).await;
+    let (machine, file) = (cluster.machine(id), file(&cluster, id, "app-states").unwrap());
+    machine.disk().used_blocks(&file).into_iter().for_each(|block| machine.disk().spoil_block(&file, block));
+    sleep(Duration::from_secs(300)).await;
+    assert!(self::file(&cluster, id, "set-aside-state-0-1").is_some());
+    assert_eq!(has(&cluster, id, 7, Consistency::Linearizable).await, Ok(true));
+}
+
+/// Lets all disks say that they have so many halves of the room for a checkpoint.
+async fn leave_room(cluster: &Cluster, halves: u64) {
+    let needed = cluster.look(1, |node| node.status().disk).unwrap().unwrap().needed_bytes;
+    (1..=3).for_each(|id| cluster.machine(id).disk().tell_room(Some(halves * needed / 2)));
+    sleep(Duration::from_secs(6)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_take_new_data_again_after_deletions_although_no_file_has_shrunk() {
+    let cluster = start(1).await;
+    for name in 0..25 {
+        set(&cluster, name, 100_000).await.unwrap();
+    }
+    leave_room(&cluster, 4).await;
+    let is_refused = async |bytes| match set(&cluster, 99, bytes).await {
+        Err(WriteError::Refused { reason }) => reason.contains("room"),
+        other => other.map(|_| false).unwrap(),
+    };
+    // A simulated file counts with all its length, so a part of it is unused already.
+    assert!(is_refused(450_000).await);
+    let length = || cluster.machine(1).disk().files(&file(&cluster, 1, "app-states").unwrap())[0].1;
+    let before = length();
+    for name in 0..15 {
+        set(&cluster, name, 0).await.unwrap();
+        sleep(Duration::from_secs(6)).await;
+    }
+    assert!(length() >= before && !is_refused(450_000).await);
+    leave_room(&cluster, 2).await;
+    assert!(is_refused(1).await, "the log and the checkpoints keep their reserve");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_nobody_reads_ends_soon_on_a_full_disk() {
+    let cluster = start(1).await;
+    for name in 0..10 {
+        set(&cluster, name, 100_000).await.unwrap();
+    }
+    for (halves, is_whole) in [(100, true), (4, false)] {
+        leave_room(&cluster, halves).await;
+        let stall = async |node: Node<Locks>| {
+            let mut backup = node.raft_node().backup(Consistency::Linearizable).await.unwrap();
+            backup.try_next().await.unwrap();
+            sleep(Duration::from_secs(20)).await;
+            backup.try_collect::<Vec<_>>().await.is_ok()
+        };
+        assert_eq!(cluster.on(cluster.leader().await, stall).await.unwrap(), is_whole);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_whose_reader_waits_for_it_goes_on_on_a_full_disk() {
+    let cluster = start(1).await;
+    leave_room(&cluster, 4).await;
+    let read = async |node: Node<Locks>| {
+        let slowly = |_: &_, out: &mut dyn Write| {
+            thread::sleep(Duration::from_secs(20));
+            Ok(out.write_all(b"late")?)
+        };
+        node.stream(Consistency::Stale, slowly).await.unwrap().try_collect::<Vec<_>>().await
+    };
+    assert_eq!(cluster.on(1, read).await.unwrap().unwrap().concat(), b"late");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_stream_is_opened_while_old_views_keep_half_of_the_memory() {
+    let create = |id| Node::builder_on_tables(id, Cluster::DIRECTORY, |_| Rules).table_memory(1 << 20);
+    let cluster = TestCluster::of_builders(World::new(1, Conditions::default()), [1], create, |_, it| it);
+    cluster.restart(1).await.unwrap();
+    let stream = async |node: Node<Locks>| {
+        let open = async || node.stream(Consistency::Linearizable, Rules::snapshot).await;
+        node.write(Command::Set { name: "a".into(), value: Some("x".repeat(1_000)), token: None })
+            .await
+            .unwrap();
+        let unread = open().await.unwrap();
+        // It is in the layer that the stream keeps.
+        node.write(Command::Set { name: "b".into(), value: Some("x".repeat(100_000)), token: None })
+            .await
+            .unwrap();
+        sleep(Duration::from_secs(6)).await;
+        let refusal = open().await.err().unwrap().to_string();
+        assert!(refusal.contains("half of the memory"), "{refusal}");
+        drop(unread);
+        sleep(Duration::from_secs(1)).await;
+        assert!(open().await.is_ok());
+    };
+    cluster.on(1, stream).await.unwrap();
 }

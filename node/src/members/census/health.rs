@@ -143,7 +143,7 @@ impl GroupsHealth {
     }
 
     fn of_refusals(&self) -> &'static str {
-        if self.refusing.is_empty() { "" } else { "; a node takes no more data" }
+        if self.refusing.is_empty() { "" } else { "; a node is full or has failed" }
     }
 
     fn of_silent_nodes(&self) -> String {

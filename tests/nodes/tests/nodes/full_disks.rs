@@ -185,19 +185,69 @@ async fn replicas_that_must_make_or_fetch_their_states_start_when_there_is_room(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_passes_by_a_node_without_room() {
-    let cluster = Cluster::start_with(5, 1, |_, builder| builder.plan(GroupPlan::new(10, 3))).await;
+async fn a_group_whose_state_had_no_room_is_created_by_the_next_call() {
+    let cluster = filled(1, |builder| builder).await;
+    let lead = async || cluster.on(1, async |node| node.groups().lead(7).await.map(drop)).await.unwrap();
+    let needed = cluster.look(1, |node| node.status().disk).unwrap().unwrap().needed_bytes;
+    cluster.machine(1).disk().tell_room(Some(needed - 1));
+    let error = lead().await.unwrap_err().to_string();
+    assert!(error.contains("the disk is full"), "{error}");
+    cluster.machine(1).disk().tell_room(None);
+    lead().await.unwrap();
+    cluster.client().group(7).write(Write::named(70)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_and_a_repair_pass_by_a_node_without_room() {
+    for is_drained in [true, false] {
+        let plan = || GroupPlan::new(10, 3).repair_after(20 * SECOND);
+        let cluster = Cluster::start_with(5, 1, move |_, builder| builder.plan(plan())).await;
+        sleep(30 * SECOND).await;
+        let on = |id| {
+            let plan = cluster.look(1, |node| node.raft_node().plan()).unwrap().unwrap();
+            assert!(plan.groups.iter().all(|group| group.is_settled), "{plan:?}");
+            plan.groups.iter().filter(|group| group.voters.contains(&id)).count()
+        };
+        let before = on(5);
+        use_up_spare_room(&cluster, 5);
+        match is_drained {
+            true => drop(cluster.on(1, async |node| node.raft_node().drain(4).await).await.unwrap().unwrap()),
+            false => cluster.crash(4),
+        }
+        sleep(70 * SECOND).await;
+        assert_eq!((on(4), on(5)), (0, before), "drained: {is_drained}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_is_refused_if_only_a_node_without_room_could_take_the_replicas() {
+    let cluster = Cluster::start_with(4, 1, |_, builder| builder.plan(GroupPlan::new(4, 3))).await;
     sleep(30 * SECOND).await;
-    let on = |id| {
-        let plan = cluster.look(1, |node| node.raft_node().plan()).unwrap().unwrap();
-        assert!(plan.groups.iter().all(|group| group.is_settled), "{plan:?}");
-        plan.groups.iter().filter(|group| group.voters.contains(&id)).count()
-    };
-    let before = on(5);
-    use_up_spare_room(&cluster, 5);
-    cluster.on(1, async |node| node.raft_node().drain(4).await).await.unwrap().unwrap();
-    sleep(60 * SECOND).await;
-    assert_eq!((on(4), on(5)), (0, before));
+    use_up_spare_room(&cluster, 3);
+    let refusal = cluster.on(1, async |node| node.raft_node().drain(4).await).await.unwrap().unwrap_err();
+    assert!(refusal.to_string().contains("only 2 answer, take replicas and have room"), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_move_to_a_node_that_stores_nothing_gets_another_target() {
+    let cluster = Cluster::start_with(5, 1, |_, builder| builder.plan(GroupPlan::new(1, 3))).await;
+    sleep(20 * SECOND).await;
+    let group_on = |id| cluster.look(id, |node| node.raft_node().plan()).unwrap().unwrap().groups.remove(0);
+    let (holders, mut free): (Vec<u64>, Vec<u64>) = (1..=5).partition(|id| group_on(1).voters.contains(id));
+    // They answer, and say that they have room.
+    free.iter().for_each(|id| cluster.machine(*id).disk().stall(3_600 * SECOND));
+    sleep(10 * SECOND).await;
+    let (drained, staying) = (holders[0], holders[1]);
+    cluster.on(staying, async move |node| node.raft_node().drain(drained).await).await.unwrap().unwrap();
+    sleep(10 * SECOND).await;
+    free.retain(|id| !group_on(staying).wanted.contains(id));
+    let [other] = free[..] else { panic!("{:?}", group_on(staying)) };
+    cluster.machine(other).disk().heal();
+    cluster.crash(other);
+    cluster.restart(other).await.unwrap();
+    sleep(360 * SECOND).await;
+    let group = group_on(staying);
+    assert!(group.is_settled && group.voters.contains(&other), "{group:?}");
 }
 
 /// The call that finds no room next.

@@ -227,6 +227,25 @@ async fn the_state_of_another_replica_and_an_error_that_is_no_damage_stop_the_no
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_state_whose_opening_panics_is_fetched() {
+    let panics = Arc::new(AtomicBool::new(false));
+    let of_open = panics.clone();
+    let open = move |opening: &_| match of_open.swap(false, Ordering::Relaxed) {
+        // The simulation fails after a panic that its hook has seen.
+        true => std::panic::resume_unwind(Box::new("a page is no leaf")),
+        false => open_journal(opening),
+    };
+    let cluster = Cluster::start_on_disk(3, 1, open, |_, builder| purging(builder)).await;
+    fill(&cluster, 1..=50).await;
+    cluster.shutdown(1).await;
+    panics.store(true, Ordering::Relaxed);
+    cluster.restart(1).await.unwrap();
+    sleep(10 * SECOND).await;
+    assert_eq!(key_on(&cluster, 1, 50).await, Ok(Some(50)));
+    assert!(!files(&cluster, 1, "set-aside-state-0-1").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_names_a_group_whose_files_go_when_it_is_left_and_come_back_with_a_join() {
     let cluster = filled(3, |builder| builder).await;
     cluster.on(2, async |node| node.groups().lead(7).await.map(drop)).await.unwrap().unwrap();
@@ -288,7 +307,12 @@ async fn a_backup_is_streamed_and_restored() {
                 .unwrap();
         })
         .await;
-        cluster.restart(1).await.unwrap();
+        // The first start waits for room.
+        cluster.machine(1).disk().tell_room(Some(0));
+        cluster.launch(1);
+        sleep(60 * SECOND).await;
+        cluster.machine(1).disk().tell_room(None);
+        sleep(60 * SECOND).await;
         assert_eq!(key_on(&cluster, 1, 50).await, Ok(Some(50)));
         assert!(
             files(&cluster, 1, "snapshots").iter().all(|(_, bytes)| *bytes < 10_000),
