@@ -36,6 +36,8 @@ const WHILE_APPLYING: &str = "to apply them failed";
 
 /// A state on disk waits for room.
 const OF_A_STATE: &str = "the state in";
+/// A replica that cannot make its state yet is listed as failed, with these words.
+const WAITS_FOR_ROOM: &str = "it waits for room on its disk";
 
 #[derive(Default)]
 struct Unit {
@@ -99,6 +101,8 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
     let cause = match scene.cluster.look(id, |node| node.groups().list()) {
         Ok(listed) => {
             let failed = listed.into_iter().filter(|info| info.role == "failed");
+            // It must start by itself when there is room.
+            let failed = failed.filter(|info| !(was_full && info.waiting_for.starts_with(WAITS_FOR_ROOM)));
             let mut failed = failed.filter(|info| !excuse_halt(scene, id, unit, info));
             failed.next().map(|info| {
                 format!("the replica of the group {} has failed: {}", info.group, info.waiting_for)
