@@ -9,13 +9,13 @@ use openraft_adapters::simulation::{DiskCall, DiskCallKind, Machine, Shown, Stri
 use parking_lot::Mutex;
 
 use crate::ask::ask_group;
-use crate::database::is_state;
+use crate::database::{FORMER_JOURNAL, MIGRATING, is_state};
 use crate::faults::{heal_lines, leader_among};
 use crate::meetings::{During, Event};
 use crate::promises::{Command, gives_vote};
 use crate::scene::{SECOND, Scene, directory};
 use crate::settings::States;
-use crate::tools;
+use crate::{journal, tools};
 
 /// How long a fault waits for its moment.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -44,6 +44,10 @@ pub(crate) enum Moment {
     Rewrite,
     /// It moves its states from memory to disk, or raises the format of its directory.
     Migration,
+    /// It copies a journal into tables.
+    Conversion,
+    /// It puts those in the place of the journal.
+    ConversionEnd,
     /// It stops a replica for the recovery of its group, or makes it the first member of the new one.
     Halt,
     /// It syncs the record of a replica, which says what that is and does. The next calls of its log follow.
@@ -91,6 +95,11 @@ impl Moment {
                 kind == DiskCallKind::Create
                     && (path.ends_with("app-states") || path.ends_with("openraft-store.new"))
             }
+            Self::Conversion => kind == DiskCallKind::Create && path.ends_with(MIGRATING),
+            Self::ConversionEnd => {
+                kind == DiskCallKind::Rename
+                    && (path.ends_with(journal::FILE) || path.ends_with(FORMER_JOURNAL))
+            }
             Self::Restore => kind == DiskCallKind::Rename && path.parent() == Some(directory()),
         }
     }
@@ -100,9 +109,13 @@ impl Moment {
         let is_of_log = call.path.iter().any(|name| name == "log");
         match self {
             Self::Vote | Self::AfterVote | Self::LogSync | Self::Purge | Self::AfterRecord => is_of_log,
-            Self::Checkpoint | Self::Installation | Self::StateSync | Self::Fold | Self::Rewrite => {
-                !is_of_log
-            }
+            Self::Checkpoint
+            | Self::Installation
+            | Self::StateSync
+            | Self::Fold
+            | Self::Rewrite
+            | Self::Conversion
+            | Self::ConversionEnd => !is_of_log,
             Self::Halt => !is_of_log && !call.path.starts_with(directory().join("app-states/0")),
             Self::StartAfterKill | Self::Migration | Self::Restore => true,
         }
@@ -111,6 +124,8 @@ impl Moment {
     /// About how many calls it has.
     fn calls(self) -> u64 {
         match self {
+            Self::Conversion => 50,
+            Self::ConversionEnd => 6,
             Self::AfterVote | Self::LogSync | Self::StateSync => 1,
             Self::AfterRecord => 2,
             Self::Vote | Self::Purge => 5,
@@ -270,6 +285,11 @@ pub(crate) async fn cause(scene: &Scene, number: u64, id: u64, moment: Moment) {
         }
         Moment::Migration if matches!(scene.settings.states, States::Moving(_)) => {
             scene.cluster.shutdown(id).await
+        }
+        Moment::Conversion | Moment::ConversionEnd => {
+            if matches!(&scene.settings.states, States::Converting(moved) if moved.lock().insert(id)) {
+                scene.cluster.shutdown(id).await
+            }
         }
         Moment::Migration => tools::raise_version(scene, id).await,
         _ => {}

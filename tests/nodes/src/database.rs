@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
-use openraft_adapters::system::fs;
+use openraft_adapters::system::fs::{self, File, Open};
 use openraft_node::{App, Batch, DiskApp, Opening, StateError, StateOpener, tables};
 use parking_lot::Mutex;
 
@@ -15,6 +15,12 @@ use crate::ledger::{Ledger, own_program};
 use crate::tabled::{self, Tabled};
 
 type Tables = tables::Store<Tabled>;
+
+const TABLES: &str = "openraft-tables";
+/// What the migration into tables leaves of a journal.
+pub(crate) const FORMER_JOURNAL: &str = "journal.migrated";
+/// Where it fills the tables.
+pub(crate) const MIGRATING: &str = "migrating";
 
 pub(crate) enum Database {
     Journal(Journal),
@@ -65,31 +71,42 @@ pub fn open_journal(opening: &Opening) -> Result<Ledger, StateError> {
 }
 
 pub(crate) fn open_tables(opening: &Opening) -> Result<Ledger, StateError> {
+    if fs::exists(&opening.directory.join(FORMER_JOURNAL)) {
+        // The earlier program leaves an empty journal if somebody starts it here.
+        drop(File::private(&opening.directory.join(journal::FILE), Open::Any));
+    }
     let tables = Tables::with_cache(Tabled::new(opening.group), opening, tabled::CACHE_BYTES)?;
     Ok(Ledger::in_database(Database::Tables(tables)))
 }
 
 /// Whether this is the file of a database. Tables keep a new one open after its rename.
 pub(crate) fn is_state(file: &Path) -> bool {
-    ["journal", "openraft-tables", "openraft-tables.new"].iter().any(|name| file.ends_with(name))
+    [journal::FILE, TABLES, "openraft-tables.new"].iter().any(|name| file.ends_with(name))
 }
 
-fn has_tables(state: &Path) -> bool {
-    fs::exists(&state.join("openraft-tables"))
+/// The directory with the tables of the state in the directory `state`, if these count.
+fn tables_of(state: &Path) -> Option<PathBuf> {
+    match fs::exists(&state.join(TABLES)) {
+        true => Some(state.to_owned()),
+        false => fs::exists(&state.join(FORMER_JOURNAL)).then(|| state.join(MIGRATING)),
+    }
+}
+
+/// Opens tables where there are some, and otherwise a journal.
+pub(crate) fn open_any(opening: &Opening) -> Result<Ledger, StateError> {
+    if tables_of(&opening.directory).is_some() { open_tables(opening) } else { open_journal(opening) }
 }
 
 /// What offline tools need to read the states on disk of these nodes.
 pub fn opener() -> StateOpener {
-    StateOpener::new(|opening| {
-        if has_tables(&opening.directory) { open_tables(opening) } else { open_journal(opening) }
-    })
+    StateOpener::new(open_any)
 }
 
 /// How far the state in the directory `state` has the writes up to `upto`.
 pub(crate) fn last_write(state: &Path, upto: u64) -> Option<u64> {
-    match has_tables(state) {
-        true => tabled::last_write(state).filter(|index| *index > 0).map(|index| index.min(upto)),
-        false => journal::last_write(state, upto),
+    match tables_of(state) {
+        Some(dir) => tabled::last_write(&dir).filter(|index| *index > 0).map(|index| index.min(upto)),
+        None => journal::last_write(state, upto),
     }
 }
 

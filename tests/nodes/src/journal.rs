@@ -19,6 +19,7 @@ use crate::database::{Shown, show};
 use crate::ledger::{FLAWS, Ledger, Write};
 use crate::scene::directory;
 
+pub(crate) const FILE: &str = "journal";
 /// Its length, and a checksum that continues that of the frame before it.
 const HEAD_BYTES: usize = 8;
 
@@ -54,7 +55,7 @@ pub(crate) struct Journal {
 
 /// The index of the last write up to `upto` that the state in the directory `state` has.
 pub(crate) fn last_write(state: &Path, upto: u64) -> Option<u64> {
-    let bytes = fs::read(&state.join("journal")).ok()?;
+    let bytes = fs::read(&state.join(FILE)).ok()?;
     let (mut end, mut last) = (End::default(), None);
     while let Some((frame, next)) = next_frame(&bytes[end.offset as usize..], end) {
         let indexes = match decode_value(frame).ok()? {
@@ -87,20 +88,8 @@ impl End {
 }
 
 impl Content {
-    fn store(&mut self, records: &[(Vec<u8>, Option<Vec<u8>>)]) {
-        for (key, value) in records {
-            match value {
-                Some(value) => self.records.insert(key.clone(), value.clone()),
-                None => self.records.remove(key),
-            };
-        }
-    }
-}
-
-impl Journal {
-    pub(crate) fn open(opening: &Opening) -> Result<Self, StateError> {
-        let mut file = File::private(&opening.directory.join("journal"), Open::Any)?;
-        let (mut bytes, mut content) = (Vec::new(), Content::default());
+    pub(crate) fn read(file: &mut File) -> Result<Self, StateError> {
+        let (mut bytes, mut content) = (Vec::new(), Self::default());
         file.read_to_end(&mut bytes).map_err(StateError::damaged)?;
         while let Some((frame, end)) = next_frame(&bytes[content.end.offset as usize..], content.end) {
             match decode_value(frame).map_err(StateError::damaged)? {
@@ -118,6 +107,23 @@ impl Journal {
             }
             content.end = end;
         }
+        Ok(content)
+    }
+
+    fn store(&mut self, records: &[(Vec<u8>, Option<Vec<u8>>)]) {
+        for (key, value) in records {
+            match value {
+                Some(value) => self.records.insert(key.clone(), value.clone()),
+                None => self.records.remove(key),
+            };
+        }
+    }
+}
+
+impl Journal {
+    pub(crate) fn open(opening: &Opening) -> Result<Self, StateError> {
+        let mut file = File::private(&opening.directory.join(FILE), Open::Any)?;
+        let content = Content::read(&mut file)?;
         let shown = Arc::new(Mutex::new(content.ledger.clone()));
         // Not a new one that is still being made, and not a tool's copy.
         if opening.directory.starts_with(directory()) && opening.directory.extension().is_none() {

@@ -64,7 +64,7 @@ pub fn run_on_disk(options: &Options) -> Result<Outcome, Box<Failure>> {
 /// # Errors
 /// Like [`run`].
 pub fn run_on_tables(options: &Options) -> Result<Outcome, Box<Failure>> {
-    run_with(options, States::on_disk(options.seed), &[With::Tables])
+    run_with(options, States::on_tables(options.seed), &[With::Tables])
 }
 
 /// Like [`run`], in a cluster whose plan places the groups. The odd seeds have their states on disk.

@@ -120,6 +120,10 @@ impl Blueprint {
         database::note_start(is_on_disk);
         match self.settings.table_memory {
             _ if !is_on_disk => Node::builder(id, directory()),
+            // It may get the directory of a node that has tables.
+            Some(bytes) if self.settings.states.await_tables(id, &self.chance) => {
+                Node::builder_on_disk(id, directory(), database::open_any).table_memory(bytes)
+            }
             Some(bytes) => Node::builder_on_disk(id, directory(), database::open_tables).table_memory(bytes),
             None => Node::builder_on_disk(id, directory(), database::open_journal),
         }

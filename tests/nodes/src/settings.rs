@@ -64,6 +64,8 @@ pub(crate) enum States {
     OnDisk,
     /// Each node goes from memory to disk at one of its starts. These have.
     Moving(Mutex<BTreeSet<u64>>),
+    /// The same from journals to tables.
+    Converting(Mutex<BTreeSet<u64>>),
 }
 
 impl States {
@@ -71,18 +73,29 @@ impl States {
         if seed % 4 == 3 { Self::Moving(Default::default()) } else { Self::OnDisk }
     }
 
+    pub(crate) fn on_tables(seed: u64) -> Self {
+        if seed % 4 == 1 { Self::Converting(Default::default()) } else { Self::on_disk(seed) }
+    }
+
     /// Whether node `id` keeps its states on disk from this start on.
     pub(crate) fn are_on_disk(&self, id: u64, chance: &Chance) -> bool {
         match self {
             Self::InMemory => false,
-            Self::OnDisk => true,
-            Self::Moving(moved) => {
-                let mut moved = moved.lock();
-                moved.extend(chance.one_in(3).then_some(id));
-                moved.contains(&id)
-            }
+            Self::OnDisk | Self::Converting(_) => true,
+            Self::Moving(moved) => has_moved(moved, id, chance.one_in(3)),
         }
     }
+
+    /// Whether node `id` still keeps journals in a run with tables, from this start on.
+    pub(crate) fn await_tables(&self, id: u64, chance: &Chance) -> bool {
+        matches!(self, Self::Converting(moved) if !has_moved(moved, id, chance.one_in(5)))
+    }
+}
+
+fn has_moved(moved: &Mutex<BTreeSet<u64>>, id: u64, moves_now: bool) -> bool {
+    let mut moved = moved.lock();
+    moved.extend(moves_now.then_some(id));
+    moved.contains(&id)
 }
 
 #[derive(Debug)]
@@ -153,7 +166,7 @@ impl Settings {
             max_apply_bytes: if rng.random() { rng.random_range(1..3_000) } else { 1 << 20 },
             // Without it, the group 0 never rests and the others for minutes.
             rest_ms: rng.random_bool(0.4).then(|| rng.random_range(1_500..6_000)),
-            state_hash_every: matches!(states, States::OnDisk).then_some(32),
+            state_hash_every: matches!(states, States::OnDisk | States::Converting(_)).then_some(32),
             ..Config::default()
         };
         let needs_groups = favourite.is_some_and(Task::needs_groups);
@@ -230,6 +243,11 @@ impl Settings {
     pub(crate) fn with_tables(mut self, rng: &mut SmallRng) -> Self {
         let more = [Fault::FullDisk, Fault::NearlyFullDisk, Fault::Aimed(Moment::Fold), Fault::Shrinking];
         self.steps.extend(more.into_iter().map(Step::Fault).filter(|_| rng.random_bool(0.5)));
+        if matches!(self.states, States::Converting(_)) {
+            let aimed =
+                [Moment::Conversion, Moment::ConversionEnd].map(|moment| Step::Fault(Fault::Aimed(moment)));
+            self.steps.extend(aimed.repeat(self.steps.len().div_ceil(8)));
+        }
         Self { table_memory: Some([64 << 10, 1 << 20, 64 << 20][rng.random_range(0..3)]), ..self }
     }
 

@@ -8,12 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openraft_adapters::codec::{decode_value, encode_value};
-use openraft_node::tables::{SlottedTable, Table, TableApp, View, Writer};
+use openraft_adapters::system::fs::File;
+use openraft_node::tables::{Migration, SlottedTable, Table, TableApp, View, Writer};
 use openraft_node::{App, LogId, Protocol, StateError};
 use openraft_tables::Pool;
 use parking_lot::Mutex;
 
 use crate::database::{Shown, show};
+use crate::journal::{self, Content};
 use crate::ledger::{Ballast, FLAWS, Ledger, POSITION, Position, Write, Written};
 
 /// The name of the write that has set each key.
@@ -93,6 +95,12 @@ fn set(tables: &mut Writer, key: u8, name: u64, Ballast(ballast): &Ballast) {
     for (number, piece) in (0_u16..).zip(ballast.as_bytes().chunks(PIECE_BYTES)) {
         tables.put(BALLAST.of(&[key]), number.to_be_bytes(), piece);
     }
+}
+
+fn fill(tables: &mut Writer, ledger: &Ledger) {
+    ledger.keys.iter().for_each(|(key, (name, ballast))| set(tables, *key, *name, ballast));
+    ledger.names.iter().for_each(|name| tables.put(NAMES, name.to_be_bytes(), []));
+    tables.put(HEAD, [], encode_value(&(ledger.position, &ledger.wrong)));
 }
 
 /// Keeps the last few names. A row that comes back after its deletion shows in their count.
@@ -176,10 +184,7 @@ impl TableApp for Tabled {
     }
 
     fn restore(&self, tables: &mut Writer, input: &mut dyn Read) -> Result<(), StateError> {
-        let ledger = <Ledger as App>::restore(input)?;
-        ledger.keys.iter().for_each(|(key, (name, ballast))| set(tables, *key, *name, ballast));
-        ledger.names.iter().for_each(|name| tables.put(NAMES, name.to_be_bytes(), []));
-        tables.put(HEAD, [], encode_value(&(ledger.position, &ledger.wrong)));
+        fill(tables, &<Ledger as App>::restore(input)?);
         Ok(())
     }
 
@@ -189,5 +194,13 @@ impl TableApp for Tabled {
 
     fn size(tables: &View) -> Result<u64, StateError> {
         Ok(ledger_in(tables, false).size())
+    }
+
+    fn migration(&self) -> Option<Migration> {
+        Some(Migration::new(journal::FILE, |file, tables| {
+            let content = Content::read(&mut File::open(file)?)?;
+            fill(tables, &content.ledger);
+            Ok(content.records.into_iter().collect())
+        }))
     }
 }
