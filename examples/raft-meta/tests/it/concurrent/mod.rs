@@ -15,6 +15,7 @@ mod load;
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use openraft_test_support::process::signal;
 use openraft_test_support::wait::soon;
 use raft_meta::server::Settings;
@@ -25,6 +26,7 @@ use tokio::time::sleep;
 
 use self::faults::a_moment;
 use self::load::History;
+use crate::client::Client;
 use crate::members::{IDS, Members, simulate};
 use crate::plain::Form;
 use crate::processes::{Processes, RAFT_META};
@@ -116,7 +118,34 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
     let verdict = judge::judge(&load::run(&clients, seed, steps).await, LEAST_REAL);
     eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
     // A lease may still end, or a sweep go on, between two backups.
-    soon(async { while state_of(&processes, 0).await != state_of(&processes, 2).await {} }).await;
+    let states_are_equal = async || {
+        soon(async { while state_of(&processes, 0).await != state_of(&processes, 2).await {} }).await;
+    };
+    states_are_equal().await;
+    sweep_in_long_steps(&clients).await;
+    states_are_equal().await;
+}
+
+/// The first member leads, and compacts beside so many writes that its steps are longer than those of release 0.3.0.
+async fn sweep_in_long_steps(clients: &[Client; 3]) {
+    let status = async || clients[0].ok("maintenance/status", json!({})).await;
+    let first = json!({"targetID": status().await["header"]["member_id"]});
+    soon(async {
+        while status().await["leader"] != first["targetID"] {
+            // Only the leader takes it.
+            join_all(clients.iter().map(|it| it.ask("maintenance/transfer-leadership", first.clone()))).await;
+        }
+    })
+    .await;
+    let puts: Vec<_> = (0..128).map(|key| json!({"request_put": {"key": key.to_string()}})).collect();
+    let write = async |rounds| {
+        for _ in 0..rounds {
+            clients[0].ok("kv/txn", json!({"success": puts})).await;
+        }
+    };
+    join_all([4; 8].map(write)).await;
+    let compaction = json!({"revision": status().await["header"]["revision"], "physical": true});
+    tokio::join!(clients[0].ok("kv/compaction", compaction), join_all([4; 8].map(write)));
 }
 
 /// All rows of a member as it streams them, with its hash, its size and the place of its sweep.
