@@ -1,4 +1,4 @@
-//! The formats of release 0.3.0, which kept the state in redb. Its nodes and today's exchange snapshots and compare hashes.
+//! The formats of release 0.3.0, which kept the state in redb. Its nodes and today's exchange snapshots.
 //!
 //! There, each value follows a checksum. A snapshot is a byte for its format, and then each key and each value after its length.
 

@@ -86,7 +86,7 @@ messages! {
         #[prost(uint64, tag = "7")] raft_applied_index: u64 = "raftAppliedIndex",
         /// Alarms, and the lack of a leader.
         #[prost(string, repeated, tag = "8")] errors: Vec<String>,
-        /// The bytes of all stored versions.
+        /// The part of the file that holds rows.
         #[prost(int64, tag = "9")] db_size_in_use: i64 = "dbSizeInUse",
         /// It has no vote.
         #[prost(bool, tag = "10")] is_learner: bool = "isLearner",
