@@ -69,6 +69,9 @@ const LOG: &str = "openraft-log-store";
 const SLED: &str = "openraft-storage-sled";
 const HTTP: &str = "openraft-network-http";
 
+/// The tables for states on disk.
+const STORE: &str = "openraft-tables";
+
 /// The simulation of whole nodes.
 const NODES: &str = "openraft-node-simulation";
 
@@ -224,6 +227,15 @@ pub const CHECKS: &[Check] = &[
         searches: false,
         seeds: None,
     },
+    Check {
+        name: "store",
+        what: "tests of `tables`: beside a map, with power failures, damaged files and a full disk",
+        runs: &["tables/"],
+        programs: &[test(STORE, "it", &[])],
+        limit: Duration::from_secs(120),
+        searches: false,
+        seeds: None,
+    },
     seeds(
         "nodes",
         "`simulate-nodes --seeds 0..200`, until the first violation",
@@ -237,6 +249,12 @@ pub const CHECKS: &[Check] = &[
         &[nodes(&["--seeds", SEEDS, "--on-disk"])],
     ),
     seeds("nodes-plan", "the same with `--plan`", Mode::Plan, &[nodes(&["--seeds", SEEDS, "--plan"])]),
+    seeds(
+        "nodes-tables",
+        "the same with `--tables`",
+        Mode::Tables,
+        &[nodes(&["--seeds", SEEDS, "--tables"])],
+    ),
     Check {
         name: "stories",
         what: "the written stories of whole nodes, on virtual time (`tests/nodes/tests`)",
@@ -366,8 +384,14 @@ pub struct Executable {
 
 /// Packages that are named together whenever one of them is built, so that cargo builds what they have in
 /// common with the same features, once.
-const BUILT_TOGETHER: &[&[&str]] =
-    &[&[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS], &[MULTI], &[LOG, SLED, HTTP], &[NODES], &[META]];
+const BUILT_TOGETHER: &[&[&str]] = &[
+    &[ENGINE, ADAPTERS, REPLICATION, CORE, TESTS],
+    &[MULTI],
+    &[LOG, SLED, HTTP],
+    &[STORE],
+    &[NODES],
+    &[META],
+];
 
 /// Cargo builds a package's binaries, with the same features, whenever it builds one of its integration
 /// tests. This test is built to get the binaries.

@@ -43,6 +43,8 @@ pub enum Mode {
     OnDisk,
     /// `--plan`.
     Plan,
+    /// `--tables`.
+    Tables,
 }
 
 /// One place that is changed.

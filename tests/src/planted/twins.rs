@@ -25,6 +25,7 @@ const CRATES: &[(&str, &str)] = &[
     ("multi-raft/", "openraft_engine"),
     ("log-store/", "openraft_adapters::engine"),
     ("storage-sled/", "openraft_adapters::engine"),
+    ("tables/", "openraft_adapters::engine"),
     ("network-http/", "openraft_engine"),
     ("client/", "openraft_engine"),
     ("node/", "openraft_engine"),
