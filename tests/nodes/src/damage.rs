@@ -100,7 +100,10 @@ async fn spoil_states(scene: &Scene, id: u64) {
         let stopped = if scene.chance.one_in(2) { Some(Stopped::somehow(scene, id).await) } else { None };
         target.disk.write_back();
         let harms = if stopped.is_some() { Harm::ALL } else { Harm::OF_BLOCKS };
-        (0..=scene.below(4)).for_each(|_| target.spoil(Files::States, harms));
+        match scene.settings.table_memory.is_some() && stopped.is_none() && scene.chance.one_in(2) {
+            true => target.spoil_rows(),
+            false => (0..=scene.below(4)).for_each(|_| target.spoil(Files::States, harms)),
+        }
         drop(stopped);
         count_fetched_states(scene, id, 40 + scene.below(560)).await;
     }

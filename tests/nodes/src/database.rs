@@ -16,7 +16,7 @@ use crate::tabled::{self, Tabled};
 
 type Tables = tables::Store<Tabled>;
 
-const TABLES: &str = "openraft-tables";
+pub(crate) const TABLES: &str = "openraft-tables";
 /// What the migration into tables leaves of a journal.
 pub(crate) const FORMER_JOURNAL: &str = "journal.migrated";
 /// Where it fills the tables.

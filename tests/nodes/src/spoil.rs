@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::simulation::{BLOCK_BYTES, Disk, Image};
 
-use crate::database::is_state;
+use crate::database::{self, is_state};
+use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{Cluster, Scene, directory};
 
@@ -114,6 +115,25 @@ impl<'a> Target<'a> {
         let is_spoilt = segments.any(|(path, _)| self.disk.flip_bit_in(&path, mark.as_bytes()));
         is_spoilt.then(|| self.note_harm());
         is_spoilt
+    }
+
+    /// Changes a bit in the rows of the tables that have the name of a recent write. A random bit is seldom in a row.
+    pub(crate) fn spoil_rows(&self) {
+        let Self { scene, id, disk, .. } = self;
+        let Some(group) = scene.pick(scene.groups_of(*id)) else { return };
+        let names = |ledger: &Ledger| Vec::from_iter(ledger.keys.values().map(|(name, _)| *name));
+        let names = scene.cluster.look(*id, |_| database::peek(group, names)).ok().flatten().flatten();
+        let Some(name) = scene.pick(names.unwrap_or_default()) else { return };
+        let files = disk.files(&directory().join(format!("app-states/{group}")));
+        for (file, _) in files.iter().filter(|(file, _)| file.ends_with(database::TABLES)) {
+            // Free pages have older copies of the row.
+            let places = (0..64).take_while(|_| disk.flip_bit_in(file, &name.to_be_bytes())).count();
+            (places > 0).then(|| self.note_harm());
+            scene.tell(format_args!(
+                "node {id}, {}: the name {name} is changed in {places} places",
+                file.display()
+            ));
+        }
     }
 
     /// Does one of these `harms` to one of these `files`.
