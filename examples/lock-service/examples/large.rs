@@ -185,7 +185,10 @@ async fn large(mib: u64) {
     let (client, dir) = (cluster.client(), cluster.nodes.dir().to_owned());
     cluster.step(&format!("{mib} MiB written"), 3, write(&client, names, names, VALUE_BYTES)).await;
     let mut curl = tokio::process::Command::new("curl");
-    curl.arg("-sSfo").arg(dir.join("backup")).arg(format!("http://{}/node/v1/backup", cluster.addresses[0]));
+    // The node may still be applying.
+    curl.args(["--retry", "10", "-sSfo"])
+        .arg(dir.join("backup"))
+        .arg(format!("http://{}/node/v1/backup", cluster.addresses[0]));
     assert!(cluster.step("backup", 3, curl.status()).await.unwrap().success());
 
     cluster.nodes.kill(&[1, 2, 3]);
