@@ -36,7 +36,8 @@ pub(super) struct Patience {
 /// A peer may be out of reach for some minutes, and then continue.
 const FOR_SNAPSHOTS: Patience = Patience { idle: Duration::from_secs(600), total: None };
 
-/// On a full disk, a stream ends if its thread waits for the same read at two looks. Each write beside its view takes new room.
+/// On a full disk, a stream ends if its thread waits for the same read at two looks, unless the state is unchanged. Each write
+/// beside its view takes new room.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 struct Request {
@@ -255,19 +256,24 @@ pub(super) async fn stream<T: Send + 'static>(
 }
 
 /// Starts the task that passes reads on to the thread.
-fn supervise(state: &DiskState, current: &Opened, patience: Patience) -> (mpsc::Sender<Request>, Chunks) {
+fn supervise(
+    state: &Arc<DiskState>,
+    current: &Opened,
+    patience: Patience,
+) -> (mpsc::Sender<Request>, Chunks) {
     let ((requests, mut asked), (passed, to_thread)) = (mpsc::channel(1), mpsc::channel(1));
     let (env, closing) = (current.site.env.clone(), state.closing());
     let (wanted_back, disk) = (current.wanted_back(), current.site.disk.clone());
     let is_idle = Arc::new(AtomicBool::new(false));
-    let thread_is_idle = is_idle.clone();
+    let (thread_is_idle, applied, state) = (is_idle.clone(), state.gauges.applied(), Arc::downgrade(state));
+    let has_changed = move || state.upgrade().is_none_or(|state| state.gauges.applied() != applied);
     current.site.env.spawn("view", async move {
         let passing = async {
             let (mut unread, mut was_idle) = (Duration::ZERO, false);
             while unread < patience.idle {
                 let Ok(request) = env.timeout(LOOK_EVERY, asked.recv()).await else {
                     let is_idle = thread_is_idle.load(Ordering::Relaxed);
-                    if was_idle && is_idle && disk.spare_bytes() == Some(0) {
+                    if was_idle && is_idle && has_changed() && disk.spare_bytes() == Some(0) {
                         return;
                     }
                     (unread, was_idle) = (unread + LOOK_EVERY, is_idle);

@@ -46,15 +46,14 @@ impl dyn DiskProbe {
     }
 
     /// The same, with the room that the states can use again in their files. A disk may be too full for the copy that would
-    /// give that back. The log and other states cannot use it, so the result never exceeds what is free beyond the part of the
-    /// reserve that log and checkpoints need.
+    /// give that back. The log and other states cannot use it, so they keep the reserve, less half of its part for deletions.
     pub(crate) fn spare_bytes_with(&self, reusable_bytes: impl FnOnce() -> u64) -> Option<u64> {
         let DiskStatus { free_bytes, needed_bytes, .. } = self.status()?;
         let Some(left) = free_bytes.checked_sub(needed_bytes + self.log_growth()) else { return Some(0) };
         let spare_bytes = left.saturating_sub(needed_bytes);
         // A node may have thousands of states, so they are asked only near the reserve.
         Some(if spare_bytes < needed_bytes {
-            (spare_bytes + reusable_bytes()).min(left)
+            (spare_bytes + reusable_bytes()).min(left.saturating_sub(needed_bytes / 2))
         } else {
             spare_bytes
         })

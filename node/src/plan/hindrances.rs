@@ -162,9 +162,12 @@ impl Watch {
             // Release 0.3.0 does not tell how much of a snapshot it has.
             let Some(holdings) = holdings.filter(|holdings| holdings.id == id && holdings.tells_transfers)
             else {
-                // If the node is down, its silence decides.
-                let moves = self.moves.iter_mut().filter(|((_, target), _)| *target == id);
-                moves.for_each(|(_, watched)| watched.since = env.now());
+                // This time does not count. If the node is down, its silence decides.
+                let moves = self
+                    .moves
+                    .iter_mut()
+                    .filter(|((group, target), _)| *target == id && groups.contains(group));
+                moves.for_each(|(_, watched)| watched.since = env.now().min(watched.since + PROGRESS_EVERY));
                 continue;
             };
             for group_id in groups {

@@ -205,11 +205,14 @@ async fn a_backup_that_nobody_reads_ends_soon_on_a_full_disk() {
     for name in 0..10 {
         set(&cluster, name, 100_000).await.unwrap();
     }
-    for (halves, is_whole) in [(100, true), (4, false)] {
+    for (halves, writes, is_whole) in [(100, true, true), (4, false, true), (4, true, false)] {
         leave_room(&cluster, halves).await;
-        let stall = async |node: Node<Locks>| {
+        let stall = async move |node: Node<Locks>| {
             let mut backup = node.raft_node().backup(Consistency::Linearizable).await.unwrap();
             backup.try_next().await.unwrap();
+            if writes {
+                node.write(Command::Set { name: "0".into(), value: None, token: None }).await.unwrap();
+            }
             sleep(Duration::from_secs(20)).await;
             backup.try_collect::<Vec<_>>().await.is_ok()
         };
