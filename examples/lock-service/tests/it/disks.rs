@@ -229,7 +229,9 @@ async fn a_stream_whose_reader_waits_for_it_goes_on_on_a_full_disk() {
             thread::sleep(Duration::from_secs(20));
             Ok(out.write_all(b"late")?)
         };
-        node.stream(Consistency::Stale, slowly).await.unwrap().try_collect::<Vec<_>>().await
+        let stream = node.stream(Consistency::Stale, slowly).await.unwrap();
+        node.write(Command::Set { name: "0".into(), value: None, token: None }).await.unwrap();
+        stream.try_collect::<Vec<_>>().await
     };
     assert_eq!(cluster.on(1, read).await.unwrap().unwrap().concat(), b"late");
 }
