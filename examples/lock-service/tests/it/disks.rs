@@ -38,6 +38,16 @@ async fn set(cluster: &Cluster, name: u32, bytes: usize) -> Result<Reply, WriteE
     cluster.client().write(Command::Set { name: name.to_string(), value, token: None }).await
 }
 
+/// A cluster whose files have the names below 30.
+async fn with_folded_rows() -> Cluster {
+    let cluster = start(1).await;
+    for name in 0..30 {
+        set(&cluster, name, 1_000).await.unwrap();
+    }
+    sleep(Duration::from_secs(10)).await;
+    cluster
+}
+
 async fn has(cluster: &Cluster, id: u64, name: u32, consistency: Consistency) -> Result<bool, ReadError> {
     let read =
         async move |node: Node<Locks>| node.read(Query::Get { name: name.to_string() }, consistency).await;
@@ -94,11 +104,7 @@ async fn no_write_is_lost_if_all_nodes_lose_power_while_they_fold_and_purge() {
 
 #[tokio::test(start_paused = true)]
 async fn doctor_and_the_scrub_find_a_changed_bit_that_nobody_reads_and_the_replica_fetches_its_state() {
-    let cluster = start(1).await;
-    for name in 0..30 {
-        set(&cluster, name, 1_000).await.unwrap();
-    }
-    sleep(Duration::from_secs(10)).await;
+    let cluster = with_folded_rows().await;
     let id = follower(&cluster).await;
     let (machine, file) = (cluster.machine(id), file(&cluster, id, "app-states").unwrap());
     // Free pages may have the row too.
@@ -155,11 +161,7 @@ async fn the_limit_counts_keys_and_values_and_a_deletion_lifts_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_cannot_read_a_block_fetches_its_state() {
-    let cluster = start(1).await;
-    for name in 0..30 {
-        set(&cluster, name, 1_000).await.unwrap();
-    }
-    sleep(Duration::from_secs(10)).await;
+    let cluster = with_folded_rows().await;
     let id = follower(&cluster).await;
     let (machine, file) = (cluster.machine(id), file(&cluster, id, "app-states").unwrap());
     machine.disk().used_blocks(&file).into_iter().for_each(|block| machine.disk().spoil_block(&file, block));
