@@ -396,9 +396,11 @@ impl<NID: NodeId> Progress<NID> {
         self.state = ProgressState::Replicate;
     }
 
-    /// The snapshot did not arrive or was refused. A probe will show whether one is still needed.
+    /// The snapshot was refused, or has no answer. The follower may have installed it all the same, so the
+    /// next probe aims at its end. A probe at the last match would succeed in either case.
     pub fn on_snapshot_failed(&mut self) {
-        if let ProgressState::Snapshot { .. } = self.state {
+        if let ProgressState::Snapshot { needed } = self.state {
+            self.next = self.next.max(needed);
             self.state = ProgressState::Probe(Aim::Retry);
         }
     }

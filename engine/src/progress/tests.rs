@@ -287,9 +287,11 @@ fn a_snapshot_that_failed_is_sent_again_only_after_the_follower_answered_a_probe
     progress.on_broken();
     assert_eq!(progress.state(), ProgressState::Snapshot { needed: 20 }, "it travels on another stream");
     progress.on_snapshot_failed();
-    assert_eq!((planned(&progress, 50), progress.needed()), (Some(10..10), 10));
+    assert_eq!((planned(&progress, 50), progress.needed()), (Some(20..20), 10));
+    send(&mut progress, 19);
+    progress.on_reply(AppendResult::Conflict { hint: id(9) }).expect("possible");
     progress.on_compacted(20);
-    assert_eq!(planned(&progress, 50), Some(20..20));
+    assert_eq!(progress.state(), ProgressState::Snapshot { needed: 20 });
 }
 
 #[test]

@@ -50,7 +50,8 @@ impl World {
     fn send(&mut self) -> bool {
         let Some(plan) = self.progress.next_send(self.leader.len() as u64) else { return false };
         let (start, end) = (plan.entries.start, plan.entries.end);
-        if (start as usize) < self.purged {
+        let reads_log = start < end || plan.prev_log_id.is_none();
+        if reads_log && (start as usize) < self.purged {
             self.progress.on_compacted(self.purged as u64);
             return true;
         }
@@ -115,17 +116,17 @@ impl World {
         self.progress.on_broken();
     }
 
-    fn snapshot(&mut self, arrives: bool) {
+    fn snapshot(&mut self, fate: Fate) {
         let ProgressState::Snapshot { .. } = self.progress.state() else { return };
         let last = self.leader_id_at(self.purged as u64);
         self.progress.on_snapshot_chosen(last);
-        if !arrives {
-            return self.progress.on_snapshot_failed();
-        }
-        if common(&self.leader, &self.follower).next_index() < last.next_index() {
+        if fate != Fate::Lost && common(&self.leader, &self.follower).next_index() < last.next_index() {
             self.follower = self.leader[..self.purged].to_vec();
         }
-        self.progress.on_snapshot_done(last);
+        match fate {
+            Fate::Answered => self.progress.on_snapshot_done(last),
+            Fate::Lost | Fate::Unanswered => self.progress.on_snapshot_failed(),
+        }
     }
 
     fn act(&mut self, action: Action) {
@@ -142,7 +143,7 @@ impl World {
             Action::Purge { share } => {
                 self.purged = self.purged.max((self.leader.len() - 1) * share / 100);
             }
-            Action::Snapshot { arrives } => self.snapshot(arrives),
+            Action::Snapshot(fate) => self.snapshot(fate),
             Action::Resume => self.progress.resume(),
         }
     }
@@ -165,8 +166,8 @@ impl World {
         assert_eq!(progress.inflight_messages(), self.messages.len() + self.replies.len());
     }
 
-    /// Runs without faults until nothing is left to do, and says how many messages that took.
-    fn settle(&mut self) -> usize {
+    /// Runs until nothing is left to do, and says how many messages that took. Only snapshots meet a fault: `fate`.
+    fn settle(&mut self, fate: Fate) -> usize {
         let sent = self.sent;
         for _ in 0..10_000 {
             self.progress.resume();
@@ -176,7 +177,7 @@ impl World {
             }
             self.deliver(false);
             self.receive();
-            self.snapshot(true);
+            self.snapshot(fate);
         }
         panic!("no end: {:?} of {} entries", self.progress, self.leader.len());
     }
@@ -190,8 +191,17 @@ enum Action {
     Break { still_read: usize },
     Append,
     Purge { share: usize },
-    Snapshot { arrives: bool },
+    Snapshot(Fate),
     Resume,
+}
+
+/// What becomes of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    Lost,
+    /// The follower installs it, but takes longer than the leader waits.
+    Unanswered,
+    Answered,
 }
 
 fn actions() -> impl Strategy<Value = Vec<Action>> {
@@ -202,7 +212,7 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
         1 => (0usize..4).prop_map(|still_read| Action::Break { still_read }),
         3 => Just(Action::Append),
         1 => (0usize..100).prop_map(|share| Action::Purge { share }),
-        2 => any::<bool>().prop_map(|arrives| Action::Snapshot { arrives }),
+        2 => prop::sample::select(&[Fate::Lost, Fate::Unanswered, Fate::Answered][..]).prop_map(Action::Snapshot),
         1 => Just(Action::Resume),
     ];
     prop::collection::vec(action, 0..120)
@@ -247,6 +257,7 @@ proptest! {
         cut in 0usize..12,
         windows in windows(),
         actions in actions(),
+        fate in prop_oneof![Just(Fate::Answered), Just(Fate::Unanswered)],
     ) {
         let mut world = World::new(leader, follower, windows);
         // A follower may be behind, or hold nothing at all.
@@ -256,7 +267,7 @@ proptest! {
             world.act(action);
             world.check(before, &windows);
         }
-        world.settle();
+        world.settle(fate);
         prop_assert_eq!(world.progress.matched(), world.leader.last().copied());
         prop_assert!(world.follower.starts_with(&world.leader));
     }
@@ -273,7 +284,7 @@ proptest! {
         let mut terms: Vec<u64> = follower[shared..].iter().map(|id| id.leader_id.term).collect();
         terms.dedup();
         let mut world = World::new(leader, follower, windows);
-        let messages = world.settle();
+        let messages = world.settle(Fate::Answered);
         prop_assert!(messages <= terms.len() + 2, "{} messages for {} terms", messages, terms.len());
     }
 

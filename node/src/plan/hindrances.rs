@@ -143,11 +143,12 @@ impl Watch {
 
     async fn ask_for_progress(&mut self, node: &Replica, view: &View) {
         let (env, me) = (&node.host.env, node.raft.replica().node_id);
-        let mut due = BTreeMap::<u64, Vec<ClusterId>>::new();
+        let mut due = BTreeMap::<u64, BTreeMap<ClusterId, Duration>>::new();
         for ((group_id, id), watched) in &mut self.moves {
-            if env.now().since(watched.asked) >= PROGRESS_EVERY {
+            let unwatched = env.now().since(watched.asked);
+            if unwatched >= PROGRESS_EVERY {
                 watched.asked = env.now();
-                due.entry(*id).or_default().push(*group_id);
+                due.entry(*id).or_default().insert(*group_id, unwatched);
             }
         }
         let ask = async |id: u64| match id == me {
@@ -163,14 +164,13 @@ impl Watch {
             let Some(holdings) = holdings.filter(|holdings| holdings.id == id && holdings.tells_transfers)
             else {
                 // This time does not count. If the node is down, its silence decides.
-                let moves = self
-                    .moves
-                    .iter_mut()
-                    .filter(|((group, target), _)| *target == id && groups.contains(group));
-                moves.for_each(|(_, watched)| watched.since = env.now().min(watched.since + PROGRESS_EVERY));
+                for (group_id, unwatched) in groups {
+                    let watched = self.moves.get_mut(&(group_id, id)).expect("it was due");
+                    watched.since = env.now().min(watched.since + unwatched);
+                }
                 continue;
             };
-            for group_id in groups {
+            for group_id in groups.into_keys() {
                 let held = holdings.groups.iter().find(|held| held.group_id == Some(group_id));
                 self.note_progress((group_id, id), held, env.now());
             }

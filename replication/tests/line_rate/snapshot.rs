@@ -51,10 +51,19 @@ async fn a_failed_snapshot_is_sent_again_once_the_follower_answers_a_probe() {
     assert_eq!(rig.snapshots_sent(), 1);
     rig.set_peer(|peer| peer.snapshot_mode = Mode::Answer).await;
     rig.pass(20).await;
-    assert_eq!((rig.appends(), rig.snapshots_sent()), (vec![(Some(9), 0)], 1));
-    rig.answer(matched(9)).await;
+    assert_eq!((rig.appends(), rig.snapshots_sent()), (vec![(Some(24), 0)], 1));
+    rig.answer(AppendResult::Conflict { hint: Some(id(9)) }).await;
     assert_eq!(rig.snapshots_sent(), 2);
     assert_eq!(rig.report().matched, Some(id(24)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_was_installed_without_an_answer_is_not_sent_again() {
+    let rig = behind(Mode::Fail).await;
+    rig.pass(20).await;
+    rig.answer(matched(24)).await;
+    assert_eq!(rig.appends(), [(Some(24), 0), (Some(24), 2), (Some(26), 2), (Some(28), 1)]);
+    assert_eq!(rig.snapshots_sent(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,7 +106,7 @@ async fn a_missing_snapshot_is_asked_for_again_after_a_pause() {
     assert_eq!((rig.snapshots_sent(), rig.appends().len()), (0, 0));
     *rig.snapshots.last.lock().expect("not poisoned") = Some(id(24));
     rig.pass(20).await;
-    rig.answer(matched(9)).await;
+    rig.answer(AppendResult::Conflict { hint: Some(id(9)) }).await;
     assert_eq!(rig.report().matched, Some(id(24)));
 }
 
