@@ -62,10 +62,10 @@ impl<C: RaftTypeConfig> LineRate<C> {
 
     pub(crate) fn on_fetched(&mut self, fetched: Result<Fetched<C>, FetchError>, now: Timestamp) {
         // A log read may take long. Messages from the core are handled first, because they may end the
-        // session.
+        // session, or ask for a snapshot.
         if let Some(update) = self.ctx.inbox.take() {
             self.on_update(update);
-            if self.ended {
+            if self.ended || !self.sender.is_reading() {
                 return;
             }
         }

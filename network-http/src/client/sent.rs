@@ -58,6 +58,11 @@ impl<'a> SentPart<'a> {
         self.hasher.clone().finalize()
     }
 
+    /// The receiver has had all that was sent. If it has nothing when the transfer continues, nothing is sent again.
+    pub(super) fn note_arrival(&mut self) {
+        self.arrived = Some(self.offset);
+    }
+
     /// Reads the next chunk, of at most `max_bytes`. `None` at the end.
     ///
     /// # Errors
@@ -94,9 +99,8 @@ impl<'a> SentPart<'a> {
         let had_some =
             self.arrived > Some(0) || self.offset > WINDOW_BYTES + u64::from(MAX_SNAPSHOT_CHUNK_BYTES);
         if bytes == 0 && had_some {
-            // It was restarted, or has installed the snapshot and its answer was lost. The caller finds out,
-            // and chooses the newest snapshot if one is still needed.
-            return Err("it no longer has the first part of the snapshot".to_owned());
+            // The caller finds out which, and chooses the newest snapshot if one is still needed.
+            return Err("it has installed the snapshot, or has lost its first part".to_owned());
         }
         self.stalls = match self.arrived.replace(bytes) {
             Some(before) if bytes <= before => self.stalls + 1,

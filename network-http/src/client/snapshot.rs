@@ -5,6 +5,9 @@
 //! the snapshot that was chosen at the beginning arrives, even if newer ones are built meanwhile. A peer of
 //! release 0.1.0 cannot resume. Then the call ends with an error, and its caller begins again with the newest
 //! snapshot.
+//!
+//! An installation may take longer than the sender waits for an answer. The call goes on as long as the peer says that it
+//! installs, so that the leader keeps the entries after this snapshot.
 
 use std::fmt;
 use std::time::Duration;
@@ -40,13 +43,15 @@ enum TransferError {
     Broken(NetworkError),
     /// The peer receives as many snapshots as it may.
     Busy(NetworkError),
+    /// The peer has a whole snapshot, and installs it.
+    Installing(NetworkError),
     /// The peer refuses the snapshot, or this node cannot read it.
     Final(NetworkError),
 }
 
 impl TransferError {
     fn error(self) -> NetworkError {
-        let (Self::Broken(error) | Self::Busy(error) | Self::Final(error)) = self;
+        let (Self::Broken(error) | Self::Busy(error) | Self::Installing(error) | Self::Final(error)) = self;
         error
     }
 }
@@ -142,22 +147,26 @@ async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Resu
             Ok(frame) => return Ok(Answered { frame, progress, connection }),
             Err(failure) => failure,
         };
-        if sent.stalls() == 0 {
-            backoff.reset();
-        }
+        let is_installing = matches!(failure, TransferError::Installing(_)) && sent.offset() > 0;
         let broke = matches!(failure, TransferError::Broken(_));
-        let resumes = connection.link.resumes && broke && sent.stalls() < MAX_STALLS;
         let error = failure.error();
-        peer.route.broke(StreamKind::Snapshot, &error);
-        if !resumes {
-            progress.given_up(&error);
-            return Err(error);
+        if is_installing {
+            sent.note_arrival();
+        } else {
+            peer.route.broke(StreamKind::Snapshot, &error);
+            if !(connection.link.resumes && broke && sent.stalls() < MAX_STALLS) {
+                progress.given_up(&error);
+                return Err(error);
+            }
+            if sent.stalls() == 0 {
+                backoff.reset();
+            }
+            progress.broke();
+            tracing::info!(
+                target = peer.route.name, snapshot = snapshot_id, %error,
+                "the transfer of a snapshot broke; it continues when the peer is reached"
+            );
         }
-        progress.broke();
-        tracing::info!(
-            target = peer.route.name, snapshot = snapshot_id, %error,
-            "the transfer of a snapshot broke; it continues when the peer is reached"
-        );
         drop(connection);
         connection = match reconnect(&peer, within, &mut backoff, error).await {
             Ok(connection) => connection,
@@ -352,9 +361,12 @@ impl Connection {
             Kind::SnapshotReply => Ok(frame.clone()),
             Kind::Error => {
                 let error: WireError = wire::from_frame(frame).map_err(|e| self.bad(e.to_string()))?;
-                let busy = error == WireError::Overloaded;
-                let error = error.into_network_error(&self.peer.route.name, &self.peer.route.counters);
-                Err(if busy { TransferError::Busy(error) } else { TransferError::Final(error) })
+                let kind = match &error {
+                    WireError::Overloaded => TransferError::Busy,
+                    WireError::Refused(reason) if reason == wire::INSTALLING => TransferError::Installing,
+                    _ => TransferError::Final,
+                };
+                Err(kind(error.into_network_error(&self.peer.route.name, &self.peer.route.counters)))
             }
             other => Err(self.bad(format!("a snapshot was answered by a {other:?}"))),
         }

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::snapshot_offer::{Header, SnapshotOffer};
 use crate::task;
 use crate::transfers::{Direction, KeptBytes, Progress, SnapshotTransfers};
+use crate::wire::INSTALLING;
 use crate::wire::snapshot_content::SnapshotContent;
 
 /// How long a transfer may take to end if another one takes its place. It may be writing to a slow disk.
@@ -229,7 +230,7 @@ impl Current {
             return Err("a later leader sends a snapshot");
         }
         if self.installs {
-            return Err("a snapshot is being installed");
+            return Err(INSTALLING);
         }
         self.stop = None;
         Ok(self.ended.clone())

@@ -46,6 +46,9 @@ pub const KNOWN_VERSION_HEADER: &str = "x-raft-cluster-version-known";
 /// sends [`Kind::SnapshotReady`] twice: after the handshake, and after the description of the snapshot.
 pub(crate) const RESUME_HEADER: &str = "x-raft-snapshot-resume";
 
+/// Why a snapshot is refused while the receiver installs one. Senders recognize these words, so they must not change.
+pub(crate) const INSTALLING: &str = "a snapshot is being installed";
+
 /// The newest version of a cluster that the sender of these headers understands.
 pub(crate) fn known_version(headers: &HeaderMap) -> ClusterVersion {
     let stated = headers.get(KNOWN_VERSION_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());

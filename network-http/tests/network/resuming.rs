@@ -274,6 +274,29 @@ async fn a_snapshot_that_was_installed_is_not_sent_again_if_only_its_answer_was_
 }
 
 #[tokio::test]
+async fn a_transfer_lasts_as_long_as_the_peer_says_that_it_installs() {
+    let node = fake::node(2).await;
+    // These connections are only counted.
+    let line = Line::to(node.addr, [u64::MAX; 4]).await;
+    node.raft.hold_installs.send_replace(true);
+    let network = over(&line, &node);
+    let mut transfer = network.snapshot(header(), Box::new(source(MIB as usize)), LONG);
+    let is_asked_again_and_again = async {
+        until(|| node.transfers.totals().received == 1).await;
+        line.cut();
+        until(|| line.breaks_left() == 0).await;
+    };
+    tokio::select! {
+        reply = &mut transfer => panic!("the leader would purge the entries after the snapshot: {reply:?}"),
+        () = is_asked_again_and_again => {}
+    }
+    node.raft.hold_installs.send_replace(false);
+    let error = soon(transfer).await.unwrap_err();
+    assert!(error.to_string().contains("has installed the snapshot"), "{error}");
+    assert_eq!(node.transfers.totals().bytes_received, MIB);
+}
+
+#[tokio::test]
 async fn a_transfer_that_waits_for_its_peer_leaves_its_place_to_others() {
     let (one, two) = (fake::node(2).await, fake::node(3).await);
     // After the first break, node 2 is out of reach.

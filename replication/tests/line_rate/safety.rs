@@ -62,6 +62,19 @@ async fn what_was_read_is_not_sent_when_the_session_ends_in_the_instant_in_which
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_was_read_is_not_sent_when_a_snapshot_is_wanted_in_the_instant_in_which_the_read_is_done() {
+    let rig = waiting_for_the_log_store().await;
+    *rig.snapshots.last.lock().expect("not poisoned") = Some(id(10));
+    rig.handle.send_snapshot();
+    let (inbox, update) =
+        (rig.inbox.clone(), LeaderUpdate { stop: false, last: Some(id(10)), ..LeaderUpdate::stop(SESSION) });
+    rig.leader.log().on_read = Some(Box::new(move || _ = inbox.put(update)));
+    rig.leader.release_reads();
+    rig.settle().await;
+    assert_eq!((rig.appends(), rig.snapshots_sent()), (vec![], 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_update_of_another_session_ends_the_task() {
     let rig = Rig::replicating(10).await;
     rig.handle.update(LeaderUpdate { stop: false, ..LeaderUpdate::stop(SESSION + 1) });
