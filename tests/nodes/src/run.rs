@@ -80,7 +80,8 @@ pub fn run_with_plan(options: &Options) -> Result<Outcome, Box<Failure>> {
 /// # Errors
 /// Like [`run`].
 pub fn run_on_tables_with_plan(options: &Options) -> Result<Outcome, Box<Failure>> {
-    run_with(options, States::OnDisk, &[With::Plan, With::Tables])
+    let states = if options.seed % 4 == 1 { States::on_tables(options.seed) } else { States::OnDisk };
+    run_with(options, states, &[With::Plan, With::Tables])
 }
 
 #[derive(PartialEq)]

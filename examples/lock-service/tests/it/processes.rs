@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
+use openraft_test_support::files::unpack_into;
 use openraft_test_support::http::request;
 use openraft_test_support::nodes::NodeProcesses;
 use openraft_test_support::ports::addresses;
@@ -121,4 +122,25 @@ fn a_node_with_a_token_serves_only_clients_that_show_it() {
     eventually("a write", || set("LOCKS_TOKEN_FILE").status.success().then_some(()));
     assert!(!service.run("get a").status.success());
     assert_eq!(set("LOCKS_TLS_CA").status.code(), Some(2), "a part of TLS must not mean plain text");
+}
+
+#[test]
+#[ignore = "needs a small disk"]
+fn on_a_full_disk_a_migration_says_what_it_lacks_and_begins_when_there_is_room() {
+    let disk = tempfile::tempdir_in(std::env::var_os("SMALL_DISK").expect("it names a directory")).unwrap();
+    unpack_into(disk.path(), env!("CARGO_MANIFEST_DIR"), "c51daad2.tar.gz");
+    let (data, filler) = (disk.path().join("node"), disk.path().join("filler"));
+    let former = data.join("app-states/0/1/locks.redb");
+    let before = std::fs::read(&former).unwrap();
+    std::fs::write(&filler, vec![1; 50 << 20]).unwrap();
+    // The directory knows this address.
+    let addresses = vec![(1, "127.0.0.1:17393".to_owned())];
+    let mut service = Service { nodes: NodeProcesses::default(), addresses };
+    service.serve(1, data.to_str().unwrap(), &[1]);
+    let has_said = || service.nodes.log(1).contains("moving locks.redb into tables needs up to 1 MiB");
+    eventually("the reason", || has_said().then_some(()));
+    assert_eq!(std::fs::read(&former).unwrap(), before);
+    std::fs::remove_file(filler).unwrap();
+    assert_eq!(service.value_on(1), r#"{"Value":"synced"}"#);
+    assert!(!former.exists());
 }
