@@ -153,7 +153,10 @@ async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Resu
         if is_installing {
             sent.note_arrival();
         } else {
-            peer.route.broke(StreamKind::Snapshot, &error);
+            // Other groups would take a refusal for their own, and give their transfers up.
+            if !matches!(error, NetworkError::Refused { .. }) {
+                peer.route.broke(StreamKind::Snapshot, &error);
+            }
             if !(connection.link.resumes && broke && sent.stalls() < MAX_STALLS) {
                 progress.given_up(&error);
                 return Err(error);

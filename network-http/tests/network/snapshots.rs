@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use openraft_adapters::{NetworkError, SnapshotHeaderOf, SnapshotSource, StorageError};
 use openraft_engine::{AppendResult, LogId, SnapshotMeta, Vote};
+use openraft_network_http::HttpOptions;
 use openraft_test_support::wait::soon;
 
 use crate::fake::{self, LONG, T, heartbeat, replica};
@@ -66,11 +67,16 @@ async fn a_snapshot_of_many_windows_arrives_whole() {
 async fn a_snapshot_that_is_not_wanted_is_refused_before_it_is_sent() {
     let node = fake::node(2).await;
     node.raft.refuse_snapshots.store(true, Ordering::SeqCst);
-    let error = soon(node.network().snapshot(header(), Box::new(source(40 * MIB)), LONG)).await.unwrap_err();
+    // A connection that had broken would keep all others from the peer for this time.
+    let options = HttpOptions { backoff_min: LONG, backoff_max: LONG, ..HttpOptions::default() };
+    let network = fake::network_from(fake::identity(1), 2, node.addr, options);
+    let error = soon(network.snapshot(header(), Box::new(source(40 * MIB)), LONG)).await.unwrap_err();
     assert!(
         matches!(&error, NetworkError::Refused { reason, .. } if reason == "no snapshot wanted"),
         "{error}"
     );
+    node.raft.refuse_snapshots.store(false, Ordering::SeqCst);
+    soon(network.snapshot(header(), Box::new(source(1)), LONG)).await.unwrap();
 }
 
 #[tokio::test]
