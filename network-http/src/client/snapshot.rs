@@ -153,7 +153,7 @@ async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Resu
         if is_installing {
             sent.note_arrival();
         } else {
-            // Other groups would take a refusal for their own, and give their transfers up.
+            // The route repeats its last error to all groups for a moment. A refusal would end their transfers too.
             if !matches!(error, NetworkError::Refused { .. }) {
                 peer.route.broke(StreamKind::Snapshot, &error);
             }
