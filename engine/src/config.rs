@@ -38,6 +38,9 @@ pub struct EngineConfig<NID> {
     /// does not campaign. Default 10 s. `None`: there is no limit. Must be more than `election_timeout_max`.
     /// If a slow disk sometimes pauses for longer, it causes elections. A leader that is elected again, while
     /// nothing is committed, waits for commit twice as long each time, up to 64 times as long.
+    ///
+    /// Apart from this limit, a leader hands over when a quorum without it has had entries for twice
+    /// `election_timeout_min` that its own disk has not.
     pub stall_timeout: Option<Duration>,
     /// Whether [`read_lease`](crate::Engine::read_lease) may serve reads without a round of messages, because
     /// the followers have promised not to elect another leader. Default false, because this relies on clocks.
@@ -117,8 +120,16 @@ impl<NID> EngineConfig<NID> {
     /// How much longer than its election timeout this node waits before its first campaign after a leader was
     /// lost.
     pub(crate) fn reluctance(&self) -> Duration {
-        let window = self.election_timeout_max.saturating_sub(self.election_timeout_min);
-        window.saturating_mul(u32::from(ELECTION_PRIORITY_MAX.saturating_sub(self.election_priority)))
+        self.windows(ELECTION_PRIORITY_MAX.saturating_sub(self.election_priority))
+    }
+
+    /// The same for a node that must come after those of every priority.
+    pub(crate) fn greatest_reluctance(&self) -> Duration {
+        self.windows(ELECTION_PRIORITY_MAX + 1)
+    }
+
+    fn windows(&self, count: u8) -> Duration {
+        self.election_timeout_max.saturating_sub(self.election_timeout_min).saturating_mul(count.into())
     }
 
     /// Checks the rules that the engine relies on.

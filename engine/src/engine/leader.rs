@@ -171,7 +171,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Sends a heartbeat if one is due and needed. The leader steps down instead if no quorum has answered
     /// for the longest election timeout (check-quorum, thesis 6.2), or if the watchdog finds no progress
-    /// (`watchdog.rs`).
+    /// (`watchdog.rs`). It hands over if only its own disk is slow (`slow_disk.rs`).
     pub(super) fn heartbeat_if_due(&mut self, now: Timestamp) {
         if self.timing.leader.heartbeat.is_none_or(|deadline| now < deadline) {
             return;
@@ -185,6 +185,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if let Some(stall) = self.stalled(now) {
             return self.step_down(now, StepDown::Stalled(stall));
         }
+        self.give_way_if_behind(now);
         if let Some(later) = self.later_heartbeat(now) {
             self.timing.leader.heartbeat = Some(later);
             return;

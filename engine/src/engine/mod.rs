@@ -21,6 +21,7 @@ mod renewal;
 mod replies;
 mod rest;
 mod sign_of_life;
+mod slow_disk;
 mod snapshot;
 mod spare_followers;
 mod state;

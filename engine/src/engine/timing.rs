@@ -22,6 +22,8 @@ pub(crate) struct Timing<NID> {
     /// How far flushing and applying have come, for the watchdog.
     pub(crate) flush_watch: Watch,
     pub(crate) apply_watch: Watch,
+    /// Until when this node's disk counts as slow, so that it campaigns last.
+    pub(crate) slow_disk_until: Timestamp,
     /// The end of what was committed when this node last stepped down because nothing more was, and how often
     /// it has done so at this commit.
     pub(crate) commit_stalls: (u64, u32),
@@ -50,6 +52,7 @@ impl<NID: NodeId> Timing<NID> {
             snapshot: None,
             flush_watch: Watch::default(),
             apply_watch: Watch::default(),
+            slow_disk_until: Timestamp::ZERO,
             commit_stalls: (0, 0),
             stepped_down: None,
             heard: None,
@@ -68,9 +71,11 @@ impl<NID: NodeId> Timing<NID> {
 
     /// Sets the election deadline after a leader's message or a start. A low priority delays this first
     /// campaign, but not the later ones: otherwise a node with a high priority that cannot win would always
-    /// campaign first, and so keep a node with a low priority from ever being elected.
+    /// campaign first, and so keep a node with a low priority from ever being elected. A slow disk is below every priority.
     pub(crate) fn arm_first_election(&mut self, config: &EngineConfig<NID>, now: Timestamp) {
-        self.arm_election(config, now + config.reluctance());
+        let delay =
+            if now < self.slow_disk_until { config.greatest_reluctance() } else { config.reluctance() };
+        self.arm_election(config, now + delay);
     }
 }
 
@@ -104,6 +109,8 @@ pub(crate) struct LeaderTiming<NID> {
     pub(crate) catch_up_rounds: LiteMap<NID, CatchUpRound>,
     /// How far commit has come, for the watchdog.
     pub(crate) commit_watch: Watch,
+    /// The end of entries that a quorum without this node has and its own disk lacks, and since when that is known.
+    pub(crate) behind_quorum: Option<(u64, Timestamp)>,
 }
 
 impl<NID: NodeId> LeaderTiming<NID> {

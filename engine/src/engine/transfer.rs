@@ -63,7 +63,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// The voter that was asked for, or the one that has most of the log, if possible one that is not
     /// avoided. It must answer.
-    fn transfer_target(&self, wanted: Option<NID>) -> Option<NID> {
+    pub(super) fn transfer_target(&self, wanted: Option<NID>) -> Option<NID> {
         let Role::Leader(leader) = &self.state.role else { return None };
         let membership = &self.membership().membership;
         let candidates = leader

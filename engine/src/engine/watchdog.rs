@@ -10,6 +10,8 @@
 //! elected again, it waits for commit twice as long: on a slow line, one large message may take longer than
 //! the stall timeout.
 
+use std::time::Duration;
+
 use super::Engine;
 use super::state::Role;
 use crate::{LogIdOptionExt, Node, NodeId, Timestamp};
@@ -54,6 +56,11 @@ impl Watch {
         }
         self.reached = reached;
     }
+
+    /// Whether it has made no progress for `time`, although work is waiting.
+    pub(super) fn stands_for(&self, now: Timestamp, time: Duration) -> bool {
+        self.since.is_some_and(|since| now.since(since) >= time)
+    }
 }
 
 /// The longest wait for commit is the stall timeout times two to the power of this.
@@ -88,7 +95,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// timeout. Perhaps no other node has the entry: then it can neither be repaired nor committed, and only
     /// another leader can go on.
     pub(super) fn stalled(&self, now: Timestamp) -> Option<Stall> {
-        let stands = |watch: &Watch, limit| watch.since.is_some_and(|since| now.since(since) >= limit);
+        let stands = |watch: &Watch, limit| watch.stands_for(now, limit);
         let lacks_uncommitted =
             self.lacking().is_some_and(|index| index >= self.state.committed.next_index());
         if lacks_uncommitted && stands(&self.timing.leader.commit_watch, self.config.election_timeout_max) {
@@ -138,5 +145,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 state.log.last().next_index(),
             );
         }
+        self.judge_disk(now);
     }
 }

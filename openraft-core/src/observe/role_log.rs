@@ -28,6 +28,11 @@ pub(crate) fn leadership_ended(id: &dyn Display, vote: &dyn Display, why: Option
     }
 }
 
+/// The node `id` has begun to hand over because of its disk.
+pub(crate) fn gives_way(id: &dyn Display) {
+    tracing::warn!(%id, "hands over its leadership: its disk is slow or full, and a quorum has stored entries without it");
+}
+
 /// The node `id` has another role or another leader.
 pub(crate) fn role_changed(
     id: &dyn Display,

@@ -24,6 +24,7 @@ mod reads;
 mod renewals;
 mod rests;
 mod returns;
+mod slow_disks;
 mod snapshots;
 mod spare_followers;
 mod token_required;

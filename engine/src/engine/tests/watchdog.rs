@@ -6,7 +6,7 @@ use super::bench::{Bench, asks, at, config, entries, found, origin};
 use crate::{Command, EngineConfig, ServerState, Stall, StepDown};
 
 /// Lets `time` pass, and handles every deadline in it. Nodes 2 and 3 answer each heartbeat of a leader.
-fn pass(node: &mut Bench, time: Duration) {
+pub(super) fn pass(node: &mut Bench, time: Duration) {
     let until = node.now + time;
     while node.engine.role() == ServerState::Leader
         && node.engine.next_deadline().is_some_and(|deadline| deadline <= until)
@@ -37,12 +37,12 @@ fn leader_of(config: EngineConfig<u64>) -> Bench {
     node
 }
 
-fn leader() -> Bench {
+pub(super) fn leader() -> Bench {
     leader_of(watched())
 }
 
 /// Both followers acknowledge the whole log.
-fn commit(node: &mut Bench) {
+pub(super) fn commit(node: &mut Bench) {
     let last = node.engine.last_log_id();
     node.report(2, last, 0);
     node.report(3, last, 0);
