@@ -9,6 +9,7 @@
 //! - `client`: [`HttpNetwork`], and the connections to each peer.
 //! - `server`: [`serve`], for peers and clients at one address.
 //! - `tls`: [`Tls`], the certificates of both sides, and a [`Connection`] with or without them.
+//!   [`ServerTls`] is for a further port of an application.
 //! - `tokens`: [`TokenSet`], the secrets that a program accepts and sends. `role`: [`Role`], what their
 //!   holders are. `small_file` reads tokens and keys, up to a limit.
 //! - `transfers`: the limits for snapshots, and how far each of them is. `traffic`: counts what is sent to
@@ -93,7 +94,10 @@ pub use socket::Listener;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use testing::fuzzing;
-pub use tls::{CertificateEnd, ChainLink, Connection, REQUIRES_TLS_HEADER, Tls, TlsError, TlsFiles, TlsMode};
+pub use tls::{
+    CertificateEnd, ChainLink, Connection, REQUIRES_TLS_HEADER, ServerConnection, ServerTls,
+    ServerTlsOptions, Tls, TlsError, TlsFiles, TlsMode,
+};
 pub use tokens::{TokenHolder, TokenSet};
 pub use traffic::{Distribution, LaneTraffic, PeerTraffic, Traffic};
 pub use transfers::{SnapshotLimits, SnapshotTotals, SnapshotTransfer, SnapshotTransfers};

@@ -24,7 +24,7 @@ const REASONS_MAX: usize = 16;
 /// What this node sends to its peers. Clones are handles to the same counters, which begin at 0 when the
 /// network is created.
 #[derive(Clone)]
-pub struct Traffic<NID>(Arc<Mutex<LiteMap<NID, Arc<Counters>>>>);
+pub struct Traffic<NID>(Arc<Mutex<LiteMap<NID, Arc<Counters>>>>, pub(crate) Arc<AtomicU64>);
 
 // A panic cannot leave what is behind a lock half changed.
 impl<NID> UnwindSafe for Traffic<NID> {}
@@ -38,6 +38,12 @@ impl<NID: NodeId> Traffic<NID> {
         all
     }
 
+    /// The bytes of the messages that peers have sent to the [server](crate::RaftSlot::with_received), without their answers to
+    /// those of this node.
+    pub fn received_bytes(&self) -> u64 {
+        self.1.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn of(&self, id: NID) -> Arc<Counters> {
         self.0.lock().entry(id).or_default().clone()
     }
@@ -45,7 +51,7 @@ impl<NID: NodeId> Traffic<NID> {
 
 impl<NID> Default for Traffic<NID> {
     fn default() -> Self {
-        Self(Arc::default())
+        Self(Arc::default(), Arc::default())
     }
 }
 

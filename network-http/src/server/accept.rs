@@ -27,6 +27,7 @@ pub(super) struct Server {
     pub(super) peers: Box<dyn PeerService>,
     pub(super) app: Box<dyn Application>,
     pub(super) guard: Arc<Guard>,
+    pub(super) received: Arc<std::sync::atomic::AtomicU64>,
     pub(super) intake: Arc<Intake>,
     pub(super) limits: ServerLimits,
     pub(super) tls: Option<Tls>,
@@ -41,7 +42,7 @@ impl Server {
 }
 
 async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
-    let Server { listeners, peers, app, guard, intake, limits, tls } = parts;
+    let Server { listeners, peers, app, guard, received, intake, limits, tls } = parts;
     let (phase, phase_seen) = watch::channel(Phase::Serving);
     let places = Places::new(limits.max_connections);
     let drain_timeout = limits.drain_timeout;
@@ -50,6 +51,7 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
     let server = Arc::new(SharedServer {
         peers,
         guard,
+        received,
         intake,
         limits,
         tls,

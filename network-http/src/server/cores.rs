@@ -1,6 +1,7 @@
 //! The cores of a node, by group: the server passes each message of a peer to the core of its group.
 
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -33,6 +34,8 @@ struct Cores<C: RaftTypeConfig> {
     snapshots: Arc<Intake>,
     /// Answers requests about groups, if this node can have several.
     groups: OnceLock<Arc<dyn GroupServer<C>>>,
+    /// The bytes of all messages of peers.
+    received: Arc<AtomicU64>,
     /// Keeps peers without the token away from the cores.
     guard: Arc<Guard>,
     /// See [`RaftSlot::called_as_member`].
@@ -53,9 +56,16 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
             others: RwLock::default(),
             snapshots,
             groups: OnceLock::new(),
+            received: Arc::default(),
             guard: Arc::default(),
             caller: watch::Sender::new(None),
         }))
+    }
+
+    /// The same `traffic`, which also shows what peers send to these places.
+    pub fn with_received(&self, mut traffic: crate::Traffic<C::NodeId>) -> crate::Traffic<C::NodeId> {
+        traffic.1 = self.0.received.clone();
+        traffic
     }
 
     /// Sets the core of the group 0. If there is one already, changes nothing and returns `false`.
@@ -146,6 +156,10 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
 
     pub(super) fn note_call_as_member(&self, by: C::NodeId, of: ClusterId) {
         self.0.caller.send_replace(Some((by, of)));
+    }
+
+    pub(super) fn received(&self) -> &Arc<AtomicU64> {
+        &self.0.received
     }
 
     pub(super) fn guard(&self) -> &Arc<Guard> {

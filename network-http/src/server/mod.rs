@@ -136,8 +136,9 @@ pub async fn serve_on<C, S, B>(
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
     let ServerParts { identity, raft, formation, join, app, limits } = parts;
-    let (guard, intake) = (raft.guard().clone(), raft.snapshots().clone());
+    let (guard, received, intake) = (raft.guard().clone(), raft.received().clone(), raft.snapshots().clone());
     let peers = Box::new(TypedService { identity, raft, formation, join });
-    let server = Server { listeners, peers, app: Box::new(Routes(app)), guard, intake, limits, tls };
+    let server =
+        Server { listeners, peers, app: Box::new(Routes(app)), guard, received, intake, limits, tls };
     server.run(Box::pin(shutdown)).await;
 }

@@ -30,6 +30,7 @@ pub(super) async fn reached(mut phase: watch::Receiver<Phase>, at_least: Phase) 
 pub(super) struct SharedServer {
     pub(super) peers: Box<dyn PeerService>,
     pub(super) guard: Arc<Guard>,
+    pub(super) received: Arc<std::sync::atomic::AtomicU64>,
     pub(super) intake: Arc<Intake>,
     pub(super) limits: ServerLimits,
     pub(super) tls: Option<Tls>,

@@ -3,14 +3,21 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use tokio_rustls::rustls::{Error, RootCertStore};
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use tokio_rustls::rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
 
 use super::error::TlsError;
+use super::files::Revocations;
+use super::validity;
 
 /// The side of a connection on which a certificate is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,51 +26,202 @@ pub(super) enum Side {
     Server,
 }
 
-/// The CAs that a program trusts. Clones share them.
+/// Whom a program trusts. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Authorities {
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) of_clients: Arc<dyn ClientCertVerifier>,
-    /// The same, but a client may show no certificate at all.
-    pub(super) of_clients_or_probes: Arc<dyn ClientCertVerifier>,
+pub(super) enum Authorities {
+    Anyone,
+    Listed(Arc<Listed>),
+}
+
+#[derive(Debug)]
+pub(super) struct Listed {
+    certificates: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
+    /// They count for clients only.
+    revocations: Vec<Revocations>,
+    of_clients: Arc<dyn ClientCertVerifier>,
 }
 
 impl Authorities {
-    /// `file` is where the certificates come from.
-    pub(super) fn new(file: &Path, certificates: &[CertificateDer<'_>]) -> Result<Self, TlsError> {
-        let file = file.display();
+    /// Each path is where the value beside it comes from.
+    pub(super) fn new(
+        file: &Path,
+        certificates: &[CertificateDer<'static>],
+        revocations: Option<(&Path, Vec<Revocations>)>,
+    ) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates {
             roots.add(certificate.clone()).map_err(|error| {
+                let file = file.display();
                 TlsError(format!("{file} contains a certificate that is not a CA certificate: {error}"))
             })?;
         }
-        let roots = Arc::new(roots);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
-        let unusable = |error| TlsError(format!("{file} cannot be used: {error}"));
-        let of_clients = verifier.clone().build().map_err(unusable)?;
-        let of_clients_or_probes = verifier.allow_unauthenticated().build().map_err(unusable)?;
-        Ok(Self { roots, of_clients, of_clients_or_probes })
+        let (roots, (of_revocations, revocations)) =
+            (Arc::new(roots), revocations.unwrap_or((file, Vec::new())));
+        let of_clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+            .with_crls(revocations.clone())
+            // A list speaks only for the CA that has signed it.
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(|error| {
+                let file =
+                    if matches!(error, VerifierBuilderError::InvalidCrl(_)) { of_revocations } else { file };
+                TlsError(format!("{} cannot be used: {error}", file.display()))
+            })?;
+        Ok(Self::Listed(Arc::new(Listed {
+            certificates: certificates.to_vec(),
+            roots,
+            revocations,
+            of_clients,
+        })))
     }
 
     /// Checks `chain` as a handshake at the time `at` does, except for its names.
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], side: Side, at: UnixTime) -> Result<(), Error> {
         let (own, between) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        match side {
-            Side::Client => self.of_clients.verify_client_cert(own, between, at).map(drop),
+        self.verify_parts(own, between, side, at)
+    }
+
+    fn verify_parts(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        side: Side,
+        at: UnixTime,
+    ) -> Result<(), Error> {
+        use CertificateError as Bad;
+        let Self::Listed(listed) = self else { return Ok(()) };
+        let parsed = ParsedCertificate::try_from(own)?;
+        let signed = match side {
+            Side::Client => listed.of_clients.verify_client_cert(own, between, at).map(drop),
             Side::Server => {
-                let (own, algorithms) =
-                    (ParsedCertificate::try_from(own)?, provider().signature_verification_algorithms);
-                verify_server_cert_signed_by_trust_anchor(&own, &self.roots, between, at, algorithms.all)
+                let algorithms = provider().signature_verification_algorithms.all;
+                verify_server_cert_signed_by_trust_anchor(&parsed, &listed.roots, between, at, algorithms)
+            }
+        };
+        match signed {
+            Err(Error::InvalidCertificate(
+                Bad::Revoked | Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. },
+            )) => signed,
+            // A certificate that is itself on the list needs no signature. `openssl req -x509` marks its
+            // certificates as CAs, and webpki takes none of those from the other side.
+            Err(_) if listed.certificates.iter().any(|it| it[..] == own[..]) => validity::check(own, at),
+            signed => signed,
+        }
+    }
+
+    /// Whether these accept all that `earlier` did.
+    pub(super) fn include(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::Anyone, _) => true,
+            (Self::Listed(_), Self::Anyone) => false,
+            (Self::Listed(now), Self::Listed(earlier)) if Arc::ptr_eq(now, earlier) => true,
+            (Self::Listed(now), Self::Listed(earlier)) => {
+                let (cas, earlier_cas) = (&now.roots.roots, &earlier.roots.roots);
+                now.revocations == earlier.revocations
+                    && (cas == earlier_cas || earlier_cas.iter().all(|ca| cas.contains(ca)))
             }
         }
     }
 
-    /// Whether all CAs of `earlier` are among these.
-    pub(super) fn include(&self, earlier: &Self) -> bool {
-        self.roots.roots == earlier.roots.roots
-            || earlier.roots.roots.iter().all(|ca| self.roots.roots.contains(ca))
+    /// What the handshakes of either side ask.
+    pub(super) fn verifier(&self, of_client: OfClient) -> Arc<Verifier> {
+        let algorithms = provider().signature_verification_algorithms;
+        Arc::new(Verifier { authorities: self.clone(), of_client, algorithms })
     }
+}
+
+/// Whether a server wants a certificate of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OfClient {
+    NotAsked,
+    Optional,
+    Required,
+}
+
+/// [`Authorities`] for the TLS library. Whoever is trusted, the other side must prove that it has the key of
+/// the certificate that it shows.
+#[derive(Debug)]
+pub(super) struct Verifier {
+    authorities: Authorities,
+    of_client: OfClient,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// The methods that the traits of both sides have.
+macro_rules! verify_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.algorithms.supported_schemes()
+        }
+    };
+}
+
+impl ClientCertVerifier for Verifier {
+    fn offer_client_auth(&self) -> bool {
+        self.of_client != OfClient::NotAsked
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.of_client == OfClient::Required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        match &self.authorities {
+            Authorities::Anyone => &[],
+            Authorities::Listed(listed) => listed.of_clients.root_hint_subjects(),
+        }
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.authorities
+            .verify_parts(own, between, Side::Client, now)
+            .map(|()| ClientCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.authorities.verify_parts(own, between, Side::Server, now)?;
+        if let Authorities::Listed(_) = self.authorities {
+            verify_server_name(&ParsedCertificate::try_from(own)?, host)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verify_signatures!();
 }
 
 /// The cryptography that the application has chosen for its process, or else that of `ring`.

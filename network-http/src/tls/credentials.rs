@@ -1,4 +1,4 @@
-//! What is made from one state of the three files: the settings of both sides, and what others will say of
+//! What is made from one state of the files: the settings of both sides, and what others will say of
 //! the certificate.
 
 use std::sync::Arc;
@@ -6,17 +6,16 @@ use std::time::Duration;
 
 use tokio_rustls::rustls::client::{Resumption, verify_server_name};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, StoresServerSessions};
-use tokio_rustls::rustls::version::TLS13;
+use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig};
 
-use super::authorities::{Authorities, Side, provider};
+use super::authorities::{Authorities, OfClient, Side, provider};
 use super::error::TlsError;
 use super::expiry::{CertificateEnd, ChainLink};
 use super::explain;
-use super::files::{Contents, TlsFiles, certificates, private_key};
-use super::validity::Validity;
+use super::files::{Contents, Purpose, Source, certificates, private_key, revocations};
+use super::validity::{self, Validity};
 
 /// The name of HTTP/2 in the handshake (ALPN).
 pub(super) const HTTP2: &[u8] = b"h2";
@@ -26,8 +25,10 @@ pub(super) const HTTP2: &[u8] = b"h2";
 pub(super) enum Demand {
     /// The CA has signed it for this side, and it is valid now.
     Signed(Side),
+    /// It is valid now, whoever has signed it.
+    Valid,
     /// It has this name.
-    NodeName(ServerName<'static>),
+    Name(ServerName<'static>),
 }
 
 #[derive(Clone)]
@@ -47,11 +48,18 @@ impl Credentials {
     /// # Errors
     /// If no handshake can be made with these contents. Whether it would succeed is a question for
     /// [`meet`](Self::meet).
-    pub(super) fn new(files: &TlsFiles, contents: Contents) -> Result<Self, TlsError> {
+    pub(super) fn new(files: &Source, contents: Contents) -> Result<Self, TlsError> {
         let chain = certificates(&files.cert, &contents.cert)?;
         let key = private_key(&files.key, &contents.key)?;
-        let cas = certificates(&files.ca, &contents.ca)?;
-        let authorities = Authorities::new(&files.ca, &cas)?;
+        let (mut cas, mut authorities) = (Vec::new(), Authorities::Anyone);
+        if let Some(ca) = &files.ca {
+            let lists = match files.revocations.as_deref() {
+                Some(file) => Some((file, revocations(file, &contents.revocations)?)),
+                None => None,
+            };
+            cas = certificates(ca, &contents.ca)?;
+            authorities = Authorities::new(ca, &cas, lists)?;
+        }
         if provider().key_provider.load_private_key(key.clone_key()).is_err() {
             let file = files.key.display();
             return Err(TlsError(format!(
@@ -62,44 +70,54 @@ impl Credentials {
         ParsedCertificate::try_from(&chain[0])
             .map_err(|error| refusal(files, &explain::certificate(&error)))?;
         let client = client_config(files, &chain, key.clone_key(), &authorities)?;
-        let server = server_config(files, &chain, key.clone_key(), &authorities.of_clients)?;
-        let server_for_probes = server_config(files, &chain, key, &authorities.of_clients_or_probes)?;
-        let ends = ends(files, &chain, &cas);
+        let of_client = match (files.purpose, &files.ca) {
+            (Purpose::Server { .. }, None) => OfClient::NotAsked,
+            _ => OfClient::Required,
+        };
+        let server = server_config(files, &chain, key.clone_key(), &authorities, of_client)?;
+        let server_for_probes = server_config(files, &chain, key, &authorities, OfClient::Optional)?;
+        // An end that nobody checks is no reason for a warning.
+        let ends = if files.trusts_anyone() { Vec::new() } else { ends(files, &chain, &cas) };
         Ok(Self { contents, chain, authorities, ends, server, server_for_probes, client })
     }
 
     /// Checks the certificate as the other side will, if it trusts the same CAs.
-    pub(super) fn meet(&self, demand: &Demand, files: &TlsFiles, now: UnixTime) -> Result<(), TlsError> {
+    pub(super) fn meet(&self, demand: &Demand, files: &Source, now: UnixTime) -> Result<(), TlsError> {
         let verdict = match demand {
             Demand::Signed(side) => self.authorities.verify(&self.chain, *side, now),
-            Demand::NodeName(name) => {
+            Demand::Valid => validity::check(&self.chain[0], now),
+            Demand::Name(name) => {
                 ParsedCertificate::try_from(&self.chain[0]).and_then(|own| verify_server_name(&own, name))
             }
         };
         verdict.map_err(|error| {
-            let (fault, ca) = (explain::certificate(&error), files.ca.display());
-            let own_is_valid = Validity::of(&self.chain[0])
-                .is_some_and(|own| (own.begins..=own.ends).contains(&now.as_secs()));
-            match error {
+            let fault = explain::certificate(&error);
+            let is_about_dates = matches!(
+                error,
                 Error::InvalidCertificate(
-                    CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
-                ) if own_is_valid => {
+                    CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. }
+                )
+            );
+            match (demand, &files.ca) {
+                _ if is_about_dates && validity::check(&self.chain[0], now).is_ok() => {
                     refusal(files, &format!("comes with an intermediate certificate that {fault}"))
                 }
-                _ if matches!(demand, Demand::NodeName(_)) => refusal(files, &fault),
-                _ => refusal(files, &format!("{fault}; the CA is in {ca}")),
+                (Demand::Signed(_), Some(ca)) => {
+                    refusal(files, &format!("{fault}; the CA is in {}", ca.display()))
+                }
+                _ => refusal(files, &fault),
             }
         })
     }
 }
 
-fn refusal(files: &TlsFiles, fault: &str) -> TlsError {
+fn refusal(files: &Source, fault: &str) -> TlsError {
     TlsError(format!("the certificate in {} {fault}", files.cert.display()))
 }
 
 /// When the links of `chain` end, and the one of `cas` that has signed it.
 fn ends(
-    files: &TlsFiles,
+    files: &Source,
     chain: &[CertificateDer<'static>],
     cas: &[CertificateDer<'static>],
 ) -> Vec<CertificateEnd> {
@@ -107,9 +125,11 @@ fn ends(
     // Who has signed the chain does not depend on the clock. So ask for a time at which all of it had begun.
     let begins = chain.iter().filter_map(|link| Validity::of(link)).map(|link| link.begins).max();
     let begins = UnixTime::since_unix_epoch(Duration::from_secs(begins.unwrap_or_default()));
+    let side = if files.purpose == Purpose::Mutual { Side::Client } else { Side::Server };
     let has_signed = |ca: &&CertificateDer<'static>| {
-        let alone = Authorities::new(&files.ca, std::slice::from_ref(*ca));
-        alone.is_ok_and(|ca| ca.verify(chain, Side::Client, begins).is_ok())
+        let alone =
+            files.ca.as_ref().and_then(|file| Authorities::new(file, std::slice::from_ref(*ca), None).ok());
+        alone.is_some_and(|ca| ca.verify(chain, side, begins).is_ok())
     };
     let links = [
         (ChainLink::Own, end(&chain[0])),
@@ -120,12 +140,12 @@ fn ends(
     links.into_iter().filter_map(|(link, end)| Some(CertificateEnd { link, unix_seconds: end? })).collect()
 }
 
-fn unusable(files: &TlsFiles, error: &Error) -> TlsError {
+fn unusable(files: &Source, error: &Error) -> TlsError {
     TlsError(format!("{} cannot be used: {error}", files.cert.display()))
 }
 
 fn client_config(
-    files: &TlsFiles,
+    files: &Source,
     chain: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,
     authorities: &Authorities,
@@ -133,7 +153,8 @@ fn client_config(
     let client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| unusable(files, &error))?
-        .with_root_certificates(authorities.roots.clone())
+        .dangerous()
+        .with_custom_certificate_verifier(authorities.verifier(OfClient::NotAsked))
         .with_client_auth_cert(chain.to_vec(), key);
     let mut client = client.map_err(|error| {
         let (key, cert) = (files.key.display(), files.cert.display());
@@ -144,15 +165,22 @@ fn client_config(
 }
 
 fn server_config(
-    files: &TlsFiles,
+    files: &Source,
     chain: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,
-    of_clients: &Arc<dyn ClientCertVerifier>,
+    authorities: &Authorities,
+    of_client: OfClient,
 ) -> Result<Arc<ServerConfig>, TlsError> {
+    let versions: &[_] = match files.purpose {
+        Purpose::Mutual | Purpose::Server { tls12: false, tls13: true } => &[&TLS13],
+        Purpose::Server { tls12: true, tls13: true } => &[&TLS12, &TLS13],
+        Purpose::Server { tls12: true, tls13: false } => &[&TLS12],
+        Purpose::Server { .. } => return Err(TlsError("neither TLS 1.2 nor TLS 1.3 is allowed".to_owned())),
+    };
     let mut server = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
+        .with_protocol_versions(versions)
         .map_err(|error| unusable(files, &error))?
-        .with_client_cert_verifier(of_clients.clone())
+        .with_client_cert_verifier(authorities.verifier(of_client))
         .with_single_cert(chain.to_vec(), key)
         .map_err(|error| unusable(files, &error))?;
     server.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];

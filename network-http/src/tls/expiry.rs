@@ -1,11 +1,9 @@
 //! When the certificates of a program end, and when its log says so.
 
-use std::path::Path;
-
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::explain;
-use super::files::TlsFiles;
+use super::files::Source;
 
 const DAY_S: u64 = 24 * 3_600;
 /// The log warns from this long before an end on. The alert in `docs/monitoring/alerts.yml` has the same
@@ -34,11 +32,11 @@ impl ChainLink {
         }
     }
 
-    fn described(self, files: &TlsFiles) -> String {
-        let (which, file): (_, &Path) = match self {
+    fn described(self, files: &Source) -> String {
+        let (which, file) = match self {
             Self::Own => ("the certificate", &files.cert),
             Self::Intermediate => ("an intermediate certificate", &files.cert),
-            Self::Ca => ("the certificate of the CA", &files.ca),
+            Self::Ca => ("the certificate of the CA", files.ca.as_ref().unwrap_or(&files.cert)),
         };
         format!("{which} in {}", file.display())
     }
@@ -63,7 +61,7 @@ pub(super) struct Reminder {
 
 impl Reminder {
     /// The warning, if one is due.
-    pub(super) fn due(&mut self, ends: &[CertificateEnd], files: &TlsFiles, now: UnixTime) -> Option<String> {
+    pub(super) fn due(&mut self, ends: &[CertificateEnd], files: &Source, now: UnixTime) -> Option<String> {
         let (first, now) = (ends.iter().min_by_key(|end| end.unix_seconds)?, now.as_secs());
         let passed = first.unix_seconds < now;
         let said_today =
@@ -87,10 +85,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::TlsFiles;
 
     #[test]
     fn the_log_warns_daily_from_three_weeks_before_the_first_end_and_at_once_after_it() {
-        let files = TlsFiles { cert: "node.pem".into(), key: "node.key".into(), ca: "ca.pem".into() };
+        let files = TlsFiles { cert: "node.pem".into(), key: "node.key".into(), ca: "ca.pem".into() }.into();
         let ends = [
             CertificateEnd { link: ChainLink::Own, unix_seconds: 300 * DAY_S },
             CertificateEnd { link: ChainLink::Ca, unix_seconds: 100 * DAY_S },

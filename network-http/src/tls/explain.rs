@@ -21,6 +21,7 @@ pub(super) fn certificate(error: &Error) -> String {
                 .to_owned()
         }
         Bad::ExpiredContext { time, not_after } => format!("expired {} ago", distance(*time, *not_after)),
+        Bad::Revoked => "was revoked".to_owned(),
         Bad::Expired => "has expired".to_owned(),
         Bad::NotValidYetContext { time, not_before } => {
             format!("is valid only in {}: compare the clocks", distance(*not_before, *time))

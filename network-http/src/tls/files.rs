@@ -1,15 +1,19 @@
-//! The three files, and what is in them.
+//! The files, and what is in them.
 
 use std::path::{Path, PathBuf};
 
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::error::TlsError;
 use crate::small_file::read_small_file;
 
 /// The limit for each file. A list of all public CAs takes a small part of it.
 const MAX_FILE_BYTES: u64 = 4 << 20;
+/// About a million revoked certificates.
+const MAX_REVOCATIONS_BYTES: u64 = 64 << 20;
+
+pub(super) type Revocations = CertificateRevocationListDer<'static>;
 
 /// The files from which [`Tls`](super::Tls) is made, all in PEM. Each may have up to 4 MiB.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,36 +27,82 @@ pub struct TlsFiles {
     pub ca: PathBuf,
 }
 
-/// What the three files contain.
+/// What the certificates of a program are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// That of [`Tls`](super::Tls): both sides of connections on which both show one.
+    Mutual,
+    /// That of [`ServerTls`](super::ServerTls), with the versions that it speaks.
+    Server { tls12: bool, tls13: bool },
+}
+
+/// Where the certificates of a program come from, and what they are for.
+#[derive(Clone, Debug)]
+pub(super) struct Source {
+    pub(super) cert: PathBuf,
+    pub(super) key: PathBuf,
+    /// Without it, no certificate of the other side is verified.
+    pub(super) ca: Option<PathBuf>,
+    pub(super) revocations: Option<PathBuf>,
+    pub(super) purpose: Purpose,
+}
+
+impl From<TlsFiles> for Source {
+    fn from(TlsFiles { cert, key, ca }: TlsFiles) -> Self {
+        Self { cert, key, ca: Some(ca), revocations: None, purpose: Purpose::Mutual }
+    }
+}
+
+impl Source {
+    /// Whether neither side looks at the certificate of the other.
+    pub(super) fn trusts_anyone(&self) -> bool {
+        self.purpose == Purpose::Mutual && self.ca.is_none()
+    }
+}
+
+/// What the files contain. One that is not given is empty.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Contents {
     pub(super) cert: Vec<u8>,
     pub(super) key: Vec<u8>,
     pub(super) ca: Vec<u8>,
+    pub(super) revocations: Vec<u8>,
 }
 
 impl Contents {
-    pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self { cert: read(&files.cert)?, key: read(&files.key)?, ca: read(&files.ca)? })
+    pub(super) fn read(files: &Source) -> Result<Self, TlsError> {
+        Self::read_after(None, files)
     }
 
     /// What the files contain now. A pipe is not read again: it is empty, or waits for a writer that never
     /// comes.
-    pub(super) fn read_again(&self, files: &TlsFiles) -> Result<Self, TlsError> {
-        let again = |file: &Path, before: &[u8]| match file.metadata() {
-            Ok(found) if !found.is_file() && !found.is_dir() => Ok(before.to_vec()),
-            _ => read(file),
+    pub(super) fn read_again(&self, files: &Source) -> Result<Self, TlsError> {
+        Self::read_after(Some(self), files)
+    }
+
+    fn read_after(before: Option<&Self>, files: &Source) -> Result<Self, TlsError> {
+        let is_pipe = |file: &Path| file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir());
+        let read = |file: Option<&PathBuf>, limit, part: fn(&Self) -> &Vec<u8>| match (file, before) {
+            (None, _) => Ok(Vec::new()),
+            (Some(file), Some(before)) if is_pipe(file) => Ok(part(before).clone()),
+            (Some(file), _) => read_small_file(file, limit).map_err(TlsError),
         };
         Ok(Self {
-            cert: again(&files.cert, &self.cert)?,
-            key: again(&files.key, &self.key)?,
-            ca: again(&files.ca, &self.ca)?,
+            cert: read(Some(&files.cert), MAX_FILE_BYTES, |it| &it.cert)?,
+            key: read(Some(&files.key), MAX_FILE_BYTES, |it| &it.key)?,
+            ca: read(files.ca.as_ref(), MAX_FILE_BYTES, |it| &it.ca)?,
+            revocations: read(files.revocations.as_ref(), MAX_REVOCATIONS_BYTES, |it| &it.revocations)?,
         })
     }
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
-    read_small_file(file, MAX_FILE_BYTES).map_err(TlsError)
+/// The lists of revocations in a file: several in PEM, or else one in DER.
+pub(super) fn revocations(file: &Path, bytes: &[u8]) -> Result<Vec<Revocations>, TlsError> {
+    let found: Result<Vec<_>, _> = Revocations::pem_slice_iter(bytes).collect();
+    match found {
+        Ok(found) if found.is_empty() => Ok(vec![bytes.to_vec().into()]),
+        found => found.map_err(|error| TlsError(format!("{} is no PEM file: {error}", file.display()))),
+    }
 }
 
 /// The certificates in `pem`, at least one.

@@ -7,9 +7,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use openraft_engine::HumanTime;
-use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
-use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::authorities::Side;
@@ -28,12 +28,12 @@ const LINGER: (Duration, u64) = (Duration::from_secs(1), 64 * 1024);
 
 /// A client that was refused, and does not know it yet.
 #[derive(Debug)]
-pub(crate) struct Rejected {
+pub(crate) struct Rejected<S = Socket> {
     pub(crate) reason: String,
-    stream: Socket,
+    pub(super) stream: S,
 }
 
-impl Rejected {
+impl<S: AsyncRead + AsyncWrite + Unpin> Rejected<S> {
     /// Closes the connection when the client has closed it, or after a moment. With TLS 1.3, a client may
     /// send a request before its certificate is checked. If that is unread when the connection closes, the
     /// client does not learn why.
@@ -136,16 +136,15 @@ impl Tls {
     /// The connection after a handshake with `credentials`.
     fn established(&self, stream: TlsStream<Socket>, credentials: &Credentials) -> Connection {
         let chain = stream.get_ref().1.peer_certificates();
-        let trust = chain.map(|chain| {
-            self.loaded.open.add(Accepted {
-                chain: chain.to_vec(),
-                side: if matches!(stream, TlsStream::Server(_)) { Side::Client } else { Side::Server },
-                by: credentials.authorities.clone(),
-                at: UnixTime::now(),
-            })
-        });
+        let side = if matches!(stream, TlsStream::Server(_)) { Side::Client } else { Side::Server };
+        let trust =
+            chain.map(|chain| self.loaded.open.add(Accepted::now(chain, side, &credentials.authorities)));
         let own = chain.and_then(|chain| chain.first());
-        let shown = own.map(|own| Shown { certificate: own.clone().into_owned(), names: self.names });
+        let shown = own.map(|own| Shown {
+            certificate: own.clone().into_owned(),
+            names: self.names,
+            is_verified: !self.trusts_anyone(),
+        });
         Connection::encrypted(stream, shown, trust)
     }
 }

@@ -1,6 +1,7 @@
 //! TLS for a node's one port: between nodes, and for clients. Both sides show a certificate.
 //!
 //! - this file: [`Tls`], made from three `files`. `error`: why they cannot be used.
+//! - `server`: [`ServerTls`], for a further port of an application. It shares the rest with [`Tls`].
 //! - `credentials`: what is made from them. `authorities`: whether a certificate passes a list of CAs.
 //! - `renewal`: when changed files are taken into use. `trust`: which connections that closes.
 //! - `expiry`: when the certificates end. `validity` reads their dates.
@@ -10,7 +11,7 @@
 //! - `names`: whether a certificate is that of a certain node, and which role it has.
 //! - `explain`: what an error of the handshake means, for an operator.
 //!
-//! Only TLS 1.3 is used, and sessions are not resumed. So certificates are checked for every connection, and
+//! [`Tls`] uses only TLS 1.3, and sessions are not resumed. So certificates are checked for every connection, and
 //! one that has expired, or whose CA was removed, opens no new ones.
 
 mod authorities;
@@ -23,6 +24,7 @@ mod handshake;
 mod names;
 mod plain_text;
 mod renewal;
+mod server;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -32,25 +34,25 @@ mod validity;
 use std::fmt;
 use std::net::IpAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use authorities::Side;
 use credentials::{Credentials, Demand};
 pub use error::TlsError;
 pub use expiry::{CertificateEnd, ChainLink};
-use files::Contents;
 pub use files::TlsFiles;
+use files::{Purpose, Source};
 pub(crate) use handshake::DialError;
 use names::Names;
 pub(crate) use names::{Certified, Shown};
 pub(crate) use plain_text::InPlainText;
 use plain_text::PlainText;
-use renewal::Renewal;
-pub use stream::Connection;
-use trust::OpenConnections;
+use renewal::Loaded;
+pub use server::{ServerTls, ServerTlsOptions};
+pub use stream::{Connection, ServerConnection};
 #[cfg(feature = "fuzzing")]
 pub(crate) use validity::Validity;
 
@@ -75,7 +77,8 @@ pub enum TlsMode {
 ///
 /// The other side of a connection must show a certificate that the CA has signed. Whoever connects also
 /// checks that the certificate names the host or IP address that it connects to, as every client of HTTPS
-/// does.
+/// does. A certificate that itself stands in the file of the CA needs no signature, so all programs may share
+/// one that has signed itself.
 ///
 /// The cryptography is that of `ring`. An application that needs another one, for example a post-quantum key
 /// exchange, installs it with `CryptoProvider::install_default` of `rustls` 0.23 before it calls
@@ -92,19 +95,12 @@ pub enum TlsMode {
 /// ```
 #[derive(Clone)]
 pub struct Tls {
-    loaded: Arc<SharedTls>,
+    loaded: Arc<Loaded>,
+    plain_text: Arc<PlainText>,
     mode: TlsMode,
     names: Names,
     /// The paths that a server answers without a certificate.
     probes: Arc<[String]>,
-}
-
-struct SharedTls {
-    files: TlsFiles,
-    in_use: Mutex<Arc<Credentials>>,
-    renewal: Mutex<Renewal>,
-    open: Arc<OpenConnections>,
-    plain_text: Arc<PlainText>,
 }
 
 // A panic cannot leave what is behind a lock half changed.
@@ -128,20 +124,37 @@ impl Tls {
     /// If a file cannot be read, or if the others would refuse the certificate: it has expired, or the CA has
     /// not signed it.
     pub fn open(files: TlsFiles) -> Result<Self, TlsError> {
-        let credentials = Credentials::new(&files, Contents::read(&files)?)?;
-        credentials.meet(&Demand::Signed(Side::Client), &files, UnixTime::now())?;
-        Ok(Self::of(files, credentials))
+        let loaded = Loaded::read(files.into())?;
+        let demand = Demand::Signed(Side::Client);
+        loaded.in_use().meet(&demand, &loaded.files, UnixTime::now())?;
+        loaded.expect([demand]);
+        Ok(Self::of(loaded))
     }
 
-    fn of(files: TlsFiles, credentials: Credentials) -> Self {
-        let loaded = Arc::new(SharedTls {
-            files,
-            in_use: Mutex::new(Arc::new(credentials)),
-            renewal: Mutex::default(),
-            open: Arc::default(),
-            plain_text: Arc::default(),
-        });
-        Self { loaded, mode: TlsMode::default(), names: Names::Host, probes: Arc::default() }
+    /// Encrypts, and **verifies no certificate**: both sides show one, and any will do. This keeps out who only
+    /// reads the network. It does not keep out who connects, or who stands between two programs; the latter can
+    /// also read a token.
+    ///
+    /// Anybody can write any name into such a certificate. So a node does not start with this and
+    /// [`node_names`](Self::node_names) or [`roles`](Self::roles), and a server without a node then finds neither
+    /// a node nor a role in any certificate. The dates count for nothing, and are not watched.
+    ///
+    /// # Errors
+    /// If a file cannot be used.
+    pub fn trusting_anyone(cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Result<Self, TlsError> {
+        let (cert, key) = (cert.into(), key.into());
+        Loaded::read(Source { cert, key, ca: None, revocations: None, purpose: Purpose::Mutual })
+            .map(Self::of)
+    }
+
+    /// Whether this was made by [`trusting_anyone`](Self::trusting_anyone).
+    pub fn trusts_anyone(&self) -> bool {
+        self.loaded.files.trusts_anyone()
+    }
+
+    fn of(loaded: Arc<Loaded>) -> Self {
+        let (plain_text, probes) = Default::default();
+        Self { loaded, plain_text, mode: TlsMode::default(), names: Names::Host, probes }
     }
 
     /// Sets what a node does with plain text.
@@ -191,10 +204,14 @@ impl Tls {
     /// [`node_names`](Self::node_names) asks for it.
     ///
     /// # Errors
-    /// If the name of the cluster cannot be a part of a DNS name.
+    /// If the name of the cluster cannot be a part of a DNS name, or if no certificate is
+    /// [verified](Self::trusting_anyone).
     pub fn check_cluster_name(&self, cluster: &str) -> Result<(), TlsError> {
         if self.names == Names::Host {
             return Ok(());
+        }
+        if self.trusts_anyone() {
+            return Err(TlsError(names::UNVERIFIED.to_owned()));
         }
         names::node_name(&1, cluster).map(drop).map_err(TlsError)
     }
@@ -211,10 +228,10 @@ impl Tls {
 
     /// Notes that a connection from `remote` is in plain text, until the returned value is dropped.
     pub(crate) fn in_plain_text(&self, remote: IpAddr) -> InPlainText {
-        self.loaded.plain_text.opened(remote)
+        self.plain_text.opened(remote)
     }
 
     fn in_use(&self) -> Arc<Credentials> {
-        self.loaded.in_use.lock().clone()
+        self.loaded.in_use()
     }
 }

@@ -9,6 +9,9 @@ use webpki::EndEntityCert;
 
 use crate::role::Role;
 
+pub(super) const UNVERIFIED: &str =
+    "the names in certificates that are not verified prove neither a node nor a role: use a CA";
+
 /// What the names in certificates decide. Each includes the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Names {
@@ -23,6 +26,8 @@ pub(super) enum Names {
 pub(crate) struct Shown {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) names: Names,
+    /// Otherwise, its holder may have written anything into it.
+    pub(super) is_verified: bool,
 }
 
 /// The holder of a certificate.
@@ -71,6 +76,10 @@ impl Shown {
             let serial = parsed.iter().flat_map(|parsed| parsed.serial());
             serial.fold("with the serial number ".to_owned(), |text, byte| format!("{text}{byte:02X}"))
         });
+        if !self.is_verified {
+            let role = (self.names != Names::Roles).then_some(Role::Node);
+            return Certified { name: format!("{name} (not verified)"), role };
+        }
         let role = if self.names == Names::Roles { highest.map(|(_, role)| role) } else { Some(Role::Node) };
         Certified { name, role }
     }
@@ -87,6 +96,9 @@ impl Shown {
     ) -> Result<(), String> {
         if self.names == Names::Host {
             return Ok(());
+        }
+        if !self.is_verified {
+            return Err(UNVERIFIED.to_owned());
         }
         let name = node_name(node_id, cluster)?;
         let fits = ParsedCertificate::try_from(&self.certificate)

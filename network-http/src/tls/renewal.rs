@@ -3,80 +3,68 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::UnixTime;
 
 use super::authorities::Side;
 use super::credentials::{Credentials, Demand};
 use super::error::TlsError;
 use super::expiry::Reminder;
-use super::files::Contents;
+use super::files::{Contents, Purpose, Source};
+use super::trust::OpenConnections;
 use super::{Tls, TlsMode, handshake, names};
 
 /// How often a server looks whether its files have changed.
 pub(super) const LOOK_EVERY: Duration = Duration::from_secs(10);
 
+/// The certificates that are in use, and the connections that were made with them or with earlier ones.
+pub(super) struct Loaded {
+    pub(super) files: Source,
+    pub(super) in_use: Mutex<Arc<Credentials>>,
+    renewal: Mutex<Renewal>,
+    pub(super) open: Arc<OpenConnections>,
+}
+
 /// Whoever reloads holds the lock of this, so that an older state of the files cannot replace a newer one.
-pub(super) struct Renewal {
-    /// What others demand of this program's certificate. A client's must only pass as a client's.
+#[derive(Default)]
+struct Renewal {
+    /// What others demand of this program's certificate.
     demands: Vec<Demand>,
     /// What was read last, if it was refused. The inner `None` means that a file could not be read.
     refused: Option<Option<Contents>>,
     reminder: Reminder,
 }
 
-impl Default for Renewal {
-    fn default() -> Self {
-        Self { demands: vec![Demand::Signed(Side::Client)], refused: None, reminder: Reminder::default() }
+impl Loaded {
+    /// Reads the files. Nothing is demanded of the certificate yet.
+    pub(super) fn read(files: Source) -> Result<Arc<Self>, TlsError> {
+        let in_use = Mutex::new(Arc::new(Credentials::new(&files, Contents::read(&files)?)?));
+        Ok(Arc::new(Self { files, in_use, renewal: Mutex::default(), open: Arc::default() }))
     }
-}
 
-impl Tls {
-    /// Says that these are the certificates of node `id` of `cluster`, which others reach at `address`
-    /// (`host:port`). From now on, [`reload`](Self::reload) also checks that a new certificate names this
-    /// host, and this node if [`node_names`](Self::node_names) is set. If the present one does not, this logs
-    /// a warning. `openraft-node` calls it.
-    pub fn used_by_node(&self, id: u64, cluster: &str, address: &str) {
-        let bound = names::node_name(&id, cluster).ok().filter(|_| self.names >= names::Names::NodeIds);
-        let names = handshake::server_name(address).ok().into_iter().chain(bound);
-        self.expect([Demand::Signed(Side::Server)].into_iter().chain(names.map(Demand::NodeName)));
+    pub(super) fn in_use(&self) -> Arc<Credentials> {
+        self.in_use.lock().clone()
     }
 
     /// Adds demands, and warns of those that the certificate in use does not meet. That is no error: the
     /// others may reach this node through a proxy with a certificate of its own.
-    fn expect(&self, demands: impl IntoIterator<Item = Demand>) {
-        let mut renewal = self.loaded.renewal.lock();
+    pub(super) fn expect(&self, demands: impl IntoIterator<Item = Demand>) {
+        let mut renewal = self.renewal.lock();
         for demand in demands {
-            if renewal.demands.contains(&demand) {
+            if self.files.trusts_anyone() || renewal.demands.contains(&demand) {
                 continue;
             }
-            if let Err(fault) = self.in_use().meet(&demand, &self.loaded.files, UnixTime::now()) {
+            if let Err(fault) = self.in_use().meet(&demand, &self.files, UnixTime::now()) {
                 warn_of(&fault);
             }
             renewal.demands.push(demand);
         }
     }
 
-    /// Reads the files again, if they have changed. Returns whether new ones were taken into use. A running
-    /// server does this every ten seconds.
-    ///
-    /// New connections then use the new certificates. Open ones go on, except those whose other side has a
-    /// certificate of a CA that was removed: they are closed, provided that the new CAs accept this program's
-    /// own certificate.
-    ///
-    /// # Errors
-    /// If the new files cannot be used, or if others would refuse the new certificate where they accept the
-    /// one in use: as a client's, or on a server also as a server's and for its [names](Self::used_by_node).
-    /// The old certificates stay in use then. Each later call tries again, because a certificate may only be
-    /// early. While the same files are still refused, it returns `Ok(false)`, so that the reason can be
-    /// logged once.
-    pub fn reload(&self) -> Result<bool, TlsError> {
-        self.reload_at(UnixTime::now())
-    }
-
     pub(super) fn reload_at(&self, now: UnixTime) -> Result<bool, TlsError> {
-        let mut renewal = self.loaded.renewal.lock();
+        let mut renewal = self.renewal.lock();
         let in_use = self.in_use();
-        let read = in_use.contents.read_again(&self.loaded.files);
+        let read = in_use.contents.read_again(&self.files);
         let seen = read.clone().ok();
         if renewal.refused.is_none() && seen.as_ref() == Some(&in_use.contents) {
             return Ok(false);
@@ -101,7 +89,7 @@ impl Tls {
         demands: &[Demand],
         now: UnixTime,
     ) -> Result<(), TlsError> {
-        let files = &self.loaded.files;
+        let files = &self.files;
         let new = Arc::new(Credentials::new(files, contents)?);
         let mut faults = Vec::new();
         for demand in demands {
@@ -116,53 +104,104 @@ impl Tls {
 
         // A list of CAs that refuses even this program may be a mistake, and the open connections may be all
         // that still works.
-        if new.meet(&Demand::Signed(Side::Client), files, now).is_err() {
-            self.loaded.open.keep_all();
-        } else if let closed @ 1.. = self.loaded.open.keep_only(&new.authorities) {
-            tracing::info!(closed, "a CA was removed: the connections with its certificates are closed");
+        if files.purpose == Purpose::Mutual && new.meet(&Demand::Signed(Side::Client), files, now).is_err() {
+            self.open.keep_all();
+        } else if let closed @ 1.. = self.open.keep_only(&new.authorities) {
+            match files.revocations {
+                None => tracing::info!(
+                    closed,
+                    "a CA was removed: the connections with its certificates are closed"
+                ),
+                Some(_) => tracing::info!(
+                    closed,
+                    "connections are closed: their certificates were revoked, or their CA removed"
+                ),
+            }
         }
-        *self.loaded.in_use.lock() = new;
+        *self.in_use.lock() = new;
         Ok(())
     }
 
-    /// Like [`reload`](Self::reload), and logs the result.
-    pub fn reload_and_log(&self) {
-        match self.reload() {
+    pub(super) fn reload_and_log(&self) {
+        let whose = if self.files.purpose == Purpose::Mutual { "" } else { " for clients" };
+        match self.reload_at(UnixTime::now()) {
             Ok(false) => {}
-            Ok(true) => tracing::info!("the changed certificates are in use for new connections"),
+            Ok(true) => tracing::info!("the changed certificates{whose} are in use for new connections"),
             Err(error) => tracing::warn!(
                 %error,
-                "the changed certificates cannot be used: the old ones stay in use, and the new ones are tried again later"
+                "the changed certificates{whose} cannot be used: the old ones stay in use, and the new ones are tried again later"
             ),
         }
     }
 
     fn remind(&self) {
-        let mut renewal = self.loaded.renewal.lock();
-        if let Some(warning) = renewal.reminder.due(&self.in_use().ends, &self.loaded.files, UnixTime::now())
-        {
+        let mut renewal = self.renewal.lock();
+        if let Some(warning) = renewal.reminder.due(&self.in_use().ends, &self.files, UnixTime::now()) {
             tracing::warn!("{warning}");
         }
+    }
+
+    /// Regularly reads changed files, logs whether a certificate ends soon, and calls `also`. Never completes.
+    pub(super) async fn keep(self: Arc<Self>, also: impl Fn()) {
+        self.remind();
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let loaded = self.clone();
+            let look = move || {
+                loaded.reload_and_log();
+                loaded.remind();
+            };
+            // It may fail when the runtime ends.
+            let _ = openraft_adapters::system::thread::spawn_blocking(look).await;
+            also();
+        }
+    }
+}
+
+impl Tls {
+    /// Says that these are the certificates of node `id` of `cluster`, which others reach at `address`
+    /// (`host:port`). From now on, [`reload`](Self::reload) also checks that a new certificate names this
+    /// host, and this node if [`node_names`](Self::node_names) is set. If the present one does not, this logs
+    /// a warning. `openraft-node` calls it.
+    pub fn used_by_node(&self, id: u64, cluster: &str, address: &str) {
+        let bound = names::node_name(&id, cluster).ok().filter(|_| self.names >= names::Names::NodeIds);
+        let names = handshake::server_name(address).ok().into_iter().chain(bound);
+        self.loaded.expect([Demand::Signed(Side::Server)].into_iter().chain(names.map(Demand::Name)));
+    }
+
+    /// Reads the files again, if they have changed. Returns whether new ones were taken into use. A running
+    /// server does this every ten seconds.
+    ///
+    /// New connections then use the new certificates. Open ones go on, except those whose other side has a
+    /// certificate of a CA that was removed: they are closed, provided that the new CAs accept this program's
+    /// own certificate.
+    ///
+    /// # Errors
+    /// If the new files cannot be used, or if others would refuse the new certificate where they accept the
+    /// one in use: as a client's, or on a server also as a server's and for its [names](Self::used_by_node).
+    /// The old certificates stay in use then. Each later call tries again, because a certificate may only be
+    /// early. While the same files are still refused, it returns `Ok(false)`, so that the reason can be
+    /// logged once.
+    pub fn reload(&self) -> Result<bool, TlsError> {
+        self.loaded.reload_at(UnixTime::now())
+    }
+
+    /// Like [`reload`](Self::reload), and logs the result.
+    pub fn reload_and_log(&self) {
+        self.loaded.reload_and_log();
     }
 
     /// What a server does regularly: it reads changed files, and logs whether a certificate ends soon and
     /// whether plain text is still in use. Never completes.
     pub(crate) async fn keep_loaded(self) {
-        self.expect([Demand::Signed(Side::Server)]);
-        self.remind();
-        loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let tls = self.clone();
-            let look = move || {
-                tls.reload_and_log();
-                tls.remind();
-            };
-            // It may fail when the runtime ends.
-            let _ = openraft_adapters::system::thread::spawn_blocking(look).await;
-            if self.mode == TlsMode::Prefer {
-                self.loaded.plain_text.log();
+        let Self { loaded, mode, plain_text, .. } = self;
+        loaded.expect([Demand::Signed(Side::Server)]);
+        let log_plain_text = move || {
+            if mode == TlsMode::Prefer {
+                plain_text.log();
             }
-        }
+        };
+        loaded.keep(log_plain_text).await;
     }
 }
 

@@ -16,7 +16,9 @@ use super::*;
 use crate::client::Dialer;
 
 mod renewals;
+mod servers;
 mod unusual;
+mod without_a_ca;
 
 const HOST: &str = "127.0.0.1";
 const LONG: Duration = Duration::from_secs(60);
@@ -33,9 +35,7 @@ fn open(files: Files) -> Tls {
 
 /// Like `open`, but does not look at the certificate.
 fn unchecked(files: Files) -> Tls {
-    let files = TlsFiles::from(files);
-    let credentials = Credentials::new(&files, Contents::read(&files).unwrap()).unwrap();
-    Tls::of(files, credentials)
+    Tls::of(Loaded::read(TlsFiles::from(files).into()).unwrap())
 }
 
 /// A client that trusts the CA and shows nothing.

@@ -18,13 +18,17 @@ use super::authorities::{Authorities, Side};
 /// What the other side has shown in a handshake, and what accepted it.
 #[derive(Debug)]
 pub(super) struct Accepted {
-    pub(super) chain: Vec<CertificateDer<'static>>,
-    pub(super) side: Side,
-    pub(super) by: Authorities,
-    pub(super) at: UnixTime,
+    chain: Vec<CertificateDer<'static>>,
+    side: Side,
+    by: Authorities,
+    at: UnixTime,
 }
 
 impl Accepted {
+    pub(super) fn now(chain: &[CertificateDer<'static>], side: Side, by: &Authorities) -> Self {
+        Self { chain: chain.to_vec(), side, by: by.clone(), at: UnixTime::now() }
+    }
+
     /// Whether these CAs would have accepted it too. The time is that of the handshake, so that expiry closes
     /// no connection: a cluster whose certificates have all expired keeps running.
     fn passes(&self, authorities: &Authorities) -> bool {

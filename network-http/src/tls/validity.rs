@@ -1,7 +1,12 @@
 //! When a certificate begins and ends (RFC 5280, 4.1.2.5). The TLS library checks these dates, but does not
 //! tell them.
 //!
-//! Nothing is trusted because of what is read here, and only this program's own files are read.
+//! Only certificates that stand in this program's own files are read here.
+
+use std::time::Duration;
+
+use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::{CertificateError, Error};
 
 const INTEGER: u8 = 0x02;
 const UTC_TIME: u8 = 0x17;
@@ -30,6 +35,20 @@ impl Validity {
         }
         let mut dates = take(&mut fields, SEQUENCE)?;
         Some(Self { begins: take_time(&mut dates)?, ends: take_time(&mut dates)? })
+    }
+}
+
+/// Checks that `certificate` is valid at `time`, with the errors of the TLS library.
+pub(super) fn check(certificate: &[u8], time: UnixTime) -> Result<(), Error> {
+    let Validity { begins, ends } = Validity::of(certificate).ok_or(CertificateError::BadEncoding)?;
+    let [not_before, not_after] =
+        [begins, ends].map(|it| UnixTime::since_unix_epoch(Duration::from_secs(it)));
+    if time < not_before {
+        Err(CertificateError::NotValidYetContext { time, not_before }.into())
+    } else if time > not_after {
+        Err(CertificateError::ExpiredContext { time, not_after }.into())
+    } else {
+        Ok(())
     }
 }
 

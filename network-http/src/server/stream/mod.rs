@@ -6,6 +6,7 @@ mod in_order;
 mod snapshot;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::Request;
@@ -33,12 +34,15 @@ struct PeerStream {
     service: Box<dyn StreamService>,
     reader: FrameReader,
     outbound: mpsc::Sender<Piece>,
+    received: Arc<AtomicU64>,
 }
 
 impl PeerStream {
     /// The next frame. If the future is dropped before it completes, nothing is lost.
     async fn next(&mut self) -> Result<Frame, StreamEnd> {
-        self.reader.next().await?.ok_or(StreamEnd::Closed)
+        let frame = self.reader.next().await?.ok_or(StreamEnd::Closed)?;
+        self.received.fetch_add(frame.payload.len() as u64, Ordering::Relaxed);
+        Ok(frame)
     }
 
     /// Puts an answer into the queue. Waits if the queue is full.
@@ -100,7 +104,7 @@ async fn serve(
         StreamKind::Snapshot => MAX_SNAPSHOT_FRAME_BYTES,
     });
     let peer = service.peer();
-    let stream = PeerStream { service, reader, outbound };
+    let stream = PeerStream { service, reader, outbound, received: server.received.clone() };
     let end = match kind {
         StreamKind::Control => control::run(stream, server.limits.max_control_in_flight).await,
         StreamKind::Append => append::run(stream, server.limits.max_appends_in_flight).await,

@@ -39,7 +39,7 @@ fn write_cas(file: &std::path::Path, cas: &[&Ca]) {
 }
 
 /// The accepted and the dialled end of a new connection.
-async fn connect(server: &Tls, client: &Tls) -> (Connection, Connection) {
+pub(super) async fn connect(server: &Tls, client: &Tls) -> (Connection, Connection) {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accepting = async { server.accept(listener.accept().await.unwrap().0.into()).await.unwrap() };
@@ -106,10 +106,10 @@ fn a_renewal_that_comes_early_is_taken_when_it_has_begun() {
     let ca = Ca::new();
     let node = open(ca.sign("node", &[HOST]));
     give(&node, &ca.sign_changed("early", &[HOST], |params| params.not_before = date_time_ymd(3002, 1, 1)));
-    assert!(node.reload_at(new_year(3000)).unwrap_err().to_string().contains("is valid only in"));
-    assert_eq!(node.reload_at(new_year(3001)), Ok(false));
-    assert_eq!(node.reload_at(new_year(3003)), Ok(true));
-    assert_eq!(node.reload_at(new_year(3003)), Ok(false));
+    assert!(node.loaded.reload_at(new_year(3000)).unwrap_err().to_string().contains("is valid only in"));
+    assert_eq!(node.loaded.reload_at(new_year(3001)), Ok(false));
+    assert_eq!(node.loaded.reload_at(new_year(3003)), Ok(true));
+    assert_eq!(node.loaded.reload_at(new_year(3003)), Ok(false));
 }
 
 #[test]
@@ -138,7 +138,7 @@ async fn the_removal_of_a_ca_closes_its_accepted_and_its_dialled_connections_and
     let waiting = tokio::spawn(async move { idle.read_u8().await });
     tokio::task::yield_now().await;
 
-    write_cas(&node.loaded.files.ca, &[&new]);
+    write_cas(node.loaded.files.ca.as_ref().unwrap(), &[&new]);
     assert_eq!(node.reload(), Ok(true));
     for connection in &mut closed {
         assert!(!carries(connection).await);
@@ -161,7 +161,7 @@ async fn a_handshake_that_began_before_the_removal_of_its_ca_gives_no_connection
         // The first bytes are there, so the node has begun.
         let (stream, _) = listener.accept().await.unwrap();
         stream.readable().await.unwrap();
-        write_cas(&node.loaded.files.ca, &[&new]);
+        write_cas(node.loaded.files.ca.as_ref().unwrap(), &[&new]);
         assert_eq!(node.reload(), Ok(true));
         of_old.accept(stream.into()).await.unwrap()
     };
@@ -178,13 +178,13 @@ async fn expiry_closes_no_connection_and_neither_does_a_list_that_refuses_the_no
     let mut connection = connect(&node, &peer).await;
 
     // While the node's certificate is valid, such a list is refused. Later nothing is lost by taking it.
-    write_cas(&node.loaded.files.ca, &[&other]);
-    assert!(node.reload_at(new_year(2999)).is_err());
-    assert_eq!(node.reload_at(new_year(3001)), Ok(true));
+    write_cas(node.loaded.files.ca.as_ref().unwrap(), &[&other]);
+    assert!(node.loaded.reload_at(new_year(2999)).is_err());
+    assert_eq!(node.loaded.reload_at(new_year(3001)), Ok(true));
     assert!(carries(&mut connection).await);
 
     give(&node, &ca.sign("renewed", &[HOST]));
-    write_cas(&node.loaded.files.ca, &[&ca]);
-    assert_eq!(node.reload_at(new_year(3001)), Ok(true));
+    write_cas(node.loaded.files.ca.as_ref().unwrap(), &[&ca]);
+    assert_eq!(node.loaded.reload_at(new_year(3001)), Ok(true));
     assert!(carries(&mut connection).await, "the peer's certificate has expired, but its CA has stayed");
 }
