@@ -25,6 +25,7 @@
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.
 //!   `plan`: [`PlanTable`], which travels with them.
+//! - `durations`: [`Durations`], a histogram for metrics.
 //! - [`memory`]: all adapters in memory, with faults that a test controls.
 //! - `simulation`: with the feature `testing`, machines with disks and lines on virtual time.
 //! - [`suite`]: the conformance suite that tests a log store.
@@ -33,6 +34,7 @@
 pub use openraft_engine as engine;
 
 mod cut;
+mod durations;
 mod entries;
 mod error;
 mod fence;
@@ -58,6 +60,7 @@ mod type_config;
 pub use cut::HistoryCut;
 #[doc(hidden)]
 pub use cut::LEAST_TERM_AFTER_CUT;
+pub use durations::Durations;
 pub use entries::{
     ClientSession, ENTRY_OVERHEAD_BYTES, Entry, EntryBatch, EntryPayload, EntryRange, EntryRun, codec,
     proposal_weight,

@@ -77,6 +77,7 @@ pub(crate) struct Counters {
     pub(crate) bytes: AtomicU64,
     pub(crate) moved_bytes: AtomicU64,
     pub(crate) longest_sync_us: AtomicU64,
+    pub(crate) syncs: Arc<openraft_adapters::Durations>,
     pub(crate) next_file_bytes: AtomicU64,
 }
 
@@ -314,6 +315,11 @@ impl<C: RaftTypeConfig> LogStore<C> {
             longest_sync: Duration::from_micros(counters.longest_sync_us.load(Relaxed)),
             next_file_bytes: counters.next_file_bytes.load(Relaxed),
         }
+    }
+
+    /// How long each sync of a round has taken. The store goes on counting in it.
+    pub fn sync_times(&self) -> Arc<openraft_adapters::Durations> {
+        self.handle.shared.counters.syncs.clone()
     }
 
     /// The number of the round that is being written, waits for room, or has failed. While it stays the same,

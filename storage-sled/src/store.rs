@@ -108,6 +108,11 @@ impl<C: RaftTypeConfig> SledStore<C> {
         self.handle.logs.metrics()
     }
 
+    /// How long each sync of the logs has taken. The store goes on counting in it.
+    pub fn log_sync_times(&self) -> Arc<openraft_adapters::Durations> {
+        self.handle.logs.sync_times()
+    }
+
     /// What was written to sled since the store was opened.
     pub fn metrics(&self) -> SledMetrics {
         self.handle.shared.counters.read()

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use openraft_adapters::Durations;
 use openraft_adapters::system::thread::{Condvar, Thread};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -25,6 +26,7 @@ pub struct Pool(Arc<Inner>);
 
 struct Inner {
     budget: Arc<Budget>,
+    folds: Arc<Durations>,
     state: Mutex<State>,
     /// Wakes the threads that linger.
     changed: Condvar,
@@ -61,6 +63,7 @@ impl Pool {
     pub fn new(budget_bytes: u64) -> Self {
         Self(Arc::new(Inner {
             budget: Arc::new(Budget::new(budget_bytes)),
+            folds: Arc::default(),
             state: Mutex::default(),
             changed: Condvar::default(),
         }))
@@ -69,6 +72,11 @@ impl Pool {
     /// How many bytes of changes are in memory, with those that only old views keep.
     pub fn used_bytes(&self) -> u64 {
         self.0.budget.used()
+    }
+
+    /// How long each fold has taken to write and sync its file. The pool goes on counting in it.
+    pub fn fold_times(&self) -> Arc<Durations> {
+        self.0.folds.clone()
     }
 
     /// Whether old views keep at most half of the budget. Otherwise, open no view that lives long.

@@ -27,7 +27,7 @@ const ROOM_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Shared {
     me: Weak<Self>,
-    pool: Pool,
+    pub(crate) pool: Pool,
     pub(crate) observer: OnceLock<Box<dyn Observer>>,
     state: Mutex<State>,
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use openraft_adapters::system::scaled;
+use openraft_adapters::system::{scaled, timed};
 use tokio::sync::oneshot;
 
 use crate::error::Error;
@@ -90,7 +90,12 @@ impl Worker {
         self.replies.extend(rewrites);
         self.release();
         if let Some(Frozen { layer, hash, batch }) = &frozen {
-            self.database.commit(*hash, |tables| tables.apply(layer))?;
+            let (committed, took) = timed(|| -> Result<(), Error> {
+                self.database.commit(*hash, |tables| tables.apply(layer))?;
+                Ok(())
+            });
+            committed?;
+            shared.pool.fold_times().add(1, took);
             self.retired.push(shared.publish(self.database.base()?.into(), Some(*batch)));
             self.waste.note_fold();
         }

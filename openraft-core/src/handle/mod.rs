@@ -519,6 +519,31 @@ impl<C: RaftTypeConfig> Raft<C> {
         self.shared.snapshots.upgrade()?.would_execute(write).await
     }
 
+    /// Whether `holds` for a proposal that this node has in its log and has not applied. After a crash, these include what a
+    /// state on disk has forgotten, until a leader says what is committed. `None` if the log cannot be read.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn has_unapplied(&self, holds: impl Fn(&C::D) -> bool) -> Option<bool> {
+        use openraft_adapters::engine::LogIdOptionExt;
+        use openraft_adapters::{EntryPayload, RaftLogReader};
+        const READ_BYTES: u64 = 1 << 20;
+
+        let mut indexes = {
+            let metrics = self.shared.metrics.borrow();
+            metrics.applied.next_index()..metrics.last_log.next_index()
+        };
+        while !indexes.is_empty() {
+            let entries = self.shared.log.upgrade()?.read(indexes.clone(), READ_BYTES).await.ok()?;
+            if entries.iter().any(|entry| matches!(&entry.payload, EntryPayload::Normal(data) if holds(data)))
+            {
+                return Some(true);
+            }
+            indexes.start = entries.end_index()?;
+        }
+        Some(false)
+    }
+
     /// The metrics of this node. A new leader or membership is published at once. Values that change with
     /// every write are published at intervals: see [`Config::metrics_interval_ms`]. When a change of the members or
     /// a transfer has succeeded on this node, they show that.

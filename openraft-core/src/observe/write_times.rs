@@ -1,15 +1,11 @@
 //! How long writes take on the leader: until they are committed, and then until they are applied.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use openraft_adapters::Durations;
 use openraft_engine::Timestamp;
-
-/// The upper limit of the first bucket. Each further limit is twice as long.
-const SHORTEST: Duration = Duration::from_micros(100);
-const LIMITS: usize = 18;
 
 /// How long the writes took that this node has proposed as the leader. See
 /// [`Raft::write_times`](crate::Raft::write_times).
@@ -31,35 +27,20 @@ pub struct TimeCounts {
     pub sum: Duration,
 }
 
-#[derive(Default)]
-struct Counters {
-    counts: [AtomicU64; LIMITS + 1],
-    sum_us: AtomicU64,
-}
-
-impl Counters {
-    fn add(&self, writes: u64, took: Duration) {
-        let limit = (0..LIMITS).find(|i| took <= SHORTEST * (1 << i)).unwrap_or(LIMITS);
-        self.counts[limit].fetch_add(writes, Ordering::Relaxed);
-        self.sum_us.fetch_add(writes.saturating_mul(took.as_micros() as u64), Ordering::Relaxed);
-    }
-
-    fn read(&self) -> TimeCounts {
-        let limits = (0..LIMITS).map(|i| SHORTEST * (1 << i)).chain([Duration::MAX]);
-        let counts = limits.zip(&self.counts).map(|(limit, count)| (limit, count.load(Ordering::Relaxed)));
-        let sum = Duration::from_micros(self.sum_us.load(Ordering::Relaxed));
-        TimeCounts { counts: counts.collect(), sum }
+impl From<&Durations> for TimeCounts {
+    fn from(durations: &Durations) -> Self {
+        Self { counts: durations.buckets().collect(), sum: durations.sum() }
     }
 }
 
 /// What was counted so far. Most groups of a node are idle, and have nothing here.
 #[derive(Clone, Default)]
-pub(crate) struct WriteCounters(Arc<OnceLock<Box<[Counters; 2]>>>);
+pub(crate) struct WriteCounters(Arc<OnceLock<Box<[Durations; 2]>>>);
 
 impl WriteCounters {
     pub(crate) fn read(&self) -> WriteTimes {
         let counters = self.0.get_or_init(Box::default);
-        WriteTimes { commit: counters[0].read(), apply: counters[1].read() }
+        WriteTimes { commit: (&counters[0]).into(), apply: (&counters[1]).into() }
     }
 }
 

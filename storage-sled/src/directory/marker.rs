@@ -19,7 +19,8 @@ use openraft_adapters::system::fs;
 use super::disk::Disk;
 use super::error::OpenError;
 use super::files;
-use super::names::{self, LOCK_FILE, MARKER, NEW_MARKER, RESTORE};
+use super::names::{self, LOCK_FILE, MARKER, NEW_MARKER, RESTORE, SHARED};
+use super::sharing::is_remnant_of_store;
 
 /// The format of a directory as release 0.1.0 writes it.
 pub(crate) const FIRST_FORMAT: u32 = 3;
@@ -61,7 +62,7 @@ const RECOVERING: &str = "recovering";
 const CHECKSUM: &str = "checksum: ";
 /// What a directory may hold and still count as empty. Some file systems have `lost+found` in the root of an
 /// empty disk. `rejoin` is the note of a node that is being replaced.
-const BESIDE_NO_STORE: [&str; 5] = [LOCK_FILE, NEW_MARKER, "lost+found", "rejoin", "rejoin.new"];
+pub(crate) const BESIDE_NO_STORE: [&str; 5] = [LOCK_FILE, NEW_MARKER, "lost+found", "rejoin", "rejoin.new"];
 
 /// `content`, followed by the line with its checksum.
 pub(crate) fn sealed(content: &str) -> String {
@@ -208,8 +209,11 @@ impl Marker {
         }
         // Where a store was set aside, the application may have left its own files.
         let had_store = names.iter().any(|name| names::is_set_aside(name));
-        let is_foreign = |name: &str| {
-            !BESIDE_NO_STORE.contains(&name) && (!had_store || names::is_of_store(name) || name == RESTORE)
+        let is_shared = names.iter().any(|name| name == SHARED);
+        let is_foreign = |name: &str| match (had_store, is_shared) {
+            (true, _) => is_remnant_of_store(name) && name != names::FENCED_STATES,
+            (false, true) => is_remnant_of_store(name),
+            (false, false) => !BESIDE_NO_STORE.contains(&name),
         };
         // The advice depends on the name. `false` comes before `true`.
         let foreign = names.iter().filter(|name| is_foreign(name));

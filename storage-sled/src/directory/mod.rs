@@ -4,7 +4,7 @@
 //! - `disk`: changes of files as a trait, and the real ones.
 //! - `marker`: a text file that describes the directory. It is read before sled opens any file.
 //! - `lock`: keeps other processes away, and says which one has the directory.
-//! - `aside`: moves the files into a subdirectory.
+//! - `aside`: moves the files into a subdirectory. `sharing`: lets files of others lie beside them.
 //! - `id`: draws random ids.
 //! - `error`: why a directory cannot be opened.
 
@@ -17,3 +17,4 @@ pub(crate) mod lock;
 pub(crate) mod marker;
 pub(crate) mod names;
 pub(crate) mod owner;
+pub(crate) mod sharing;

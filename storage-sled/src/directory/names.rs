@@ -16,6 +16,8 @@ pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const APP_STATES: &str = "app-states";
 /// A node's notes of the states that must not be used. The store only moves this file, when it is set aside.
 pub(crate) const FENCED_STATES: &str = "fenced-states";
+/// With this file, a store may be created beside files of others.
+pub(crate) const SHARED: &str = "shared-directory";
 /// The evidence of how far sled's log has come.
 pub(crate) const EVIDENCE: &str = "db-evidence";
 /// The name of a subdirectory with files that were set aside begins with this.

@@ -1,0 +1,59 @@
+//! A directory that a store shares with files of others.
+
+use std::path::Path;
+
+use openraft_adapters::system::fs;
+
+use super::disk::{Disk, System};
+use super::error::OpenError;
+use super::marker::BESIDE_NO_STORE;
+use super::names::{self, FENCED_STATES, RESTORE, SHARED};
+
+/// Lets a store be created or restored in `dir` although it has other files, such as those of an installer. These stay as they
+/// are. [Remains of a store](is_remnant_of_store) are still refused.
+///
+/// This creates `dir` if it is missing, with the mode 0700, and the empty file `shared-directory` in it. Both are durable when it
+/// returns. It blocks on the disk.
+///
+/// # Errors
+/// If `dir` cannot be written.
+pub fn share_directory(dir: &Path) -> Result<(), OpenError> {
+    let share = || {
+        System.create_dir(dir)?;
+        let note = dir.join(SHARED);
+        if !fs::exists(&note) {
+            System.create(&note, None)?.sync_all()?;
+        }
+        System.sync_dir(dir)
+    };
+    share().map_err(|e| OpenError::io(dir, format!("writing {SHARED}"), e))
+}
+
+/// Whether a file with this name, in a directory without a store, is left of one or of an unfinished restore. No store is
+/// created beside it: the node may have voted, and these may be the last good data.
+pub fn is_remnant_of_store(name: &str) -> bool {
+    !BESIDE_NO_STORE.contains(&name) && (names::is_of_store(name) || [FENCED_STATES, RESTORE].contains(&name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::marker::Marker;
+
+    #[test]
+    fn a_shared_directory_may_have_foreign_files_but_no_remains_of_a_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        std::fs::write(dir.join("config"), "of an installer").unwrap();
+        assert!(matches!(Marker::read(dir), Err(OpenError::Foreign { .. })));
+        for _ in 0..2 {
+            share_directory(dir).unwrap();
+            assert!(matches!(Marker::read(dir), Ok(None)));
+        }
+        for name in [names::LOG, names::DB, names::APP_STATES, FENCED_STATES, RESTORE] {
+            std::fs::write(dir.join(name), "").unwrap();
+            assert!(matches!(Marker::read(dir), Err(OpenError::Foreign { found, .. }) if found == name));
+            std::fs::remove_file(dir.join(name)).unwrap();
+        }
+    }
+}
