@@ -1,4 +1,4 @@
-//! Refuses changes that a web page of another origin sends.
+//! Refuses changes that a web page of another origin sends, and keeps the data from a page that only seems to be the node's own.
 //!
 //! A browser sends a `POST` of any page to any address without asking first, and shows its client certificate
 //! there. It names the page in `Origin`, and says in `Sec-Fetch-Site` whether that is the server's own. Other
@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use hyper::Request;
-use hyper::header::{HOST, ORIGIN};
+use hyper::header::{ACCEPT_LANGUAGE, HOST, ORIGIN, USER_AGENT};
 use openraft_network_http::Role;
 
 /// The pages that may change something, besides the node's own.
@@ -18,8 +18,8 @@ pub(crate) struct Origins {
     /// The node's own address, if it asks for no credentials.
     ///
     /// The owner of a name can point it to such a node after a page was loaded, and the browser then takes
-    /// the node for the page's own server (DNS rebinding). So a page in plain text gives orders only under a
-    /// name that no stranger controls.
+    /// the node for the page's own server (DNS rebinding). So a browser in plain text has more than the role
+    /// monitor only under a name that no stranger controls.
     pub(crate) unguarded_at: Option<String>,
 }
 
@@ -37,30 +37,28 @@ impl Origins {
     /// # Errors
     /// The reason for a refusal.
     pub(crate) fn judge<B>(&self, request: &Request<B>, needed: Role, server: Server) -> Result<(), String> {
+        let is_name_checked = server == Server::OfNode && needed.includes(Role::Client);
+        let check_name = |name| if is_name_checked { self.check_name(request, name) } else { Ok(()) };
+        check_name(asked(request))?;
         if request.method().is_safe() {
             return Ok(());
         }
-        let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
-        let origin = header(ORIGIN.as_str());
-        let is_own = match (header("sec-fetch-site"), origin) {
+        let origin = header(request, ORIGIN.as_str());
+        let is_own = match (header(request, "sec-fetch-site"), origin) {
             // This holds also behind a proxy that changes `Host`.
             (Some(site), _) => matches!(site, "same-origin" | "none"),
-            (None, Some(origin)) => {
-                let asked = request.uri().authority().map(|asked| asked.as_str()).or(header(HOST.as_str()));
-                origin
-                    .split_once("://")
-                    .zip(asked)
-                    .is_some_and(|((_, page), asked)| page.eq_ignore_ascii_case(asked))
-            }
+            (None, Some(origin)) => origin
+                .split_once("://")
+                .zip(asked(request))
+                .is_some_and(|((_, page), asked)| page.eq_ignore_ascii_case(asked)),
             (None, None) => return Ok(()),
         };
         let origin = origin.unwrap_or("another origin");
         let is_trusted =
             self.trusted.iter().any(|trusted| trusted.trim_end_matches('/').eq_ignore_ascii_case(origin));
-        let is_doubted =
-            server == Server::OfNode && needed.includes(Role::Operator) && self.may_be_rebound(origin);
-        if is_trusted || is_own && !is_doubted {
-            return Ok(());
+        if is_trusted || is_own {
+            // A proxy may have changed `Host`.
+            return check_name(origin.strip_prefix("http://"));
         }
         Err(format!(
             "a web page of {origin} has sent this, and may change nothing here; if it is yours, let the node trust its origin \
@@ -68,13 +66,54 @@ impl Origins {
         ))
     }
 
-    fn may_be_rebound(&self, origin: &str) -> bool {
-        let (Some(own), Some(page)) = (&self.unguarded_at, origin.strip_prefix("http://")) else {
-            return false;
+    /// Refuses a browser that may have come by DNS rebinding of the name `asked`.
+    fn check_name<B>(&self, request: &Request<B>, asked: Option<&str>) -> Result<(), String> {
+        let Some(own) = &self.unguarded_at else { return Ok(()) };
+        let is_known = |address: &str| {
+            let trusted = self
+                .trusted
+                .iter()
+                .filter_map(|origin| Some(origin.split_once("://")?.1.trim_end_matches('/')));
+            let mut known = trusted.chain([own, "localhost"]);
+            host(address).parse::<IpAddr>().is_ok()
+                || known.any(|it| host(it).eq_ignore_ascii_case(host(address)))
         };
-        let page = host(page);
-        page != "localhost" && page.parse::<IpAddr>().is_err() && !page.eq_ignore_ascii_case(host(own))
+        let may_be_a_strangers_page =
+            match header(request, ORIGIN.as_str()).map(|origin| origin.split_once("://")) {
+                Some(Some((scheme, page))) => scheme == "http" && !is_known(page),
+                // `null`, which any page can have its browser send.
+                Some(None) => true,
+                None => is_of_a_browser_in_plain_text(request),
+            };
+        if !may_be_a_strangers_page {
+            return Ok(());
+        }
+        match asked.filter(|asked| !is_known(asked)) {
+            Some(asked) => Err(format!(
+                "a browser has sent this in plain text to {asked}, and a stranger's web page could use that name (DNS rebinding): use \
+                 the node's IP address, or let the node trust the name (--trust-origin http://{asked})"
+            )),
+            None => Ok(()),
+        }
     }
+}
+
+/// A page's `GET` to its own server has no `Origin`. In some browsers a page can change `User-Agent`, so either sign is enough.
+/// It cannot add `Sec-Fetch-*`, which browsers send only to `https` and `localhost`, and Node's `fetch` everywhere.
+fn is_of_a_browser_in_plain_text<B>(request: &Request<B>) -> bool {
+    let has = |name: &str| request.headers().contains_key(name);
+    let is_browser = has(ACCEPT_LANGUAGE.as_str())
+        || header(request, USER_AGENT.as_str()).is_some_and(|it| it.contains("Gecko"));
+    is_browser && !has("sec-fetch-mode") && !has("sec-fetch-site")
+}
+
+fn header<'a, B>(request: &'a Request<B>, name: &str) -> Option<&'a str> {
+    request.headers().get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// The host and the port under which the client has asked.
+fn asked<B>(request: &Request<B>) -> Option<&str> {
+    request.uri().authority().map(|asked| asked.as_str()).or_else(|| header(request, HOST.as_str()))
 }
 
 /// The host in `host`, `host:port` or `[host]:port`.
@@ -123,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_credentials_takes_no_orders_from_a_page_under_a_name_that_it_does_not_know() {
+    fn a_node_without_credentials_takes_no_change_from_a_page_under_a_name_that_it_does_not_know() {
         let origins = Origins { trusted: Vec::new(), unguarded_at: Some("node:1".to_owned()) };
         for (asked, expected) in [
             ("POST other:1 - -", true),
@@ -133,10 +172,49 @@ mod tests {
             ("POST [::1]:1 http://[::1]:1 -", true),
             ("POST proxy.example https://proxy.example same-origin", true),
             ("POST other:1 http://other:1 -", false),
+            ("POST 10.0.0.1:1 http://other:1 same-origin", false),
             ("POST 10.0.0.1.other:1 http://10.0.0.1.other:1 -", false),
         ] {
             assert_eq!(passes(&origins, Role::Operator, asked), expected, "{asked}");
-            assert!(passes(&origins, Role::Client, asked), "{asked}");
+            assert_eq!(passes(&origins, Role::Client, asked), expected, "{asked}");
+            assert!(passes(&origins, Role::Monitor, asked), "{asked}");
+        }
+    }
+
+    #[test]
+    fn under_a_strangers_name_a_browser_reads_only_what_a_monitor_may_and_a_program_reads_all() {
+        let trusted = vec!["http://desk.example:8080/".to_owned()];
+        let open = Origins { trusted, unguarded_at: Some("node:1".to_owned()) };
+        let browser = "accept-language=en user-agent=Gecko/20100101";
+        for (host, headers, expected) in [
+            ("other:1", browser, false),
+            ("node.other", browser, false),
+            ("other:1", "accept-language= user-agent=curl", false),
+            ("other:1", "user-agent=Gecko", false),
+            ("other:1", "origin=null", false),
+            ("NODE:2", browser, true),
+            ("localhost:1", browser, true),
+            ("[::1]:1", browser, true),
+            ("desk.example:1", browser, true),
+            ("other:1", "origin=http://desk.example:8080", true),
+            ("other:1", "user-agent=curl", true),
+            ("other:1", "accept-language=* sec-fetch-mode=cors user-agent=node", true),
+            ("proxy.example", "accept-language=en user-agent=Gecko sec-fetch-site=same-origin", true),
+        ] {
+            let pairs = headers.split(' ').filter_map(|pair| pair.split_once('='));
+            let request = pairs
+                .fold(Request::get("/").header("host", host), |it, (name, value)| it.header(name, value));
+            let request = request.body(()).unwrap();
+            for needed in [Role::Client, Role::Operator, Role::Node] {
+                assert_eq!(
+                    open.judge(&request, needed, Server::OfNode).is_ok(),
+                    expected,
+                    "{host} {headers}"
+                );
+                assert_eq!(open.judge(&request, needed, Server::OfApplication), Ok(()));
+                assert_eq!(Origins::default().judge(&request, needed, Server::OfNode), Ok(()));
+            }
+            assert_eq!(open.judge(&request, Role::Monitor, Server::OfNode), Ok(()));
         }
     }
 }
