@@ -64,6 +64,8 @@ pub const WITHIN_HEADER: &str = "openraft-within-ms";
 pub const AT_OTHER_ADDRESS: &str = "at_other_address";
 /// A field of the status, `true` while the node demands the token from other nodes. Otherwise it is absent.
 pub const REQUIRES_TOKEN: &str = "requires_token";
+/// A field of the status: the names of the members by their decimal ids. It is absent if they have none.
+pub const MEMBER_NAMES: &str = "names";
 /// What the answer to a request without the token says in the header `WWW-Authenticate`.
 pub const TOKEN_CHALLENGE: &str = "Bearer realm=\"openraft\"";
 

@@ -249,7 +249,12 @@ impl<C: NodeTypeConfig> JoinServer<C> for Doorman<C> {
                     return JoinReply::Refused { reason: Fatal::NewerApp { cluster, known }.to_string() };
                 }
                 Ok(_) => {}
-                Err(reason) => return JoinReply::NotNow { reason },
+                Err(why) => {
+                    let reason = format!(
+                        "the leader cannot reach you at the address that you give as yours ({why}): give one at which the other nodes reach you"
+                    );
+                    return JoinReply::NotNow { reason };
+                }
             }
         }
         self.admission.join(request).await

@@ -53,6 +53,19 @@ pub(crate) struct Head {
     pub(crate) bytes: u64,
 }
 
+impl Head {
+    pub(super) fn check_version(&self) -> Result<(), String> {
+        if self.cluster_version > ClusterVersion::NEWEST.0 {
+            return Err(format!(
+                "its cluster had version {}, and this program knows versions up to {}: restore it with a newer release",
+                self.cluster_version,
+                ClusterVersion::NEWEST
+            ));
+        }
+        Ok(())
+    }
+}
+
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
@@ -151,12 +164,8 @@ pub(super) fn read(
         Ok(_) => return Ok(Err("its second line is damaged: it does not fit the first".to_owned())),
         Err(error) => return Ok(Err(format!("its second line is damaged: {error}"))),
     };
-    if head.cluster_version > ClusterVersion::NEWEST.0 {
-        return Ok(Err(format!(
-            "its cluster had version {}, and this program knows versions up to {}: restore it with a newer release",
-            head.cluster_version,
-            ClusterVersion::NEWEST
-        )));
+    if let Err(reason) = head.check_version() {
+        return Ok(Err(reason));
     }
     let mut hasher = Sha256::new().chain_update(first).chain_update(&line);
     let (group, mut reader) = (head.group, &mut *input);

@@ -107,6 +107,12 @@ impl Census {
     }
 }
 
+/// A backup that began at `taken_at` was sent to its end.
+pub(super) fn note_sent(counters: &Counters, env: &Env, taken_at: u64) {
+    counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
+    counters.history.note(env.now(), "this node has sent a backup");
+}
+
 impl Replica {
     /// See [`RaftNode::backup`](crate::RaftNode::backup).
     pub(crate) fn backup(&self, consistency: Consistency) -> BoxFuture<'_, Result<Pieces, BackupError>> {
@@ -138,8 +144,7 @@ impl Replica {
         let next = move |(mut pieces, counters, env): (Pieces, Arc<Counters>, Env)| async move {
             let piece = pieces.try_next().await?;
             if piece.is_none() {
-                counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
-                counters.history.note(env.now(), "this node has sent a backup");
+                note_sent(&counters, &env, taken_at);
             }
             Ok(piece.map(|piece| (piece, (pieces, counters, env))))
         };

@@ -3,15 +3,15 @@
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
 use openraft_adapters::{ClientSessions, UNKNOWN_LENGTH};
-use openraft_engine::{ClusterVersion, LogId};
+use openraft_engine::ClusterVersion;
 use sha2::{Digest, Sha256};
 
 use super::Backup;
 use super::format::{Head, first_lines, framed, last_line};
+use super::origin::BackupOrigin;
 use crate::app::pipe::CHUNK_BYTES;
 use crate::disk::error::StateError;
 use crate::offline::any_types::AnyTypes;
-use crate::parts::GROUP;
 
 impl Backup {
     /// Writes a backup to `out` whose state comes from another system. [Restore](Self::restore) it to begin a cluster with
@@ -26,20 +26,23 @@ impl Backup {
         term: u64,
         state: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
     ) -> Result<(), StateError> {
-        let head = Head {
-            cluster: cluster.to_owned(),
-            cluster_ids: Vec::new(),
-            group: GROUP,
-            cluster_version: ClusterVersion::NEWEST.0,
-            requires_token: false,
-            app_version: 0,
-            taken_at: None,
-            is_stale: false,
-            last_log_id: LogId::new(term.max(1), 1, 1),
-            bytes: UNKNOWN_LENGTH,
-        };
-        write(out, &head, |content| {
-            content.write_all(&ClientSessions::<AnyTypes>::new().encode(ClusterVersion::NEWEST))?;
+        Self::write_state_from(&BackupOrigin::elsewhere(cluster, term, 0), out, state)
+    }
+
+    /// Like [`write_state`](Self::write_state), for a state that was saved at `origin`. A cluster that is restored from it
+    /// replaces the one of `origin`, has its versions, and goes on above its terms.
+    ///
+    /// # Errors
+    /// Like [`write_state`](Self::write_state).
+    pub fn write_state_from(
+        origin: &BackupOrigin,
+        out: &mut dyn Write,
+        state: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        write(out, &origin.0, |content| {
+            content.write_all(
+                &ClientSessions::<AnyTypes>::new().encode(ClusterVersion(origin.0.cluster_version)),
+            )?;
             state(content)
         })
     }

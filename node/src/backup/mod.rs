@@ -2,13 +2,15 @@
 //!
 //! `take` gets the backup of one replica, and `format` has its bytes. `gather` gets those of all groups, and `bundle`
 //! has them in one file. `restore` makes a store from it, which `target` puts into the node's directory.
-//! `make` writes one without a cluster.
+//! `make` writes one without a cluster, and `origin` is what such a backup says of itself.
 
 pub(crate) mod bundle;
 pub(crate) mod format;
 mod gather;
 #[cfg(feature = "sled")]
 mod make;
+#[cfg(feature = "sled")]
+pub(crate) mod origin;
 #[cfg(feature = "sled")]
 mod restore;
 mod take;

@@ -47,6 +47,7 @@ impl Settings {
             check::reachable(&format!("node {id}"), &advertised)?;
             check::members(&advertised, &self.join)?;
             let mut listeners = vec![(listener, Role::Node)];
+            listeners.extend(self.further_listeners.drain(..).map(|listener| (listener.into(), Role::Node)));
             for (address, highest) in self.listen_also.clone() {
                 let (listener, address) = listen(None, Some(address)).await?;
                 tracing::info!(id, listen = %address, "a further address serves the roles up to {highest}");

@@ -17,13 +17,14 @@ mod start;
 mod starting;
 mod storage;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft_adapters::Env;
 use openraft_client::Token;
 use openraft_core::Config;
 use openraft_engine::BasicNode;
-use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, SnapshotLimits, Tls};
+use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, ServerTls, SnapshotLimits, Tls};
 use tokio::net::TcpListener;
 
 use self::settings::Settings;
@@ -127,8 +128,16 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
 
     /// Lets web pages of `origin`, such as `https://desk.example`, send changes to the library's routes and
     /// to those of `routes_for`. By default, only the node's own pages and programs that are no browsers may.
+    /// A node without credentials then also serves a browser in plain text under the host of `origin`.
     pub fn trust_origin(mut self, origin: impl Into<String>) -> Self {
         self.settings.trusted_origins.push(origin.into());
+        self
+    }
+
+    /// Gives the members names, by their ids. The status has them in the field `names`, and the page and the operator's
+    /// commands show them. `names` is called for every status, and must not block.
+    pub fn member_names(mut self, names: impl Fn() -> BTreeMap<u64, String> + Send + Sync + 'static) -> Self {
+        self.settings.names = Some(Arc::new(names));
         self
     }
 
@@ -136,6 +145,12 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// for other nodes is set as usual. For a node that joins, it defaults to the listener's address.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.settings.listener = Some(listener);
+        self
+    }
+
+    /// Also serves everything on this listener, as at the [first address](Self::listen).
+    pub fn further_listener(mut self, listener: TcpListener) -> Self {
+        self.settings.further_listeners.push(listener);
         self
     }
 
@@ -174,6 +189,13 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// says how a running cluster changes to it.
     pub fn tls(mut self, tls: Tls) -> Self {
         self.settings.tls = Some(tls);
+        self
+    }
+
+    /// Shows in the node's metrics when the certificates of a further port of the application end. The node
+    /// neither uses nor reloads them.
+    pub fn server_tls(mut self, tls: ServerTls) -> Self {
+        self.settings.server_tls = Some(tls);
         self
     }
 

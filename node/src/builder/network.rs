@@ -79,7 +79,7 @@ impl<C: NodeTypeConfig> Network<C> {
             dialer: self.dialer.clone(),
             transfers: self.transfers.clone(),
             troubles: http.map(HttpNetwork::troubles),
-            traffic: http.map(HttpNetwork::traffic).unwrap_or_default(),
+            traffic: self.slot.with_received(http.map(HttpNetwork::traffic).unwrap_or_default()),
             with_token,
             call: self.slot.called_as_member().boxed().shared(),
         }

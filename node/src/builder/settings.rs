@@ -7,7 +7,7 @@ use openraft_adapters::Env;
 use openraft_client::Token;
 use openraft_core::Config;
 use openraft_engine::{BasicNode, ClusterVersion};
-use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, SnapshotLimits, Tls};
+use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, ServerTls, SnapshotLimits, Tls};
 use serde_json::Map;
 use tokio::net::TcpListener;
 
@@ -20,6 +20,7 @@ use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
 use crate::observe::report::Details;
+use crate::observe::status::MemberNames;
 use crate::plan::{PlanSettings, Planning};
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
@@ -31,6 +32,7 @@ pub(super) struct Settings {
     pub(super) listener: Option<TcpListener>,
     /// Further addresses, each with the highest role that it serves.
     pub(super) listen_also: Vec<(String, Role)>,
+    pub(super) further_listeners: Vec<TcpListener>,
     pub(super) advertise: Option<String>,
     pub(super) cluster: Vec<(u64, BasicNode)>,
     pub(super) join: Vec<BasicNode>,
@@ -45,6 +47,7 @@ pub(super) struct Settings {
     pub(super) limits: ServerLimits,
     pub(super) rejoins_by_itself: bool,
     pub(super) tls: Option<Tls>,
+    pub(super) server_tls: Option<ServerTls>,
     pub(super) token: Option<Token>,
     pub(super) spread_leaders: bool,
     pub(super) resolver: Option<Arc<dyn Resolver>>,
@@ -53,6 +56,7 @@ pub(super) struct Settings {
     #[cfg(feature = "routes")]
     pub(super) routes: Routes,
     pub(super) details: Details,
+    pub(super) names: Option<MemberNames>,
     pub(super) app_version: Arc<AppVersion>,
     pub(super) states: Option<Arc<dyn StateSizes>>,
     pub(super) compares_every: Option<Duration>,
@@ -76,6 +80,7 @@ impl Settings {
             listen: None,
             listener: None,
             listen_also: Vec::new(),
+            further_listeners: Vec::new(),
             advertise: None,
             cluster: Vec::new(),
             join: Vec::new(),
@@ -90,6 +95,7 @@ impl Settings {
             limits: ServerLimits::default(),
             rejoins_by_itself: true,
             tls: None,
+            server_tls: None,
             token: None,
             spread_leaders: false,
             resolver: None,
@@ -98,6 +104,7 @@ impl Settings {
             #[cfg(feature = "routes")]
             routes: Routes::default(),
             details: Arc::new(Map::new),
+            names: None,
             app_version: Arc::default(),
             states: None,
             compares_every: None,

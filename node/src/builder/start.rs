@@ -215,7 +215,8 @@ fn serve<C: NodeTypeConfig>(
     let app = starting.port(node);
     slot.set(Arc::new(bootstrap.raft.clone()));
     enforcement::guard_data(&bootstrap.raft, &slot);
-    let mut admission: Arc<dyn JoinServer<C>> = bootstrap.admission.clone();
+    let mut admission: Arc<dyn JoinServer<C>> =
+        Arc::new(Doorman { node: Arc::downgrade(node), admission: bootstrap.admission.clone() });
     if let Some(is_expected) = starting.settings.is_expected.take() {
         admission = Arc::new(OnlyExpected { node: Arc::downgrade(node), is_expected, admission });
     }
@@ -223,7 +224,7 @@ fn serve<C: NodeTypeConfig>(
         identity: bootstrap.identity.clone(),
         raft: slot.clone(),
         formation: bootstrap.formation.clone(),
-        join: Arc::new(Doorman { node: Arc::downgrade(node), admission }),
+        join: admission,
         app,
         limits: starting.settings.limits.clone(),
     };

@@ -219,6 +219,7 @@ impl Starting {
             traffic: network.traffic,
             counters,
             tls: self.settings.tls.clone(),
+            server_tls: self.settings.server_tls.clone(),
             transfers: network.transfers,
             disk,
             app_version: self.settings.app_version.clone(),
@@ -240,7 +241,9 @@ impl Starting {
             phase: watch::Sender::new(Phase::Running),
             open: Mutex::new(Some(open)),
         });
-        let own = OwnGroup { listed: self.addresses.list.clone(), details: self.settings.details.clone() };
+        let details =
+            crate::observe::status::with_names(self.settings.details.clone(), self.settings.names.clone());
+        let own = OwnGroup { listed: self.addresses.list.clone(), details };
         let node = Arc::new(Replica { host, raft, standing, arrival: waiting, of: WhichGroup::Own(own) });
         // On a network of the program's own, an address need not be one that this node can dial.
         if network.is_http {
@@ -373,6 +376,17 @@ fn read_note(dir: Option<&Path>) -> Result<Option<RejoinNote>, StartError> {
 /// Describes who may use the node, for the log.
 fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
     match (tls.map(Tls::present_mode), token) {
+        (Some(TlsMode::Require), _) if tls.is_some_and(Tls::trusts_anyone) => match token {
+            false => {
+                "connections are encrypted, but no certificate is verified and there is no token: whoever reaches this \
+                 address can read and change the data and the members, and take part as a node"
+            }
+            true => {
+                "only holders of the token can read and change the data and the members; but no certificate is verified: \
+                 whoever can redirect a connection can read the token. Unless the cluster requires the token (`raftctl \
+                 require-token`), whoever reaches this address can take part as a node"
+            }
+        },
         (Some(TlsMode::Require), false) => "only holders of a certificate of the CA can use this node",
         (Some(TlsMode::Require), true) => {
             "only holders of a certificate of the CA and the token can use this node"

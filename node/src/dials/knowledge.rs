@@ -55,8 +55,9 @@ pub(crate) struct DialResults {
     pub(super) stays: Vec<String>,
     /// The nodes at whose addresses the last question has found a node that is alone, and so may be a twin.
     pub(crate) alone: BTreeSet<u64>,
-    /// Those that have told it that they have no room for new data.
-    pub(super) without_room: BTreeSet<u64>,
+    /// Those that have told it that their disks are slow, or have no room for new data.
+    pub(super) with_bad_disks: BTreeSet<u64>,
+    pub(super) own_disk: super::slow_disk::SlowDisk,
     /// Those at whose addresses it has found a second cluster: one of this name, or one that replaces this.
     pub(super) in_second_cluster: BTreeMap<u64, ClusterId>,
 }
@@ -79,7 +80,7 @@ impl DialResults {
         self.own.retain(|id, _| due.contains(id));
         self.heard.retain(|id, _| known.contains(id));
         self.alone.retain(|id| known.contains(id));
-        self.without_room.retain(|id| known.contains(id));
+        self.with_bad_disks.retain(|id| known.contains(id));
         self.in_second_cluster.retain(|id, _| known.contains(id));
         due
     }
@@ -102,7 +103,7 @@ impl DialResults {
 
     /// The nodes that should not lead.
     pub(crate) fn avoided(&self) -> BTreeSet<u64> {
-        &self.undialled() | &self.without_room
+        &self.undialled() | &self.with_bad_disks
     }
 
     /// What the verdict on the cluster must name, in sentences.

@@ -11,7 +11,7 @@
 //!
 //! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: how nodes tell
 //!   that.
-//! - `judge`: whether a leader hands over, and to whom.
+//! - `judge`: whether a leader hands over, and to whom. `slow_disk`: whether this node asks not to lead.
 //! - `round`: the task that dials, asks and hands over.
 //!
 //! Nodes of release 0.2.0 answer that they do not know the path. So they can be dialled, and report nothing.
@@ -21,3 +21,4 @@ pub(crate) mod knowledge;
 mod peers;
 pub(crate) mod report;
 mod round;
+mod slow_disk;

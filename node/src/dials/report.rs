@@ -32,6 +32,9 @@ pub(crate) struct Report {
     /// Whether those are only in the files that it has, so that no new replica fits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_disk_full: bool,
+    /// Whether its disk hangs, or was slow a moment ago. Release 0.3.0 does not tell it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_disk_slow: bool,
     /// By the node that was dialled.
     pub(super) dials: BTreeMap<u64, Dial>,
     /// How long its last round of dials took.

@@ -45,7 +45,19 @@ impl Replica {
         let (spare_bytes, is_disk_full) = (self.host.spare_bytes(), self.host.is_disk_full());
         let (alone, known) = (self.place_if_alone(), self.host.dials.lock());
         let (dials, round) = (known.dials(self.host.env.now()), known.round);
-        Report { id, cluster_id, cluster_name, replaces, alone, spare_bytes, is_disk_full, dials, round }
+        let is_disk_slow = known.own_disk.is_slow(self.host.env.now());
+        Report {
+            id,
+            cluster_id,
+            cluster_name,
+            replaces,
+            alone,
+            spare_bytes,
+            is_disk_full,
+            is_disk_slow,
+            dials,
+            round,
+        }
     }
 
     /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
@@ -116,6 +128,7 @@ impl Rounds {
             let cluster_id = {
                 let node = weak.upgrade()?;
                 self.peers.update(&node);
+                self.look_at_disk(&node.host);
                 node.cluster_id()
             };
             if let Some(cluster_id) = cluster_id {
@@ -137,6 +150,12 @@ impl Rounds {
                     ROUND_INTERVAL_AFTER_FAILURE
                 };
         }
+    }
+
+    fn look_at_disk(&self, Host { disk, config, .. }: &Host) {
+        let patience = 2 * Duration::from_millis(config.election_timeout_min_ms);
+        let (write, syncs) = (disk.unfinished_write(), disk.sync_times().unwrap_or_default());
+        self.dials.lock().own_disk.look(self.env.now(), patience, write, &syncs);
     }
 
     async fn dial_and_ask(&self, cluster_id: ClusterId) {
@@ -177,9 +196,10 @@ impl Rounds {
                 report.as_ref().filter(|report| (report.id, report.cluster_id) == (id, Some(cluster_id)));
             let spare_bytes = ours.and_then(|report| report.spare_bytes);
             host.rooms.lock().note(self.env.now(), id, asked, spare_bytes);
-            let without_room = &mut self.dials.lock().without_room;
-            without_room.remove(&id);
-            without_room.extend((spare_bytes == Some(0)).then_some(id));
+            let is_bad = spare_bytes == Some(0) || ours.is_some_and(|report| report.is_disk_slow);
+            let with_bad_disks = &mut self.dials.lock().with_bad_disks;
+            with_bad_disks.remove(&id);
+            with_bad_disks.extend(is_bad.then_some(id));
         }
         match dials_of(id, cluster_id, answer) {
             Ok((dials, round)) => {

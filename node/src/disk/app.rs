@@ -20,7 +20,7 @@ use super::reporter::StateReporter;
 /// sessions clients have. Give them a table of their own.
 ///
 /// All calls but `enter_service` run on threads that may block. `apply`, `sync` and `restore` are called one at a
-/// time. Views are opened and used beside them, each on one thread. The value is dropped after its last view.
+/// time. Views are opened and used beside them, each on one thread unless it is [held](crate::Group::hold_view). The value is dropped after its last view.
 pub trait DiskApp: Protocol + Sized {
     /// A read transaction.
     type View;

@@ -8,13 +8,14 @@
 //!   and `database` hides their type.
 //! - `outgoing` streams from a read view, and `incoming` into a new database.
 //! - `checkpoint` is what stands in the store in the place of a snapshot.
-//! - `reader` answers queries. `offline` reads the state of a node that does not run.
+//! - `reader` answers queries, and `held` keeps a view between them. `offline` reads the state of a node that does not run.
 
 pub(crate) mod app;
 pub(crate) mod batch;
 pub(crate) mod checkpoint;
 pub(crate) mod database;
 pub(crate) mod error;
+pub(crate) mod held;
 mod incoming;
 pub(crate) mod machine;
 pub(crate) mod offline;

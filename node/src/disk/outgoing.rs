@@ -66,7 +66,7 @@ impl SnapshotSource for Source {
     }
 }
 
-fn ended() -> StorageError {
+pub(super) fn ended() -> StorageError {
     StorageError::message(
         "reading a view of the state",
         "its time is over, its replica has ended, the disk is full, or it has panicked",
@@ -255,32 +255,37 @@ pub(super) async fn stream<T: Send + 'static>(
     Ok((found, Source { requests, length }))
 }
 
-/// Starts the task that passes reads on to the thread.
-fn supervise(
+/// Completes when a view of `current` must end. Each message in `asked` is a use of it, and goes on to `passed`.
+/// `is_idle` says whether nobody works with the view now.
+pub(super) fn until_end<R: Send + 'static, I: Fn() -> bool + Send + 'static>(
     state: &Arc<DiskState>,
     current: &Opened,
     patience: Patience,
-) -> (mpsc::Sender<Request>, Chunks) {
-    let ((requests, mut asked), (passed, to_thread)) = (mpsc::channel(1), mpsc::channel(1));
+    is_idle: I,
+    mut asked: mpsc::Receiver<R>,
+    passed: Option<mpsc::Sender<R>>,
+) -> impl Future<Output = ()> + Send + use<R, I> {
     let (env, closing) = (current.site.env.clone(), state.closing());
     let (wanted_back, disk) = (current.wanted_back(), current.site.disk.clone());
-    let is_idle = Arc::new(AtomicBool::new(false));
-    let (thread_is_idle, applied, state) = (is_idle.clone(), state.gauges.applied(), Arc::downgrade(state));
+    let (applied, state) = (state.gauges.applied(), Arc::downgrade(state));
     let has_changed = move || state.upgrade().is_none_or(|state| state.gauges.applied() != applied);
-    current.site.env.spawn("view", async move {
-        let passing = async {
+    async move {
+        let (env, step) = (&env, LOOK_EVERY.min(patience.idle));
+        let passing = async move {
             let (mut unread, mut was_idle) = (Duration::ZERO, false);
             while unread < patience.idle {
-                let Ok(request) = env.timeout(LOOK_EVERY, asked.recv()).await else {
-                    let is_idle = thread_is_idle.load(Ordering::Relaxed);
+                let Ok(request) = env.timeout(step, asked.recv()).await else {
+                    let is_idle = is_idle();
                     if was_idle && is_idle && has_changed() && disk.spare_bytes() == Some(0) {
                         return;
                     }
-                    (unread, was_idle) = (unread + LOOK_EVERY, is_idle);
+                    (unread, was_idle) = (unread + step, is_idle);
                     continue;
                 };
                 let Some(request) = request else { return };
-                let Ok(()) = passed.send(request).await else { return };
+                if let Some(passed) = &passed {
+                    let Ok(()) = passed.send(request).await else { return };
+                }
                 (unread, was_idle) = (Duration::ZERO, false);
             }
         };
@@ -297,7 +302,20 @@ fn supervise(
             () = total => {}
             () = passing => {}
         }
-    });
+    }
+}
+
+/// Starts the task that passes reads on to the thread.
+fn supervise(
+    state: &Arc<DiskState>,
+    current: &Opened,
+    patience: Patience,
+) -> (mpsc::Sender<Request>, Chunks) {
+    let ((requests, asked), (passed, to_thread)) = (mpsc::channel(1), mpsc::channel(1));
+    let is_idle = Arc::new(AtomicBool::new(false));
+    let flag = is_idle.clone();
+    let thread_is_idle = move || flag.load(Ordering::Relaxed);
+    current.site.env.spawn("view", until_end(state, current, patience, thread_is_idle, asked, Some(passed)));
     let chunk_bytes = scaled(CHUNK_BYTES).max(1) as usize;
     let (chunk, checksums) = (Vec::new(), Vec::new());
     (

@@ -15,7 +15,9 @@ use tokio::sync::Semaphore;
 
 use super::app::DiskApp;
 use super::error::StateError;
+use super::held::HELD_AT_ONCE;
 use super::outgoing::{self, Patience};
+use super::site::Opened;
 use super::state::DiskState;
 use crate::app::group::Group;
 use crate::app::node::Node;
@@ -31,6 +33,7 @@ pub(super) struct DiskReader<A> {
     pub(super) state: Arc<DiskState>,
     queries: Arc<Semaphore>,
     streams: Arc<Semaphore>,
+    pub(super) held: Arc<Semaphore>,
     app: PhantomData<fn() -> A>,
 }
 
@@ -41,12 +44,13 @@ impl<A> DiskReader<A> {
             state: Arc::new(DiskState::new()),
             queries: queries.into(),
             streams: streams.into(),
+            held: Semaphore::new(HELD_AT_ONCE).into(),
             app: PhantomData,
         }
     }
 }
 
-fn unavailable(cause: StorageError) -> ReadError {
+pub(super) fn unavailable(cause: StorageError) -> ReadError {
     ReadError::Unavailable { reason: cause.to_string() }
 }
 
@@ -71,17 +75,49 @@ impl<A: DiskApp> DiskReader<A> {
         self: Arc<Self>,
         look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
+        let work = |state: &DiskState| {
+            let opened = state.current()?;
+            let answer = opened.database().typed::<A>().view().and_then(|view| look(&view));
+            state.checked(&opened, answer)
+        };
+        self.in_turn(work).await
+    }
+
+    /// Does `work` on a thread for queries, unless the state is fenced.
+    pub(super) async fn in_turn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&DiskState) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, ReadError> {
         let turn = self.queries.clone().acquire_owned().await;
         self.state.gauges.check_fence()?;
+        let state = self.state.clone();
         let work = move || {
             // The work holds the turn, because it goes on if the caller gives up.
-            let (_turn, opened) = (turn, self.state.current()?);
-            let answer = opened.database().typed::<A>().view().and_then(|view| look(&view));
-            // `look` may have ignored an error.
-            let answer = opened.reporter.check().and(answer);
-            answer.map_err(|error| self.state.read_failed(&opened, &error))
+            let _turn = turn;
+            work(&state)
         };
         LOOKS.run(false, work).await.map_err(unavailable)
+    }
+
+    pub(super) fn check_room_for_views(&self) -> Result<(), ReadError> {
+        let site = self.state.site().map_err(unavailable)?;
+        if site.opener.pool.made.get().is_some_and(|pool| !pool.has_room_for_views()) {
+            let reason =
+                "streams and snapshots under way keep half of the memory for tables; try again later";
+            return Err(ReadError::Unavailable { reason: reason.to_owned() });
+        }
+        Ok(())
+    }
+}
+
+impl DiskState {
+    /// The outcome of a read of `opened`. Damage is reported, also if the application has ignored the error.
+    pub(super) fn checked<T>(
+        &self,
+        opened: &Arc<Opened>,
+        answer: Result<T, StateError>,
+    ) -> Result<T, StorageError> {
+        opened.reporter.check().and(answer).map_err(|error| self.read_failed(opened, &error))
     }
 }
 
@@ -125,13 +161,7 @@ impl<A: DiskApp> Group<A> {
         let busy =
             |_| ReadError::Unavailable { reason: format!("{STREAMS_AT_ONCE} streams are open already") };
         let place = reader.streams.clone().try_acquire_owned().map_err(busy)?;
-        let site = reader.state.site().map_err(unavailable)?;
-        if site.opener.pool.made.get().is_some_and(|pool| !pool.has_room_for_views()) {
-            let reason =
-                "streams and snapshots under way keep half of the memory for tables; try again later";
-            return Err(ReadError::Unavailable { reason: reason.to_owned() });
-        }
-        drop(site);
+        reader.check_room_for_views()?;
         let opening = outgoing::stream(&reader.state, FOR_STREAMS, move |opened, producer| {
             let (_place, view, mut write) = (place, opened.database().typed::<A>().view()?, Some(write));
             producer.serve((), UNKNOWN_LENGTH, &mut |out| {

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use openraft_adapters::{Env, TaskHandle};
 use openraft_core::{Config, Fatal};
 use openraft_engine::Timestamp;
-use openraft_network_http::{SnapshotTransfers, Tls, Traffic, Troubles};
+use openraft_network_http::{ServerTls, SnapshotTransfers, Tls, Traffic, Troubles};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
@@ -59,6 +59,8 @@ pub(crate) struct Host {
     pub(crate) counters: Arc<Counters>,
     /// Its certificates, whose ends the metrics show.
     pub(crate) tls: Option<Tls>,
+    /// Those of a further port of the application, likewise.
+    pub(crate) server_tls: Option<ServerTls>,
     /// The snapshots that this node exchanges with others.
     pub(crate) transfers: SnapshotTransfers,
     pub(crate) disk: AnyDisk,

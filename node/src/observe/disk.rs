@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use openraft_core::TimeCounts;
+
 use super::report::DiskStatus;
 
 /// The disk under a node's store.
@@ -15,6 +17,16 @@ pub(crate) trait DiskProbe: Send + Sync {
 
     /// How many bytes of the disk the log may take at once, for its next file.
     fn log_growth(&self) -> u64;
+
+    /// How long the syncs of the log have taken.
+    fn sync_times(&self) -> Option<TimeCounts> {
+        None
+    }
+
+    /// A number for the write that the log has under way. While it stays the same, nothing becomes durable.
+    fn unfinished_write(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// What needs room. As a disk fills, the node gives up the later ones first.
@@ -100,5 +112,13 @@ impl<C: crate::parts::NodeTypeConfig> DiskProbe for std::sync::Weak<openraft_sto
 
     fn log_growth(&self) -> u64 {
         self.upgrade().map_or(0, |store| store.log_metrics().next_file_bytes)
+    }
+
+    fn sync_times(&self) -> Option<TimeCounts> {
+        Some((&*self.upgrade()?.log_sync_times()).into())
+    }
+
+    fn unfinished_write(&self) -> Option<u64> {
+        openraft_adapters::GroupStore::unfinished_write(&*self.upgrade()?)
     }
 }

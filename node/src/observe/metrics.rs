@@ -211,9 +211,12 @@ impl Replica {
             failed.count(),
         );
         self.show_verdict(&mut shown);
-        if let Some(tls) = &self.host.tls {
-            let ends = tls.certificate_ends().into_iter();
-            let ends = ends.map(|end| (label("certificate", end.link.name()), end.unix_seconds));
+        if self.host.tls.is_some() || self.host.server_tls.is_some() {
+            let own = self.host.tls.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("", end));
+            let of_server = self.host.server_tls.iter().flat_map(|tls| tls.certificate_ends());
+            let ends = own.chain(of_server.map(|end| ("server-", end))).map(|(whose, end)| {
+                (label("certificate", format!("{whose}{}", end.link.name())), end.unix_seconds)
+            });
             let help = "When a certificate in the node's chain ends, since 1970";
             shown.gauges("certificate_expiry_timestamp_seconds", help, ends);
         }

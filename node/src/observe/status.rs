@@ -1,5 +1,7 @@
 //! Puts the status of a replica together, and collects that of the other members.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, join_all};
@@ -8,7 +10,7 @@ use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
 use super::reasons::waits_for_state;
-use super::report::{DiskStatus, FoundNode, MemberStatus, NodeStatus};
+use super::report::{Details, DiskStatus, FoundNode, MemberStatus, NodeStatus};
 use crate::arrival::waiting::Waiting;
 use crate::comparison::advice::advice;
 use crate::erased::metrics::Metrics;
@@ -18,6 +20,22 @@ use crate::order::whois::Found;
 
 /// How long a member may take to send its status.
 pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(1);
+
+/// See [`NodeBuilder::member_names`](crate::NodeBuilder::member_names).
+pub(crate) type MemberNames = Arc<dyn Fn() -> BTreeMap<u64, String> + Send + Sync>;
+
+/// The application's `details`, with the names of the members while they have any.
+pub(crate) fn with_names(details: Details, names: Option<MemberNames>) -> Details {
+    let Some(names) = names else { return details };
+    Arc::new(move || {
+        let (mut details, names) = (details(), names());
+        if !names.is_empty() {
+            let names = names.into_iter().map(|(id, name)| (id.to_string(), name));
+            details.insert(openraft_client::api::MEMBER_NAMES.to_owned(), names.collect());
+        }
+        details
+    })
+}
 
 impl Replica {
     /// See [`RaftNode::cluster_status`](crate::RaftNode::cluster_status).

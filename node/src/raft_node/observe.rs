@@ -64,6 +64,16 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.host.spare_bytes() == Some(0)
     }
 
+    /// How many bytes this node's disk has left for new data. `None` if its store does not tell.
+    pub fn spare_bytes(&self) -> Option<u64> {
+        self.replica.host.spare_bytes()
+    }
+
+    /// How long the syncs of this node's log have taken. `None` if its store does not tell.
+    pub fn sync_times(&self) -> Option<openraft_core::TimeCounts> {
+        self.replica.host.disk.sync_times()
+    }
+
     /// Why this node knows no leader.
     pub fn why_no_leader(&self) -> String {
         self.replica.why_no_leader()

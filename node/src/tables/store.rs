@@ -77,6 +77,11 @@ impl<A: TableApp> Store<A> {
         Self::with_cache(A::default(), opening, cache_bytes)
     }
 
+    /// How long each fold of the node's tables has taken, for a program's own metrics. The node goes on counting in it.
+    pub fn fold_times(&self) -> std::sync::Arc<openraft_adapters::Durations> {
+        self.reporter.pool().fold_times()
+    }
+
     /// The application.
     pub fn app(&self) -> &A {
         &self.app

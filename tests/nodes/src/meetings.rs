@@ -173,6 +173,7 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::LostName, During::Anything),
     (Event::FailedDiskCall, During::Anything),
     (Event::Election, During::Pause),
+    (Event::Election, During::StalledDisk),
     (Event::Repair, During::Anything),
     (Event::Purge, During::Damage),
     (Event::Misfit, During::Groups),

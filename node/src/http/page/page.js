@@ -14,9 +14,11 @@ const STATES = {
 };
 
 /** The last answers. `histories` also has those of nodes that have fallen silent or started again. */
-const seen = { nodes: null, map: null, at: null, trouble: null, own: null, histories: [] };
+const seen = { nodes: null, map: null, plan: null, at: null, trouble: null, own: null, histories: [] };
 /** The moment on the curves, and the group, at which the reader points. */
 const pointed = { time: null, group: null };
+/** The names of members by their decimal ids. They are kept, because events tell of members that have left. */
+const names = new Map();
 let token = sessionStorage.getItem("token");
 
 const byId = id => document.getElementById(id);
@@ -33,7 +35,13 @@ const amount = value => value.toLocaleString("en", { maximumSignificantDigits: v
 const whole = value => amount(value < 100 ? value : Math.round(value));
 const size = bytes => bytes < 2 ** 30 ? `${whole(bytes / 2 ** 20)} MiB` : `${whole(bytes / 2 ** 30)} GiB`;
 const clock = time => new Date(time).toLocaleTimeString([], { hourCycle: "h23" });
-const named = ids => `node${ids.length > 1 ? "s" : ""} ${ids.join(", ")}`;
+/** The digits of an id. A number has lost the last ones of a large id, which the key of its name still has. */
+const digits = id => [...names.keys()].find(key => Number(key) === id) ?? String(id);
+const called = id => names.has(digits(id)) ? `${digits(id)} (${names.get(digits(id))})` : digits(id);
+const named = ids => `node${ids.length > 1 ? "s" : ""} ${ids.map(called).join(", ")}`;
+/** A node's sentence with the name after each id, but not in a command. A small number is an id only after "node". */
+const withNames = text => text.replace(/`[^`]*`|(\bnode )?(?<![\w.:/-])(\d+)(?![.:/-]?\w)/g,
+  (all, node, id) => names.has(id) && (node || id >= 2 ** 32) ? `${all} (${names.get(id)})` : all);
 function duration(seconds) {
   const [unit, name] = [[86400, "days"], [3600, "hours"], [60, "minutes"]].find(([unit]) => seconds >= 2 * unit) ?? [1, "s"];
   return `${Math.floor(seconds / unit)} ${name}`;
@@ -56,7 +64,7 @@ function advice({ verdict, silent, leaderless, misfits, undialled = [], differin
   } else if (bears_failures === 0 && !misfits.length) {
     steps.push("A group needs three voters to outlive one of them: add nodes.");
   }
-  return [...differing, ...refusing, ...steps, ...misfits, ...undialled].slice(0, 5);
+  return [...[...differing, ...refusing].map(withNames), ...steps, ...[...misfits, ...undialled].map(withNames)].slice(0, 5);
 }
 
 function otherPages() {
@@ -79,7 +87,7 @@ function showVerdict() {
     const isLastStand = map.verdict !== "down" && map.bears_failures === 0;
     state = isLastStand ? "degraded" : map.verdict;
     words = isLastStand ? "Bears no further failure" : { healthy: "Healthy", degraded: "Degraded", down: "Down" }[state];
-    summary = map.brief + ".";
+    summary = withNames(map.brief) + ".";
     steps = advice(map).map(step => html("li", {}, step));
   }
   const name = seen.nodes?.find(node => node.status)?.status.cluster ?? "Raft cluster";
@@ -100,8 +108,19 @@ function showVerdict() {
 
 // Nodes
 
+/** What the node has of the groups besides the group 0, and what the plan says of it. */
+function share(id) {
+  const places = seen.map?.places ?? [], planned = seen.plan?.nodes.find(node => node.id === id), facts = [];
+  const count = isCounted => amount(places.filter(isCounted).length);
+  if (planned?.zone) facts.push(["zone", planned.zone]);
+  if (planned && planned.state !== "up") facts.push(["plan", planned.state]);
+  if (places.length) facts.push(["replicas", count(it => it.voters.includes(id))], ["leads", count(it => it.leader === id)]);
+  return facts;
+}
+
 function nodeCard({ id, address, status, error }, committed) {
-  const role = status?.role ?? "silent", facts = [];
+  const role = status?.role ?? "silent", facts = share(id);
+  if (names.size) facts.unshift(["hex id", BigInt(digits(id)).toString(16)]);
   const waits = status ? status.waiting_for.map(words => `waits ${words}`) : [error];
   const lag = committed - (status?.applied_index ?? 0);
   if (status) {
@@ -114,8 +133,8 @@ function nodeCard({ id, address, status, error }, committed) {
   const serves = ["leader", "follower", "learner"].includes(role) && !waits.length && lag <= LAG_WORTH_TELLING;
   const state = status ? (serves ? "healthy" : "degraded") : "down";
   return html("div", { class: "node", "data-node": id, "data-role": role, "data-state": state },
-    html("p", {}, html("b", {}, `Node ${id} `), html("b", { class: "role" }, role)), html("p", { class: "weak" }, address),
-    ...waits.map(words => html("p", { class: "waits" }, words)),
+    html("p", {}, html("b", {}, `Node ${called(id)} `), html("b", { class: "role" }, role)), html("p", { class: "weak" }, address),
+    ...waits.map(words => html("p", { class: "waits" }, withNames(words))),
     html("dl", {}, ...facts.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, value)])));
 }
 
@@ -138,7 +157,7 @@ function sortedGroups({ places, leaderless, too_few_replicas, moving }) {
 
 function describe({ group, state, leader, voters, working }) {
   const missing = voters.filter(id => !working.includes(id));
-  const parts = [leader === null ? "no leader" : `node ${leader} leads`, `voters ${voters.join(", ") || "unknown"}`];
+  const parts = [leader === null ? "no leader" : `node ${called(leader)} leads`, `voters ${voters.map(called).join(", ") || "unknown"}`];
   if (missing.length) parts.push(`${named(missing)} missing`);
   if (state === "moving") parts.push("a replica moves");
   return `Group ${group}: ${parts.join("; ")}`;
@@ -269,16 +288,16 @@ function showHistory() {
   byId("rates-value").textContent = point ? whole(point.rate) + (point.failures ? `, and ${whole(point.failures)} failed,` : "") + when : "";
   byId("times-value").textContent = point ? (point.millis === null ? "no write" : `${whole(point.millis)} ms`) + when : "";
   const lacking = seen.nodes.map(node => node.id).filter(id => !seen.histories.some(history => history.id === id));
-  byId("curve-note").textContent = `Red: node ${seen.own.id} knew no leader, or found the cluster down. Grey: before its start.`
+  byId("curve-note").textContent = `Red: node ${called(seen.own.id)} knew no leader, or found the cluster down. Grey: before its start.`
     + (lacking.length ? ` Writes that were led by ${named(lacking)} are missing.` : "");
 }
 
 function showEvents() {
   const { id, start, events } = seen.own;
-  byId("event-source").textContent = `as node ${id} has seen them`;
+  byId("event-source").textContent = `as node ${called(id)} has seen them`;
   const day = time => new Date(time).toDateString() === new Date().toDateString() ? "" : new Date(time).toLocaleDateString() + " ";
   byId("events").replaceChildren(...events.toReversed().map(({ at_ms, is_fault, text }) =>
-    html("li", is_fault ? { "data-state": "down" } : {}, html("time", {}, day(start + at_ms) + clock(start + at_ms)), text)));
+    html("li", is_fault ? { "data-state": "down" } : {}, html("time", {}, day(start + at_ms) + clock(start + at_ms)), withNames(text))));
 }
 
 // Asking
@@ -304,6 +323,10 @@ async function lookAtNodes() {
   try {
     const [nodes, histories] = await Promise.all([ask("cluster"), ask("cluster/history")]);
     Object.assign(seen, { nodes, at: Date.now(), trouble: null });
+    for (const [id, name] of nodes.map(node => node.status?.names).flatMap(it => it?.constructor === Object ? Object.entries(it) : [])) {
+      // An application may use the field for something else.
+      if (/^\d+$/.test(id) && typeof name === "string" && name) names.set(id, name);
+    }
     takeHistories(histories);
   } catch (error) {
     seen.trouble = error;
@@ -326,6 +349,7 @@ async function lookAtGroups() {
   }
   showVerdict();
   showGroups();
+  seen.plan = seen.map?.places.length ? await ask("plan").catch(() => seen.plan) : null;
 }
 
 byId("login").onsubmit = event => {

@@ -326,6 +326,16 @@ async fn refuses(node: &Node<Words>, path: &str, token: Option<&str>) -> bool {
     answer.status == 403
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_token_tells_a_page_under_a_strangers_name_why_it_refuses() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, nodes) = super::nodes::cluster::<Words>(dir.path(), 1).await;
+    let headers = ["origin: http://desk.example", "sec-fetch-site: same-origin"];
+    let answer = request_with(nodes[0].address(), "POST", "/node/v1/snapshot", &headers, b"").await;
+    explained(&answer.text(), "a browser has sent this in plain text to …");
+    end(nodes).await;
+}
+
 /// Removes `node` and ends both. Its store then has only a snapshot, whose membership does not name it.
 async fn remove(node: Node<Words>, id: u64, leader: Node<Words>) {
     decided(async || leader.remove_member(id).await).await.unwrap();
