@@ -21,14 +21,17 @@ pub struct Access {
 #[derive(Args, Clone, Debug, Default)]
 pub struct ClientAccess {
     /// For a cluster with TLS: the certificate of this client, a file in PEM.
-    #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_ca")]
+    #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_trust")]
     tls_cert: Option<PathBuf>,
     /// The private key of --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
     /// The certificate of the CA that signs those of the nodes.
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    #[arg(long, value_name = "FILE", requires = "tls_cert", group = "tls_trust")]
     tls_ca: Option<PathBuf>,
+    /// In the place of --tls-ca, for nodes that have no CA: encrypt, but do not verify who answers.
+    #[arg(long, requires = "tls_cert", group = "tls_trust")]
+    tls_trust_anyone: bool,
     /// For a cluster with a token: the file that contains it.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -37,7 +40,12 @@ pub struct ClientAccess {
 impl ClientAccess {
     /// Reads the files.
     pub fn open(&self) -> Result<Access, Failure> {
-        let tls = tls(&self.tls_cert, &self.tls_key, &self.tls_ca)?;
+        let tls = match (&self.tls_cert, &self.tls_key) {
+            (Some(cert), Some(key)) if self.tls_trust_anyone => {
+                Some(Tls::trusting_anyone(cert, key).map_err(|error| Failure::error(error.to_string()))?)
+            }
+            (cert, key) => tls(cert, key, &self.tls_ca)?,
+        };
         Ok(Access { tls, token: token(&self.token_file)? })
     }
 
@@ -103,5 +111,20 @@ mod tests {
             matches!(&without, Some(Failure::Usage(words)) if words.contains("--tls-cert")),
             "{without:?}"
         );
+    }
+
+    #[test]
+    fn a_certificate_needs_either_a_ca_or_the_word_that_anyone_is_trusted() {
+        for (flags, is_taken) in [
+            ("--tls-cert c --tls-key k --tls-trust-anyone", true),
+            ("--tls-cert c --tls-key k", false),
+            ("--tls-cert c --tls-key k --tls-ca ca --tls-trust-anyone", false),
+            ("--tls-trust-anyone", false),
+        ] {
+            let parsed = Line::try_parse_from(format!("ctl -e a:1 {flags}").split(' '));
+            assert_eq!(parsed.is_ok(), is_taken, "{flags}");
+            // The files are read, so this is no plain text.
+            assert!(parsed.ok().is_none_or(|line| line.cluster.access.open().is_err()), "{flags}");
+        }
     }
 }

@@ -152,7 +152,7 @@ fn with_additions(program: clap::Command) -> clap::Command {
         member.subcommand(replace.about(replace::ABOUT).long_about(format!(
             "{}.\n\n{}",
             replace::ABOUT,
-            replace::DETAILS
+            replace::details()
         )))
     })
 }
@@ -239,7 +239,7 @@ impl FromArgMatches for Commands {
 }
 
 /// The arguments of the subcommand at `path`, if that one was chosen.
-fn matches_of<'a>(matches: &'a ArgMatches, path: &[&str]) -> Option<&'a ArgMatches> {
+pub(crate) fn matches_of<'a>(matches: &'a ArgMatches, path: &[&str]) -> Option<&'a ArgMatches> {
     path.iter().try_fold(matches, |matches, name| {
         matches.subcommand().filter(|(chosen, _)| chosen == name).map(|(_, matches)| matches)
     })

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use http::Method;
+use openraft_logs::Names;
 use openraft_node::{GroupsHealth, Verdict};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::http::Call;
+use crate::names::names_of;
 use crate::options::HealthOptions;
 use crate::status::{FIRST_BATCH_WITHIN, check_one_cluster, fitted, in_arrival_order, node_status};
 use crate::table::Found;
@@ -105,7 +107,7 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
             };
             unhealthy += usize::from(!health.healthy);
             found.extend(status);
-            options.output.show(&health, fitted(text))?;
+            options.output.show(&health, fitted(names_of(&found).annotate(&text)))?;
         }
     }
     check_one_cluster(&found)?;
@@ -115,19 +117,20 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
             "warning: not all endpoints give their status, which needs credentials; they may be in different clusters"
         );
     }
+    let names = names_of(&found);
     let groups = match scope {
         Scope::Cluster | Scope::WholeCluster => {
             match settled(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await {
                 Ok((health, lasting)) => {
-                    options.output.show(&health, fitted(verdict(&health)))?;
-                    check_groups(&health, lasting, scope)
+                    options.output.show(&health, fitted(verdict(&health, &names)))?;
+                    check_groups(&health, lasting, scope, &names)
                 }
                 Err(reason) => Err(reason),
             }
         }
         Scope::Endpoints if options.live => Ok(()),
         Scope::Endpoints => {
-            warn_of(&groups_health(&client, &found, WARNING_TIMEOUT).await.unwrap_or_default());
+            warn_of(&groups_health(&client, &found, WARNING_TIMEOUT).await.unwrap_or_default(), &names);
             Ok(())
         }
     };
@@ -136,7 +139,7 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
     if faults.is_empty() {
         Ok(())
     } else {
-        Err(Failure::error(format!("not healthy: {}", faults.join("; "))))
+        Err(Failure::error(format!("not healthy: {}", names.annotate(&faults.join("; ")))))
     }
 }
 
@@ -171,27 +174,29 @@ async fn groups_health(client: &Client, found: &[Found], within: Duration) -> Re
     Err("no endpoint tells the state of the groups; only members of release 0.3.0 or later do".to_owned())
 }
 
-fn verdict(health: &GroupsHealth) -> String {
-    health.verdict.map(|_| format!("{}\n", health.summary)).unwrap_or_default()
+fn verdict(health: &GroupsHealth, names: &Names) -> String {
+    health.verdict.map(|_| format!("{}\n", names.annotate(&health.summary))).unwrap_or_default()
 }
 
-fn warn_of(health: &GroupsHealth) {
-    health.faults().iter().for_each(|fault| eprint!("{}", fitted(format!("warning: {fault}\n"))));
+fn warn_of(health: &GroupsHealth, names: &Names) {
+    health
+        .faults()
+        .iter()
+        .for_each(|fault| eprint!("{}", fitted(format!("warning: {}\n", names.annotate(fault)))));
 }
 
 /// The line with the verdict on a cluster that has groups. Prints what is wrong with them on standard error.
 pub(crate) async fn verdict_on_groups(client: &Client, found: &[Found]) -> String {
-    let health = health_soon(client, found).await;
-    warn_of(&health);
-    if health.groups > 0 { verdict(&health) } else { String::new() }
+    let (health, names) = (health_soon(client, found).await, names_of(found));
+    warn_of(&health, &names);
+    if health.groups > 0 { verdict(&health, &names) } else { String::new() }
 }
 
 /// The same without the warnings.
 pub(crate) async fn verdict_now(client: &Client, found: &[Found]) -> String {
     Some(health_soon(client, found).await)
         .filter(|it| it.groups > 0)
-        .as_ref()
-        .map(verdict)
+        .map(|health| verdict(&health, &names_of(found)))
         .unwrap_or_default()
 }
 
@@ -221,9 +226,10 @@ async fn settled(
 }
 
 /// An error names the groups that have had no leader for long, which are `lasting`, and the nodes that take no part.
-fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope) -> Result<(), String> {
+fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope, names: &Names) -> Result<(), String> {
     for id in &health.silent {
-        eprintln!("warning: node {id} does not answer; groups outside a plan that only it has are not known");
+        let node = names.annotate(&format!("node {id}"));
+        eprintln!("warning: {node} does not answer; groups outside a plan that only it has are not known");
     }
     let mut lasted = health.clone();
     lasted.leaderless = lasting;
@@ -250,7 +256,7 @@ mod tests {
             Ok(health)
         };
         let (health, lasting) = settled(look).await?;
-        check_groups(&health, lasting, Scope::Cluster)
+        check_groups(&health, lasting, Scope::Cluster, &Names::default())
     }
 
     #[tokio::test(start_paused = true)]

@@ -41,7 +41,7 @@
 //! # Layout
 //!
 //! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options.
-//!   [`Program`]: whose commands they are.
+//!   [`Program`]: whose commands they are. [`with_ids`]: names of members in the place of their ids.
 //! - [`serve`]: what programs that run a node share: settings, logs, the list of nodes, the options for TLS and token, the
 //!   signals.
 //! - [`client`]: finds the leader, and repeats what may be repeated.
@@ -87,6 +87,7 @@ pub mod http;
 pub mod input;
 #[doc(hidden)]
 pub mod members;
+mod names;
 pub mod options;
 #[doc(hidden)]
 pub mod orders;
@@ -116,4 +117,5 @@ pub mod wire;
 pub use backup::Restored;
 pub use command::Command;
 pub use commands::Commands;
+pub use names::with_ids;
 pub use program::{Environment, Program};

@@ -8,10 +8,11 @@ use serde::Serialize;
 use crate::client::{Answered, CallError, Client, Repeat};
 use crate::exit::Failure;
 use crate::http::Call;
+use crate::names::{self, names_in};
 use crate::options::{ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
 use crate::status::{answering, is_of_an_earlier_release, node_status};
-use crate::table::{aligned, widths_of};
+use crate::table::{aligned, joined, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
 
 /// Between the columns of the list. A role may have single spaces in it.
@@ -123,11 +124,8 @@ async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     if let Some(leader) = leader_status_via_follower(client, &status).await {
         return Ok(leader);
     }
-    Err(Failure::error(format!(
-        "no leader is known; node {} waits {}",
-        status.id,
-        status.waiting_for.join("; ")
-    )))
+    let reason = format!("no leader is known; node {} waits {}", status.id, status.waiting_for.join("; "));
+    Err(Failure::error(names_in([&status]).annotate(&reason)))
 }
 
 /// Gets the leader's status through another node, if `status` names a leader without its address. Nodes do
@@ -184,16 +182,18 @@ async fn list(client: &Client, output: OutputOptions) -> Result<(), Failure> {
         (_, _, true) => "learner, to be a voter",
         _ => "learner",
     };
-    let mut rows = vec![["id", "role", "address", "matched", "reachable", "store"].map(str::to_owned)];
+    let (names, headings) = (names_in([&status]), ["id", "role", "address", "matched", "reachable", "store"]);
+    let mut rows: Vec<[String; 8]> = vec![joined(headings.map(str::to_owned), names::headings(&names))];
     rows.extend(status.members.iter().map(|member| {
-        [
+        let cells = [
             member.id.to_string(),
             role(member).to_owned(),
             member.address.clone(),
             member.matched_index.map_or("-".to_owned(), |index| index.to_string()),
             if member.reachable.unwrap_or(true) { "yes" } else { "no" }.to_owned(),
             member.store_id.as_deref().unwrap_or("-").chars().take(STORE_DIGITS).collect(),
-        ]
+        ];
+        joined(cells, names::cells(&names, Some(member.id)))
     }));
     let (widths, mut out) = (widths_of(&rows), Vec::new());
     if !output.json {

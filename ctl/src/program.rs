@@ -1,6 +1,16 @@
 //! `Program`: whose commands they are.
 
+use std::sync::OnceLock;
+
 use crate::backup::Restored;
+
+/// It is no field of [`Program`], because programs write that as a literal.
+static WAY_TO_JOIN: OnceLock<&str> = OnceLock::new();
+
+/// What the program [advises](Program::advise_to_join), if its nodes have no `--join`.
+pub(crate) fn way_to_join() -> Option<&'static str> {
+    WAY_TO_JOIN.get().copied()
+}
 
 /// The program whose commands these are: what differs between `raftctl` and others.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +42,14 @@ pub struct Environment {
 }
 
 impl Program {
+    /// For a program whose nodes have no `--join`: where messages and help advise starting a node on a new directory with that
+    /// flag, they give this `advice` instead, such as "start it on an empty directory with --member-of".
+    ///
+    /// The first call counts, for the whole process. Make it before the command line is built.
+    pub fn advise_to_join(&self, advice: &'static str) {
+        WAY_TO_JOIN.get_or_init(|| advice);
+    }
+
     /// Gives every command that asks nodes the default endpoints and the environment variables of this
     /// program.
     #[must_use]

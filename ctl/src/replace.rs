@@ -16,18 +16,25 @@ use crate::http::Call;
 use crate::members::leader_status_via_follower;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
+use crate::program::way_to_join;
 use crate::status::{answering, check_one_cluster, is_of_an_earlier_release, node_status};
 use crate::table::Found;
 use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
 pub(crate) const ABOUT: &str = "Let a node come back with a new store";
-pub(crate) const DETAILS: &str = "\
+
+pub(crate) fn details() -> String {
+    let start = way_to_join()
+        .unwrap_or("start it afterwards on a new directory, with --join and the address of a member");
+    format!(
+        "\
     For a node whose directory was set back to an older copy, is damaged, or is lost. The cluster and all groups remove the old \
-    store. The node moves its old files into a subdirectory, and joins again. If it does not run, start it afterwards on a new \
-    directory, with --join and the address of a member.\n\n\
+    store. The node moves its old files into a subdirectory, and joins again. If it does not run, {start}.\n\n\
     A sound member is left as it is, so you can repeat the command, also after an interruption. Have the node among the endpoints \
     then, because the cluster forgets its address. The command fails for an id that no member and no group knows.\n\n\
-    It is refused if the cluster or a group has no majority without the node, and if the node may have the only true copy. Groups that only a silent node has are not known: keep its old directory.";
+    It is refused if the cluster or a group has no majority without the node, and if the node may have the only true copy. Groups that only a silent node has are not known: keep its old directory."
+    )
+}
 
 /// The pause before the members are asked again whether the node is back.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -84,8 +91,8 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     if replacement.node == ReplacedNode::Removed && !is_known && !is_in_a_group(&client, &found, id).await {
         return Err(Failure::error(format!(
             "node {id} is no member, and no group names it, so nothing was changed: check the id with `member list`. If an \
-             earlier command has removed the node, start it on a new directory with --join, or repeat this with it among the \
-             endpoints"
+             earlier command has removed the node, {}, or repeat this with it among the endpoints",
+            way_to_join().unwrap_or("start it on a new directory with --join")
         )));
     }
     let member = match replacement.node {
@@ -161,9 +168,14 @@ fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementRepo
             "is removed, and asks to join with a new store; `status` shows what it waits for"
         }
         _ => {
-            "is no member, and was not told to join. Start it on a new directory, with --join and the address of a member: a list \
-             that names only itself would form a second cluster. Keep its old directory, which may have the only copy of a group; \
-             if so, start it there and run `member add ADDRESS`"
+            let usual = "Start it on a new directory, with --join and the address of a member: a list that names only itself \
+                         would form a second cluster";
+            let start =
+                way_to_join().map_or(usual.to_owned(), |advice| format!("To bring it back, {advice}"));
+            &format!(
+                "is no member, and was not told to join. {start}. Keep its old directory, which may have the only copy of a group; \
+                 if so, start it there and run `member add ADDRESS`"
+            )
         }
     };
     let groups = match replacement.groups.len() {

@@ -25,7 +25,8 @@
 //!     access.reload_on_hangup(&mut stop);
 //!     service.reload_on_hangup(&mut stop);
 //!     let builder = Node::<A>::builder(options.id, "data").cluster(options.cluster.iter());
-//!     let node = access.guard(builder).start().await.map_err(start_failure)?;
+//!     let Some(node) = stop.unless_wanted(access.guard(builder).start()).await else { return Ok(()) };
+//!     let node = node.map_err(start_failure)?;
 //!     stop.wanted().await;
 //!     node.shutdown().await.map_err(|fatal| Failure::error(fatal.to_string()))
 //! }
@@ -34,7 +35,8 @@
 //! - [`Service`]: settings from a file and the environment besides the flags, the logs, and completions.
 //! - [`ClusterList`]: the nodes that form a cluster.
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and further addresses.
-//! - [`Stop`]: the signals that end the program.
+//! - [`Stop`]: the signals that end the program, and what systemd is told.
+//! - [`name_members_in_logs`]: names beside the ids.
 //! - [`start_failure`], [`cannot_listen`]: why a node did not start.
 //! - [`make_room_for_connections`]: the limit on open files.
 //! - [`DemoNodes`]: several nodes on one machine.
@@ -47,11 +49,13 @@ mod open_files;
 mod service;
 mod settings_file;
 mod signals;
+mod supervisor;
 
 pub use access::{AccessOptions, NodeAccess};
 pub use cluster_list::{ClusterList, ClusterListError, listed_node};
 pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
 pub use open_files::make_room_for_connections;
+pub use openraft_logs::set_names as name_members_in_logs;
 pub use service::Service;
 pub use signals::Stop;

@@ -16,8 +16,10 @@ use tokio::time::{sleep, timeout};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
 use crate::http::{Answer, Call};
+use crate::names::names_of;
 use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
+use crate::program::way_to_join;
 use crate::spoken;
 use crate::table::{self, Found, Table};
 use crate::wire::{self, ErrorBody};
@@ -165,13 +167,14 @@ fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
         // A cluster that was restored or recovered is meant to have new stores.
         let is_new = [one, twin].iter().all(|status| !status.details.contains_key("replaces"));
         if is_named && is_apart && is_new && one.cluster == twin.cluster {
-            return Err(Failure::error(format!(
+            return Err(Failure::error(names_of(found).annotate(&format!(
                 "the endpoints belong to 2 different clusters, each with data of its own: {first} knows node {0} under another store \
                  than the one on which it runs at {second}. If node {0} has lost its directory, it has formed a second cluster: stop \
                  the nodes of that one, keep their directories for the writes that they have taken, run `member replace {0}` in the \
-                 first, and start them on new directories with --join",
-                twin.id
-            )));
+                 first, and {1}",
+                twin.id,
+                way_to_join().unwrap_or("start them on new directories with --join")
+            ))));
         }
     }
     Ok(())
@@ -191,7 +194,8 @@ fn check_no_twins(found: &[Found]) -> Result<(), Failure> {
         {
             return Err(Failure::error(format!(
                 "{first} and {second} lead 2 different clusters with the same id: one was formed again on a new directory. Stop \
-                 that node, keep its directory for the writes that it has taken, and start it on a new one with --join"
+                 that node, keep its directory for the writes that it has taken, and {}",
+                way_to_join().unwrap_or("start it on a new one with --join")
             )));
         }
     }

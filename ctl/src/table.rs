@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use crate::names::{self, names_in, names_of, statuses};
 use crate::spoken::COLUMNS;
 use crate::status::role_without_status;
 use openraft_node::NodeStatus;
@@ -10,6 +11,8 @@ use openraft_node::NodeStatus;
 /// The order must stay the same, because scripts select columns by their number.
 const HEADINGS: [&str; 10] =
     ["id", "pid", "role", "term", "leader", "log", "commit", "applied", "snapshot", "address"];
+/// With the two columns that follow if members have names.
+const ALL: usize = HEADINGS.len() + 2;
 
 /// An endpoint, and the status of the node there or why there is none.
 pub type Found = (String, Result<NodeStatus, String>);
@@ -17,22 +20,44 @@ pub type Found = (String, Result<NodeStatus, String>);
 /// Shows nodes a few at a time. The first ones determine how wide the columns are.
 #[derive(Default)]
 pub struct Table {
-    widths: Option<[usize; HEADINGS.len()]>,
+    widths: Option<[usize; ALL]>,
+    /// The nodes that have answered so far. They know the id and the name of one that does not.
+    answered: Vec<NodeStatus>,
 }
 
 impl Table {
     /// Returns one line for each node, and below them what the nodes wait for. A node without a status has
     /// the reason in its line.
     pub fn lines(&mut self, nodes: &[Found]) -> String {
-        let mut rows = Vec::new();
+        self.answered.extend(statuses(nodes).cloned());
+        let (names, mut rows) = (names_in(&self.answered), Vec::new());
         if self.widths.is_none() {
-            rows.push(HEADINGS.map(str::to_owned));
+            rows.push(joined(HEADINGS.map(str::to_owned), names::headings(&names)));
         }
-        rows.extend(nodes.iter().map(row));
+        rows.extend(nodes.iter().map(|node| joined(row(node), names::cells(&names, self.id_of(node)))));
         let widths = *self.widths.get_or_insert_with(|| widths_of(&rows));
-        let gap = if widths.iter().sum::<usize>() + 2 * (widths.len() - 1) <= COLUMNS { "  " } else { " " };
-        rows.iter().map(|row| aligned(row, &widths, gap)).collect::<String>() + &notes(nodes)
+        let gaps = widths.iter().filter(|width| **width > 0).count() - 1;
+        let gap = if widths.iter().sum::<usize>() + 2 * gaps <= COLUMNS { "  " } else { " " };
+        rows.iter().map(|row| aligned(row, &widths, gap)).collect::<String>() + &names.annotate(&notes(nodes))
     }
+
+    fn id_of(&self, (endpoint, status): &Found) -> Option<u64> {
+        let mut members = self.answered.iter().flat_map(|status| &status.members);
+        match status {
+            Ok(status) => Some(status.id),
+            Err(_) => members.find(|member| member.address == *endpoint).map(|member| member.id),
+        }
+    }
+}
+
+/// The cells of `first`, and then those of `last`.
+pub(crate) fn joined<const N: usize, const ALL: usize>(
+    first: [String; N],
+    last: [String; 2],
+) -> [String; ALL] {
+    const { assert!(N + 2 == ALL) };
+    let mut cells = first.into_iter().chain(last);
+    std::array::from_fn(|_| cells.next().unwrap_or_default())
 }
 
 /// The width of the widest cell in each column.
@@ -100,7 +125,7 @@ pub fn releases(nodes: &[Found]) -> String {
         }
         ids => format!("node {} runs release {release}\n", ids.concat()),
     };
-    releases.into_iter().map(line).collect()
+    names_of(nodes).annotate(&releases.into_iter().map(line).collect::<String>())
 }
 
 /// The version of the cluster, and whether `program` can raise it. The leader knows it; without a leader, any
@@ -207,6 +232,23 @@ mod tests {
         let later: Vec<String> = nodes.chunks(1).map(|node| table.lines(node)).collect();
         assert_eq!(later[0].lines().next(), Some(lines[0]));
         assert_eq!(later[1].lines().next(), Some(lines[2]), "under the same headings");
+    }
+
+    #[test]
+    fn names_and_hexadecimal_ids_come_last_also_for_a_node_that_is_down() {
+        let mut first = names::tests::node(1, 1, &[(1, "one"), (26, "other")]);
+        first.1.as_mut().unwrap().waiting_for.push("for node 26".into());
+        let down = |endpoint: &str| [(endpoint.to_owned(), Err("no answer".to_owned()))];
+        let mut table = Table::default();
+        let text = table.lines(&[first]) + &table.lines(&down("a:26")) + &table.lines(&down("b:1"));
+        let lines: Vec<String> =
+            text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")).collect();
+        for (line, end) in
+            [(0, " address name hex"), (1, " a:1 one 1"), (3, " a:26 other 1a"), (5, " b:1 - -")]
+        {
+            assert!(lines[line].ends_with(end), "{text}");
+        }
+        assert_eq!(lines[2], "node 1 (one) waits: for node 26 (other)");
     }
 
     #[test]

@@ -5,15 +5,46 @@
 //! need the `env-filter` of `tracing-subscriber`, whose regular expressions would make a first build a tenth
 //! longer.
 
+mod names;
+
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
+use std::sync::{PoisonError, RwLock};
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
+pub use self::names::Names;
+
 const VARIABLE: &str = "RUST_LOG";
+
+static NAMES: RwLock<Names> = RwLock::new(Names::NONE);
+
+/// From now on, logs in text show these names of members after their ids, as in `node 7 (infra2)`. They replace the earlier
+/// names. Logs in JSON stay as they are.
+pub fn set_names(names: BTreeMap<u64, String>) {
+    *NAMES.write().unwrap_or_else(PoisonError::into_inner) = Names::new(names);
+}
+
+/// Adds the names to what is written. The formatter writes each event in one piece.
+struct WithNames<W>(W);
+
+impl<W: Write> Write for WithNames<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let names = NAMES.read().unwrap_or_else(PoisonError::into_inner);
+        let named = (!names.is_empty()).then(|| names.annotate(&String::from_utf8_lossy(event)));
+        // The reader of the log may be slow, and must not hold up `set_names`.
+        drop(names);
+        self.0.write_all(named.as_ref().map_or(event, String::as_bytes)).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
 
 /// Starts logging to standard error, with the filter in `RUST_LOG`. If that is not set or not valid, with
 /// `otherwise`.
@@ -73,6 +104,7 @@ pub fn start_as(format: Format, otherwise: &str) -> Levels {
     );
     match format {
         Format::Text => {
+            let lines = lines.with_writer(|| WithNames(io::stderr()));
             subscriber.with(lines.with_ansi(std::io::stderr().is_terminal() && !colourless)).init()
         }
         Format::Json => subscriber.with(lines.json().flatten_event(true).with_span_list(false)).init(),
@@ -119,7 +151,17 @@ fn targets(words: &str) -> Result<Targets, String> {
 mod tests {
     use tracing_subscriber::filter::LevelFilter;
 
-    use super::{declines_colours, targets};
+    use super::{WithNames, Write, declines_colours, set_names, targets};
+
+    #[test]
+    fn the_log_shows_the_names_that_were_set_last() {
+        let mut log = WithNames(Vec::new());
+        for names in [vec![], vec![(1, "a".to_owned())], vec![(2, "b".to_owned())]] {
+            set_names(names.into_iter().collect());
+            log.write_all(b"id=1 leader=2;").unwrap();
+        }
+        assert_eq!(log.0, b"id=1 leader=2;id=1 (a) leader=2;id=1 leader=2 (b);");
+    }
 
     #[test]
     fn any_value_of_no_color_but_the_empty_one_declines_colours() {

@@ -6,7 +6,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::{Commands, Environment, Program};
+use openraft_ctl::{Commands, Environment, Program, with_ids};
 
 const RAFTCTL: Program = Program {
     name: "raftctl",
@@ -34,6 +34,7 @@ const RAFTCTL: Program = Program {
     version,
     max_term_width = 80,
     after_help = "The nodes are named by --endpoints, or by RAFTCTL_ENDPOINTS.\n\
+                  For the id of a member, its name or its id in hexadecimal does too.\n\
                   Exit codes: 0 done; 1 failed; 2 wrong usage; 3 outcome unknown: the change may or may not have happened.\n\
                   Logs go to standard error; RUST_LOG sets their level (default warn)."
 )]
@@ -57,9 +58,13 @@ enum RaftctlCommand {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let matches = RAFTCTL.prepare(Cli::command()).get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     openraft_logs::start("warn");
+    let command = RAFTCTL.prepare(Cli::command());
+    let matches = match with_ids(&command, std::env::args_os().collect()).await {
+        Ok(arguments) => command.get_matches_from(arguments),
+        Err(failure) => return failure.end(RAFTCTL.name),
+    };
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match cli.command {
         RaftctlCommand::Operator(command) => command.run(&RAFTCTL).await,
         RaftctlCommand::Completions { shell } => completions(shell),

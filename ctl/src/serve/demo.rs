@@ -102,6 +102,8 @@ impl DemoNode {
         let child = Command::new(&program)
             .args(arguments)
             .arg("--stop-with-stdin")
+            // The service is the demo. It does not stop with one of its nodes.
+            .env_remove(super::supervisor::VARIABLE)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(file)

@@ -1,13 +1,21 @@
 //! The signals that end a server.
 
 use std::io::Read;
+use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
+use super::supervisor::{self, Supervisor};
 use crate::exit::Failure;
 
+/// A start that takes longer may wait for other members, which systemd may start only after this one is ready.
+const READY_AFTER: Duration = Duration::from_secs(3);
+
 /// Tells a server when to stop: on Ctrl-C, on SIGTERM, and when its terminal closes.
+///
+/// It also tells systemd, at `NOTIFY_SOCKET`, that the service is ready and that it stops. So a unit may have `Type=notify`.
+/// Ready means that the process has started, not that its cluster has a leader.
 pub struct Stop {
     interrupt: Signal,
     terminate: Signal,
@@ -15,6 +23,7 @@ pub struct Stop {
     /// Called on SIGHUP, which then does not end the process.
     reload: Option<Box<dyn Fn() + Send>>,
     stdin: Option<oneshot::Receiver<()>>,
+    supervisor: Supervisor,
 }
 
 impl Stop {
@@ -32,6 +41,7 @@ impl Stop {
             hangup: hangup_ends(&status).then(|| listen(SignalKind::hangup())).transpose()?,
             reload: None,
             stdin: None,
+            supervisor: Supervisor::at(std::env::var_os(supervisor::VARIABLE)),
         })
     }
 
@@ -61,7 +71,32 @@ impl Stop {
     }
 
     /// Completes when it is time to stop. May be awaited again after it was dropped unfinished.
+    ///
+    /// Its first poll tells systemd that the service is ready. So put a node's start into
+    /// [`unless_wanted`](Self::unless_wanted) instead.
     pub async fn wanted(&mut self) {
+        self.supervisor.tell_ready();
+        self.signalled().await;
+    }
+
+    /// Awaits the `start` of a node. If it is time to stop before that has ended, drops it and returns `None`.
+    ///
+    /// Systemd hears that the service is ready only if the start still waits after 3 s. So it sees the failure of a start that
+    /// fails at once, for example because its port is in use.
+    pub async fn unless_wanted<T>(&mut self, start: impl Future<Output = T>) -> Option<T> {
+        let stopped = async {
+            if tokio::time::timeout(READY_AFTER, self.signalled()).await.is_err() {
+                self.wanted().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = stopped => None,
+            started = start => Some(started),
+        }
+    }
+
+    async fn signalled(&mut self) {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => {
@@ -87,6 +122,7 @@ impl Stop {
             () = hangup => tracing::info!("stopping: the terminal was closed"),
             () = stdin => tracing::info!("stopping: the process that started this one has gone"),
         }
+        self.supervisor.tell_stopping();
     }
 }
 
@@ -120,7 +156,23 @@ fn stdin_end() -> oneshot::Receiver<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{hangup_ends, has_no_terminal};
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_is_called_ready_only_if_it_waits_and_a_stop_ends_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (socket, (parent, stdin)) = (dir.path().join("notify").into_os_string(), oneshot::channel());
+        let heard = supervisor::tests::manager(&socket);
+        let mut stop =
+            Stop { supervisor: Supervisor::at(Some(socket)), stdin: Some(stdin), ..Stop::listen().unwrap() };
+        assert_eq!(stop.unless_wanted(tokio::time::sleep(READY_AFTER / 2)).await, Some(()));
+        assert!(heard().is_empty());
+        assert_eq!(stop.unless_wanted(tokio::time::sleep(READY_AFTER * 2)).await, Some(()));
+        assert_eq!(heard(), ["READY=1"]);
+        drop(parent);
+        assert_eq!(stop.unless_wanted(std::future::pending::<()>()).await, None);
+        assert_eq!(heard(), ["STOPPING=1"]);
+    }
 
     #[test]
     fn only_a_process_without_a_terminal_goes_on_after_a_hangup() {

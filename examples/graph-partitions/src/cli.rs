@@ -277,8 +277,10 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
             let node = if existing { node.existing() } else { node };
             let node = zone.into_iter().fold(node, |node, zone| node.zone(zone));
-            let node =
-                serve_guarded(node, size, &access).await.map_err(|error| start_failure(error).to_string())?;
+            let Some(node) = stop.unless_wanted(serve_guarded(node, size, &access)).await else {
+                return Ok(());
+            };
+            let node = node.map_err(|error| start_failure(error).to_string())?;
             let serving = async {
                 node.ready().await?;
                 println!("node {id} serves at {}", node.address());

@@ -92,7 +92,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 _ => builder.cluster(cluster.iter()),
             };
             let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
-            let node = tokio::select! { _ = stop.wanted() => return Ok(()), node = builder.start() => node };
+            let Some(node) = stop.unless_wanted(builder.start()).await else { return Ok(()) };
             let node = node.map_err(start_failure)?;
             tokio::select! { _ = stop.wanted() => {}, _ = node.stopped() => {} }
             return node.shutdown().await.map_err(error);

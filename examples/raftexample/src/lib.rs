@@ -67,7 +67,7 @@ async fn run(flags: &Flags, service: &Service) -> Result<(), Box<dyn Error>> {
     };
     let listener =
         listener.map_err(|error| format!("--port for clients: {}", cannot_listen(&clients, &error)))?;
-    let node = start(flags, own).await?;
+    let Some(node) = stop.unless_wanted(start(flags, own)).await.transpose()? else { return Ok(()) };
     tracing::info!(port = flags.port, "clients are served on all addresses");
     let (end, ended) = oneshot::channel::<()>();
     let serving = axum::serve(listener, http::router(node.clone())).with_graceful_shutdown(async {

@@ -262,3 +262,36 @@ async fn no_stream_is_opened_while_old_views_keep_half_of_the_memory() {
     };
     cluster.on(1, stream).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_held_view_shows_one_state_until_it_is_dropped_unused_or_too_old() {
+    let hold = async |node: Node<Locks>| {
+        let seconds = Duration::from_secs;
+        let hold = async |total| node.hold_view(Consistency::Linearizable, seconds(20), total).await;
+        let content = async |held: &openraft_node::HeldView<Locks>| {
+            let mut bytes = Vec::new();
+            held.look(move |view| Rules::snapshot(view, &mut bytes).map(|()| bytes)).await
+        };
+        let (used, unused) = (hold(Some(seconds(50))).await.unwrap(), hold(None).await.unwrap());
+        let before = content(&used).await.unwrap();
+        node.write(Command::Set { name: "new".into(), value: Some("x".into()), token: None }).await.unwrap();
+        assert_ne!(content(&hold(None).await.unwrap()).await.unwrap(), before);
+        for _ in 0..3 {
+            sleep(seconds(14)).await;
+            assert_eq!(content(&used).await.unwrap(), before);
+        }
+        assert!(content(&unused).await.is_err());
+        sleep(seconds(14)).await;
+        assert!(content(&used).await.is_err());
+
+        let mut all = Vec::new();
+        for _ in 0..1024 {
+            all.push(node.hold_view(Consistency::Stale, seconds(3_600), None).await.unwrap());
+        }
+        assert!(hold(None).await.unwrap_err().to_string().contains("1024 views"));
+        all.pop();
+        sleep(seconds(1)).await;
+        assert!(hold(None).await.is_ok());
+    };
+    start(1).await.on(1, hold).await.unwrap();
+}

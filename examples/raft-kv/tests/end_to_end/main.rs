@@ -32,5 +32,6 @@ mod recovery;
 mod refusals;
 mod results;
 mod serving;
+mod surroundings;
 mod timed;
 mod wiped;
