@@ -14,7 +14,7 @@ use crate::server::{Encoded, Objects, Token, common_name};
 use crate::store::{Action, Command, Import, fnv, read_rows, write_rows};
 
 /// The decoders of this crate.
-pub const DECODERS: &[Decoder] = &[PROTOBUF, JSON, SNAPSHOT, FLAGS, IDENTITY, IMPORT];
+pub const DECODERS: &[Decoder] = &[PROTOBUF, JSON, SNAPSHOT, FLAGS, CONFIG_FILE, IDENTITY, IMPORT];
 
 /// A letter for the type of each request, and its JSON form.
 const REQUESTS: [(u8, &str); 6] = [
@@ -124,6 +124,23 @@ const SNAPSHOT: Decoder = Decoder {
     cut: Cut::Refused,
     memory_base: 16 << 10,
     memory_per_byte: 100,
+};
+
+const CONFIG_FILE: Decoder = Decoder {
+    name: "meta_config_file",
+    decode: |input| {
+        let text = str::from_utf8(input).map_err(|error| error.to_string())?;
+        crate::program::understand("", &[("ETCD_CONFIG_FILE", text)]).map(|_| input.to_vec())
+    },
+    seeds: || {
+        let text = "name: 'a'\nlog-outputs: [stderr]\nelection-timeout: 5000\nclient-transport-security: &tls\n  auto-tls: false\n\
+                    peer-transport-security:\n  <<: *tls\n";
+        vec![text.into()]
+    },
+    guarded: false,
+    cut: Cut::Anything,
+    memory_base: 1 << 20,
+    memory_per_byte: 2_000,
 };
 
 const FLAGS: Decoder = Decoder {

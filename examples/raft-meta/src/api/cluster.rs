@@ -148,6 +148,12 @@ messages! {
         #[prost(bytes = "bytes", tag = "3")] blob: Bytes,
     }
 
+    /// gRPC's own check of health.
+    HealthCheckRequest {
+        /// Such as `etcdserverpb.KV`. Empty for the whole member.
+        #[prost(string, tag = "1")] service: String,
+    }
+
     /// The answer to gRPC's own check of health.
     HealthCheckResponse {
         /// As `/readyz` has it.

@@ -30,10 +30,11 @@ pub trait Json: Sized {
 }
 
 /// Declares messages. A field that is an enumeration names it after `as`; one with another name in JSON has that after `=`.
+/// Of the fields after `=> one of`, JSON may have only one.
 macro_rules! messages {
     ($($(#[$about:meta])* $name:ident {
         $($(#[$of_field:meta])* $field:ident: $kind:ty $(as $names:ident)? $(= $json:literal)?,)*
-    })*) => {$(
+    } $(=> one of [$($choice:ident),*])?)*) => {$(
         $(#[$about])*
         #[derive(Clone, PartialEq, Eq, prost::Message)]
         pub struct $name {
@@ -52,7 +53,11 @@ macro_rules! messages {
 
             fn from_json(value: serde_json::Value) -> Result<Self, String> {
                 let mut _fields = $crate::api::json::Fields::of(value)?;
-                Ok(Self { $($field: _fields.take(messages!(@name $field $($json)?), messages!(@read $($names)?))?,)* })
+                let message = Self { $($field: _fields.take(messages!(@name $field $($json)?), messages!(@read $($names)?))?,)* };
+                $(if [$(message.$choice.is_some()),*].into_iter().filter(|is_given| *is_given).count() > 1 {
+                    return Err(concat!("only one of ", stringify!($($choice),*), " is allowed").to_owned());
+                })?
+                Ok(message)
             }
         }
     )*};
@@ -101,9 +106,14 @@ impl Fields {
         name: &str,
         read: fn(Value) -> Result<T, String>,
     ) -> Result<T, String> {
-        match self.0.remove(name).or_else(|| self.0.remove(&camel_case(name))) {
-            None | Some(Value::Null) => Ok(T::default()),
-            Some(value) => read(value).map_err(|wrong| format!("{name}: {wrong}")),
+        let given = self.0.remove(name);
+        let in_camel_case = if self.0.is_empty() { None } else { self.0.remove(&camel_case(name)) };
+        match (given, in_camel_case) {
+            (Some(_), Some(_)) => Err(format!("{name} is given under both of its names")),
+            (Some(value), _) | (_, Some(value)) if !value.is_null() => {
+                read(value).map_err(|wrong| format!("{name}: {wrong}"))
+            }
+            _ => Ok(T::default()),
         }
     }
 }
@@ -144,7 +154,7 @@ impl Named for i32 {
 
     fn from_named(value: Value, names: &[&str]) -> Result<Self, String> {
         let named = names.iter().position(|name| value == *name).map(|number| number as i64);
-        let number = named.or(value.as_i64()).and_then(|number| number.try_into().ok());
+        let number = named.or_else(|| i64::from_json(value).ok()).and_then(|number| number.try_into().ok());
         number.ok_or_else(|| format!("one of {} is expected", names.join(", ")))
     }
 }
@@ -168,7 +178,9 @@ macro_rules! numbers {
 
             fn from_json(value: Value) -> Result<Self, String> {
                 let number = match value {
-                    Value::String(digits) => digits.parse().ok(),
+                    Value::String(digits) => {
+                        digits.parse().ok().or_else(|| whole(&digits.parse().ok()?)?.try_into().ok())
+                    }
                     Value::Number(number) => whole(&number).and_then(|number| number.try_into().ok()),
                     _ => None,
                 };

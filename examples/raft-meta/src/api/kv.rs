@@ -140,7 +140,7 @@ messages! {
         #[prost(message, optional, boxed, tag = "3")] request_delete_range: Option<Box<DeleteRangeRequest>>,
         /// A nested transaction.
         #[prost(message, optional, boxed, tag = "4")] request_txn: Option<Box<TxnRequest>>,
-    }
+    } => one of [request_range, request_put, request_delete_range, request_txn]
 
     /// The answer to a [`RequestOp`], in the field of its kind.
     ResponseOp {
@@ -174,7 +174,7 @@ messages! {
         #[prost(int64, optional, tag = "8")] lease: Option<i64>,
         /// See [`Span`].
         #[prost(bytes = "bytes", tag = "64")] range_end: Bytes,
-    }
+    } => one of [version, create_revision, mod_revision, value, lease]
 
     /// Carries out one of two lists of operations, in one revision.
     TxnRequest {

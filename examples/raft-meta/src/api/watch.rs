@@ -30,7 +30,7 @@ messages! {
         #[prost(message, optional, tag = "2")] cancel_request: Option<WatchCancelRequest>,
         /// Asks up to which revision the stream has had all events.
         #[prost(message, optional, tag = "3")] progress_request: Option<Empty>,
-    }
+    } => one of [create_request, cancel_request, progress_request]
 
     /// A new watcher.
     WatchCreateRequest {

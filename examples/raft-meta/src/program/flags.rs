@@ -5,6 +5,8 @@ use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command};
 
+const CONFIG_FILE: &str = "config-file";
+
 /// The flags that are used: name, the name of the value unless it needs none, and the help.
 const USED: &[(&str, &str, &str)] = &[
     ("name", "NAME", "This member's name [default: default]"),
@@ -14,7 +16,7 @@ const USED: &[(&str, &str, &str)] = &[
     ("advertise-client-urls", "URLS", "Where clients reach it [default: where it listens]"),
     (
         "listen-peer-urls",
-        "URL",
+        "URLS",
         "Where it listens for members, raftctl and the page [default: http://127.0.0.1:2380]",
     ),
     (
@@ -69,6 +71,14 @@ const USED: &[(&str, &str, &str)] = &[
         "Members and operators must show a certificate that a CA in this file has signed",
     ),
     ("peer-client-cert-auth", "", "Always so with https"),
+    ("auto-tls", "", "Without --cert-file, make a certificate that no client can verify"),
+    ("peer-auto-tls", "", "Without --peer-cert-file, make a certificate, and accept that of anybody"),
+    ("self-signed-cert-validity", "YEARS", "How long those certificates last [default: 1]"),
+    (
+        "trust-origin",
+        "ORIGINS",
+        "Web pages that may use the port for peers, such as http://meta.example:2380",
+    ),
     ("auth-token-ttl", "SECONDS", "A token ends when it was not used for this long [default: 300]"),
     ("bcrypt-cost", "COST", "For hashing new passwords, from 4 to 31 [default: 10]"),
     ("heartbeat-interval", "MILLISECONDS", "The time between two heartbeats [default: 100]"),
@@ -78,6 +88,7 @@ const USED: &[(&str, &str, &str)] = &[
         "A follower campaigns after once to twice this time without a leader [default: 500]",
     ),
     ("max-request-bytes", "BYTES", "The largest write, up to 15 MiB [default: 1572864]"),
+    ("max-answer-bytes", "BYTES", "The largest answer that is not sent in pieces [default: 134217728]"),
     ("max-txn-ops", "NUMBER", "The most operations in a branch of a transaction [default: 128]"),
     (
         "quota-backend-bytes",
@@ -104,6 +115,7 @@ const USED: &[(&str, &str, &str)] = &[
         "LEVEL",
         "debug, info, warn or error. In the file, it changes without a restart [default: info]",
     ),
+    (CONFIG_FILE, "FILE", "etcd's file of settings, in YAML. With it, no other flag and no variable counts"),
     // For the demo.
     ("stop-with-stdin", "", ""),
 ];
@@ -112,7 +124,7 @@ const USED: &[(&str, &str, &str)] = &[
 const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-tick-advance backend-bbolt-freelist-type \
     backend-batch-interval backend-batch-limit max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval \
     grpc-keepalive-timeout !socket-reuse-port !socket-reuse-address raft-read-timeout raft-write-timeout !strict-reconfig-check \
-    !pre-vote v2-deprecation discovery-fallback self-signed-cert-validity cipher-suites \
+    !pre-vote !enable-v2 v2-deprecation discovery-fallback cipher-suites \
     auth-token !enable-pprof metrics logger log-outputs !enable-log-rotation \
     log-rotation-config-json proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout proxy-read-timeout \
     !unsafe-no-fsync feature-gates snapshot-catchup-entries max-learners warning-unary-request-duration !enable-distributed-tracing \
@@ -124,7 +136,6 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
 
 /// The flags that would change safety or meaning, and why they are refused. After `=` stands the value that changes nothing.
 const REFUSED: &[(&str, &str)] = &[
-    ("!auto-tls !peer-auto-tls", "raft-meta makes no certificates. docs/tls.md shows how to make them"),
     (
         "client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname",
         "raft-meta would accept these certificates whatever their names are. Give them a CA of their own",
@@ -135,21 +146,20 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     (
         "client-cert-file client-key-file peer-client-cert-file peer-client-key-file",
-        "a member connects with --peer-cert-file",
+        "a member connects with --peer-cert-file: remove this setting",
     ),
     (
         "cors=* host-whitelist=*",
         "raft-meta does not choose among origins or hosts. It refuses all requests of web pages",
     ),
-    (
-        "config-file",
-        "raft-meta reads no such file. Give its settings as flags or variables, or in the TOML file of --config",
-    ),
-    ("wal-dir", "the log is always in --data-dir"),
+    ("wal-dir", "the log is always in --data-dir: remove this setting"),
     ("!force-new-cluster", "use `raft-meta recover`, which says what may be lost"),
     ("discovery discovery-proxy discovery-srv discovery-srv-name", "name the members in --initial-cluster"),
-    ("!enable-v2 enable-v2v3 proxy=off", "raft-meta does not serve the API v2"),
-    ("!enable-grpc-gateway=true", "the gateway cannot be turned off"),
+    (
+        "enable-v2v3 proxy=off",
+        "raft-meta does not serve the API v2: remove this setting if no client needs it",
+    ),
+    ("!enable-grpc-gateway=true", "the gateway cannot be turned off: remove this setting"),
 ];
 
 /// etcd has many flags with and without this before their names.
@@ -220,6 +230,21 @@ pub(super) fn with_two_dashes(arguments: impl Iterator<Item = OsString>) -> impl
     })
 }
 
+/// The value of one flag, from wherever it has come.
+#[derive(Debug)]
+pub(super) struct Setting {
+    pub(super) name: String,
+    /// How the operator has written it.
+    pub(super) source: String,
+    pub(super) value: String,
+}
+
+fn by_name(settings: impl Iterator<Item = Setting>) -> BTreeMap<String, Setting> {
+    let name_of =
+        |setting: &Setting| setting.name.strip_prefix(EXPERIMENTAL).unwrap_or(&setting.name).to_owned();
+    settings.filter(|setting| !setting.value.is_empty()).map(|setting| (name_of(&setting), setting)).collect()
+}
+
 /// The values of the flags that are used.
 #[derive(Debug, Default)]
 pub(crate) struct Flags {
@@ -228,39 +253,58 @@ pub(crate) struct Flags {
 }
 
 impl Flags {
-    /// A flag comes before its variable. An empty value counts as none.
+    /// A flag comes before its variable. An empty value counts as none. As in etcd, `--config-file` replaces both.
     pub(super) fn read(
         matches: &ArgMatches,
         variables: impl Iterator<Item = (String, String)>,
+        read_file: impl FnOnce(&str) -> Result<Vec<Setting>, String>,
     ) -> Result<Self, String> {
-        let mut unread = BTreeMap::new();
-        for (variable, value) in variables.filter(|(_, value)| !value.is_empty()) {
-            if let Some(name) =
-                variable.strip_prefix("ETCD_").map(|name| name.to_lowercase().replace('_', "-"))
-            {
-                unread.insert(name.strip_prefix(EXPERIMENTAL).unwrap_or(&name).to_owned(), (variable, value));
-            }
-        }
-        let (mut flags, has_file) = (Self::default(), matches.try_contains_id("config").unwrap_or(false));
-        for Flag { name, is_switch, kind } in all() {
-            let given = matches
-                .get_one::<String>(name)
-                .filter(|value| !value.is_empty())
-                .map(|value| (format!("--{name}"), value.clone()));
-            let (source, mut value) = match (given, unread.remove(name)) {
+        let of_variable = |(source, value): (String, String)| {
+            Some(Setting {
+                name: source.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"),
+                source,
+                value,
+            })
+        };
+        let (mut settings, mut warnings) = (by_name(variables.filter_map(of_variable)), Vec::new());
+        let has_own_file = matches.try_contains_id("config").unwrap_or(false);
+        for Flag { name, .. } in all() {
+            let Some(value) = matches.get_one::<String>(name).filter(|value| !value.is_empty()) else {
+                continue;
+            };
+            let given = Setting { name: name.to_owned(), source: format!("--{name}"), value: value.clone() };
+            match settings.insert(name.to_owned(), given) {
                 // It may be from the file, where the operator expects the variable to come first.
-                (Some((_, given)), Some((variable, value))) if has_file && given != value => {
+                Some(Setting { source, value: other, .. }) if has_own_file && *value != other => {
                     return Err(format!(
-                        "{variable} differs from {name} in --config or the flags: remove one of them"
+                        "{source} differs from {name} in --config or the flags: remove one of them"
                     ));
                 }
-                (Some(given), Some((variable, _))) => {
-                    flags.warnings.push(format!("{variable} is ignored, because --{name} is given"));
-                    given
+                Some(Setting { source, .. }) => {
+                    warnings.push(format!("{source} is ignored, because --{name} is given"))
                 }
-                (Some(only), None) | (None, Some(only)) => only,
-                (None, None) => continue,
-            };
+                None => {}
+            }
+        }
+        let file = settings.remove(CONFIG_FILE);
+        if let Some(Setting { value: file, .. }) = &file {
+            let others =
+                std::mem::replace(&mut settings, by_name(read_file(file)?.into_iter())).into_values();
+            warnings.extend(
+                others.map(|other| format!("{} is ignored, because --{CONFIG_FILE} is given", other.source)),
+            );
+        }
+        let flags = Self::of(settings, warnings)?;
+        if flags.values.is_empty() && (has_own_file || file.is_some()) {
+            return Err("the file of settings has none, so this member would begin a new, empty cluster: give it at least data-dir".to_owned());
+        }
+        Ok(flags)
+    }
+
+    fn of(mut settings: BTreeMap<String, Setting>, warnings: Vec<String>) -> Result<Self, String> {
+        let mut flags = Self { values: BTreeMap::new(), warnings };
+        for Flag { name, is_switch, kind } in all() {
+            let Some(Setting { source, mut value, .. }) = settings.remove(name) else { continue };
             if is_switch {
                 value = truth_of(&value)
                     .ok_or_else(|| format!("{source} must be true or false, not {value:?}"))?
@@ -268,6 +312,11 @@ impl Flags {
             }
             match kind {
                 Kind::Used { .. } => drop(flags.values.insert(name, value)),
+                // Kubespray turns it on for every cluster, so it cannot be refused.
+                Kind::Ignored if name == "enable-v2" => flags.warnings.extend(
+                    (value == "true")
+                        .then(|| format!("{source} is ignored: clients of the API v2 get the answer 404")),
+                ),
                 Kind::Ignored => {
                     flags.warnings.push(format!("{source} is ignored: raft-meta has no such setting"))
                 }
@@ -276,9 +325,13 @@ impl Flags {
             }
         }
         flags.warnings.extend(
-            unread.into_values().map(|(variable, _)| format!("{variable} is ignored: it names no flag")),
+            settings.into_values().map(|unknown| format!("{} is ignored: it names no flag", unknown.source)),
         );
         Ok(flags)
+    }
+
+    pub(super) fn is_on(&self, name: &str) -> bool {
+        self.text(name) == Some("true")
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
@@ -300,8 +353,8 @@ impl Flags {
 
 fn truth_of(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
-        "true" | "t" | "1" => Some(true),
-        "false" | "f" | "0" => Some(false),
+        "true" | "t" | "1" | "yes" | "on" => Some(true),
+        "false" | "f" | "0" | "no" | "off" => Some(false),
         _ => None,
     }
 }

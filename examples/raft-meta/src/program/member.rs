@@ -1,26 +1,27 @@
 //! The process of a member.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use openraft_ctl::access::Access;
 use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
-use openraft_ctl::serve::{Service, Stop, cannot_listen, make_room_for_connections, start_failure};
+use openraft_ctl::serve::{Service, Stop, make_room_for_connections, name_members_in_logs, start_failure};
 use openraft_ctl::status::node_status;
 use openraft_node::adapters::IdentityStore;
 use openraft_node::storage_sled::{SledStore, owner_of};
-use openraft_node::{Fatal, Node, NodeStatus, NodeTypes, ReadyError, Tls};
-use tokio::net::TcpListener;
+use openraft_node::{Config, Fatal, Node, NodeBuilder, NodeStatus, NodeTypes, OfApp, ReadyError, Tls};
 use tokio::sync::Semaphore;
 
-use super::options::Arrival;
-use super::place::{is_expected, place_to_take};
-use super::{Options, member_id};
-use crate::server::{ClientTls, Port, Server, Shared, Url, peer_routes, serve};
+use super::certificates::Certificates;
+use super::options::{Address, Arrival, ClientPort};
+use super::place::{is_awaited, is_expected, moved_on, place_to_take, until_awaited};
+use super::{Options, directory, listen, member_id};
+use crate::server::{ClientTls, Entrance, Server, Shared, Socket, Url, peer_routes, serve_entrance};
 use crate::store::Store;
 
 /// How many of the process's connections are for peers and operators, unless it may have only few.
@@ -28,18 +29,22 @@ const PEER_CONNECTIONS: usize = 256;
 const PEER_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// In the directory of a member that has met another cluster with its data.
 const TWIN_FILE: &str = "twin";
-const RELOADS_EVERY: Duration = Duration::from_secs(10);
+
+/// What a process keeps from one start of its node to the next.
+struct Process {
+    options: Options,
+    client_tls: Option<Arc<ClientTls>>,
+    peer_tls: Option<Tls>,
+    /// Each request names the peer that it is for.
+    peers: Client,
+    peer_connections: usize,
+}
 
 pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failure> {
     let mut stop = if options.stops_with_stdin { Stop::listen()?.with_stdin() } else { Stop::listen()? };
-    let client_tls =
-        options.client_tls.clone().map(ClientTls::open).transpose().map_err(Failure::error)?.map(Arc::new);
-    let peer_tls = options
-        .peer_tls
-        .clone()
-        .map(Tls::open)
-        .transpose()
-        .map_err(|error| Failure::error(error.to_string()))?;
+    directory::prepare(&options.data)?;
+    refuse_twin(&options.data)?;
+    let (client_tls, peer_tls) = Certificates::open(&options)?;
     if client_tls.is_some() || peer_tls.is_some() {
         let (client_tls, peer_tls) = (client_tls.clone(), peer_tls.clone());
         stop.reload_on_hangup(move || {
@@ -48,41 +53,38 @@ pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failu
         });
     }
     service.reload_on_hangup(&mut stop);
-    tokio::spawn(keep_loaded(client_tls.clone()));
-    refuse_directory_of_etcd(&options.data)?;
-    refuse_twin(&options.data)?;
+    client_tls.iter().for_each(|tls| drop(tokio::spawn(tls.keep_loaded())));
     let room = make_room_for_connections();
-    let for_peers = PEER_CONNECTIONS.min(room / 2);
-    let connections = Arc::new(Semaphore::new(room - for_peers));
+    let peer_connections = PEER_CONNECTIONS.min(room / 2);
+    let connections = Arc::new(Semaphore::new(room - peer_connections));
+    let peers = Client::new(vec![options.peer_address.clone()], PEER_ANSWERS_WITHIN)
+        .with_access(Access { tls: peer_tls.clone(), token: None });
+    let process = Process { options, client_tls, peer_tls, peers, peer_connections };
+    let options = &process.options;
     loop {
-        let mut ports = Vec::new();
-        for (Url { is_tls, address }, offer) in &options.ports {
-            let listener =
-                TcpListener::bind(address).await.map_err(|error| cannot_listen(address, &error))?;
-            ports.push(Port { listener, offer: *offer, tls: client_tls.clone().filter(|_| *is_tls) });
-        }
-        let process = getrandom::u64()
+        let entrances = process.open_entrances().await?;
+        let number = getrandom::u64()
             .map_err(|error| Failure::error(format!("the system has no random numbers: {error}")))?;
-        let shared = Shared::new(options.settings.clone(), process);
-        let node = tokio::select! {
-            biased;
-            // A start may wait for other members, if this one's state is damaged.
-            () = stop.wanted() => return Ok(()),
-            node = start(&options, &shared, peer_tls.clone(), for_peers) => node?,
-        };
+        let shared = Shared::with_answer_limit(options.settings.clone(), number, options.answer_bytes);
+        // A start may wait for other members, if this one's state is damaged.
+        let Some(node) = stop.unless_wanted(process.start(&shared)).await.transpose()? else { return Ok(()) };
         tracing::info!(
             "clients: {}; the page: {}/node/v1/ui",
             options.settings.client_urls.join(","),
-            Url { is_tls: peer_tls.is_some(), address: node.address().to_owned() }
+            Url { is_tls: process.peer_tls.is_some(), address: node.address().to_owned() }
         );
         let server = Server::new(node.clone(), shared.clone());
-        let ports = ports.into_iter().map(|port| serve(server.clone(), port, connections.clone()));
-        let serving = tokio::spawn(join(join_all(ports), server.run()));
+        let ports = entrances
+            .into_iter()
+            .map(|entrance| serve_entrance(server.clone(), entrance, connections.clone()));
+        let serving =
+            tokio::spawn(join3(join_all(ports), server.run(), log_names(node.clone(), shared.clone())));
         let result = tokio::select! {
             biased;
             () = stop.wanted() => Some(Ok(())),
             failure = failure_of(&node) => Some(Err(failure)),
             () = until_back(&node, &shared) => None,
+            () = until_awaited(&node, &process.peers, options), if matches!(options.arrival, Ok(Arrival::Forms)) => None,
         };
         shared.close();
         drop(serving.await);
@@ -97,11 +99,43 @@ pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failu
     }
 }
 
-async fn keep_loaded(tls: Option<Arc<ClientTls>>) {
-    while let Some(tls) = tls.clone() {
-        tokio::time::sleep(RELOADS_EVERY).await;
-        drop(tokio::task::spawn_blocking(move || tls.reload()).await);
+/// Lets the log name the members, and says once which id each has.
+async fn log_names(node: Node<Store>, shared: Arc<Shared>) {
+    let (mut names, mut logged) = (shared.names.subscribe(), BTreeMap::new());
+    loop {
+        let known = names.borrow_and_update().clone();
+        name_members_in_logs(known.clone());
+        for member in node.status().members {
+            if let Some(name) = known
+                .get(&member.id)
+                .filter(|name| logged.insert(member.id, (*name).clone()).as_ref() != Some(name))
+            {
+                tracing::info!(
+                    name,
+                    id = member.id,
+                    hex = format!("{:x}", member.id),
+                    address = member.address,
+                    "a member"
+                );
+            }
+        }
+        tokio::select! {
+            biased;
+            () = shared.closed() => return,
+            _ = names.changed() => {}
+        }
     }
+}
+
+/// etcd's `--election-timeout` is the shortest one. The limits that must outlast an election grow with it.
+fn set_timing(options: &Options, config: &mut Config) {
+    config.heartbeat_interval_ms = options.heartbeat_ms.unwrap_or(config.heartbeat_interval_ms);
+    config.election_timeout_min_ms = options.election_ms.unwrap_or(5 * config.heartbeat_interval_ms);
+    config.election_timeout_max_ms = 2 * config.election_timeout_min_ms;
+    let election_ms = 3 * config.election_timeout_min_ms;
+    config.stall_timeout_ms = config.stall_timeout_ms.map(|usual| usual.max(2 * election_ms));
+    config.write_timeout_ms = config.write_timeout_ms.max(election_ms);
+    config.read_timeout_ms = config.read_timeout_ms.max(election_ms);
 }
 
 /// The other cluster may have taken writes, and be down for a moment. So a member that has met it once does not start again.
@@ -112,81 +146,125 @@ fn refuse_twin(data: &Path) -> Result<(), Failure> {
     })
 }
 
-fn refuse_directory_of_etcd(data: &Path) -> Result<(), Failure> {
-    match ["member", "proxy"].into_iter().any(|name| data.join(name).is_dir()) {
-        true => Err(Failure::error(format!(
-            "{} is a directory of etcd, which raft-meta cannot read. Nothing was changed: give another --data-dir. `raft-meta import` \
-             reads a snapshot of etcd",
-            data.display()
-        ))),
-        false => Ok(()),
+impl Process {
+    async fn open_entrances(&self) -> Result<Vec<Entrance>, Failure> {
+        let mut entrances = Vec::new();
+        let all = self.options.ports.iter().filter_map(|port| match &port.address {
+            Address::Tcp(address) => Some(address.clone()),
+            Address::Unix(_) => None,
+        });
+        let all: Vec<_> = all.collect();
+        for ClientPort { address, plain, encrypted } in &self.options.ports {
+            let socket = match address {
+                Address::Tcp(address) => Socket::Tcp(listen::tcp(address, &all).await?),
+                Address::Unix(path) => Socket::Unix(listen::unix(path)?),
+            };
+            entrances.push(Entrance {
+                socket,
+                plain: *plain,
+                encrypted: encrypted.zip(self.client_tls.clone()),
+            });
+        }
+        Ok(entrances)
+    }
+
+    /// The builder of the node `id`, with all but the way into its cluster.
+    async fn builder(
+        &self,
+        shared: &Arc<Shared>,
+        id: u64,
+    ) -> Result<NodeBuilder<NodeTypes<Store>, OfApp<Store>>, Failure> {
+        let (options, names) = (&self.options, shared.names.subscribe());
+        let (first, further) = options.listen_peers.split_first().expect("there is one");
+        let mut builder = shared
+            .builder(id, &options.data)
+            .listen(first)
+            .listener(listen::tcp(first, &options.listen_peers).await?);
+        for address in further {
+            builder = builder.further_listener(listen::tcp(address, &options.listen_peers).await?);
+        }
+        let builder = builder.routes(peer_routes).rejoin_only_by_order().admit_expected(is_expected);
+        let builder = options.trusted_origins.iter().fold(builder, NodeBuilder::trust_origin);
+        let builder = self.peer_tls.clone().into_iter().fold(builder, NodeBuilder::tls);
+        let builder = self.client_tls.iter().map(|tls| tls.library()).fold(builder, NodeBuilder::server_tls);
+        let builder = builder.member_names(move || names.borrow().clone());
+        Ok(builder
+            .http(|_, server| server.max_connections = self.peer_connections)
+            .config(|config| set_timing(options, config)))
+    }
+
+    async fn start(&self, shared: &Arc<Shared>) -> Result<Node<Store>, Failure> {
+        let Self { options, peers, .. } = self;
+        // As in etcd, a directory knows whose it is, whatever the flags say. One that was restored has the id that it was given.
+        let owner = owner_of(&options.data).map_err(|error| Failure::error(error.to_string()))?;
+        let owner = owner.and_then(|(id, token)| Some((id.parse().ok()?, token)));
+        let (owner_id, usual_id) =
+            (owner.as_ref().map(|(id, _)| *id), member_id(&options.settings.name, &options.token));
+        let looks_for_place = match &options.arrival {
+            Ok(Arrival::Joins) => true,
+            Ok(Arrival::Forms) if options.others.is_empty() => false,
+            // With another id, it has begun to join at an earlier start.
+            Ok(Arrival::Forms) => {
+                owner_id.is_some_and(|id| id != usual_id) || is_awaited(peers, options).await == Ok(true)
+            }
+            Err(_) => false,
+        };
+        let place = if looks_for_place { place_to_take(peers, options, owner_id).await? } else { None };
+        let (is_learner, has_place) = (place.as_ref().is_some_and(|place| place.is_learner), place.is_some());
+        let (id, token) = place
+            .map(|place| (place.id, place.cluster))
+            .or(owner)
+            .unwrap_or_else(|| (usual_id, options.token.clone()));
+        shared.note_names([(id, options.settings.name.clone())]);
+        let builder = self.builder(shared, id).await?.name(&token);
+        let builder = if is_learner { builder.learner() } else { builder };
+        let others = options.others.iter().map(|(name, address)| (member_id(name, &options.token), address));
+        let builder = match &options.arrival {
+            Ok(arrival) if has_place || matches!(arrival, Arrival::Joins) => {
+                builder.join(others.map(|(_, address)| address)).advertise(&options.peer_address)
+            }
+            Ok(_) => {
+                // A restored member has another id, and so have those that were added to it.
+                if id == usual_id {
+                    let names = options.others.iter().map(|(name, _)| name);
+                    shared.note_names(names.map(|name| (member_id(name, &options.token), name.clone())));
+                    shared.forming();
+                }
+                builder.cluster(others.chain([(id, &options.peer_address)]))
+            }
+            Err(_) if is_in_a_cluster(&options.data) => builder.cluster([(id, &options.peer_address)]),
+            // The node says why it cannot start, for example on a damaged directory.
+            Err(_) if options.others.is_empty() && matches!(owner_of(&options.data), Ok(Some(_))) => {
+                builder.cluster([(id, &options.peer_address)]).existing()
+            }
+            Err(wrong) => return Err(Failure::Usage(wrong.clone())),
+        };
+        let node = builder.start().await.map_err(start_failure)?;
+        let Some(reason) = second_cluster(&node.status(), options, peers).await else { return Ok(node) };
+        drop(node.shutdown().await);
+        let mark = options.data.join(TWIN_FILE);
+        let marked = std::fs::write(&mark, &reason)
+            .and_then(|()| File::open(&mark)?.sync_all())
+            .and_then(|()| File::open(&options.data)?.sync_all());
+        marked.unwrap_or_else(|error| tracing::error!(%error, "{} cannot be written", mark.display()));
+        refuse_twin(&options.data).and(Err(Failure::error(reason)))
     }
 }
 
-async fn start(
-    options: &Options,
-    shared: &Arc<Shared>,
-    tls: Option<Tls>,
-    peer_connections: usize,
-) -> Result<Node<Store>, Failure> {
-    // As in etcd, a directory knows whose it is, whatever the flags say. One that was restored has the id that it was given.
-    let owner = owner_of(&options.data).map_err(|error| Failure::error(error.to_string()))?;
-    let owner = owner.and_then(|(id, token)| Some((id.parse().ok()?, token)));
-    // Each request names the peer that it is for.
-    let peers = Client::new(vec![options.peer_address.clone()], PEER_ANSWERS_WITHIN)
-        .with_access(Access { tls: tls.clone(), token: None });
-    let place = match &options.arrival {
-        Ok(Arrival::Joins) => place_to_take(&peers, options, owner.as_ref().map(|(id, _)| *id)).await?,
-        _ => None,
-    };
-    let is_learner = place.as_ref().is_some_and(|place| place.is_learner);
-    let (id, token) = place
-        .map(|place| (place.id, place.cluster))
-        .or(owner)
-        .unwrap_or_else(|| (member_id(&options.settings.name, &options.token), options.token.clone()));
-    let builder =
-        shared.builder(id, &options.data).name(&token).listen(&options.listen_peers).routes(peer_routes);
-    let builder = builder.rejoin_only_by_order().admit_expected(is_expected);
-    let builder = tls.into_iter().fold(builder, |builder, tls| builder.tls(tls));
-    let builder = if is_learner { builder.learner() } else { builder };
-    let builder = builder.http(|_, server| server.max_connections = peer_connections).config(|config| {
-        config.heartbeat_interval_ms = options.heartbeat_ms.unwrap_or(config.heartbeat_interval_ms);
-        config.election_timeout_min_ms = options.election_ms.unwrap_or(5 * config.heartbeat_interval_ms);
-        config.election_timeout_max_ms = 2 * config.election_timeout_min_ms;
-    });
-    let others = options.others.iter().map(|(name, address)| (member_id(name, &options.token), address));
-    let builder = match &options.arrival {
-        Ok(Arrival::Joins) => {
-            builder.join(others.map(|(_, address)| address)).advertise(&options.peer_address)
-        }
-        Ok(Arrival::Forms) => builder.cluster(others.chain([(id, &options.peer_address)])),
-        Err(_) if is_in_a_cluster(&options.data) => builder.cluster([(id, &options.peer_address)]),
-        // The node says why it cannot start, for example on a damaged directory.
-        Err(_) if options.others.is_empty() && matches!(owner_of(&options.data), Ok(Some(_))) => {
-            builder.cluster([(id, &options.peer_address)]).existing()
-        }
-        Err(wrong) => return Err(Failure::Usage(wrong.clone())),
-    };
-    let node = builder.start().await.map_err(start_failure)?;
-    match twin_of(&node.status(), options, &peers).await {
-        None => Ok(node),
-        Some(twin) => {
-            drop(node.shutdown().await);
-            let (mark, reason) = (
-                options.data.join(TWIN_FILE),
-                format!(
-                    "this member is alone in its cluster, and {twin} of --initial-cluster is in another one: both would take writes. \
-                 Import, restore or recover on one machine only. Stop the others, move their directories aside, add them with \
-                 `etcdctl member add`, and start them with --initial-cluster-state existing"
-                ),
-            );
-            let marked = std::fs::write(&mark, &reason)
-                .and_then(|()| File::open(&mark)?.sync_all())
-                .and_then(|()| File::open(&options.data)?.sync_all());
-            marked.unwrap_or_else(|error| tracing::error!(%error, "{} cannot be written", mark.display()));
-            refuse_twin(&options.data).and(Err(Failure::error(reason)))
-        }
+/// Why this member must not serve, if another cluster has its data too.
+async fn second_cluster(own: &NodeStatus, options: &Options, peers: &Client) -> Option<String> {
+    if let Some(twin) = twin_of(own, options, peers).await {
+        return Some(format!(
+            "this member is alone in its cluster, and {twin} of --initial-cluster is in another one: both would take writes. \
+             Import, restore or recover on one machine only. Stop the others, move their directories aside, add them with \
+             `etcdctl member add`, and start them with --initial-cluster-state existing"
+        ));
     }
+    let other = moved_on(own, peers, options).await?;
+    Some(format!(
+        "the member at {other} has left this directory's cluster for one that was imported: both would take writes. To join that \
+         one, move this directory aside, and add this member with `etcdctl member add`. Otherwise stop that member"
+    ))
 }
 
 fn is_in_a_cluster(data: &Path) -> bool {
@@ -212,7 +290,8 @@ async fn until_back(node: &Node<Store>, shared: &Shared) {
     let mut metrics = node.raft().metrics();
     if metrics.wait_for(|metrics| metrics.removed).await.is_ok() {
         tracing::warn!(
-            "this member was removed from its cluster, and serves no clients. To come back, it needs `etcdctl member add` and an empty directory, or `raft-meta member replace`"
+            // The script of Bitnami's chart waits for the first words.
+            "the member has been permanently removed from the cluster, and serves no clients. To come back, it needs `etcdctl member add` and an empty directory, or `raft-meta member replace`"
         );
         shared.close();
     }

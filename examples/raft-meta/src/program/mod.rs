@@ -3,13 +3,18 @@
 //! # Layout
 //!
 //! - `flags`: etcd's flags and variables, and which of them are used, ignored or refused.
-//! - `options`: what the used ones mean.
-//! - `member`: the process of a member. `demo`: three of them.
+//!   `config_file`: the same in YAML.
+//! - `options`: what the used ones mean. `certificates`: those about TLS. `listen`: binds their addresses.
+//! - `member`: the process of a member. `directory`: what may lie beside its store. `demo`: three of them.
 //! - `restore`: a new cluster from a backup, or from a snapshot of etcd. `recover`: one from what is left of the old one.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
+mod certificates;
+mod config_file;
 mod demo;
+mod directory;
 mod flags;
+mod listen;
 mod member;
 mod options;
 mod place;
@@ -54,14 +59,19 @@ enum Tool {
 }
 
 fn command_line() -> clap::Command {
+    PROGRAM.advise_to_join(
+        "add the member with `etcdctl member add`, and start it on an empty directory with --initial-cluster-state existing",
+    );
     let command = Tool::augment_subcommands(flags::declare(clap::Command::new(PROGRAM.name)))
         .about("A metadata server that speaks etcd's v3 API. Without a command, it runs a member.")
         .after_help(
             "Each flag is also read from a variable: --data-dir from ETCD_DATA_DIR. Of etcd's other flags, those that tune are \
-             ignored with a warning, and the rest are refused. The commands ask the members' peer addresses.",
+             ignored with a warning, and the rest are refused. The commands ask the members' peer addresses. For the id of a \
+             member, they take its name or etcdctl's hexadecimal id too.",
         )
         .version(env!("CARGO_PKG_VERSION"))
         .long_version(Box::leak(format!("{}\netcd Version: {ETCD_VERSION}", env!("CARGO_PKG_VERSION")).into_boxed_str()) as &str)
+        .mut_subcommand("require-token", |command| command.hide(true))
         .args_conflicts_with_subcommands(true);
     PROGRAM.prepare(restore::declare(command))
 }
@@ -69,22 +79,31 @@ fn command_line() -> clap::Command {
 /// Runs the program with the arguments and the environment of this process.
 #[tokio::main]
 pub async fn main() -> ExitCode {
+    crate::server::install_cryptography();
     run(std::env::args_os()).await.map_or_else(|failure| failure.end(PROGRAM.name), |()| ExitCode::SUCCESS)
 }
 
 async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
-    let service = Service::parse(command_line(), "RAFT_META_SERVE_", flags::with_two_dashes(arguments));
+    let command = command_line();
+    let arguments = openraft_ctl::with_ids(&command, flags::with_two_dashes(arguments).collect()).await?;
+    let service = Service::parse(command, "RAFT_META_SERVE_", arguments);
     let matches = service.matches();
     if matches.subcommand().is_none() {
         let variables = std::env::vars_os()
             .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
-        let flags = Flags::read(matches, variables).map_err(Failure::Usage)?;
-        let options = Options::of(&flags).map_err(Failure::Usage)?;
+        let flags = Flags::read(matches, variables, config_file::read).map_err(Failure::Usage)?;
+        let options = Options::of(&flags, listen::is_same_place).map_err(Failure::Usage)?;
         service.start_logs(options.log_level);
         flags.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         return member::run(options, &service).await;
     }
     service.start_logs("warn");
+    if matches.subcommand_matches("require-token").is_some_and(|matches| !matches.get_flag("off")) {
+        return Err(Failure::error(
+            "the members of raft-meta have no token. To keep strangers out, use TLS for peers: --peer-cert-file, --peer-key-file \
+             and --peer-trusted-ca-file",
+        ));
+    }
     if let Some((name @ ("restore" | "import"), matches)) = matches.subcommand() {
         return restore::run(name == "import", matches).await;
     }
@@ -101,7 +120,7 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     }
 }
 
-/// What a member makes of a command line and an environment.
+/// What a member makes of a command line and an environment. In the place of a `--config-file` stands its content.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn understand(line: &str, variables: &[(&str, &str)]) -> Result<(Options, Vec<String>), String> {
     let arguments =
@@ -112,6 +131,7 @@ pub(crate) fn understand(line: &str, variables: &[(&str, &str)]) -> Result<(Opti
     let flags = Flags::read(
         &matches,
         variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+        |text| config_file::parse(text, "the file"),
     )?;
-    Ok((Options::of(&flags)?, flags.warnings))
+    Ok((Options::of(&flags, |_, _| false)?, flags.warnings))
 }

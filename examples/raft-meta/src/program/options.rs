@@ -1,14 +1,15 @@
 //! `Options`: what the flags mean.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use openraft_node::TlsFiles;
 use sha2::{Digest, Sha256};
 
 use super::Flags;
-use crate::server::{Offer, Retention, Settings, TlsSettings, Url};
+use super::certificates::Certificates;
+use crate::server::{Offer, Retention, Settings, Shared, Url};
 
 /// The name of a cluster that was given none.
 pub(super) const USUAL_TOKEN: &str = "etcd-cluster";
@@ -18,10 +19,12 @@ pub(super) const USUAL_TOKEN: &str = "etcd-cluster";
 pub(crate) struct Options {
     pub(super) settings: Settings,
     pub(super) data: PathBuf,
-    pub(super) ports: Vec<(Url, Offer)>,
-    pub(super) client_tls: Option<TlsSettings>,
-    pub(super) peer_tls: Option<TlsFiles>,
-    pub(super) listen_peers: String,
+    pub(super) answer_bytes: u64,
+    pub(super) ports: Vec<ClientPort>,
+    pub(super) certificates: Certificates,
+    /// At least one.
+    pub(super) listen_peers: Vec<String>,
+    pub(super) trusted_origins: Vec<String>,
     pub(super) peer_address: String,
     /// The names and addresses of the other members.
     pub(super) others: Vec<(String, String)>,
@@ -33,6 +36,30 @@ pub(crate) struct Options {
     pub(super) log_level: &'static str,
     pub(super) stops_with_stdin: bool,
 }
+
+/// One socket for clients, and what it serves in plain text and with TLS.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ClientPort {
+    pub(super) address: Address,
+    pub(super) plain: Option<Offer>,
+    pub(super) encrypted: Option<Offer>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Address {
+    Tcp(String),
+    Unix(PathBuf),
+}
+
+/// Unlike peers, clients may also come through a socket of Unix.
+struct ClientUrl {
+    text: String,
+    is_tls: bool,
+    address: Address,
+}
+
+/// Whether two addresses are those of one place.
+pub(super) type IsSamePlace = fn(&str, &str) -> bool;
 
 /// How a member with an empty directory gets into its cluster.
 #[derive(Debug)]
@@ -48,28 +75,22 @@ pub fn member_id(name: &str, token: &str) -> u64 {
 }
 
 impl Options {
-    pub(super) fn of(flags: &Flags) -> Result<Self, String> {
+    pub(super) fn of(flags: &Flags, is_same_place: IsSamePlace) -> Result<Self, String> {
         let name = flags.text("name").unwrap_or("default");
-        let usual = |address: &str| Url { is_tls: false, address: address.to_owned() };
-        let clients =
-            flags.parse("listen-client-urls", urls)?.unwrap_or_else(|| vec![usual("127.0.0.1:2379")]);
-        let client_urls = flags.parse("advertise-client-urls", urls)?.unwrap_or_else(|| clients.clone());
-        let further = |flag| flags.parse(flag, urls).map(Option::unwrap_or_default);
-        let ports = clients
-            .into_iter()
-            .chain(further("listen-client-http-urls")?)
-            .map(|url| (url, Offer::Everything));
-        let ports: Vec<_> = ports
-            .chain(further("listen-metrics-urls")?.into_iter().map(|url| (url, Offer::Probes)))
-            .collect();
-
+        let (ports, client_urls) = clients(flags)?;
         let mut others = flags.parse("initial-cluster", members)?;
         let listed = others
             .as_mut()
             .and_then(|list| Some(list.remove(list.iter().position(|(listed, _)| listed == name)?).1));
         let advertised = flags.parse("initial-advertise-peer-urls", url)?;
-        let listen_peers = flags.parse("listen-peer-urls", url)?.unwrap_or_else(|| usual("127.0.0.1:2380"));
-        let of_peers = others.iter().flatten().map(|(_, url)| url).chain(&listed).chain(&advertised);
+        let listeners: Vec<Url> = flags
+            .parse("listen-peer-urls", |text| list(text, str::parse))?
+            .unwrap_or_else(|| vec![Url { is_tls: false, address: "127.0.0.1:2380".to_owned() }]);
+        let is_loopback =
+            |url: &&Url| url.address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+        let listen_peers = listeners.iter().find(|url| !is_loopback(url)).unwrap_or(&listeners[0]);
+        let of_peers =
+            others.iter().flatten().map(|(_, url)| url).chain(&listed).chain(&advertised).chain(&listeners);
         if let Some(other) = of_peers.into_iter().find(|url| url.is_tls != listen_peers.is_tls) {
             return Err(format!(
                 "{other} does not fit --listen-peer-urls {listen_peers}: all members use https for their peers, or none"
@@ -82,13 +103,17 @@ impl Options {
             true => Ok("info"),
             false => one_of(text, &["debug", "info", "warn", "error", "panic", "fatal"]),
         })?;
+        let differs = advertised
+            .as_ref()
+            .zip(listed.as_ref())
+            .is_some_and(|(one, other)| one != other && !is_same_place(&one.address, &other.address));
         let arrival = match (&others, &listed) {
             (Some(_), None) => {
                 Err(format!("--initial-cluster does not have this member, whose --name is {name:?}"))
             }
             // After `etcdctl member update`, the list is out of date.
             (_, Some(listed))
-                if let Some(advertised) = advertised.as_ref().filter(|advertised| *advertised != listed) =>
+                if let Some(advertised) = advertised.as_ref().filter(|_| differs) =>
             {
                 Err(format!(
                     "--initial-cluster has {name} at {listed}, but --initial-advertise-peer-urls says {advertised}"
@@ -99,69 +124,84 @@ impl Options {
             _ => Err("to join an existing cluster, --initial-cluster must name a member of it. If this member has been in one, \
                  check that its volume is mounted: without --initial-cluster-state existing, it could form a second cluster".to_owned()),
         };
+        let others: Vec<_> = others.into_iter().flatten().map(|(name, url)| (name, url.address)).collect();
+        // All members must form with the same list, so its spelling counts.
+        let own = if differs { advertised } else { listed.or(advertised) }
+            .unwrap_or_else(|| listen_peers.clone())
+            .address;
+        let anywhere =
+            own.parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified() && others.is_empty());
+        let data: PathBuf =
+            flags.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned).into();
+        let has_encrypted = ports.iter().any(|port| port.encrypted.is_some());
         Ok(Self {
-            settings: Settings { peers_use_tls: listen_peers.is_tls, ..settings(flags, name, &client_urls)? },
-            data: flags.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned).into(),
-            client_tls: client_tls(flags, ports.iter().any(|(url, _)| url.is_tls))?,
-            peer_tls: peer_tls(flags, listen_peers.is_tls)?,
+            settings: Settings { peers_use_tls: listen_peers.is_tls, ..settings(flags, name, client_urls)? },
+            answer_bytes: flags
+                .parse("max-answer-bytes", |text| number(text, 1 << 20..=1 << 40))?
+                .unwrap_or(Shared::USUAL_ANSWER_BYTES),
+            certificates: Certificates::of(flags, &data, has_encrypted, listen_peers.is_tls)?,
+            data,
             ports,
-            peer_address: advertised.or(listed).unwrap_or_else(|| listen_peers.clone()).address,
-            listen_peers: listen_peers.address,
-            others: others.into_iter().flatten().map(|(name, url)| (name, url.address)).collect(),
+            // A member that is alone needs an address only for the operator's commands.
+            peer_address: anywhere.map_or(own, |own| format!("{}:{}", Ipv4Addr::LOCALHOST, own.port())),
+            listen_peers: listeners.into_iter().map(|url| url.address).collect(),
+            trusted_origins: flags
+                .parse("trust-origin", |text| list(text, |origin| Ok(origin.to_owned())))?
+                .unwrap_or_default(),
+            others,
             arrival,
             token: flags.text("initial-cluster-token").unwrap_or(USUAL_TOKEN).to_owned(),
             heartbeat_ms: flags.parse("heartbeat-interval", |text| number(text, 1..=10_000))?,
             election_ms: flags.parse("election-timeout", |text| number(text, 1..=50_000))?,
             log_level: level
                 .map_or("info", |level| if matches!(level, "panic" | "fatal") { "error" } else { level }),
-            stops_with_stdin: flags.text("stop-with-stdin") == Some("true"),
+            stops_with_stdin: flags.is_on("stop-with-stdin"),
         })
     }
 }
 
-/// An operator who gives one of these believes that the port is protected.
-fn refuse_without_https(flags: &Flags, names: &[&str], urls: &str) -> Result<(), String> {
-    let given = names.iter().find(|name| flags.text(name).is_some_and(|value| value != "false"));
-    given.map_or(Ok(()), |name| Err(format!("--{name} would protect nothing: let {urls} begin with https")))
-}
-
-fn file_for_https(flags: &Flags, name: &str) -> Result<PathBuf, String> {
-    flags.text(name).map(PathBuf::from).ok_or_else(|| format!("a URL with https needs --{name}"))
-}
-
-fn client_tls(flags: &Flags, is_wanted: bool) -> Result<Option<TlsSettings>, String> {
-    if !is_wanted {
-        let names = ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "client-crl-file"];
-        return refuse_without_https(flags, &names, "one of --listen-client-urls").map(|()| None);
+/// The sockets for clients, and the URLs that are advertised.
+fn clients(flags: &Flags) -> Result<(Vec<ClientPort>, Vec<String>), String> {
+    let urls = |flag| flags.parse(flag, |text| list(text, client_url));
+    let usual = || client_url("http://127.0.0.1:2379").map(|url| vec![url]);
+    let (listened, mut ports) =
+        (urls("listen-client-urls")?.map_or_else(usual, Ok)?, Vec::<ClientPort>::new());
+    let advertised = urls("advertise-client-urls")?
+        .as_ref()
+        .unwrap_or(&listened)
+        .iter()
+        .map(|url| url.text.clone())
+        .collect();
+    let for_all = listened.into_iter().chain(urls("listen-client-http-urls")?.unwrap_or_default());
+    let for_probes = urls("listen-metrics-urls")?.into_iter().flatten().map(|url| (url, Offer::Probes));
+    for (ClientUrl { is_tls, address, .. }, offer) in
+        for_all.map(|url| (url, Offer::Everything)).chain(for_probes)
+    {
+        let port = match ports.iter().position(|port| port.address == address) {
+            Some(known) => &mut ports[known],
+            None => ports.push_mut(ClientPort { address, plain: None, encrypted: None }),
+        };
+        if is_tls { &mut port.encrypted } else { &mut port.plain }.get_or_insert(offer);
     }
-    let version = |flag| flags.parse(flag, |text| one_of(text, &["TLS1.2", "TLS1.3"]));
-    let settings = TlsSettings {
-        cert: file_for_https(flags, "cert-file")?,
-        key: file_for_https(flags, "key-file")?,
-        ca: flags.text("trusted-ca-file").map(PathBuf::from),
-        revocations: flags.text("client-crl-file").map(PathBuf::from),
-        names_are_users: flags.text("client-cert-auth") == Some("true"),
-        versions: [
-            version("tls-min-version")? != Some("TLS1.3"),
-            version("tls-max-version")? != Some("TLS1.2"),
-        ],
-    };
-    match settings.ca.is_none() && (settings.names_are_users || settings.revocations.is_some()) {
-        true => Err("--client-cert-auth and --client-crl-file need --trusted-ca-file".to_owned()),
-        false => Ok(Some(settings)),
+    Ok((ports, advertised))
+}
+
+fn client_url(text: &str) -> Result<ClientUrl, String> {
+    match text.split_once(':').map(|(scheme, path)| (scheme, path.strip_prefix("//").unwrap_or(path))) {
+        Some((scheme @ ("unix" | "unixs"), path)) if !path.is_empty() => Ok(ClientUrl {
+            text: text.to_owned(),
+            is_tls: scheme == "unixs",
+            address: Address::Unix(path.into()),
+        }),
+        _ => text.parse().map(|url: Url| ClientUrl {
+            text: url.to_string(),
+            is_tls: url.is_tls,
+            address: Address::Tcp(url.address),
+        }),
     }
 }
 
-fn peer_tls(flags: &Flags, is_wanted: bool) -> Result<Option<TlsFiles>, String> {
-    let names = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth"];
-    if !is_wanted {
-        return refuse_without_https(flags, &names, "--listen-peer-urls").map(|()| None);
-    }
-    let [cert, key, ca] = [0, 1, 2].map(|at| file_for_https(flags, names[at]));
-    Ok(Some(TlsFiles { cert: cert?, key: key?, ca: ca? }))
-}
-
-fn settings(flags: &Flags, name: &str, client_urls: &[Url]) -> Result<Settings, String> {
+fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Settings, String> {
     let usual = Settings::default();
     let size =
         |flag, most: usize| flags.parse(flag, |text| number(text, 1..=most as u64).map(|size| size as usize));
@@ -180,7 +220,7 @@ fn settings(flags: &Flags, name: &str, client_urls: &[Url]) -> Result<Settings, 
     })?;
     Ok(Settings {
         name: name.to_owned(),
-        client_urls: client_urls.iter().map(Url::to_string).collect(),
+        client_urls,
         token_ttl: flags
             .parse("auth-token-ttl", |text| number(text, 1..=1 << 32))?
             .map_or(usual.token_ttl, Duration::from_secs),
@@ -200,7 +240,7 @@ fn settings(flags: &Flags, name: &str, client_urls: &[Url]) -> Result<Settings, 
     })
 }
 
-fn one_of(text: &str, words: &[&'static str]) -> Result<&'static str, String> {
+pub(super) fn one_of(text: &str, words: &[&'static str]) -> Result<&'static str, String> {
     words
         .iter()
         .copied()
@@ -208,7 +248,7 @@ fn one_of(text: &str, words: &[&'static str]) -> Result<&'static str, String> {
         .ok_or_else(|| format!("give one of {}", words.join(", ")))
 }
 
-fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+pub(super) fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
     let wanted = || format!("give a whole number from {} to {}", range.start(), range.end());
     text.parse().ok().filter(|number| range.contains(number)).ok_or_else(wanted)
 }
@@ -221,7 +261,8 @@ fn duration(text: &str) -> Result<Option<Duration>, String> {
     while !rest.is_empty() {
         let (amount, after) = rest.split_at(rest.find(|letter| !is_digit(letter)).unwrap_or(rest.len()));
         let (unit, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
-        let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3_600.0)];
+        let units =
+            [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3_600.0)];
         let (_, unit) = units.into_iter().find(|(name, _)| *name == unit).ok_or_else(wanted)?;
         (rest, seconds) = (after, seconds + amount.parse::<f64>().map_err(|_| wanted())? * unit);
     }
@@ -233,22 +274,27 @@ fn duration(text: &str) -> Result<Option<Duration>, String> {
     Ok((!time.is_zero()).then_some(time.max(Duration::from_millis(10))))
 }
 
+/// Templates often leave a comma at the end.
+fn list<T>(text: &str, read: impl FnMut(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    let items = text
+        .split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .map(read)
+        .collect::<Result<Vec<_>, _>>()?;
+    if items.is_empty() { Err("give at least one".to_owned()) } else { Ok(items) }
+}
+
 fn url(text: &str) -> Result<Url, String> {
-    if text.contains(',') {
-        return Err("give one URL: a member has one address for its peers".to_owned());
-    }
-    text.parse()
+    let only = <[Url; 1]>::try_from(list(text, str::parse)?);
+    only.map(|[url]| url).map_err(|_| "give one URL: a member has one address for its peers".to_owned())
 }
 
-fn urls(list: &str) -> Result<Vec<Url>, String> {
-    list.split(',').map(str::parse).collect()
-}
-
-fn members(list: &str) -> Result<Vec<(String, Url)>, String> {
+fn members(text: &str) -> Result<Vec<(String, Url)>, String> {
     let mut members: Vec<(String, Url)> = Vec::new();
-    for member in list.split(',') {
+    for member in list(text, |member| Ok(member.to_owned()))? {
         let (name, text) =
-            member.trim().split_once('=').ok_or("give NAME=URL for each member, with commas between them")?;
+            member.split_once('=').ok_or("give NAME=URL for each member, with commas between them")?;
         // `etcdctl member add` lists the members that have not started without names.
         if !name.is_empty() && members.iter().any(|(other, _)| other == name) {
             return Err(format!("it has {name} twice, and a member has one address for its peers"));
@@ -263,10 +309,82 @@ mod tests {
     use super::*;
     use crate::program::understand;
 
+    fn tcp(address: &str, plain: Option<Offer>, encrypted: Option<Offer>) -> ClientPort {
+        ClientPort { address: Address::Tcp(address.to_owned()), plain, encrypted }
+    }
+
+    #[test]
+    fn only_a_member_that_is_alone_needs_no_address_for_peers() {
+        for (line, address) in [
+            ("--listen-peer-urls http://0.0.0.0:7", "127.0.0.1:7"),
+            (
+                "--initial-advertise-peer-urls http://[::]:7 --initial-cluster default=http://[::]:7,",
+                "127.0.0.1:7",
+            ),
+            ("--listen-peer-urls http://127.0.0.1:7,http://10.0.0.1:7", "10.0.0.1:7"),
+            ("--initial-cluster default=http://0.0.0.0:7,other=http://b:7", "0.0.0.0:7"),
+        ] {
+            assert_eq!(understand(line, &[]).unwrap().0.peer_address, address, "{line}");
+        }
+    }
+
+    #[test]
+    fn one_socket_may_have_both_schemes_and_clients_may_have_one_of_unix() {
+        let line = "--auto-tls --listen-client-urls http://a:1,https://a:1,unix://b:2, --listen-metrics-urls http://a:1,https://a:3";
+        let (options, all) = (understand(line, &[]).unwrap().0, Some(Offer::Everything));
+        let of_unix = ClientPort { address: Address::Unix("b:2".into()), plain: all, encrypted: None };
+        assert_eq!(options.ports, [tcp("a:1", all, all), of_unix, tcp("a:3", None, Some(Offer::Probes))]);
+        assert_eq!(options.settings.client_urls, ["http://a:1", "https://a:1", "unix://b:2"]);
+    }
+
+    /// In these tests, the variable has the content of the file.
+    fn of_file(text: &str) -> Result<(Options, Vec<String>), String> {
+        understand("--name flag", &[("ETCD_CONFIG_FILE", text)])
+    }
+
+    #[test]
+    fn the_file_of_etcd_replaces_all_flags() {
+        let text = "\u{feff}# A comment.\r\nname: '007'\nwal-dir:\nquota-backend-bytes: 0\nelection-timeout: 5000\nproxy: off\n\
+                    experimental-watch-progress-notify-interval: 7000000000\nlog-outputs:\n- stderr\nsocket-options: {reuse-address: true}\n\
+                    listen-client-urls: [https://a:1, https://b:1]\nlisten-peer-urls: https://a:2\n\
+                    client-transport-security: &tls\n  cert-file: c\n  key-file: k\n  trusted-ca-file: ca\n  client-cert-auth: yes\n\
+                    peer-transport-security:\n  <<: *tls\n  cert-file: peer\n";
+        let (options, warnings) = of_file(text).unwrap();
+        assert_eq!(
+            (&*options.settings.name, options.election_ms, options.ports.len()),
+            ("007", Some(5_000), 2)
+        );
+        assert_eq!(options.settings.progress_interval, Duration::from_secs(7));
+        let certificates = format!("{:?}", options.certificates);
+        assert!(
+            certificates.contains("names_are_users: true")
+                && certificates.contains(r#"cert: "peer", key: "k""#),
+            "{certificates}"
+        );
+        let named: Vec<_> = warnings.iter().map(|warning| warning.split(' ').next().unwrap()).collect();
+        assert_eq!(named, ["--name", "log-outputs", "socket-options"]);
+    }
+
+    #[test]
+    fn a_file_that_is_empty_or_wrong_is_refused() {
+        for (text, words) in [
+            ("# nothing", "has none"),
+            ("name = 'a'", "lines such as"),
+            ("name: a\n  b: c", "line 2"),
+            ("name: a\nname: b", "duplicated key"),
+            ("force-new-cluster: true", "force-new-cluster in the file is refused"),
+            ("peer-transport-security: {allowed-cn: [a]}", "CA of their own"),
+            ("a: &a [1]\nb: [*a, *a, *a, *a, *a]", "aliases"),
+        ] {
+            let refusal = of_file(text).unwrap_err();
+            assert!(refusal.contains(words), "{text}: {refusal}");
+        }
+    }
+
     #[test]
     fn without_flags_it_is_one_member_on_loopback() {
         let (options, warnings) = understand("", &[("HOME", "/root"), ("ETCD_CERT_FILE", "")]).unwrap();
-        assert_eq!(options.ports, [("http://127.0.0.1:2379".parse().unwrap(), Offer::Everything)]);
+        assert_eq!(options.ports, [tcp("127.0.0.1:2379", Some(Offer::Everything), None)]);
         assert_eq!((&*options.peer_address, options.data.to_str()), ("127.0.0.1:2380", Some("default.etcd")));
         assert!(options.others.is_empty() && warnings.is_empty());
     }
@@ -289,6 +407,7 @@ mod tests {
         assert_eq!(retention, Some(Retention::Time(Duration::from_secs(7_200))));
         let named: Vec<_> = warnings.iter().map(|warning| warning.split(' ').next().unwrap()).collect();
         assert_eq!(named, ["ETCD_NAME", "--snapshot-count", "--initial-corrupt-check", "ETCD_SERVICE_HOST"]);
+        assert!(understand("", &[("ETCD_ENABLE_V2", "true")]).unwrap().1[0].contains("404"));
     }
 
     #[test]
@@ -296,7 +415,10 @@ mod tests {
         for (line, named) in [
             ("--cert-file c", "--cert-file would protect nothing"),
             ("--peer-client-cert-auth", "--peer-client-cert-auth would protect nothing"),
-            ("--auto-tls", "--auto-tls is refused"),
+            (
+                "--listen-peer-urls https://a:1 --peer-auto-tls --peer-trusted-ca-file ca",
+                "needs --peer-cert-file",
+            ),
             (
                 "--listen-client-urls https://a:1 --cert-file c --key-file k --client-cert-auth",
                 "need --trusted-ca-file",
@@ -305,7 +427,7 @@ mod tests {
             ("--force-new-cluster=1", "raft-meta recover"),
             ("--enable-grpc-gateway=false", "--enable-grpc-gateway is refused"),
             ("--listen-client-urls https://a:1", "needs --cert-file"),
-            ("--listen-peer-urls http://a:1,http://b:1", "one URL"),
+            ("--initial-advertise-peer-urls http://a:1,http://b:1", "one URL"),
             ("--listen-client-urls a:1", "--listen-client-urls is \"a:1\""),
             ("--auto-compaction-mode revision --auto-compaction-retention 5m", "whole number"),
             ("--max-request-bytes 99999999", "15728640"),

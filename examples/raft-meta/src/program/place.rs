@@ -6,21 +6,26 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::future::join_all;
 use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::http::Call;
 use openraft_ctl::status::node_status;
 use openraft_node::adapters::{Identity, IdentityStore};
+use openraft_node::api::MEMBER_NAMES;
 use openraft_node::axum::http::{Method, StatusCode};
 use openraft_node::storage_sled::{SledStore, set_aside};
-use openraft_node::{Consistency, MemberStatus, Node, NodeTypes, ReadError};
+use openraft_node::{Consistency, MemberStatus, Node, NodeStatus, NodeTypes, ReadError};
 use serde_json::Value;
+use tokio::time::timeout;
 
-use super::Options;
+use super::{Options, member_id};
 use crate::server::{EXPECTED_PATH, Expected};
 use crate::store::Store;
 
 const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Members that start together must not wait long for each other.
+const FORMED_ONE_ANSWERS_WITHIN: Duration = Duration::from_millis(300);
 /// `member replace` leaves this file in the directory until the member has joined again. It says `waits` if no
 /// operator has written it, but the member itself, when its cluster knew it under another store.
 const REJOIN_FILE: &str = "rejoin";
@@ -68,6 +73,67 @@ pub(super) async fn place_to_take(
         tracing::warn!(to = %aside.display(), "the directory had the id of a member that is removed: its files were moved aside");
     }
     Ok(Some(place))
+}
+
+/// For a member that is told to form a cluster: whether one exists already, and `member add` has made a place for it there. So the
+/// other members of an imported cluster need no new flags. `Err` if a cluster exists, and has no place.
+pub(super) async fn is_awaited(peers: &Client, options: &Options) -> Result<bool, String> {
+    let ask_one = async |peer: &str| {
+        let status = timeout(FORMED_ONE_ANSWERS_WITHIN, node_status(peers, peer)).await.ok()?.1.ok()?;
+        let is_among_them = status.members.iter().any(|member| member.address == options.peer_address);
+        (status.leader.is_some() && !is_among_them).then_some(())?;
+        ask(peers, peer, &options.peer_address).await.ok()
+    };
+    let places = join_all(options.others.iter().map(|(_, peer)| ask_one(peer))).await;
+    match places.into_iter().flatten().max_by_key(Result::is_ok) {
+        Some(Err(failure)) => Err(failure.to_string()),
+        place => Ok(place.and_then(Result::ok).is_some_and(|place| place.taken_by.is_none())),
+    }
+}
+
+/// The address of a member of `own`'s cluster that has since been put into an imported one. The remaining members may be a quorum,
+/// and would take writes beside that cluster. The library looks after clusters of which one says that it replaces the other, but an
+/// import cannot know.
+pub(super) async fn moved_on(own: &NodeStatus, peers: &Client, options: &Options) -> Option<String> {
+    own.cluster_id.as_ref()?;
+    let replaces = |new: &NodeStatus, old: &NodeStatus| {
+        let replaced = new.details.get("replaces").and_then(Value::as_array);
+        replaced.into_iter().flatten().any(|id| id.as_str() == old.cluster_id.as_deref())
+    };
+    let asked = own.members.iter().filter(|member| member.id != own.id).map(async |member| {
+        let other = node_status(peers, &member.address).await.1.ok()?;
+        let listed =
+            options.others.iter().find(|(_, peer)| *peer == member.address).map(|(name, _)| name.as_str());
+        let name = other
+            .details
+            .get(MEMBER_NAMES)
+            .and_then(|names| names[other.id.to_string()].as_str())
+            .or(listed)?;
+        // One with the id of its flags has only lost its directory, which must not stop the others.
+        let is_imported = other.address == member.address && other.id != member_id(name, &other.cluster);
+        let is_related = other.cluster_id == own.cluster_id || replaces(&other, own) || replaces(own, &other);
+        (is_imported && other.cluster_id.is_some() && !is_related).then(|| member.address.clone())
+    });
+    join_all(asked).await.into_iter().flatten().next()
+}
+
+/// Completes when `node` still tries to form its cluster, and [is awaited](is_awaited) in one.
+pub(super) async fn until_awaited(node: &Node<Store>, peers: &Client, options: &Options) {
+    let mut has_warned = false;
+    while !node.raft().is_initialized() && !options.others.is_empty() {
+        tokio::time::sleep(ASKS_AGAIN_AFTER).await;
+        match is_awaited(peers, options).await {
+            Ok(true) if !node.raft().is_initialized() => return,
+            Err(reason) if !std::mem::replace(&mut has_warned, true) => {
+                tracing::warn!(
+                    reason,
+                    "a member of --initial-cluster has a cluster already: this one joins it when it is added there"
+                );
+            }
+            _ => {}
+        }
+    }
+    std::future::pending().await
 }
 
 /// Whether the member `id` has a row. `member add` makes one, and `member remove` takes it back unless the member has run.

@@ -3,26 +3,30 @@
 //! What is not a plain backup becomes one in a temporary file. The library restores that, so no member ever starts on a part.
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::io::{self, Read, Seek, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use openraft_ctl::Restored;
-use openraft_ctl::backup::{restore, restore_converted};
+use openraft_ctl::backup::restore_converted;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::options::RestoreOptions;
 use openraft_ctl::output::say;
 use openraft_ctl::progress::Progress;
-use openraft_node::{Backup, StateError};
-use tempfile::NamedTempFile;
+use openraft_node::{Backup, BackupOrigin, StateError};
+use tempfile::{NamedTempFile, TempPath};
 use tokio::task::block_in_place;
 
+use super::directory::{check_target, take_over};
 use super::options::USUAL_TOKEN;
-use crate::server::{BLOCK_BYTES, sealed_bytes};
-use crate::store::{Import, Imported, raise_revision};
+use crate::server::{APP_VERSION, BLOCK_BYTES, sealed_bytes};
+use crate::store::{Amended, Import, Imported, amend};
 
 pub(super) const BUMP: &str = "bump-revision";
+const NOT_OF_ETCD: &str = "it is no file of `etcdctl snapshot save` in etcd's format. Other backups of raft-meta are read by `raft-meta restore`";
+const NO_PIPE: &str = ". To check a file of `etcdctl snapshot save`, give its name instead of a pipe";
 const GONE_BACK: &str = "Revisions have gone back: restart every client that watches or keeps a cache, or restore with --bump-revision.\n";
 
 /// Adds `import`, and the flag that raises the revision.
@@ -36,7 +40,11 @@ pub(super) fn declare(program: Command) -> Command {
         .mut_arg("file", |file| file.help("The file that `etcdctl snapshot save` wrote"))
         .mut_arg("name", |name| name.help("The --initial-cluster-token of the new cluster [default: etcd-cluster]"));
     program.subcommand(import).mut_subcommands(|command| match command.get_name() {
-        "restore" | "import" => command.arg(bump.clone()).mut_arg("data", |data| data.alias("data-dir")),
+        "restore" | "import" => command.arg(bump.clone()).mut_arg("data", |data| {
+            data.alias("data-dir").help(
+                "The directory of the new member. It may have files of an installer or of etcd, but no store",
+            )
+        }),
         // Only the first start knows the revision, and must not find the sum too great.
         "recover" => command.arg(
             bump.clone()
@@ -69,55 +77,96 @@ pub(super) fn how_to_start(node: &Restored) -> String {
 pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Failure> {
     let options =
         RestoreOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
-    let (bump, file) = (matches.get_one::<i64>(BUMP).copied(), options.file().to_owned());
-    let verb = if is_import { "imported" } else { "restored" };
-    let refused = |error: StateError| Failure::error(format!("{} cannot be {verb}: {error}", file.display()));
-    let goes_back = !is_import && bump.is_none() && options.data().is_some();
-    let progress = Progress::begin(format_args!("reading {}", file.display()));
-    let converted = block_in_place(|| if is_import { import(&options).map(Some) } else { unseal(&options) });
-    let mut converted = converted.map_err(refused)?;
-    let open = async |converted: &Option<NamedTempFile>| {
-        Backup::open(converted.as_ref().map_or(&*file, NamedTempFile::path))
-            .await
-            .map_err(|error| Failure::error(error.to_string()))
-    };
-    if let Some(by) = bump {
-        let backup = open(&converted).await?;
-        converted = Some(block_in_place(|| raise(&backup, by, &options)).map_err(refused)?);
+    let (bump, name) = (matches.get_one::<i64>(BUMP).copied(), options.file().display().to_string());
+    let file = if name == "-" { Path::new("/dev/stdin") } else { options.file() };
+    let (data, verb) = (options.data(), if is_import { "imported" } else { "restored" });
+    let refused = |error: StateError| Failure::error(format!("{name} cannot be {verb}: {error}"));
+    let open =
+        async |path: &Path| Backup::open(path).await.map_err(|error| Failure::error(error.to_string()));
+    let goes_back = !is_import && bump.is_none() && data.is_some();
+    data.map_or(Ok(()), check_target)?;
+    let progress = Progress::begin(format_args!("reading {name}"));
+    let is_piped = file.metadata().is_ok_and(|found| found.file_type().is_fifo());
+    // A check of a plain backup reads it once, and must work where there is no room for a copy.
+    let is_copied = is_piped && (is_import || data.is_some());
+    let copy = is_copied.then(|| block_in_place(|| Temporary::copy_of(file, data)));
+    let copy = copy.transpose().map_err(|error| refused(error.into()))?;
+    let file = copy.as_ref().map_or(file, |it| &it.path);
+    let (mut converted, may_expect_members) =
+        match block_in_place(|| inspect(file)).map_err(|error| refused(error.into()))? {
+            Some((file, true)) => {
+                (Some(block_in_place(|| convert(file, is_import, data)).map_err(refused)?), false)
+            }
+            _ if is_import => return Err(refused(StateError::new(NOT_OF_ETCD))),
+            Some((file, false)) => (block_in_place(|| unseal(file, data)).map_err(refused)?, data.is_some()),
+            None => (None, false),
+        };
+    let backup = Backup::open(converted.as_ref().map_or(file, |it| &it.path)).await;
+    let advice = if is_piped && !is_copied { NO_PIPE } else { "" };
+    let mut backup = backup.map_err(|error| Failure::error(format!("{error}{advice}")))?;
+    // Looking first spares most restores the room for another copy.
+    let expects_members =
+        || Ok(may_expect_members && backup.groups.is_empty() && rewrite(&backup, &mut io::sink(), None)? > 0);
+    if bump.is_some() || block_in_place(expects_members).map_err(refused)? {
+        let mut amended = Temporary::near(data).map_err(|error| refused(error.into()))?;
+        block_in_place(|| rewrite(&backup, &mut amended.file, bump)).map_err(refused)?;
+        backup = open(&converted.insert(amended).path).await?;
     }
     drop(progress);
-    match converted {
-        Some(_) => restore_converted(options, open(&converted).await?, how_to_start).await?,
-        None => restore(options, how_to_start).await?,
-    }
+    data.map_or(Ok(()), take_over)?;
+    restore_converted(options, backup, how_to_start).await?;
     if goes_back { say_beside(matches, GONE_BACK) } else { Ok(()) }
 }
 
-/// It lies beside the new directory if it can: the usual place for temporary files may be small.
-fn temporary(options: &RestoreOptions) -> io::Result<NamedTempFile> {
-    let beside = options
-        .data()
-        .and_then(Path::parent)
-        .and_then(|parent| NamedTempFile::new_in(Path::new(".").join(parent)).ok());
-    beside.map_or_else(NamedTempFile::new, Ok)
+/// A file that the library can open by a path. Where the system allows that, it has no name, so a process that is killed leaves no
+/// copy of the data behind.
+struct Temporary {
+    file: File,
+    path: PathBuf,
+    _name: Option<TempPath>,
 }
 
-/// The file, if it is an ordinary one, and whether etcd has written it.
+impl Temporary {
+    /// It lies in or beside the new directory if it can: the usual place for temporary files may be small.
+    fn near(data: Option<&Path>) -> io::Result<Self> {
+        let beside = data.and_then(Path::parent).map(|parent| Path::new(".").join(parent));
+        let others: Vec<PathBuf> = beside.into_iter().chain([std::env::temp_dir()]).collect();
+        if let Some(unnamed) =
+            data.into_iter().chain(others.iter().map(PathBuf::as_path)).find_map(Self::unnamed)
+        {
+            return Ok(unnamed);
+        }
+        let named = NamedTempFile::new_in(&others[0]).or_else(|_| NamedTempFile::new())?;
+        let (file, name) = named.into_parts();
+        Ok(Self { file, path: name.to_path_buf(), _name: Some(name) })
+    }
+
+    fn copy_of(pipe: &Path, data: Option<&Path>) -> io::Result<Self> {
+        let mut copy = Self::near(data)?;
+        io::copy(&mut File::open(pipe)?, &mut copy.file)?;
+        Ok(copy)
+    }
+
+    fn unnamed(place: &Path) -> Option<Self> {
+        let file = tempfile::tempfile_in(place).ok()?;
+        let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        File::open(&path).is_ok().then_some(Self { file, path, _name: None })
+    }
+}
+
+/// The file, if it is an ordinary one, and whether it is a database of etcd's kind.
 fn inspect(path: &Path) -> io::Result<Option<(File, bool)>> {
-    if path.as_os_str() == "-" || !path.metadata()?.is_file() {
+    if !path.metadata()?.is_file() {
         return Ok(None);
     }
-    let (file, mut first) = (File::open(path)?, Vec::new());
+    let (mut file, mut first) = (File::open(path)?, Vec::new());
     (&file).take(20).read_to_end(&mut first)?;
+    file.rewind()?;
     Ok(Some((file, Import::recognizes(&first))))
 }
 
-fn import(options: &RestoreOptions) -> Result<NamedTempFile, StateError> {
-    let Some((file, true)) = inspect(options.file())? else {
-        return Err(StateError::new(
-            "it is no file of `etcdctl snapshot save` from etcd. One from raft-meta is read by `raft-meta restore`",
-        ));
-    };
+/// A backup with the content of a database. An import takes any for one of etcd, and so replaces no cluster.
+fn convert(file: File, is_import: bool, data: Option<&Path>) -> Result<Temporary, StateError> {
     let bytes = sealed_bytes(&file)?.ok_or_else(|| {
         StateError::new(
             "it does not end with its checksum. It is cut short or damaged, or it is the file `db` of a member, which may lack \
@@ -125,11 +174,17 @@ fn import(options: &RestoreOptions) -> Result<NamedTempFile, StateError> {
         )
     })?;
     let (mut import, mut key) = (Import::open(file, bytes)?, vec![0; 32]);
+    let origin = match is_import {
+        // Patroni leaves a member whose term is lower than one that it has seen.
+        true => BackupOrigin::elsewhere(USUAL_TOKEN, import.term()?, APP_VERSION),
+        false => {
+            import.origin()?.ok_or_else(|| StateError::new("etcd has written it: use `raft-meta import`"))?
+        }
+    };
     getrandom::fill(&mut key)
         .map_err(|error| StateError::new(format!("the system has no random numbers: {error}")))?;
-    let (mut backup, mut found) = (temporary(options)?, Imported::default());
-    // Patroni leaves a member whose term is lower than one that it has seen.
-    Backup::write_state(&mut backup, USUAL_TOKEN, import.term()?, |out| {
+    let (mut backup, mut found) = (Temporary::near(data)?, Imported::default());
+    Backup::write_state_from(&origin, &mut backup.file, |out| {
         import.write(key.into(), out).map(|it| found = it)
     })?;
     let Imported { revision, versions, leases, users, roles, .. } = found;
@@ -147,12 +202,8 @@ fn import(options: &RestoreOptions) -> Result<NamedTempFile, StateError> {
     Ok(backup)
 }
 
-/// The backup inside a file of `etcdctl snapshot save`. `None` if it is no such file.
-fn unseal(options: &RestoreOptions) -> Result<Option<NamedTempFile>, StateError> {
-    let Some((mut file, is_of_etcd)) = inspect(options.file())? else { return Ok(None) };
-    if is_of_etcd {
-        return Err(StateError::new("etcd has written it: use `raft-meta import`"));
-    }
+/// The backup inside a file of `etcdctl snapshot save` that has the old form. `None` if it is no such file.
+fn unseal(mut file: File, data: Option<&Path>) -> Result<Option<Temporary>, StateError> {
     let Some(last_block) = sealed_bytes(&file)?.and_then(|bytes| bytes.checked_sub(BLOCK_BYTES)) else {
         return Ok(None);
     };
@@ -160,15 +211,35 @@ fn unseal(options: &RestoreOptions) -> Result<Option<NamedTempFile>, StateError>
     let mut block = [0; BLOCK_BYTES as usize];
     file.read_exact_at(&mut block, last_block)?;
     let bytes = last_block + block.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
-    let mut backup = temporary(options)?;
+    let mut backup = Temporary::near(data)?;
     file.rewind()?;
-    io::copy(&mut file.take(bytes), backup.as_file_mut())?;
+    io::copy(&mut file.take(bytes), &mut backup.file)?;
     Ok(Some(backup))
 }
 
-fn raise(backup: &Backup, by: i64, options: &RestoreOptions) -> Result<NamedTempFile, StateError> {
-    let (mut raised, mut revision) = (temporary(options)?, 0);
-    backup.rewrite_state(&mut raised, |old, new| raise_revision(old, new, by).map(|it| revision = it))?;
-    eprintln!("the revision is raised to {revision}, and all earlier ones are compacted");
-    Ok(raised)
+/// Writes `backup` with its revision raised by `bump`, and without the members that were added and have never started: they belong
+/// to the old cluster. Returns how many these are.
+fn rewrite(backup: &Backup, out: &mut dyn Write, bump: Option<i64>) -> Result<usize, StateError> {
+    let mut amended = Amended::default();
+    backup.rewrite_state(out, |old, new| {
+        amend(old, new, bump, |member| member.peer_urls.is_empty()).map(|it| amended = it)
+    })?;
+    if bump.is_some() {
+        eprintln!("the revision is raised to {}, and all earlier ones are compacted", amended.revision);
+    }
+    Ok(amended.dropped_members)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_temporary_file_has_a_path_but_no_name_that_a_kill_could_leave() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut temporary = Temporary::near(Some(&dir.path().join("new"))).unwrap();
+        temporary.file.write_all(b"data").unwrap();
+        assert_eq!(std::fs::read(&temporary.path).unwrap(), b"data");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
 }

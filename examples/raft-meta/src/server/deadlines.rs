@@ -81,7 +81,12 @@ impl Deadlines {
     }
 
     pub(super) fn left(&self, id: i64, now: Timestamp) -> Option<Duration> {
-        Some(self.leases.get(&id)?.1.saturating_sub(self.time(now)))
+        Some(self.end(id)?.saturating_sub(self.time(now)))
+    }
+
+    /// Only its order among the other ends means something.
+    pub(super) fn end(&self, id: i64) -> Option<Duration> {
+        self.leases.get(&id).map(|(_, end)| *end)
     }
 
     pub(super) fn len(&self) -> usize {

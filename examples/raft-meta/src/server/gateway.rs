@@ -13,7 +13,7 @@ use openraft_node::axum::response::{IntoResponse, Response};
 use serde_json::json;
 use tonic::Code;
 
-use super::methods::{Context, Encoded, Method, reason_of, too_large};
+use super::methods::{Context, Encoded, Method, reason_of, timeout_of, too_large};
 use super::{Answer, Server};
 use crate::api::Error;
 
@@ -33,9 +33,11 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
     }
     // base64 makes four bytes of three, and each field has its name.
     let (most_bytes, context) = (2 * server.shared.settings.max_message_bytes(), Context::of(&request));
+    let timeout = timeout_of(request.headers())?;
     if !method.is_stream() {
+        let deadline = timeout.map(|timeout| server.shared.env.now() + timeout);
         let request = Encoded::Json(server.read_body(request.into_body(), most_bytes).await?);
-        let (answer, mut text) = (method.ask(server, context, request).await?, String::new());
+        let (answer, mut text) = (method.ask_until(server, context, deadline, request).await?, String::new());
         answer.put_json(&mut text);
         let Some(more) = answer.more_json() else { return Ok(text.into()) };
         // An error breaks the connection, so that no client takes a part for the whole.
@@ -45,7 +47,7 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
     }
     let requests =
         stream::try_unfold((request.into_body().into_data_stream(), Objects::new(most_bytes)), next_request);
-    let mut answers = method.call(server, context, requests.boxed())?;
+    let mut answers = method.call_within(server, context, timeout, requests.boxed())?;
     // While the head is not sent, an error can still have its status. A client that has asked nothing yet waits for it.
     let first = answers.try_next().await?.map(Ok);
     Ok(Body::from_stream(stream::iter(first).chain(answers).map(|answer| Ok::<_, Infallible>(line(answer)))))
@@ -142,6 +144,7 @@ fn status_of(code: Code) -> StatusCode {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::Aborted => StatusCode::CONFLICT,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,

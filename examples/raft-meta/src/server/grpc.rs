@@ -1,9 +1,14 @@
 //! gRPC. tonic cuts the messages of streams. The one answer of any other call is framed here, because it may come in pieces.
+//!
+//! Requests may be compressed with gzip. Answers never are, which every client must accept.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
+use std::io::Read;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use flate2::read::MultiGzDecoder;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::StreamBody;
@@ -13,12 +18,12 @@ use openraft_node::axum::extract::Request;
 use openraft_node::axum::http::header::CONTENT_TYPE;
 use openraft_node::axum::http::{HeaderMap, HeaderName, HeaderValue};
 use openraft_node::axum::response::Response;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Code, Status, Streaming};
 
-use super::methods::{Context, Encoded, Method, reason_of, too_large};
+use super::methods::{Context, Encoded, Method, reason_of, timeout_of, too_large};
 use super::{Answer, Pieces, Server};
 use crate::api::Error;
 
@@ -28,17 +33,53 @@ const PREFIX_BYTES: usize = 5;
 const RESERVED_BYTES: usize = 512 << 10;
 
 pub(super) async fn call(server: Server, method: &'static Method, request: Request) -> Response {
-    if !method.is_stream() {
-        return unary(server, method, request).await.unwrap_or_else(refusal);
-    }
-    let mut grpc = Grpc::new(Opaque).max_decoding_message_size(server.shared.settings.max_message_bytes());
-    grpc.streaming(Call { context: Context::of(&request), server, method }, request).await.map(Body::new)
+    let mut response = answer(server, method, request).await.unwrap_or_else(refusal);
+    response
+        .headers_mut()
+        .insert(HeaderName::from_static("grpc-accept-encoding"), HeaderValue::from_static("gzip"));
+    response
 }
 
-async fn unary(server: Server, method: &'static Method, request: Request) -> Result<Response, Error> {
+async fn answer(server: Server, method: &'static Method, request: Request) -> Result<Response, Error> {
+    let timeout = timeout_of(request.headers())?;
+    if !method.is_stream() {
+        return unary(server, method, timeout, request).await;
+    }
+    let grpc = Grpc::new(Opaque).max_decoding_message_size(server.shared.settings.max_message_bytes());
+    let call = Call { context: Context::of(&request), server, method, timeout };
+    Ok(grpc.accept_compressed(CompressionEncoding::Gzip).streaming(call, request).await.map(Body::new))
+}
+
+async fn unary(
+    server: Server,
+    method: &'static Method,
+    timeout: Option<Duration>,
+    request: Request,
+) -> Result<Response, Error> {
     let (context, most_bytes) = (Context::of(&request), server.shared.settings.max_message_bytes());
-    let message = only_message(server.read_body(request.into_body(), most_bytes + PREFIX_BYTES).await?)?;
-    let answer = method.ask(server, context, Encoded::Protobuf(message)).await?;
+    let deadline = timeout.map(|timeout| server.shared.env.now() + timeout);
+    let has_gzip = match request.headers().get("grpc-encoding").map(HeaderValue::as_bytes) {
+        None | Some(b"identity") => false,
+        Some(b"gzip") => true,
+        Some(_) => {
+            return Err(Error::new(Code::Unimplemented, "raft-meta knows no other compression than gzip"));
+        }
+    };
+    let message = match only_message(server.read_body(request.into_body(), most_bytes + PREFIX_BYTES).await?)?
+    {
+        (false, message) => message,
+        // So it counts among the bodies in memory with its full size.
+        (true, message) if has_gzip => {
+            server.read_body(inflate(&message, most_bytes)?.into(), most_bytes).await?
+        }
+        (true, _) => {
+            return Err(Error::new(
+                Code::Internal,
+                "the message is compressed, and grpc-encoding does not say how",
+            ));
+        }
+    };
+    let answer = method.ask_until(server, context, deadline, Encoded::Protobuf(message)).await?;
     let length = u32::try_from(answer.protobuf_bytes()).map_err(|_| {
         Error::new(Code::ResourceExhausted, "gRPC has no message of 4 GiB: read the range in pages")
     })?;
@@ -60,13 +101,24 @@ async fn unary(server: Server, method: &'static Method, request: Request) -> Res
     Ok(response)
 }
 
-fn only_message(body: Bytes) -> Result<Bytes, Error> {
+/// Also says whether it is compressed.
+fn only_message(body: Bytes) -> Result<(bool, Bytes), Error> {
     match body.split_first_chunk::<PREFIX_BYTES>() {
-        Some((&[0, ref length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
-            Ok(body.slice(PREFIX_BYTES..))
+        Some((&[flag @ (0 | 1), ref length @ ..], rest))
+            if u32::from_be_bytes(*length) as usize == rest.len() =>
+        {
+            Ok((flag == 1, body.slice(PREFIX_BYTES..)))
         }
-        Some(([1, ..], _)) => Err(Error::new(Code::Unimplemented, "raft-meta takes no compressed messages")),
         _ => Err(Error::new(Code::Internal, "the request is not one whole message")),
+    }
+}
+
+fn inflate(compressed: &[u8], most_bytes: usize) -> Result<Vec<u8>, Error> {
+    let mut message = Vec::new();
+    match MultiGzDecoder::new(compressed).take(most_bytes as u64 + 1).read_to_end(&mut message) {
+        Ok(bytes) if bytes > most_bytes => Err(too_large(None, most_bytes)),
+        Ok(_) => Ok(message),
+        Err(error) => Err(Error::new(Code::Internal, format!("the message is not in gzip: {error}"))),
     }
 }
 
@@ -90,6 +142,7 @@ struct Call {
     server: Server,
     method: &'static Method,
     context: Context,
+    timeout: Option<Duration>,
 }
 
 impl StreamingService<Bytes> for Call {
@@ -104,7 +157,12 @@ impl StreamingService<Bytes> for Call {
                 Code::OutOfRange => too_large(None, most_bytes),
                 code => Error::new(code, status.message()),
             });
-        let answers = self.method.call(self.server.clone(), self.context.clone(), requests.boxed());
+        let answers = self.method.call_within(
+            self.server.clone(),
+            self.context.clone(),
+            self.timeout,
+            requests.boxed(),
+        );
         ready(
             answers
                 .map(|answers| tonic::Response::new(answers.map_err(status_of).boxed()))

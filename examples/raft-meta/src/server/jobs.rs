@@ -1,12 +1,12 @@
 //! What the leader does by itself. Its writes hold only in its term, so a deposed leader ends no lease.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join3;
 use openraft_node::Leader;
 
+use super::retention::step_of;
 use super::shared::State;
 use super::{Retention, Shared};
 use crate::store::{Action, Expiry, Store, sweep_step};
@@ -16,7 +16,7 @@ const GRACE: Duration = Duration::from_secs(3);
 /// How often the leader looks at the deadlines, and how long it waits after a write that has failed.
 const PAUSE: Duration = Duration::from_millis(100);
 const EXPIRED_AT_ONCE: usize = 256;
-/// How often a retention by revisions compacts. One by time does so ten times within its time, and at least hourly.
+/// How often a retention by revisions compacts.
 const COMPACTS_EVERY: Duration = Duration::from_secs(300);
 
 pub(super) async fn lead(shared: Arc<Shared>, leader: Leader<Store>) {
@@ -48,21 +48,13 @@ async fn sweep(shared: &Shared, leader: &Leader<Store>) {
     }
 }
 
-/// A new leader begins to count anew, so it keeps more history at first, and never less.
 async fn retain(shared: &Shared, leader: &Leader<Store>) {
-    let (Some(retention), mut seen) = (shared.settings.retention, VecDeque::new()) else { return };
+    let Some(retention) = shared.settings.retention else { return };
     loop {
-        let (now, head) = (shared.env.now(), shared.state().head.clone());
+        let head = shared.state().head.clone();
         let (oldest, pause) = match retention {
             Retention::Revisions(kept) => (Some(head.revision - kept), COMPACTS_EVERY),
-            Retention::Time(kept) => {
-                seen.push_back((now, head.revision));
-                let old = std::iter::from_fn(|| seen.pop_front_if(|(then, _)| now.since(*then) >= kept));
-                (
-                    old.last().map(|(_, revision)| revision),
-                    (kept / 10).clamp(PAUSE, Duration::from_secs(3_600)),
-                )
-            }
+            Retention::Time(kept) => (shared.state().revisions.oldest(shared.env.now(), kept), step_of(kept)),
         };
         if let Some(revision) = oldest.filter(|oldest| *oldest > head.compacted.max(1)) {
             match leader.write(Action::Compact(revision).into()).await {

@@ -1,15 +1,32 @@
 //! The calls that read and write keys.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures::{StreamExt, stream};
-use openraft_node::Consistency;
+use openraft_node::{Consistency, HeldView};
 
 use super::answers::LongRange;
+use super::turns::most_answered;
 use super::{Answer, Server};
 use crate::api::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Error, HeaderOnly, Op, PutRequest,
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Error, HeaderOnly, KeyValue, Op, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, check,
 };
-use crate::store::{Action, Rest, divide};
+use crate::store::{Action, Rest, Rights, Store, View, divide};
+
+/// A transaction that reads at most so many single keys needs no turn.
+const SHORT_READ_KEYS: usize = 16;
+/// The view of a long list ends when its client has read nothing for this time, and after the next.
+const LIST_UNREAD_FOR: Duration = Duration::from_secs(60);
+const LIST_LASTS: Duration = Duration::from_secs(600);
+
+fn compares_ranges(request: &RequestOp) -> bool {
+    request.request_txn.as_ref().is_some_and(|txn| {
+        txn.compare.iter().any(|condition| !condition.range_end.is_empty())
+            || txn.success.iter().chain(&txn.failure).any(compares_ranges)
+    })
+}
 
 macro_rules! calls {
     ($($(#[$about:meta])* $name:ident($request:ty) -> $response:ty, in $field:ident;)*) => {$(
@@ -39,10 +56,17 @@ impl Server {
         self.check_state()?;
         if request.has(|op| !matches!(op, Op::Range(_))) {
             self.check_size(&request)?;
+            let _room = Box::pin(self.reserve_answer(&request)).await?;
             return Ok(self.write(Action::Keys(request)).await?.response);
         }
-        let consistency = self.consistency_of(&request).await?;
-        self.read_as_caller(consistency, move |view, rights| view.answer(&request, rights)).await
+        let (consistency, room) = (self.consistency_of(&request).await?, self.room());
+        let is_short =
+            most_answered(&request).is_some_and(|keys| keys <= SHORT_READ_KEYS) && !compares_ranges(&request);
+        let look = move |view: &View, rights: &Rights| view.answer_within(&request, rights, room);
+        match is_short {
+            true => self.read_as_caller(consistency, look).await,
+            false => self.scan_as_caller(consistency, look).await,
+        }
     }
 
     async fn consistency_of(&self, read: &RequestOp) -> Result<Consistency, Error> {
@@ -59,25 +83,61 @@ impl Server {
         self.check_state()?;
         let (consistency, request) =
             (self.consistency_of(&request).await?, request.request_range.unwrap_or_default());
-        let (mut answer, rest) = match request.range_end.is_empty() {
-            true => (self.get(*request, consistency).await?, None),
-            false => {
-                self.read_as_caller(consistency, move |view, rights| view.range(&request, rights)).await?
-            }
+        let (mut answer, rest, held) = match request.range_end.is_empty() {
+            true => (self.get(*request, consistency).await?, None, None),
+            false => Box::pin(self.begin_list(request.into(), consistency)).await?,
         };
         answer.header = self.header(answer.header.unwrap_or_default().revision);
         let Some(rest) = rest else { return Ok(Box::new(answer)) };
         let bytes = rest.bytes;
-        let next = async |(server, rest): (Self, Option<Rest>)| {
+        let next = async |(server, rest, mut held): (Self, Option<Rest>, Option<Arc<HeldView<Store>>>)| {
             let Some(rest) = rest else { return Ok(None) };
-            let (kvs, rest) = server.read(Consistency::Stale, |view| divide(view.list_on(rest))).await??;
-            Ok(Some((kvs, (server, rest))))
+            let (kvs, rest) = server.list_on(rest, &mut held).await?;
+            Ok(Some((kvs, (server, rest, held))))
         };
-        Ok(Box::new(LongRange::new(
-            answer,
-            stream::try_unfold((self.clone(), Some(rest)), next).boxed(),
-            bytes,
-        )))
+        let middle = stream::try_unfold((self.clone(), Some(rest), held), next);
+        Ok(Box::new(LongRange::new(answer, middle.boxed(), bytes)))
+    }
+
+    /// The first piece of a list. If there are more, also a view in which no compaction has touched them.
+    async fn begin_list(
+        &self,
+        request: Arc<RangeRequest>,
+        consistency: Consistency,
+    ) -> Result<(RangeResponse, Option<Rest>, Option<Arc<HeldView<Store>>>), Error> {
+        let first_piece = || {
+            let (request, room) = (request.clone(), self.room());
+            move |view: &View, rights: &Rights| view.range_within(&request, rights, room)
+        };
+        let (answer, rest) = self.scan_as_caller(consistency, first_piece()).await?;
+        let Some(revision) = rest.as_ref().map(Rest::revision) else { return Ok((answer, None, None)) };
+        let Ok(held) =
+            self.node.hold_view(Consistency::Stale, LIST_UNREAD_FOR, Some(LIST_LASTS)).await.map(Arc::new)
+        else {
+            return Ok((answer, rest, None));
+        };
+        let (answer, rest) = match held.look(|view| Ok(view.head().compacted)).await? <= revision {
+            true => (answer, rest),
+            // Nothing is sent yet, so the list can begin again.
+            false => self.scan_held(&held, self.as_caller(first_piece())).await??,
+        };
+        Ok((answer, rest, Some(held)))
+    }
+
+    /// When its view has ended, a list goes on in the present state, as long as that has its versions.
+    async fn list_on(
+        &self,
+        rest: Rest,
+        held: &mut Option<Arc<HeldView<Store>>>,
+    ) -> Result<(Vec<KeyValue>, Option<Rest>), Error> {
+        let next_piece = |rest| move |view: &View| divide(view.list_on(rest));
+        if let Some(view) = held {
+            match self.scan_held(view, next_piece(rest.clone())).await {
+                Ok(piece) => return piece,
+                Err(_) => *held = None,
+            }
+        }
+        self.read_in_turn(&self.shared.turns.lists, Consistency::Stale, next_piece(rest)).await?
     }
 
     /// Gives up the history before a revision.

@@ -13,7 +13,7 @@ use crate::api::{
     Empty, Error, HeaderOnly, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::store::{Action, Caller, Outcome, Renewal};
+use crate::store::{Action, Caller, Outcome, Renewal, Rights, View};
 
 /// The renewals that arrive within this time become one command, up to this many.
 const GATHERED_FOR: Duration = Duration::from_millis(3);
@@ -57,30 +57,37 @@ impl Server {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let LeaseTimeToLiveRequest { id, keys } = request;
-        let reading = self.read_as_caller(Consistency::Linearizable, move |view, rights| {
-            if keys {
-                view.check_lease(id, rights)?;
-            }
-            Ok((view.head().revision, view.lease(id)?, if keys { view.keys_of(id)? } else { Vec::new() }))
-        });
-        let (revision, lease, keys) = reading.await?;
+        let room = self.room();
+        let look = move |view: &View, rights: &Rights| {
+            let keys = keys.then(|| view.check_lease(id, rights).and_then(|()| view.keys_within(id, room)));
+            Ok((view.head().revision, view.lease(id)?, keys.transpose()?.unwrap_or_default()))
+        };
+        let (revision, lease, keys) = match keys {
+            true => self.scan_as_caller(Consistency::Linearizable, look).await?,
+            false => self.read_as_caller(Consistency::Linearizable, look).await?,
+        };
         let left = self.shared.state().deadlines.left(id, self.shared.env.now()).unwrap_or_default();
         let (ttl, granted_ttl) =
             lease.map_or((-1, 0), |lease| (lease.ttl.min(left.as_secs().cast_signed()), lease.ttl));
         Ok(LeaseTimeToLiveResponse { header: self.header(revision), id, ttl, granted_ttl, keys })
     }
 
-    /// Lists the leases. The client must be able to read all their keys.
+    /// Lists the leases, in the order in which they end. The client must be able to read all their keys.
     pub async fn lease_leases(&self, _: Empty) -> Result<LeaseLeasesResponse, Error> {
-        let reading = self.read_as_caller(Consistency::Linearizable, |view, rights| {
+        let reading = self.scan_as_caller(Consistency::Linearizable, |view, rights| {
             let leases = view.leases()?;
             leases.iter().try_for_each(|lease| view.check_lease(lease.id, rights))?;
             Ok((view.head().revision, leases))
         });
         let (revision, leases) = reading.await?;
+        let mut ends: Vec<_> = {
+            let deadlines = &self.shared.state().deadlines;
+            leases.iter().map(|lease| (deadlines.end(lease.id), lease.id)).collect()
+        };
+        ends.sort_unstable();
         Ok(LeaseLeasesResponse {
             header: self.header(revision),
-            leases: leases.iter().map(|lease| LeaseId { id: lease.id }).collect(),
+            leases: ends.into_iter().map(|(_, id)| LeaseId { id }).collect(),
         })
     }
 
@@ -136,7 +143,7 @@ impl Server {
         let end = self.shared.env.now() + PATIENCE;
         loop {
             let leaders = self.shared.state().leaders;
-            let (command, awaited) = self.shared.command(Action::Renew(renewal.clone()), None);
+            let (command, awaited) = self.shared.command(Action::Renew(renewal.clone()).into());
             let outcome = tokio::select! {
                 biased;
                 written = self.node.write_and_apply(command) => awaited.answer(written),

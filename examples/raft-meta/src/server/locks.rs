@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use tokio::sync::oneshot;
 use tonic::Code;
 
 use super::Server;
@@ -100,21 +101,12 @@ impl Server {
         };
         let own = format!("/{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
         let key = Bytes::from([&name[..], own.as_bytes()].concat());
-        // A call that is repeated writes the key again, and keeps its place. So the withdrawal of the first one misses it.
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        let success = vec![put.into(), RangeRequest { key: key.clone(), ..RangeRequest::default() }.into()];
-        let entered =
-            last_read(self.txn(TxnRequest { success, ..TxnRequest::default() }).await?).unwrap_or_default();
-        let mut withdrawal = if_created(&key, entered.create_revision, vec![deletion(&key).into()]);
-        let (target, mod_revision) = (CompareTarget::Mod.into(), Some(entered.mod_revision));
-        withdrawal.compare.push(Compare { key: key.clone(), target, mod_revision, ..Compare::default() });
-        let mut waiting = Waiting {
-            server: self.clone(),
-            withdrawal: Some(withdrawal),
-            is_repeated: entered.version > 1,
-            before: None,
-        };
-        let leader = LeaderKey { name, key, rev: entered.create_revision, lease };
+        // The write goes on if this call ends meanwhile. Then nobody takes its `Waiting`, which withdraws the key.
+        let ((tell, told), server) = (oneshot::channel(), self.clone());
+        self.shared.env.spawn("queue", async move { drop(tell.send(server.enter_queue(put).await)) });
+        let (mut waiting, rev) = told.await.map_err(|_| Error::STOPPED)??;
+        let leader = LeaderKey { name, key, rev, lease };
         let revision = tokio::select! {
             biased;
             error = self.interruption(false) => return Err(error),
@@ -122,6 +114,25 @@ impl Server {
         };
         waiting.withdrawal = None;
         Ok(CampaignResponse { header: self.header(revision), leader: Some(leader) })
+    }
+
+    /// Also returns the revision that is the key's place in its queue.
+    async fn enter_queue(self, put: PutRequest) -> Result<(Waiting, i64), Error> {
+        // A call that is repeated writes the key again, and keeps its place. So the withdrawal of the first one misses it.
+        let key = put.key.clone();
+        let success = vec![put.into(), RangeRequest { key: key.clone(), ..RangeRequest::default() }.into()];
+        let entered =
+            last_read(self.txn(TxnRequest { success, ..TxnRequest::default() }).await?).unwrap_or_default();
+        let mut withdrawal = if_created(&key, entered.create_revision, vec![deletion(&key).into()]);
+        let (target, mod_revision) = (CompareTarget::Mod.into(), Some(entered.mod_revision));
+        withdrawal.compare.push(Compare { key, target, mod_revision, ..Compare::default() });
+        let waiting = Waiting {
+            server: self,
+            withdrawal: Some(withdrawal),
+            is_repeated: entered.version > 1,
+            before: None,
+        };
+        Ok((waiting, entered.create_revision))
     }
 
     /// Returns a revision at which `own` exists, and no key before it. `last_seen` gets the key for which it waits.

@@ -1,16 +1,14 @@
-//! The calls about one member: its health, its hash, its backup and its file.
+//! The calls about one member: its health, its hash and its file.
 
 use std::time::Duration;
 
-use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
 use openraft_node::{Consistency, WriteError};
 
-use super::Server;
-use super::seal::Seal;
+use super::upkeep::QUOTA_ADVICE;
+use super::{PATIENCE, Server};
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, ETCD_VERSION, Empty, Error,
-    HashKvRequest, HashKvResponse, HeaderOnly, Member, MoveLeaderRequest, SnapshotResponse, StatusResponse,
+    HashKvRequest, HashKvResponse, HeaderOnly, Member, MoveLeaderRequest, StatusResponse,
 };
 use crate::store::{Action, Head, View};
 
@@ -29,17 +27,23 @@ impl Server {
 
     /// Writes this member's name and client URLs.
     pub(super) async fn announce(&self) {
+        self.raise_new_cluster().await;
         while self.node.write_and_apply(Action::Announce(self.announcement()).into()).await.is_err() {
             self.shared.env.sleep(ANNOUNCES_AGAIN_AFTER).await;
         }
         self.shared.change(|state| state.is_announced = true);
         tracing::info!(name = self.shared.settings.name, id = self.id(), "ready to serve client requests");
+        if self.node.status().members.len() > 1 {
+            // At each restart, the script of Bitnami's chart waits for these words.
+            tracing::info!("established TCP streaming connection with remote peer");
+        }
         self.warn_of_open_peer_port();
     }
 
     /// Says how this member stands. It asks no other.
     pub async fn status(&self, _: Empty) -> Result<StatusResponse, Error> {
         if self.head_if_fenced().is_none() {
+            self.knows_accounts().await?;
             self.read_as_caller(Consistency::Stale, |_, rights| Ok(rights.check_root()?)).await?;
         }
         self.own_status().await
@@ -90,8 +94,7 @@ impl Server {
     /// The alarms that clients have raised, and this member's own: while its quota or its disk is used up, and while its state
     /// differs from that of the majority.
     pub(super) fn alarms(&self, head: &Head) -> Vec<AlarmMember> {
-        let is_at_quota = self.shared.settings.quota_bytes.is_some_and(|quota| head.used_bytes >= quota);
-        let is_full = is_at_quota || self.node.raft_node().lacks_room();
+        let is_full = self.shared.is_at_quota(head) || self.node.raft_node().lacks_room();
         let own = [(is_full, AlarmType::NoSpace), (self.check_state().is_err(), AlarmType::Corrupt)];
         let own = own
             .into_iter()
@@ -103,7 +106,12 @@ impl Server {
     /// Lists, raises or ends alarms.
     pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Error> {
         if request.action() != AlarmAction::Get {
+            let disarms =
+                request.action() == AlarmAction::Deactivate && request.alarm() == AlarmType::NoSpace;
             let outcome = self.write(Action::Alarm(request)).await?;
+            if disarms && outcome.alarm.is_none() {
+                self.await_room().await?;
+            }
             return Ok(AlarmResponse {
                 header: self.header(outcome.revision),
                 alarms: outcome.alarm.into_iter().collect(),
@@ -116,6 +124,21 @@ impl Server {
         let mut alarms = self.alarms(&head);
         alarms.retain(|alarm| request.alarm() == AlarmType::None || alarm.alarm == request.alarm);
         Ok(AlarmResponse { header: self.header(head.revision), alarms })
+    }
+
+    /// This member's own alarm ends only with its cause. The sweep of a compaction may be about to end it.
+    async fn await_room(&self) -> Result<(), Error> {
+        let swept = self.shared.until(|state| state.head.is_swept_to(state.head.compacted));
+        let _ = self.shared.env.timeout(PATIENCE, swept).await;
+        let advice = match (self.has_used_up_quota().await, self.node.raft_node().lacks_room()) {
+            (true, _) => QUOTA_ADVICE,
+            (_, true) => "the disk is nearly full: make room, or delete keys and compact",
+            _ => return Ok(()),
+        };
+        Err(Error::new(
+            tonic::Code::FailedPrecondition,
+            format!("the alarm NOSPACE stays, and ends by itself with its cause: {advice}"),
+        ))
     }
 
     /// Hands over to another voter. As in etcd, only the leader takes this call.
@@ -142,38 +165,17 @@ impl Server {
     /// A hash of this member's keys and their history. It reads them all.
     pub async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Error> {
         self.check_root(Consistency::Stale).await?;
-        let reading = self.read_as_caller(Consistency::Stale, move |view, _| {
+        let reading = self.scan_as_caller(Consistency::Stale, move |view, _| {
             Ok((view.head().revision, view.head().compacted, view.hash_of_keys(request.revision)?))
         });
         let (revision, compact_revision, hash) = reading.await?;
-        Ok(HashKvResponse { header: self.header(revision), hash, compact_revision })
+        // Clients take the 0 of an empty store for no hash.
+        Ok(HashKvResponse { header: self.header(revision), hash: hash.max(1), compact_revision })
     }
 
     /// The same at the last revision.
     pub async fn hash(&self, _: Empty) -> Result<HashKvResponse, Error> {
         Ok(HashKvResponse { compact_revision: 0, ..self.hash_kv(HashKvRequest::default()).await? })
-    }
-
-    /// A backup, with the end that etcdctl expects. It has every write that was acknowledged before.
-    pub async fn snapshot(
-        self,
-        _: Empty,
-    ) -> Result<BoxStream<'static, Result<SnapshotResponse, Error>>, Error> {
-        self.check_state()?;
-        self.check_root(Consistency::Linearizable).await?;
-        let backup = self.node.raft_node().backup(Consistency::Linearizable).await;
-        let pieces = backup
-            .map_err(|error| Error::TIMED_OUT.because(error))?
-            .map_err(|error| Error::TIMED_OUT.because(error));
-        let sealed = stream::try_unfold(Some((pieces, Seal::default())), async |saving| {
-            let Some((mut pieces, mut seal)) = saving else { return Ok(None) };
-            let Some(blob) = pieces.try_next().await? else {
-                return Ok(Some((SnapshotResponse { remaining_bytes: 0, blob: seal.end().into() }, None)));
-            };
-            seal.update(&blob);
-            Ok(Some((SnapshotResponse { remaining_bytes: 0, blob }, Some((pieces, seal)))))
-        });
-        Ok(sealed.boxed())
     }
 
     /// Shrinks this member's file. It serves meanwhile.

@@ -84,6 +84,7 @@ impl Server {
 
     /// Lists the members.
     pub async fn member_list(&self, request: MemberListRequest) -> Result<MemberListResponse, Error> {
+        self.knows_accounts().await?;
         let consistency = if request.linearizable { Consistency::Linearizable } else { Consistency::Stale };
         Ok(self.list_of(self.read_as_caller(consistency, |view, _| Ok(view.members()?)).await?))
     }

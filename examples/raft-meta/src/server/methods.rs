@@ -11,15 +11,20 @@ use openraft_node::BodyError;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::extract::Request;
 use openraft_node::axum::http::{HeaderMap, HeaderValue};
+use openraft_node::engine::Timestamp;
 use prost::Message;
 use tonic::Code;
 
-use super::{Answer, Server};
+use super::calls::Call;
+use super::{Answer, Server, Shared};
 use crate::api::{Error, Json};
 
-/// A stream whose client has asked for a leader ends when there was none for this long. So clients leave a member that is
-/// cut off, and stay through an election.
+/// A stream whose client has asked for a leader ends when there was none for this long, or for three election timeouts. So clients
+/// leave a member that is cut off, and stay through an election.
 const LEADERLESS_FOR: Duration = Duration::from_secs(3);
+
+/// Some clients send the greatest timeout for none.
+const LONGEST_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 
 /// A request as it has arrived.
 #[derive(Debug)]
@@ -86,6 +91,33 @@ impl Context {
             credentials: Credentials { token, ..request.extensions().get().cloned().unwrap_or_default() },
         }
     }
+}
+
+/// The time that a client has left for its call: gRPC's header has up to eight digits, and a unit.
+pub(super) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
+    let read = |text: &[u8]| {
+        let (unit, digits) = text
+            .split_last()
+            .filter(|(_, digits)| digits.len() <= 8 && digits.iter().all(u8::is_ascii_digit))?;
+        let amount: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
+        Some(match unit {
+            b'H' => Duration::from_hours(amount),
+            b'M' => Duration::from_mins(amount),
+            b'S' => Duration::from_secs(amount),
+            b'm' => Duration::from_millis(amount),
+            b'u' => Duration::from_micros(amount),
+            b'n' => Duration::from_nanos(amount),
+            _ => return None,
+        })
+    };
+    let wrong = || Error::new(Code::Internal, "the header grpc-timeout is malformed");
+    let given =
+        headers.get("grpc-timeout").map(|text| read(text.as_bytes()).ok_or_else(wrong)).transpose()?;
+    Ok(given.filter(|time| *time < LONGEST_TIMEOUT))
+}
+
+fn deadline_exceeded() -> Error {
+    Error::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
 /// What a client sends in one call. A call that is no stream has one.
@@ -196,13 +228,28 @@ methods! {
     "/v3electionpb.Election/Leader" ["election/leader"] unary leader,
     "/v3electionpb.Election/Observe" ["election/observe"] feed observe,
     "/v3electionpb.Election/Resign" ["election/resign"] unary resign,
-    "/grpc.health.v1.Health/Check" [] unary health_check,
+    "/grpc.health.v1.Health/Check" [] unary health_of_service,
+    "/grpc.health.v1.Health/Watch" [] feed watch_health,
 }
 
 impl Method {
     /// Whether the server sends any number of messages.
     pub fn is_stream(&self) -> bool {
         matches!(self.handler, Handler::Stream(_))
+    }
+
+    /// Its service, and its name there.
+    pub(super) fn names(&self) -> (&'static str, &'static str) {
+        self.grpc[1..].split_once('/').expect("a path has both")
+    }
+
+    /// Its type, as gRPC's metrics name it.
+    pub(super) fn kind(&self) -> &'static str {
+        match (self.is_stream(), self.grpc) {
+            (false, _) => "unary",
+            (true, "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive") => "bidi_stream",
+            (true, _) => "server_stream",
+        }
     }
 
     /// Carries out a call that is no stream.
@@ -215,11 +262,38 @@ impl Method {
         context: Context,
         request: Encoded,
     ) -> Result<Box<dyn Answer>, Error> {
-        let Handler::Unary(call) = self.handler else { panic!("{} is a stream", self.grpc) };
-        if context.needs_leader {
-            server.check_leader()?;
+        self.ask_until(server, context, None, request).await
+    }
+
+    pub(super) async fn ask_until(
+        &self,
+        server: Server,
+        context: Context,
+        deadline: Option<Timestamp>,
+        request: Encoded,
+    ) -> Result<Box<dyn Answer>, Error> {
+        let Handler::Unary(carry_out) = self.handler else { panic!("{} is a stream", self.grpc) };
+        let (call, shared) = (Call::begin(&server.shared, self), server.shared.clone());
+        shared.calls.note_request(self, &request);
+        let answering = async {
+            if context.needs_leader {
+                server.check_is_led()?;
+            }
+            carry_out(server.serving(context.credentials).await?, request).await
+        };
+        let answer = tokio::select! {
+            biased;
+            error = shared.overdue(deadline) => Err(error),
+            answer = answering => answer,
+        };
+        match answer {
+            Ok(answer) => {
+                call.note_answer(answer.protobuf_bytes());
+                call.end();
+                Ok(answer)
+            }
+            Err(error) => Err(call.fail(error)),
         }
-        call(server.serving(context.credentials).await?, request).await
     }
 
     /// Carries out any call. The client of a stream is identified once, so its token need not last.
@@ -227,57 +301,104 @@ impl Method {
         &'static self,
         server: Server,
         context: Context,
+        requests: Requests,
+    ) -> Result<Answers, Error> {
+        self.call_within(server, context, None, requests)
+    }
+
+    /// Like [`call`](Self::call). After `timeout`, the call ends with `DeadlineExceeded`, and a write may still take effect.
+    pub fn call_within(
+        &'static self,
+        server: Server,
+        context: Context,
+        timeout: Option<Duration>,
         mut requests: Requests,
     ) -> Result<Answers, Error> {
-        let Handler::Stream(call) = self.handler else {
+        let (shared, needs_leader) = (server.shared.clone(), context.needs_leader);
+        let deadline = timeout.map(|timeout| shared.env.now() + timeout);
+        let Handler::Stream(carry_out) = self.handler else {
             let answer = async move {
-                self.ask(
-                    server,
-                    context,
-                    requests.next().await.ok_or_else(|| Error::malformed("it is empty"))??,
-                )
-                .await
+                let request = requests.next().await.ok_or_else(|| Error::malformed("it is empty"))??;
+                self.ask_until(server, context, deadline, request).await
             };
             return Ok(answer.into_stream().boxed());
         };
-        if context.needs_leader {
-            server.check_leader()?;
+        let call = Call::begin(&shared, self);
+        if needs_leader && let Err(error) = server.check_is_led() {
+            return Err(call.fail(error));
         }
+        let requests = requests.inspect_ok(move |request| shared.calls.note_request(self, request)).boxed();
         let answers =
-            server.clone().serving(context.credentials).map_ok(move |server| call(server, requests));
-        let interruption = async move { server.interruption(context.needs_leader).await }.boxed();
-        let next = async |(mut answers, mut interruption): (Answers, BoxFuture<'static, Error>)| {
-            let answer = tokio::select! {
+            server.clone().serving(context.credentials).map_ok(move |server| carry_out(server, requests));
+        let interruption = async move {
+            tokio::select! {
                 biased;
-                error = &mut interruption => return Err(error),
-                answer = answers.try_next() => answer?,
-            };
-            Ok(answer.map(|answer| (answer, (answers, interruption))))
+                error = server.shared.overdue(deadline) => error,
+                error = server.interruption(needs_leader) => error,
+            }
         };
-        Ok(stream::try_unfold((answers.try_flatten_stream().boxed(), interruption), next).boxed())
+        let next =
+            async |(mut answers, mut interruption, call): (Answers, BoxFuture<'static, Error>, Call)| {
+                let answer = tokio::select! {
+                    biased;
+                    error = &mut interruption => Err(error),
+                    answer = answers.try_next() => answer,
+                };
+                match answer {
+                    Ok(Some(answer)) => {
+                        call.note_answer(answer.protobuf_bytes());
+                        Ok(Some((answer, (answers, interruption, call))))
+                    }
+                    Ok(None) => {
+                        call.end();
+                        Ok(None)
+                    }
+                    Err(error) => Err(call.fail(error)),
+                }
+            };
+        Ok(stream::try_unfold((answers.try_flatten_stream().boxed(), interruption.boxed(), call), next)
+            .boxed())
+    }
+}
+
+impl Shared {
+    /// Completes at the deadline of a call.
+    async fn overdue(&self, deadline: Option<Timestamp>) -> Error {
+        match deadline {
+            Some(deadline) if deadline <= self.env.now() => {}
+            Some(deadline) => self.env.sleep_until(deadline).await,
+            None => pending().await,
+        }
+        deadline_exceeded()
     }
 }
 
 impl Server {
     /// Completes when a call that could wait for ever must end.
     pub(super) async fn interruption(&self, needs_leader: bool) -> Error {
-        let shared = &self.shared;
-        let leaderless = async {
-            if !needs_leader {
-                pending::<()>().await;
-            }
-            loop {
-                shared.until(|state| state.deadlines.leaderless_since().is_some()).await;
-                let has_leader = shared.until(|state| state.deadlines.leaderless_since().is_none());
-                if shared.env.timeout(LEADERLESS_FOR, has_leader).await.is_err() {
-                    return;
-                }
-            }
-        };
         tokio::select! {
             biased;
-            () = shared.closed() => Error::STOPPED,
-            () = leaderless => Error::NO_LEADER.because(self.node.raft_node().why_no_leader()),
+            () = self.shared.closed() => Error::STOPPED,
+            error = self.left_without_leader(), if needs_leader => error,
+        }
+    }
+
+    /// Completes when this member is stuck, or has known no leader for longer than an election takes.
+    pub(super) async fn left_without_leader(&self) -> Error {
+        let (shared, election_ms) = (&self.shared, self.node.raft_node().config().election_timeout_min_ms);
+        loop {
+            shared.until(|state| state.is_stuck || state.deadlines.leaderless_since().is_some()).await;
+            let is_decided =
+                shared.until(|state| state.is_stuck || state.deadlines.leaderless_since().is_none());
+            let waited = shared
+                .env
+                .timeout(LEADERLESS_FOR.max(3 * Duration::from_millis(election_ms)), is_decided)
+                .await;
+            if (waited.is_err() || shared.state().is_stuck)
+                && let Err(error) = self.check_is_led()
+            {
+                return error;
+            }
         }
     }
 
@@ -302,4 +423,25 @@ pub(super) fn reason_of(error: &Error) -> HeaderMap {
         .collect();
     let value = HeaderValue::try_from(printable.trim()).expect("it is printable");
     HeaderMap::from_iter([("raft-meta-reason".parse().expect("it is a name"), value)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_up_to_eight_digits_and_a_unit() {
+        let of = |text: &str| {
+            timeout_of(&HeaderMap::from_iter([("grpc-timeout".parse().unwrap(), text.parse().unwrap())]))
+        };
+        for (text, nanos) in
+            [("7n", 7), ("7u", 7_000), ("00000007m", 7_000_000), ("0S", 0), ("1M", 60_000_000_000)]
+        {
+            assert_eq!(of(text), Ok(Some(Duration::from_nanos(nanos))), "{text}");
+        }
+        assert_eq!(of("99999999H"), Ok(None));
+        for wrong in ["", "S", "7", "7s", "-7S", "+7S", "1.5S", "123456789n"] {
+            assert!(of(wrong).is_err(), "{wrong}");
+        }
+    }
 }

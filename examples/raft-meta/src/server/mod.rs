@@ -6,14 +6,17 @@
 //! - `shared`: what a process keeps beside its store, and how it follows that store. `settings`: what it is told.
 //! - `kv`, `leases`, `auth`, `locks`, `members`, `maintenance`: the calls. `watch`: one stream of watchers.
 //!   `gets`: reads of single keys.
-//! - `sessions`: why a write survives an election. `tokens`: who a client is. `seal`: the end of a saved snapshot.
-//! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. Both only compute.
-//! - `jobs`: what the leader does by itself.
+//! - `sessions`: why a write survives an election. `tokens`: who a client is. `saving`: a saved snapshot. `seal`: its end.
+//! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. `retention`: which history is old.
+//!   These only compute. `scans`: finds the events of watchers that lag. `turns`: keeps long reads from delaying short ones.
+//! - `jobs`: what the leader does by itself. `upkeep`: what every member does.
 //! - `methods`: the table of all calls, for both protocols. `answers`: their messages. `grpc`, `gateway`: these
-//!   protocols. `probes`: health and metrics. `port`, `tls`: connections.
+//!   protocols. `probes`: health. `metrics`, `calls`: what is counted. `port`, `tls`, `authority`: connections.
 
 mod answers;
 mod auth;
+mod authority;
+mod calls;
 mod deadlines;
 mod gateway;
 mod gets;
@@ -26,20 +29,26 @@ mod locks;
 mod maintenance;
 mod members;
 mod methods;
+mod metrics;
 mod port;
 mod probes;
+mod retention;
+mod saving;
+mod scans;
 mod seal;
 mod sessions;
 mod settings;
 mod shared;
 mod tls;
 mod tokens;
+mod turns;
+mod upkeep;
 mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join3;
+use futures::future::join5;
 use openraft_node::api::Effect;
 use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError};
 use prost::Message;
@@ -47,15 +56,18 @@ use prost::Message;
 pub use self::answers::{Answer, Pieces};
 pub use self::members::{EXPECTED_PATH, Expected, peer_routes};
 pub use self::methods::{Answers, Context, Credentials, Encoded, METHODS, Method, Requests};
+pub(crate) use self::port::{Entrance, Socket, serve_entrance};
 pub use self::port::{Offer, Port, serve};
+pub(crate) use self::saving::APP_VERSION;
 pub use self::seal::{BLOCK_BYTES, sealed_bytes};
 pub use self::settings::{Retention, Settings, Url};
 pub use self::shared::Shared;
 pub use self::tls::{ClientTls, TlsSettings};
+pub(crate) use self::tls::{install_cryptography, self_signed};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::{gateway::Objects, tls::common_name, tokens::Token};
 use crate::api::{Error, ResponseHeader};
-use crate::store::{Action, Caller, Fault, Outcome, Rights, Store, View, divide};
+use crate::store::{Action, Caller, Command, Fault, Outcome, Rights, Store, View, divide};
 
 /// How long a call waits for a member that has just started, and a write for its turn.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -88,7 +100,7 @@ impl Server {
         tokio::select! {
             biased;
             () = self.shared.closed() => {}
-            _ = join3(self.announce(), self.write_renewals(), self.answer_gets()) => {}
+            _ = join5(self.announce(), self.write_renewals(), self.answer_gets(), self.scan_for_watchers(), self.keep_up()) => {}
         }
     }
 
@@ -125,8 +137,24 @@ impl Server {
         let weight = u32::try_from(action.encoded_len() + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
         let _waits = waiting_room.try_acquire_many(weight).map_err(|_| busy())?;
         let _writes = env.timeout(PATIENCE, writing_room.acquire_many(weight)).await.map_err(|_| busy())?;
-        let (command, awaited) = self.shared.command(action, self.caller.as_deref().cloned());
+        let command = Command { caller: self.caller.as_deref().cloned(), ..action.into() };
+        // The leader may have a larger quota.
+        if self.shared.settings.quota_bytes.is_some()
+            && command.is_held_to_quota()
+            && self.has_used_up_quota().await
+        {
+            return Err(Error::NO_SPACE.because("this member's --quota-backend-bytes is used up"));
+        }
+        let (command, awaited) = self.shared.command(command);
         awaited.answer(self.write_in_session(command).await)
+    }
+
+    /// Whether this member's quota is used up, also when it has applied all that is committed.
+    async fn has_used_up_quota(&self) -> bool {
+        let is_at_quota = || self.shared.is_at_quota(&self.shared.state().head);
+        is_at_quota()
+            && self.node.raft_node().confirm_read(Consistency::Linearizable).await.is_ok()
+            && is_at_quota()
     }
 
     /// Like [`read`](Self::read), for a client that has said who it is, if it must.
@@ -135,10 +163,15 @@ impl Server {
         consistency: Consistency,
         look: impl FnOnce(&View, &Rights) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Error> {
+        self.read(consistency, self.as_caller(look)).await?
+    }
+
+    fn as_caller<T, F: FnOnce(&View, &Rights) -> Result<T, Fault>>(
+        &self,
+        look: F,
+    ) -> impl FnOnce(&View) -> Result<Result<T, Error>, StateError> + use<T, F> {
         let caller = self.caller.clone();
-        let look =
-            move |view: &View| divide(view.rights(caller.as_deref()).and_then(|rights| look(view, &rights)));
-        self.read(consistency, look).await?
+        move |view| divide(view.rights(caller.as_deref()).and_then(|rights| look(view, &rights)))
     }
 
     async fn read<T: Send + 'static>(
@@ -146,8 +179,11 @@ impl Server {
         consistency: Consistency,
         look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
-        let read = self.node.read_with(consistency, look).await;
-        read.or_else(|error| self.check_state().and(Err(error.into())))
+        self.node.read_with(consistency, look).await.map_err(|error| self.read_failed(error))
+    }
+
+    fn read_failed(&self, error: ReadError) -> Error {
+        self.check_state().err().unwrap_or_else(|| error.into())
     }
 
     /// After a crash, the state is that of the last sync, which may be long ago. So what asks no leader waits until the member
@@ -155,6 +191,17 @@ impl Server {
     async fn caught_up(&self) -> Result<(), Error> {
         let waited = self.shared.env.timeout(PATIENCE, self.shared.until(|now| now.is_announced)).await;
         waited.map_err(|_| Error::NO_LEADER.because("this member has not caught up since its start"))
+    }
+
+    /// For calls that must also be answered without a leader. They wait only if the state may lack a change of the accounts.
+    async fn knows_accounts(&self) -> Result<(), Error> {
+        let is_of_accounts = |command: &Command| matches!(command.action, Some(Action::Accounts(_)));
+        if self.shared.state().is_announced
+            || self.node.raft().has_unapplied(is_of_accounts).await == Some(false)
+        {
+            return Ok(());
+        }
+        self.caught_up().await
     }
 
     /// Fails if this member can learn of no further write.
@@ -178,6 +225,16 @@ impl Server {
         match self.shared.state().deadlines.leaderless_since() {
             Some(_) => Err(Error::NO_LEADER.because(self.node.raft_node().why_no_leader())),
             None => Ok(()),
+        }
+    }
+
+    /// For a client that has asked for a leader. A member that is stuck has none to offer.
+    fn check_is_led(&self) -> Result<(), Error> {
+        self.check_leader()?;
+        match self.shared.state().is_stuck {
+            true => Err(Error::NO_LEADER
+                .because("this member is stuck: it applies nothing of what its cluster commits")),
+            false => Ok(()),
         }
     }
 

@@ -1,5 +1,6 @@
 //! A port for clients: HTTP/1.1 and HTTP/2, in plain text or TLS, with gRPC, the gateway and the probes.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,16 +10,19 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use openraft_node::axum::Router;
 use openraft_node::axum::extract::{Request, State};
+use openraft_node::axum::http::StatusCode;
 use openraft_node::axum::http::header::CONTENT_TYPE;
-use openraft_node::axum::response::Response;
+use openraft_node::axum::response::{IntoResponse, Response};
 use openraft_node::axum::routing::post;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tonic::Code;
 use tower_service::Service;
 
+use super::authority::{HEAD_BYTES, Mended};
 use super::{ClientTls, Credentials, METHODS, Server, gateway, grpc, probes};
 use crate::api::Error;
 
@@ -27,6 +31,10 @@ const IDLE_FOR: Duration = Duration::from_secs(600);
 const SILENT_FOR: Duration = Duration::from_secs(30);
 /// In HTTP/2, a quiet client is pinged after this time, and has as long to answer.
 const PINGED_AFTER: Duration = Duration::from_secs(60);
+/// The system probes a quiet connection so often, and closes it after nine probes without an answer.
+const PROBED_EVERY: Duration = Duration::from_secs(15);
+/// The first byte of a connection with TLS.
+const HANDSHAKE: u8 = 0x16;
 const STREAMS_OF_A_CONNECTION: u32 = 16_384;
 /// How long the calls that are under way may take when the member closes.
 const FINISHED_WITHIN: Duration = Duration::from_secs(3);
@@ -49,6 +57,37 @@ pub struct Port {
     /// With this, it speaks only TLS.
     pub tls: Option<Arc<ClientTls>>,
 }
+
+/// A socket for clients. It may take both plain text and TLS.
+pub(crate) struct Entrance {
+    pub(crate) socket: Socket,
+    pub(crate) plain: Option<Offer>,
+    pub(crate) encrypted: Option<(Offer, Arc<ClientTls>)>,
+}
+
+pub(crate) enum Socket {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl Socket {
+    /// Also returns where the client is.
+    async fn accept(&self) -> std::io::Result<(Box<dyn Connection>, Option<SocketAddr>)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, client) = listener.accept().await?;
+                let probes = TcpKeepalive::new().with_time(PROBED_EVERY).with_interval(PROBED_EVERY);
+                // These fail only if the client has gone, and then so does the first read.
+                drop((stream.set_nodelay(true), SockRef::from(&stream).set_tcp_keepalive(&probes)));
+                Ok((Box::new(stream), Some(client)))
+            }
+            Self::Unix(listener) => Ok((Box::new(listener.accept().await?.0), None)),
+        }
+    }
+}
+
+/// The routes of an entrance, in plain text and with TLS.
+type Routes = (Option<Router>, Option<(Router, Arc<ClientTls>)>);
 
 fn routes(offer: Offer) -> Router<Server> {
     let mut routes = probes::routes();
@@ -78,6 +117,10 @@ async fn not_served(request: Request) -> Response {
         grpc::refusal(error(Code::Unimplemented))
     } else if path.ends_with("/maintenance/downgrade") {
         gateway::refusal(error(Code::Unimplemented))
+    } else if path.starts_with("/node/") {
+        let message = "this is raft-meta's port for clients: its commands and its page use the port for peers, usually 2380";
+        let body = serde_json::json!({"code": "not_found", "message": message}).to_string();
+        (StatusCode::NOT_FOUND, [(CONTENT_TYPE, "application/json")], body).into_response()
     } else {
         gateway::refusal(error(Code::NotFound))
     }
@@ -85,7 +128,18 @@ async fn not_served(request: Request) -> Response {
 
 /// Serves a port until the member is closed. Each connection takes a permit of `connections`, which its ports share.
 pub async fn serve(server: Server, Port { listener, offer, tls }: Port, connections: Arc<Semaphore>) {
-    let (routes, mut tasks) = (routes(offer).with_state(server.clone()), JoinSet::new());
+    let (plain, encrypted) = (tls.is_none().then_some(offer), tls.map(|tls| (offer, tls)));
+    serve_entrance(server, Entrance { socket: Socket::Tcp(listener), plain, encrypted }, connections).await;
+}
+
+pub(crate) async fn serve_entrance(
+    server: Server,
+    Entrance { socket: listener, plain, encrypted }: Entrance,
+    connections: Arc<Semaphore>,
+) {
+    let routes_of = |offer| routes(offer).with_state(server.clone());
+    let (routes, mut tasks) =
+        ((plain.map(routes_of), encrypted.map(|(offer, tls)| (routes_of(offer), tls))), JoinSet::new());
     let env = &server.shared.env;
     loop {
         let accepted = tokio::select! {
@@ -95,8 +149,8 @@ pub async fn serve(server: Server, Port { listener, offer, tls }: Port, connecti
             accepted = listener.accept() => accepted,
         };
         match (accepted, connections.clone().try_acquire_owned()) {
-            (Ok((socket, _)), Ok(permit)) => {
-                let serving = serve_connection(server.clone(), socket, tls.clone(), routes.clone());
+            (Ok((socket, client)), Ok(permit)) => {
+                let serving = serve_connection(server.clone(), socket, client, routes.clone());
                 tasks.spawn(async move {
                     serving.await;
                     drop(permit);
@@ -117,33 +171,34 @@ pub async fn serve(server: Server, Port { listener, offer, tls }: Port, connecti
     drop(env.timeout(FINISHED_WITHIN, tasks.join_all()).await);
 }
 
-async fn serve_connection(server: Server, socket: TcpStream, tls: Option<Arc<ClientTls>>, routes: Router) {
-    let (env, client) = (&server.shared.env, socket.peer_addr().ok());
-    if socket.set_nodelay(true).is_err() || env.timeout(SILENT_FOR, socket.readable()).await.is_err() {
-        return;
-    }
-    let Some(tls) = tls else { return serve_http(&server, Box::new(socket), None, routes).await };
-    match env.timeout(SILENT_FOR, tls.acceptor().accept(socket)).await {
-        Ok(Ok(stream)) => {
-            let common_name = tls.user_of(stream.get_ref().1);
-            serve_http(&server, Box::new(stream), common_name, routes).await;
+async fn serve_connection(
+    server: Server,
+    socket: Box<dyn Connection>,
+    client: Option<SocketAddr>,
+    routes: Routes,
+) {
+    // Longer reads go past this buffer.
+    let (env, mut socket) = (&server.shared.env, BufReader::with_capacity(1, socket));
+    let Ok(Ok(&[first])) = env.timeout(SILENT_FOR, socket.fill_buf()).await else { return };
+    let (routes, tls) = match routes {
+        (Some(routes), encrypted) if encrypted.is_none() || first != HANDSHAKE => {
+            return serve_http(&server, Box::new(socket), None, routes).await;
+        }
+        (_, Some(encrypted)) => encrypted,
+        (_, None) => return,
+    };
+    match env.timeout(SILENT_FOR, tls.accept(Box::new(socket))).await {
+        Ok(Ok((stream, common_name))) => serve_http(&server, stream, common_name, routes).await,
+        Ok(Err(Some(reason))) => {
+            tracing::warn!(?client, reason, "the handshake of TLS with a client has failed");
         }
         // A probe that only connects is no client.
-        Ok(Err(error)) if error.kind() != std::io::ErrorKind::UnexpectedEof => {
-            let is_too_old = error.to_string().contains("UnsupportedCertVersion");
-            let hint = if is_too_old {
-                ": its certificate is of X.509 version 1. Sign it again, with an extension"
-            } else {
-                ""
-            };
-            tracing::warn!(?client, %error, "the handshake of TLS with a client has failed{hint}");
-        }
         _ => {}
     }
 }
 
 /// Lets hyper's server be compiled once.
-trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
@@ -165,12 +220,14 @@ async fn serve_http(
         .timer(TokioTimer::new())
         .keep_alive_interval(PINGED_AFTER)
         .keep_alive_timeout(PINGED_AFTER)
+        .max_header_list_size(HEAD_BYTES as u32)
         .max_concurrent_streams(STREAMS_OF_A_CONNECTION)
         // A client whose deadline passes gives up all its calls at once.
         .max_pending_accept_reset_streams(STREAMS_OF_A_CONNECTION as usize)
         // A stream that is not read must leave room for the others.
         .initial_connection_window_size(8 << 20);
-    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(connection), service));
+    let mut connection =
+        std::pin::pin!(http.serve_connection(TokioIo::new(Mended::new(connection)), service));
     let ended = tokio::select! {
         biased;
         ended = &mut connection => ended,

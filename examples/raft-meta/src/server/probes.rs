@@ -1,31 +1,45 @@
-//! What monitors ask: the version, health, and metrics.
+//! What monitors ask: the version, and health in its three forms.
 
-use std::fmt::Write;
-
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use openraft_node::axum::Router;
-use openraft_node::axum::extract::State;
+use openraft_node::axum::extract::{Path, State};
 use openraft_node::axum::http::header::CONTENT_TYPE;
 use openraft_node::axum::http::{StatusCode, Uri};
 use openraft_node::axum::response::{IntoResponse, Response};
 use openraft_node::axum::routing::get;
 use openraft_node::{Consistency, PROMETHEUS};
 use serde_json::json;
+use tonic::Code;
 
-use super::Server;
-use crate::api::{ETCD_VERSION, Empty, Error, HealthCheckResponse, ServingStatus};
+use super::{METHODS, Server};
+use crate::api::{
+    AlarmType, ETCD_VERSION, Empty, Error, HealthCheckRequest, HealthCheckResponse, ServingStatus,
+};
 
 const JSON: &str = "application/json";
+/// The checks of `/readyz`. `/livez` has the second.
+const CHECKS: [&str; 4] = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
+/// What `Health/Watch` says of a service that does not exist.
+const SERVICE_UNKNOWN: i32 = 3;
 
 pub(super) fn routes() -> Router<Server> {
     let version = format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"3.5.0"}}"#);
+    // A restart helps no member that waits for its state or its disk.
+    let alive = async |uri: Uri| report(&uri, vec![(CHECKS[1], Ok(()))]);
+    let metrics = async |State(server): State<Server>| ([(CONTENT_TYPE, PROMETHEUS)], server.metrics().await);
     Router::new()
         .route("/version", get(([(CONTENT_TYPE, JSON)], version)))
         .route("/health", get(health))
-        .route("/livez", get("ok\n"))
-        .route("/livez/serializable_read", get("ok\n"))
+        .route("/livez", get(alive))
+        .route("/livez/serializable_read", get(alive))
         .route("/readyz", get(readiness))
-        .route("/readyz/linearizable_read", get(readiness))
+        .route("/readyz/{check}", get(readiness))
         .route("/metrics", get(metrics))
+}
+
+fn is_served(service: &str) -> bool {
+    service.is_empty() || METHODS.iter().any(|method| method.names().0 == service)
 }
 
 impl Server {
@@ -49,63 +63,112 @@ impl Server {
         self.check_health(Consistency::Linearizable, &["NOSPACE"]).await
     }
 
-    /// gRPC's own check of health.
+    /// One of [`CHECKS`].
+    async fn run_check(&self, name: &str) -> Result<(), String> {
+        let is_corrupt = || {
+            self.alarms(&self.shared.state().head.clone()).iter().any(|it| it.alarm() == AlarmType::Corrupt)
+        };
+        match name {
+            "data_corruption" if is_corrupt() => Err("ALARM CORRUPT".to_owned()),
+            "serializable_read" => self.check_health(Consistency::Stale, &["NOSPACE", "CORRUPT"]).await,
+            "linearizable_read" => {
+                self.check_health(Consistency::Linearizable, &["NOSPACE", "CORRUPT"]).await
+            }
+            "non_learner" if self.node.status().role == "learner" => {
+                Err("not supported for learner".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// gRPC's own check of health, for the whole member.
     pub async fn health_check(&self, _: Empty) -> Result<HealthCheckResponse, Error> {
         let status =
             if self.check_ready().await.is_ok() { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(HealthCheckResponse { status: status.into() })
     }
+
+    /// The same for one service. All have the health of their member.
+    pub async fn health_of_service(&self, request: HealthCheckRequest) -> Result<HealthCheckResponse, Error> {
+        match is_served(&request.service) {
+            true => self.health_check(Empty {}).await,
+            false => Err(Error::new(Code::NotFound, "unknown service")),
+        }
+    }
+
+    /// Tells whether this member serves, and then each change of that. A short election is none: clients would fail their calls.
+    pub async fn watch_health(
+        self,
+        request: HealthCheckRequest,
+    ) -> Result<BoxStream<'static, Result<HealthCheckResponse, Error>>, Error> {
+        if !is_served(&request.service) {
+            return Ok(stream::iter([Ok(HealthCheckResponse { status: SERVICE_UNKNOWN })])
+                .chain(stream::pending())
+                .boxed());
+        }
+        let is_well = |state: &super::shared::State| {
+            state.is_announced && !state.is_stuck && state.deadlines.leaderless_since().is_none()
+        };
+        let next = move |(server, told): (Self, Option<bool>)| async move {
+            match told {
+                Some(true) => drop(server.left_without_leader().await),
+                Some(false) => server.shared.until(is_well).await,
+                None => {}
+            }
+            let serves = told.map_or_else(|| is_well(&server.shared.state()), |served| !served);
+            let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+            Some((Ok(HealthCheckResponse { status: status.into() }), (server, Some(serves))))
+        };
+        Ok(stream::unfold((self, None), next).boxed())
+    }
+}
+
+fn options(uri: &Uri) -> impl Iterator<Item = &str> {
+    uri.query().unwrap_or_default().split('&')
+}
+
+fn excluded(uri: &Uri) -> Vec<&str> {
+    options(uri).filter_map(|option| option.strip_prefix("exclude=")).collect()
 }
 
 async fn health(State(server): State<Server>, uri: Uri) -> Response {
-    let options = uri.query().unwrap_or_default().split('&');
-    let excused: Vec<&str> = options.clone().filter_map(|option| option.strip_prefix("exclude=")).collect();
-    let is_local = options.into_iter().any(|option| option == "serializable=true");
-    let checked = server
-        .check_health(if is_local { Consistency::Stale } else { Consistency::Linearizable }, &excused)
-        .await;
+    let is_local = options(&uri).any(|option| option == "serializable=true");
+    let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+    let checked = server.check_health(consistency, &excluded(&uri)).await;
     let status = if checked.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({"health": checked.is_ok().to_string(), "reason": checked.err().unwrap_or_default()});
     (status, [(CONTENT_TYPE, JSON)], body.to_string()).into_response()
 }
 
-async fn readiness(State(server): State<Server>) -> (StatusCode, String) {
-    match server.check_ready().await {
-        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+async fn readiness(
+    State(server): State<Server>,
+    only: Option<Path<String>>,
+    uri: Uri,
+) -> (StatusCode, String) {
+    let (mut results, excluded) = (Vec::new(), excluded(&uri));
+    for name in CHECKS {
+        if only.as_ref().map_or(!excluded.contains(&name), |only| only.0 == name) {
+            results.push((name, server.run_check(name).await));
+        }
+    }
+    match only.is_some() && results.is_empty() {
+        true => (StatusCode::NOT_FOUND, format!("the checks are {}\n", CHECKS.join(", "))),
+        false => report(&uri, results),
     }
 }
 
-/// Those of etcd's gauges that dashboards and alerts use most, and then all metrics of the library.
-async fn metrics(State(server): State<Server>) -> Response {
-    let status = server.own_status().await.unwrap_or_default();
-    let watchers = server.shared.hub.lock().watchers();
-    let (revision, compacted, leases) = {
-        let state = server.shared.state();
-        (state.head.revision, state.head.compacted, state.deadlines.len())
+/// Has a line for each check if one has failed, or if the client asks for `verbose`.
+fn report(uri: &Uri, results: Vec<(&str, Result<(), String>)>) -> (StatusCode, String) {
+    let line = |(name, result): &(&str, Result<(), String>)| match result {
+        Ok(()) => format!("[+]{name} ok\n"),
+        Err(reason) => format!("[-]{name} failed: {reason}\n"),
     };
-    let mut text = String::new();
-    for (name, help, value) in [
-        (
-            "etcd_server_has_leader",
-            "1 if this member knows a leader.",
-            i64::from(server.check_leader().is_ok()),
-        ),
-        ("etcd_server_is_leader", "1 if this member leads.", i64::from(status.leader == server.id())),
-        ("etcd_server_is_learner", "1 if this member has no vote.", i64::from(status.is_learner)),
-        ("etcd_mvcc_db_total_size_in_bytes", "What the file of the state takes of the disk.", status.db_size),
-        (
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "The part of that which holds rows.",
-            status.db_size_in_use,
-        ),
-        ("etcd_debugging_mvcc_current_revision", "The last revision.", revision),
-        ("etcd_debugging_mvcc_compact_revision", "The oldest revision that can be read.", compacted.max(0)),
-        ("etcd_debugging_mvcc_watcher_total", "The watchers on this member.", watchers as i64),
-        ("raft_meta_leases", "The leases of the cluster.", leases as i64),
-    ] {
-        writeln!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}")
-            .expect("a string takes any text");
+    let lines: String = results.iter().map(line).collect();
+    match results.iter().all(|(_, result)| result.is_ok()) {
+        false => (StatusCode::SERVICE_UNAVAILABLE, lines),
+        true if options(uri).any(|option| option.split('=').next() == Some("verbose")) => {
+            (StatusCode::OK, lines + "ok\n")
+        }
+        true => (StatusCode::OK, "ok\n".to_owned()),
     }
-    ([(CONTENT_TYPE, PROMETHEUS)], text + &server.node.raft_node().prometheus()).into_response()
 }

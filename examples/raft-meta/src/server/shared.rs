@@ -2,25 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use openraft_node::adapters::Durations;
+use openraft_node::api::Effect;
 use openraft_node::{Config, Env, Node, NodeBuilder, NodeTypes, OfApp, Opening, WriteError};
 use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::calls::Calls;
 use super::deadlines::Deadlines;
 use super::gets::Gets;
 use super::hub::Hub;
 use super::leases::Renewals;
+use super::retention::Revisions;
 use super::sessions::Sessions;
 use super::tokens::Uses;
+use super::turns::Turns;
 use super::{Settings, jobs};
-use crate::api::Error;
-use crate::store::{Action, Bump, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
+use crate::api::{Error, Member};
+use crate::store::{Bump, Changes, Command, Head, Lease, Observer, Outcome, Store};
 
 /// The bytes of clients' writes that a member holds, and of those that it has passed to the library. Seven members
 /// together stay below `UNCOMMITTED_BYTES`, and the rest of that is for renewals.
@@ -44,6 +49,8 @@ fn configure(config: &mut Config) {
 /// What one run of a member keeps beside its store.
 pub struct Shared {
     pub(super) settings: Settings,
+    /// How large an answer may be that is built in memory.
+    pub(super) answer_bytes: u64,
     pub(super) env: Env,
     process: u64,
     /// Numbers commands, and the ids of leases and members are made from it.
@@ -61,7 +68,14 @@ pub struct Shared {
     pub(super) bcrypt_turns: Arc<Semaphore>,
     pub(super) waiting_room: Semaphore,
     pub(super) writing_room: Semaphore,
+    pub(super) turns: Turns,
+    pub(super) calls: Calls,
+    pub(super) failed_proposals: AtomicU64,
+    pub(super) fold_times: OnceLock<Arc<Durations>>,
+    /// By the ids of members, also of former ones.
+    pub(crate) names: watch::Sender<BTreeMap<u64, String>>,
     pub(super) cluster_id: OnceLock<u64>,
+    pub(super) is_forming: AtomicBool,
     closing: CancellationToken,
 }
 
@@ -74,18 +88,25 @@ pub(super) struct State {
     pub(super) leaders: u64,
     /// How many events this process has applied.
     pub(super) written: u64,
+    /// Whether the cluster goes on, and this member applies nothing.
+    pub(super) is_stuck: bool,
+    pub(super) revisions: Revisions,
 }
 
 /// The place for the answer to one command.
 pub(super) struct Awaited<'a> {
     shared: &'a Shared,
     request: u64,
+    /// Whether the command was neither applied nor refused, as far as this member knows.
+    has_failed: bool,
 }
 
 impl Awaited<'_> {
     /// `written` is what the library has said. If this member has applied the command, that does not matter.
-    pub(super) fn answer(self, written: Result<(), WriteError>) -> Result<Outcome, Error> {
+    pub(super) fn answer(mut self, written: Result<(), WriteError>) -> Result<Outcome, Error> {
         let answer = self.shared.answers.lock().get_mut(&self.request).and_then(Option::take);
+        self.has_failed =
+            answer.is_none() && written.as_ref().is_err_and(|error| error.code().effect() != Effect::Refused);
         answer.unwrap_or_else(|| match written {
             Ok(()) => {
                 Err(Error::TIMED_OUT.because("the write took effect, but this member got it in a snapshot"))
@@ -98,17 +119,37 @@ impl Awaited<'_> {
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
         self.shared.answers.lock().remove(&self.request);
+        if self.has_failed {
+            self.shared.failed_proposals.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Shared {
+    /// The limit of [`with_answer_limit`](Self::with_answer_limit) that [`new`](Self::new) sets.
+    pub const USUAL_ANSWER_BYTES: u64 = 128 << 20;
+
     /// `process` must be drawn at random for each start: by it, a member knows its own commands in the log.
     ///
     /// # Panics
     /// Outside a tokio runtime.
     pub fn new(settings: Settings, process: u64) -> Arc<Self> {
+        Self::with_answer_limit(settings, process, Self::USUAL_ANSWER_BYTES)
+    }
+
+    /// Like [`new`](Self::new). An answer that is built in memory, and not sent in pieces, may take `answer_bytes`.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn with_answer_limit(settings: Settings, process: u64, answer_bytes: u64) -> Arc<Self> {
         let env = Env::tokio();
         Arc::new(Self {
+            answer_bytes,
+            turns: Turns::new(answer_bytes),
+            calls: Calls::new(),
+            failed_proposals: AtomicU64::new(0),
+            fold_times: OnceLock::new(),
+            names: watch::Sender::default(),
             process: process.max(1),
             counter: AtomicU64::new(0),
             answers: Mutex::default(),
@@ -118,6 +159,8 @@ impl Shared {
                 is_announced: false,
                 leaders: 0,
                 written: 0,
+                is_stuck: false,
+                revisions: Revisions::default(),
             }),
             changed: Notify::new(),
             hub: Mutex::new(Hub::new(settings.ring_bytes)),
@@ -129,6 +172,7 @@ impl Shared {
             waiting_room: Semaphore::new(WAITING_BYTES),
             writing_room: Semaphore::new(WRITING_BYTES),
             cluster_id: OnceLock::new(),
+            is_forming: AtomicBool::new(false),
             closing: CancellationToken::new(),
             settings,
             env,
@@ -146,15 +190,17 @@ impl Shared {
         let bump = Bump::of(&directory);
         let open = move |opening: &Opening| {
             let observer = (opening.group == 0).then(|| of_store.clone() as Arc<dyn Observer>);
-            Store::open(opening, of_store.settings.cache_bytes, observer)
-                .map(|store| store.with_bump(bump.clone()))
+            let store = Store::open(opening, of_store.settings.cache_bytes, observer)?;
+            of_store.fold_times.get_or_init(|| store.fold_times());
+            Ok(store.with_bump(bump.clone()))
         };
         let builder = Node::builder_on_disk(id, directory, open)
             .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
         let builder = builder.config(configure).compare_states_every(COMPARED_EVERY).fence_differing_states();
+        let builder = builder.app_version(super::APP_VERSION, |_| 0);
         match self.settings.quota_bytes {
-            Some(bytes) => builder.state_limit(bytes, Command::adds_data),
-            None => builder.adds_data(Command::adds_data),
+            Some(bytes) => builder.state_limit(bytes, Command::is_held_to_quota),
+            None => builder.adds_data(Command::is_held_to_quota),
         }
     }
 
@@ -163,17 +209,31 @@ impl Shared {
         self.closing.cancel();
     }
 
-    pub(super) async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         self.closing.cancelled().await;
     }
 
-    pub(super) fn command(&self, action: Action, caller: Option<Caller>) -> (Command, Awaited<'_>) {
+    pub(super) fn command(&self, command: Command) -> (Command, Awaited<'_>) {
         let request = self.counter.fetch_add(1, Ordering::Relaxed);
         self.answers.lock().insert(request, None);
         (
-            Command { process: self.process, request, action: Some(action), caller },
-            Awaited { shared: self, request },
+            Command { process: self.process, request, ..command },
+            Awaited { shared: self, request, has_failed: true },
         )
+    }
+
+    /// How many commands of this member wait for their answers.
+    pub(super) fn pending_proposals(&self) -> usize {
+        self.answers.lock().len()
+    }
+
+    pub(super) fn is_at_quota(&self, head: &Head) -> bool {
+        self.settings.quota_bytes.is_some_and(|quota| head.used_bytes >= quota)
+    }
+
+    /// Adds names of members, or changes them.
+    pub(crate) fn note_names(&self, names: impl IntoIterator<Item = (u64, String)>) {
+        self.names.send_modify(|known| known.extend(names.into_iter().filter(|(_, name)| !name.is_empty())));
     }
 
     /// A positive id that no other process draws, but by chance.
@@ -219,6 +279,15 @@ impl Observer for Shared {
     fn room_for_events(&self) -> usize {
         // A watcher that comes meanwhile finds the events in the store.
         if self.hub.lock().watchers() == 0 { 0 } else { self.settings.ring_bytes }
+    }
+
+    fn room_for_answer(&self) -> u64 {
+        // The size was checked before the command was proposed, and other writes may have come between.
+        self.answer_bytes.saturating_mul(2)
+    }
+
+    fn members(&self, rows: Vec<Member>) {
+        self.note_names(rows.into_iter().map(|row| (row.id, row.name)));
     }
 
     fn replaced(&self, head: Head, leases: Vec<Lease>) {

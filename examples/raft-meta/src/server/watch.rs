@@ -1,7 +1,7 @@
-//! One stream of watchers. It works only when its connection asks for the next message, so a slow client costs a position for
-//! each watcher.
+//! One stream of watchers. It works only when its connection asks for the next message, so a slow client costs only the places
+//! of its events.
 //!
-//! It goes in rounds. A round takes the marks and the revision from the hub, and gives each watcher that is behind one page, up
+//! It goes in rounds. A round takes the revision from the hub, and gives each watcher that has events one page, up
 //! to that revision. After a request for progress, the revision stays until all have reached it: a client resumes behind the
 //! progress that it was told, and would get later events twice.
 
@@ -19,8 +19,9 @@ use prost::Message;
 use tokio::sync::Notify;
 
 use super::Server;
+use super::hub::Next;
 use crate::api::{Error, Event, Filter, Span, WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::store::{Rights, Selection, Use, View, divide};
+use crate::store::{Gap, Rights, Selection, Use, View, divide};
 
 /// The id in a message that is for no single watcher.
 const NO_WATCHER: i64 = -1;
@@ -42,11 +43,9 @@ struct Stream {
     watchers: BTreeMap<i64, Watcher>,
     key_bytes: usize,
     next_id: i64,
-    /// That of the round. A watcher that is not in `behind` has had all its events up to it.
+    /// That of the round.
     revision: i64,
-    /// The next revision that each of the others must read.
-    behind: BTreeMap<i64, i64>,
-    /// Those that have not had their page in this round.
+    /// The watchers that have not had their page in this round.
     round: Vec<i64>,
     owes_progress: bool,
     /// What its client may do, by this revision of the accounts. Before their first change, everybody may do everything.
@@ -85,7 +84,6 @@ impl Server {
             key_bytes: 0,
             next_id: 0,
             revision: 0,
-            behind: BTreeMap::new(),
             round: Vec::new(),
             owes_progress: false,
             rights: (Ok(Rights::ALL), 0),
@@ -115,7 +113,7 @@ impl Stream {
             } else if let Some(id) = self.round.pop() {
                 self.advance(id).await?;
             } else if self.owes_progress {
-                self.settle_progress();
+                self.settle_progress().await?;
             } else if let Some(request) = self.unhandled.pop_front() {
                 self.handle(request);
             } else {
@@ -127,12 +125,13 @@ impl Stream {
     /// Waits until there is something to do, and begins a round.
     async fn wait(&mut self) -> Result<(), Error> {
         let shared = self.server.shared.clone();
+        let has_events = shared.hub.lock().due(self.number, i64::MAX).next().is_some();
         let requests =
             self.requests.as_mut().map_or(pending().left_future(), |requests| requests.next().right_future());
         tokio::select! {
             biased;
             arrived = requests => self.accept(arrived).await?,
-            () = ready(()), if !self.behind.is_empty() => {}
+            () = ready(()), if has_events => {}
             () = self.wake.notified() => {}
             () = shared.env.sleep_until(self.next_tick) => {}
         }
@@ -169,17 +168,9 @@ impl Stream {
     }
 
     fn begin_round(&mut self) {
-        let mut hub = self.server.shared.hub.lock();
-        let (revision, marks) = hub.take_marks(self.number);
-        (self.revision, self.auth_revision) = (revision, hub.auth_revision());
-        drop(hub);
-        for (id, mark) in marks {
-            let from = mark.max(self.watchers[&id].start);
-            if from <= revision {
-                self.behind.entry(id).or_insert(from);
-            }
-        }
-        self.round = self.behind.keys().rev().copied().collect();
+        let hub = self.server.shared.hub.lock();
+        (self.revision, self.auth_revision) = (hub.revision(), hub.auth_revision());
+        self.round = hub.due(self.number, self.revision).rev().collect();
     }
 
     /// Ends the watchers whose keys the client may no longer read.
@@ -211,29 +202,24 @@ impl Stream {
 
     /// Gives a watcher its next page.
     async fn advance(&mut self, id: i64) -> Result<(), Error> {
-        let (selection, from, through) =
-            (self.watchers[&id].selection.clone(), self.behind[&id], self.revision);
-        let in_ring = self.server.shared.hub.lock().page(&selection, from, through);
-        let page = match in_ring {
-            Some(page) => Ok(page),
-            None => {
-                let look =
-                    move |view: &View| Ok(view.page(&selection, from, through)?.ok_or(view.head().compacted));
-                self.server.read(Consistency::Stale, look).await?
+        let shared = self.server.shared.clone();
+        let Some(next) = shared.hub.lock().next((self.number, id), self.revision) else { return Ok(()) };
+        let page = match next {
+            Next::Page(page) => Ok(page),
+            Next::Stored(runs, through) => {
+                let (selection, most_bytes) = (self.watchers[&id].selection.clone(), shared.answer_bytes);
+                let look = move |view: &View| view.page_of(&selection, &runs, through, most_bytes);
+                self.server.read_in_turn(&shared.turns.pages, Consistency::Stale, look).await?
             }
         };
         match page {
             Ok(page) => {
-                if page.next > through {
-                    self.behind.remove(&id)
-                } else {
-                    self.behind.insert(id, page.next)
-                };
+                shared.hub.lock().pass((self.number, id), page.next);
                 self.send_events(id, page.events);
             }
-            Err(compacted) => {
+            Err(gap) => {
                 self.remove(id);
-                self.send_compacted(id, compacted);
+                self.send_gap(id, gap);
             }
         }
         Ok(())
@@ -243,8 +229,20 @@ impl Stream {
         WatchResponse { header: self.server.header(revision), watch_id, ..WatchResponse::default() }
     }
 
-    fn send_compacted(&mut self, id: i64, compact_revision: i64) {
-        self.unsent.push_back(WatchResponse { canceled: true, compact_revision, ..self.message(id, 0) });
+    /// A client knows only one way on from a gap: it lists again, as after a compaction.
+    fn send_gap(&mut self, id: i64, gap: Gap) {
+        let (compact_revision, cancel_reason) = match gap {
+            Gap::Compacted(revision) => (revision, String::new()),
+            Gap::TooLarge(revision) => {
+                (revision + 1, format!("the events of revision {revision} take more than --max-answer-bytes"))
+            }
+        };
+        self.unsent.push_back(WatchResponse {
+            canceled: true,
+            compact_revision,
+            cancel_reason,
+            ..self.message(id, 0)
+        });
     }
 
     fn send_events(&mut self, id: i64, events: Vec<Event>) {
@@ -273,23 +271,41 @@ impl Stream {
         self.unsent.push_back(message);
     }
 
-    fn settle_progress(&mut self) {
-        self.round = self.behind.keys().rev().copied().collect();
-        self.owes_progress = !self.round.is_empty();
+    async fn settle_progress(&mut self) -> Result<(), Error> {
+        let shared = self.server.shared.clone();
+        {
+            let mut hub = shared.hub.lock();
+            self.round = hub.due(self.number, self.revision).rev().collect();
+            if !self.round.is_empty() {
+                return Ok(());
+            }
+            self.owes_progress =
+                self.watchers.keys().any(|id| !hub.has_all((self.number, *id), self.revision));
+            if self.owes_progress {
+                hub.await_scan(self.number);
+            }
+        }
+        if self.owes_progress {
+            let scanned = shared.env.timeout(shared.settings.progress_interval, self.wake.notified()).await;
+            return if scanned.is_ok() { Ok(()) } else { self.server.check_follows().await };
+        }
         // The answer speaks for all watchers. One that begins in the future would resume too early.
         let latest_start = self.watchers.values().map(|watcher| watcher.start).max();
-        if !self.owes_progress && latest_start.is_some_and(|start| start <= self.revision + 1) {
+        if latest_start.is_some_and(|start| start <= self.revision + 1) {
             self.unsent.push_back(self.message(NO_WATCHER, self.revision));
         }
+        Ok(())
     }
 
     fn tell_quiet_watchers(&mut self) {
-        let progress = self.message(NO_WATCHER, self.revision);
+        let (progress, hub) = (self.message(NO_WATCHER, self.revision), self.server.shared.hub.lock());
         for (id, watcher) in &mut self.watchers {
-            let is_current = !self.behind.contains_key(id) && watcher.start <= self.revision + 1;
-            if !std::mem::take(&mut watcher.is_busy) && watcher.wants_progress && is_current {
+            let is_current =
+                || hub.has_all((self.number, *id), self.revision) && watcher.start <= self.revision + 1;
+            if !watcher.is_busy && watcher.wants_progress && is_current() {
                 self.unsent.push_back(WatchResponse { watch_id: *id, ..progress.clone() });
             }
+            watcher.is_busy = false;
         }
     }
 
@@ -335,11 +351,11 @@ impl Stream {
         let (revision, compacted) = (hub.revision(), hub.compacted());
         let start = if request.start_revision == 0 { revision + 1 } else { request.start_revision };
         if start >= compacted {
-            hub.add((self.number, id), &span, start);
             let leaves_out = |filter: Filter| request.filters.contains(&filter.into());
             let (puts, deletions) = (!leaves_out(Filter::NoPut), !leaves_out(Filter::NoDelete));
             let selection =
                 Selection { span, puts, deletions, prev_kv_after: request.prev_kv.then_some(compacted) };
+            hub.add((self.number, id), selection.clone(), start);
             let (wants_progress, takes_fragments) = (request.progress_notify, request.fragment);
             self.watchers.insert(
                 id,
@@ -350,7 +366,7 @@ impl Stream {
         drop(hub);
         self.unsent.push_back(WatchResponse { created: true, ..self.message(id, revision) });
         if start < compacted {
-            self.send_compacted(id, compacted);
+            self.send_gap(id, Gap::Compacted(compacted));
         }
         Ok(())
     }
@@ -366,8 +382,7 @@ impl Stream {
     /// Returns whether there was such a watcher.
     fn remove(&mut self, id: i64) -> bool {
         let Some(watcher) = self.watchers.remove(&id) else { return false };
-        self.server.shared.hub.lock().remove((self.number, id), &watcher.selection.span);
-        self.behind.remove(&id);
+        self.server.shared.hub.lock().remove((self.number, id));
         self.key_bytes -= watcher.key_bytes;
         true
     }

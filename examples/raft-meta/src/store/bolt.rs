@@ -9,13 +9,13 @@ use std::io::{Read, Seek, SeekFrom};
 use bytes::Bytes;
 use openraft_node::StateError;
 
-const MAGIC: u32 = 0xED0C_DAED;
-const VERSION: u32 = 2;
-const HEAD_BYTES: usize = 16;
-const ELEMENT_BYTES: usize = 16;
+pub(super) const MAGIC: u32 = 0xED0C_DAED;
+pub(super) const VERSION: u32 = 2;
+pub(super) const HEAD_BYTES: usize = 16;
+pub(super) const ELEMENT_BYTES: usize = 16;
 /// The kinds of pages in a tree.
-const BRANCH: u16 = 1;
-const LEAF: u16 = 2;
+pub(super) const BRANCH: u16 = 1;
+pub(super) const LEAF: u16 = 2;
 /// A tree of two children for each branch would have more leaves than any file has pages.
 const MOST_DEPTH: usize = 64;
 

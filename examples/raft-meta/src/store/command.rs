@@ -11,6 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{AccountCommand, Caller};
 use crate::api::{AlarmRequest, Empty, LeaseGrantRequest, Member, Op, RequestOp};
 
+const COMPACTION_KEY: &str = "compact_rev_key";
+
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Command {
@@ -94,7 +96,17 @@ pub struct Expiry {
 }
 
 impl Command {
-    /// Whether a quota, or an alarm for lack of space, refuses this.
+    /// Whether the quota, or a disk that is nearly full, refuses this. kube-apiserver notes a revision in one small key before
+    /// each compaction. That passes, or it could never make room.
+    pub(crate) fn is_held_to_quota(&self) -> bool {
+        let is_other_put = |op: Op<'_>| matches!(op, Op::Put(put) if put.key != COMPACTION_KEY || put.value.len() > "-9223372036854775808".len());
+        match &self.action {
+            Some(Action::Keys(request)) => request.has(is_other_put),
+            _ => self.adds_data(),
+        }
+    }
+
+    /// Whether an alarm for lack of space refuses this.
     pub fn adds_data(&self) -> bool {
         match &self.action {
             Some(Action::Keys(request)) => request.has(|op| matches!(op, Op::Put(_))),

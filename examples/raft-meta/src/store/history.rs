@@ -1,15 +1,43 @@
-//! The events for a watcher, in pages of whole revisions.
+//! The events for a watcher, in pages of whole revisions, and the glance that finds them for all watchers at once.
 
+use bytes::Bytes;
 use openraft_node::StateError;
 use prost::Message;
 
 use super::View;
+use super::rows::Place;
 use super::versions::{Keyspace, Stored};
 use crate::api::{Event, EventType, KeyValue, Span};
 
 /// A page ends with the revision in which it has reached one of these.
 const PAGE_BYTES: usize = 512 << 10;
 const LOOKS_PER_PAGE: usize = 2_048;
+/// A glance ends when it has read events of this weight.
+const GLANCE_BYTES: usize = 2 << 20;
+
+/// Events in a row, among which are some for a watcher.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Run {
+    pub(crate) first: Place,
+    pub(crate) last: Place,
+}
+
+/// Which keys have changed in a part of the history.
+pub(crate) struct Glance {
+    /// Without their values.
+    pub(crate) events: Vec<(Place, KeyValue)>,
+    /// Where the next part begins.
+    pub(crate) next: Place,
+}
+
+/// Why a watcher cannot go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gap {
+    /// The history begins at this revision.
+    Compacted(i64),
+    /// Its events of this revision do not fit into a message.
+    TooLarge(i64),
+}
 
 /// What a watcher wants.
 #[derive(Clone, Debug)]
@@ -96,29 +124,72 @@ impl Keyspace<'_> {
 impl View {
     /// The events from the revision `from` on, and not beyond `through`. `None` if `from` is compacted.
     pub fn page(&self, selection: &Selection, from: i64, through: i64) -> Result<Option<Page>, StateError> {
-        let (head, keys) = (self.head(), self.keys());
-        if from < head.compacted {
-            return Ok(None);
+        let all = Run { first: (from, 0), last: (through, u32::MAX) };
+        Ok(self.page_of(selection, &[all], through, u64::MAX)?.ok())
+    }
+
+    /// The same for a watcher that has all its events in `runs`, which are not empty.
+    pub(crate) fn page_of(
+        &self,
+        selection: &Selection,
+        runs: &[Run],
+        through: i64,
+        most_bytes: u64,
+    ) -> Result<Result<Page, Gap>, StateError> {
+        let (compacted, keys, from) = (self.head().compacted, self.keys(), runs[0].first);
+        if let Err(gap) = self.has_history(from, through)? {
+            return Ok(Err(gap));
         }
-        if through > head.revision {
-            return Err(StateError::new(format!("the state ends before revision {through}")));
-        }
+        let of_run = |&Run { first, last }| {
+            keys.events(first).take_while(move |event| !event.as_ref().is_ok_and(|event| event.place > last))
+        };
         let written: Box<dyn Iterator<Item = Result<Stored, StateError>>> = match selection.span.is_single() {
-            true => Box::new(keys.events_of(selection.span.start(), (from, 0))),
-            false => Box::new(keys.events((from, 0))),
+            true => Box::new(keys.events_of(selection.span.start(), from)),
+            false => Box::new(runs.iter().flat_map(of_run)),
         };
         let mut page = Page::through(through);
         for stored in written {
             let stored = stored?;
-            let kv = &stored.kv;
-            if !page.covers(kv.mod_revision) {
+            let (kv, revision) = (&stored.kv, stored.place.0);
+            if !page.covers(revision) {
                 break;
             }
             if selection.wants(kv) {
-                let with_prev_kv = selection.wants_prev_kv(kv) && kv.mod_revision > head.compacted;
+                let with_prev_kv = selection.wants_prev_kv(kv) && revision > compacted;
                 page.push(keys.event(stored, with_prev_kv)?);
             }
+            if page.bytes as u64 > most_bytes.saturating_add(PAGE_BYTES as u64) {
+                return Ok(Err(Gap::TooLarge(revision)));
+            }
         }
-        Ok(Some(page))
+        Ok(Ok(page))
+    }
+
+    /// Looks at some events from `from` on, and not beyond the revision `through`.
+    pub(crate) fn glance(&self, from: Place, through: i64) -> Result<Result<Glance, Gap>, StateError> {
+        if let Err(gap) = self.has_history(from, through)? {
+            return Ok(Err(gap));
+        }
+        let (mut glance, mut bytes) = (Glance { events: Vec::new(), next: (through + 1, 0) }, 0);
+        for stored in self.keys().events(from) {
+            let Stored { place, kv, .. } = stored?;
+            if place >= glance.next || bytes >= GLANCE_BYTES {
+                glance.next = glance.next.min(place);
+                break;
+            }
+            bytes += size_of::<KeyValue>() + kv.encoded_len();
+            glance.events.push((place, KeyValue { value: Bytes::new(), ..kv }));
+        }
+        Ok(Ok(glance))
+    }
+
+    fn has_history(&self, from: Place, through: i64) -> Result<Result<(), Gap>, StateError> {
+        match self.head() {
+            head if from.0 < head.compacted => Ok(Err(Gap::Compacted(head.compacted))),
+            head if through > head.revision => {
+                Err(StateError::new(format!("the state ends before revision {through}")))
+            }
+            _ => Ok(Ok(())),
+        }
     }
 }

@@ -14,10 +14,11 @@ use std::cell::Cell;
 use std::io::{Read, Seek, Write};
 
 use bytes::Bytes;
-use openraft_node::StateError;
+use openraft_node::{BackupOrigin, StateError};
 use prost::Message;
 
 use super::bolt::{Bolt, is_bolt};
+use super::export::{MEMBERS, ORIGIN, OWN_BUCKET};
 use super::head::FORMAT_WITH_ACCOUNTS;
 use super::rows::Place;
 use super::snapshot::{Content, Row, write_rows};
@@ -111,6 +112,17 @@ impl<R: Read + Seek> Import<R> {
     /// If the file is damaged.
     pub fn term(&mut self) -> Result<u64, StateError> {
         Ok(self.number("meta", "term")?.unwrap_or(0).unsigned_abs())
+    }
+
+    /// Where raft-meta has saved the file. `None` if etcd has, also one that ran on a file of ours and has kept our bucket.
+    ///
+    /// # Errors
+    /// If the file is damaged, or of a cluster that is too new.
+    pub fn origin(&mut self) -> Result<Option<BackupOrigin>, StateError> {
+        if !self.all(MEMBERS)?.is_empty() {
+            return Ok(None);
+        }
+        self.value(OWN_BUCKET, ORIGIN)?.map(|text| String::from_utf8_lossy(&text).parse()).transpose()
     }
 
     /// Writes the snapshot. If authentication is enabled, `token_key` signs the tokens.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use openraft_node::StateError;
 use prost::Message;
 
+use super::Room;
 use super::rows::KEYS;
 use super::versions::{Keyspace, Version};
 use crate::api::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget, Span};
@@ -44,22 +45,51 @@ impl Keyspace<'_> {
         Ok(())
     }
 
-    /// Answers a read whose revision is checked. `present` is the last revision.
-    pub(super) fn range(self, request: &RangeRequest, present: i64) -> Result<RangeResponse, StateError> {
+    /// Answers a read whose revision is checked. `present` is the last revision. The answer is void if it exceeds `room`.
+    pub(super) fn range(
+        self,
+        request: &RangeRequest,
+        present: i64,
+        room: &mut Room,
+    ) -> Result<RangeResponse, StateError> {
+        let (found, answer) = self.select(request, present, room)?;
+        let kvs = found.into_iter().map(|(kv, version)| match request.keys_only {
+            true => Ok(KeyValue { value: Bytes::new(), ..kv }),
+            false => self.load(&version),
+        });
+        Ok(RangeResponse { kvs: kvs.collect::<Result<_, _>>()?, ..answer })
+    }
+
+    /// The keys of that answer, and the rest of it. Values are read only to sort by them.
+    pub(super) fn select(
+        self,
+        request: &RangeRequest,
+        present: i64,
+        room: &mut Room,
+    ) -> Result<(Vec<(KeyValue, Version)>, RangeResponse), StateError> {
         let (order, target) = (request.sort_order(), request.sort_target());
         let (limit, is_in_key_order) = (request.most_keys(), request.is_in_key_order());
         // With a target but neither an order nor a bound, etcd sorts only the first keys.
         let needs_all = !is_in_key_order && (order != SortOrder::None || bounds_of(request) != [(0, 0); 2]);
         let kept = if request.count_only { 0 } else { limit.saturating_add(1) };
-        let keep_first = |found: &mut Vec<(KeyValue, Version)>| {
+        let has_values = !request.keys_only || target == SortTarget::Value;
+        let weight = |(kv, version): &(KeyValue, Version)| {
+            if has_values { version.bytes } else { kv.key.len() as u64 }
+        };
+        // Also returns what is left of `room` with these keys.
+        let keep_first = |found: &mut Vec<(KeyValue, Version)>, count: usize, mut room: Room| {
             match order {
                 _ if is_in_key_order => {}
                 SortOrder::Descend => found.sort_by(|(one, _), (other, _)| compare_by(target, other, one)),
                 _ => found.sort_by(|(one, _), (other, _)| compare_by(target, one, other)),
             }
-            found.truncate(kept);
+            found.truncate(count);
+            found.iter().for_each(|one| _ = room.take(weight(one)));
+            room
         };
-        let (mut count, mut found) = (0, Vec::new());
+        let (mut count, mut matching, mut found, before) = (0, 0, Vec::new(), *room);
+        // The keys between two sortings have a room of their own.
+        let mut unsorted = before;
         let revision = if request.revision > 0 { request.revision } else { present };
         self.scan(&request.span(), revision, &mut |key, version| {
             count += 1;
@@ -68,25 +98,27 @@ impl Keyspace<'_> {
                     SortTarget::Value => self.load(&version)?,
                     _ => version.without_value(Bytes::copy_from_slice(key)),
                 };
-                found.push((kv, version));
-                if found.len() / 2 > kept {
-                    keep_first(&mut found);
+                let one = (kv, version);
+                let fits = unsorted.take(weight(&one));
+                found.push(one);
+                matching += 1;
+                if found.len() / 2 > kept || !fits {
+                    (*room, unsorted) = (keep_first(&mut found, kept, before), before);
                 }
             }
-            Ok(true)
+            Ok(!room.is_exceeded())
         })?;
-        keep_first(&mut found);
-        let more = found.len() > limit;
-        let kvs = found.into_iter().take(limit).map(|(kv, version)| match request.keys_only {
-            true => Ok(KeyValue { value: Bytes::new(), ..kv }),
-            false => self.load(&version),
-        });
-        Ok(RangeResponse {
+        if !room.is_exceeded() {
+            *room = keep_first(&mut found, limit, before);
+        }
+        found.retain(|_| !room.is_exceeded());
+        let answer = RangeResponse {
             header: ResponseHeader::at(present),
-            kvs: kvs.collect::<Result<_, _>>()?,
-            more,
+            kvs: Vec::new(),
+            more: matching > limit,
             count,
-        })
+        };
+        Ok((found, answer))
     }
 }
 

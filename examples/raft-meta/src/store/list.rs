@@ -1,7 +1,7 @@
 //! Ranges in the order of their keys: long ones in pieces, and pages without counting the rest again.
 //!
 //! One walk over the keys gives the count and the length of the answer. Each later piece is read at the same revision, from
-//! a view of its own. So a client that reads slowly holds one piece, and no view.
+//! that view or a later one. So a client that reads slowly holds one piece.
 
 use std::collections::VecDeque;
 
@@ -28,6 +28,12 @@ pub struct Rest {
     keys: u64,
     /// Their length in a `RangeResponse`.
     pub bytes: u64,
+}
+
+impl Rest {
+    pub(crate) fn revision(&self) -> i64 {
+        self.request.revision
+    }
 }
 
 /// How many keys come after the last pages, each at its revision. A count of the past never changes.

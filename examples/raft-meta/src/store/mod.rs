@@ -11,15 +11,18 @@
 //! - `versions`: the history of each key. `keyspace`: ranges. `plan`: which operations a transaction carries out, and whether it may.
 //! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
 //! - `accounts`: users and roles. `rights`: what they allow.
-//! - `view`: reads. `list`: long answers. `history`: the events for a watcher.
+//! - `view`: reads. `list`: long answers. `history`: the events for a watcher. `room`: the limit on an answer.
 //! - `snapshot`: the whole state as a stream. `import`: such a stream from a snapshot of etcd, whose file `bolt` reads.
 //!   `former`: one from the database of release 0.3.0.
+//! - `export`: the state as a snapshot of etcd, whose file `bolt_writer` writes.
 //! - `bump`: the order to raise the revision after a recovery.
 
 mod accounts;
 mod bolt;
+mod bolt_writer;
 mod bump;
 mod command;
+mod export;
 mod former;
 mod head;
 mod history;
@@ -29,6 +32,7 @@ mod list;
 mod plan;
 mod replica;
 mod rights;
+mod room;
 mod rows;
 mod rules;
 mod snapshot;
@@ -44,20 +48,25 @@ pub use self::accounts::{AccountChange, AccountCommand, Role, User};
 pub(crate) use self::bolt::fnv;
 pub use self::bump::Bump;
 pub use self::command::{Action, Command, Expiry, Renewal};
+pub(crate) use self::export::Export;
 pub use self::head::Head;
+pub(crate) use self::history::{Gap, Glance, Run};
 pub use self::history::{Page, Selection};
 pub use self::import::{Import, Imported};
 pub use self::list::Rest;
 pub use self::replica::Store;
 pub use self::rights::{Caller, Rights, Use};
+pub(crate) use self::room::Room;
 pub use self::rows::Lease;
+pub(crate) use self::rows::Place;
 pub use self::snapshot::raise_revision;
+pub(crate) use self::snapshot::{Amended, amend};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::snapshot::{read_rows, write_rows};
 pub use self::sweep::SWEEP_STEP;
 pub(crate) use self::sweep::sweep_step;
 pub use self::view::View;
-use crate::api::{AlarmMember, Error, Event, ResponseOp};
+use crate::api::{AlarmMember, Error, Event, Member, ResponseOp};
 
 /// The part of a server that follows its store. Its calls hold up writes, so they must not wait.
 pub trait Observer: Send + Sync {
@@ -66,6 +75,16 @@ pub trait Observer: Send + Sync {
 
     /// How many bytes of events it takes from one batch.
     fn room_for_events(&self) -> usize;
+
+    /// How many bytes the answer to one of its commands may take. A larger one is left out, and the command takes effect.
+    fn room_for_answer(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// These are the rows of the members now: at the start, and when they may have changed.
+    fn members(&self, rows: Vec<Member>) {
+        let _ = rows;
+    }
 
     /// The node uses another state from now on: at its start, and after a snapshot.
     fn replaced(&self, head: Head, leases: Vec<Lease>);
@@ -91,9 +110,11 @@ pub struct Changes {
     /// How many events it has written.
     pub(crate) written: u64,
     wants_defragmentation: bool,
+    has_members: bool,
     /// What the observer has said at its beginning, if there is one, less the events so far.
     process: Option<u64>,
     room_for_events: usize,
+    room_for_answer: u64,
 }
 
 /// What a command has done. Each kind fills in what it has.

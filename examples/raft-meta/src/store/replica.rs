@@ -43,6 +43,10 @@ impl Store {
         *self.tables.app().bump.lock() = Some(bump);
         self
     }
+
+    pub(crate) fn fold_times(&self) -> Arc<openraft_node::adapters::Durations> {
+        self.tables.fold_times()
+    }
 }
 
 impl Protocol for Store {

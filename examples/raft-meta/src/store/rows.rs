@@ -24,7 +24,7 @@ pub(super) const MEMBERS: Table = Table::new("members");
 pub(super) const HEAD: Table = Table::new("head");
 
 /// A revision, and the number of an event in it. Revisions may have gaps.
-pub(super) type Place = (i64, u32);
+pub(crate) type Place = (i64, u32);
 pub(super) const PLACE_BYTES: usize = 12;
 
 /// A lease. Its deadline is not replicated: each node counts for itself.

@@ -37,6 +37,7 @@ impl Rules {
             events: observer.map(|_| Vec::new()),
             process: observer.map(|observer| observer.process()),
             room_for_events: observer.map_or(0, |observer| observer.room_for_events()),
+            room_for_answer: observer.map_or(0, |observer| observer.room_for_answer()),
             ..Changes::default()
         }
     }
@@ -92,8 +93,12 @@ impl TableApp for Rules {
             let taken = self.changes.lock().take();
             let changes = taken.unwrap_or_else(|| self.no_changes());
             self.wants_defragmentation.store(changes.wants_defragmentation, Ordering::Relaxed);
+            if changes.has_members {
+                observer.members(rows::all(tables, rows::MEMBERS)?);
+            }
             observer.applied(head, changes);
         } else {
+            observer.members(rows::all(tables, rows::MEMBERS)?);
             observer.replaced(head, rows::all(tables, rows::LEASES)?);
             self.is_observed.store(true, Ordering::Relaxed);
         }

@@ -110,18 +110,40 @@ pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> 
 /// # Errors
 /// If `input` is no snapshot, or `out` fails.
 pub fn raise_revision(input: &mut dyn Read, out: &mut dyn Write, by: i64) -> Result<i64, StateError> {
-    let mut raised = 0;
-    let mut rows = read_rows(input)?.map(|row| {
-        let mut row = row?;
-        if let Content::Head(head) = row.content.as_mut().ok_or_else(later)? {
-            head.raise_revision(by)?;
-            raised = head.revision;
+    amend(input, out, Some(by), |_| true).map(|amended| amended.revision)
+}
+
+/// What [`amend`] has done.
+#[derive(Default)]
+pub(crate) struct Amended {
+    pub(crate) revision: i64,
+    pub(crate) dropped_members: usize,
+}
+
+/// Copies a snapshot with the members that `stays` accepts. `bump` [raises its revision](raise_revision).
+pub(crate) fn amend(
+    input: &mut dyn Read,
+    out: &mut dyn Write,
+    bump: Option<i64>,
+    stays: fn(&Member) -> bool,
+) -> Result<Amended, StateError> {
+    let mut amended = Amended::default();
+    let mut change = |mut row: Row| {
+        match row.content.as_mut().ok_or_else(later)? {
+            Content::Head(head) => {
+                bump.map_or(Ok(()), |by| head.raise_revision(by))?;
+                amended.revision = head.revision;
+            }
+            Content::Member(member) if !stays(member) => {
+                amended.dropped_members += 1;
+                return Ok(None);
+            }
+            _ => {}
         }
-        Ok(row)
-    });
-    write_rows(&mut rows, out)?;
-    drop(rows);
-    Ok(raised)
+        Ok(Some(row))
+    };
+    write_rows(&mut read_rows(input)?.filter_map(|row| row.and_then(&mut change).transpose()), out)?;
+    Ok(amended)
 }
 
 /// Fills empty tables with the rows of a snapshot. Returns what their events weigh.

@@ -8,7 +8,9 @@ use prost::Message;
 use super::plan::{Single, Step, conclude};
 use super::rows::{self, HEAD, LEASES, Lease, MEMBERS, number_key};
 use super::versions::{Keyspace, Stored, Version};
-use super::{Action, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Use, divide};
+use super::{
+    Action, Caller, Changes, Command, Fault, Head, Outcome, Page, Renewal, Rights, Room, Use, divide,
+};
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmType, DeleteRangeRequest, DeleteRangeResponse, Error,
     KeyValue, LeaseGrantRequest, Member, PutRequest, PutResponse, RequestOp, ResponseHeader, ResponseOp,
@@ -147,6 +149,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn keep_member(&mut self, member: &Member) {
+        self.changes.has_members = true;
         self.tables.put(MEMBERS, member.id.to_be_bytes(), member.encode_to_vec());
     }
 
@@ -164,13 +167,25 @@ impl<'a> Writer<'a> {
         let step = self.keys().plan(request, self.head.revision)?;
         self.check_puts(&step)?;
         step.check_reads(&self.head)?;
-        let response = step.run(&mut |single| match single {
-            Single::Range(range) if is_awaited => self.keys().range(range, self.present()).map(Into::into),
-            Single::Range(_) => Ok(ResponseOp::default()),
-            Single::Put(put) => self.put(put).map(Into::into),
-            Single::Delete(delete) => self.delete(delete, is_awaited).map(Into::into),
+        // Only one member answers. So the room decides what is read, and never what is written.
+        let mut room = Room::of(self.changes.room_for_answer);
+        let response = step.run(&mut |single| {
+            let answering = (is_awaited && !room.is_exceeded()).then_some(&mut room);
+            match (single, answering) {
+                (Single::Range(range), Some(room)) => {
+                    self.keys().range(range, self.present(), room).map(Into::into)
+                }
+                (Single::Range(_), None) => Ok(ResponseOp::default()),
+                (Single::Put(put), room) => self.put(put, room).map(Into::into),
+                (Single::Delete(delete), room) => self.delete(delete, room).map(Into::into),
+            }
         })?;
         self.end_revision();
+        if room.is_exceeded() {
+            return Err(Error::TIMED_OUT
+                .because("the write took effect, but its answer has grown too large meanwhile")
+                .into());
+        }
         Ok(conclude(response, self.head.revision))
     }
 
@@ -202,10 +217,11 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest) -> Result<PutResponse, StateError> {
+    fn put(&mut self, request: &PutRequest, room: Option<&mut Room>) -> Result<PutResponse, StateError> {
         let (revision, last) = (self.head.revision + 1, self.keys().last(&request.key)?);
         let found = last.filter(Version::is_live);
-        let is_needed = request.prev_kv || request.ignore_value;
+        let is_told = room.zip(found).is_some_and(|(room, found)| request.prev_kv && room.take(found.bytes));
+        let is_needed = is_told || request.ignore_value;
         let before = found.filter(|_| is_needed).map(|found| self.keys().load(&found)).transpose()?;
         let kept_value = before.as_ref().filter(|_| request.ignore_value).map(|before| before.value.clone());
         let kv = KeyValue {
@@ -217,13 +233,13 @@ impl<'a> Writer<'a> {
             lease: found.filter(|_| request.ignore_lease).map_or(request.lease, |found| found.lease),
         };
         self.add_event(kv, last)?;
-        Ok(PutResponse { header: ResponseHeader::at(revision), prev_kv: before.filter(|_| request.prev_kv) })
+        Ok(PutResponse { header: ResponseHeader::at(revision), prev_kv: before.filter(|_| is_told) })
     }
 
     fn delete(
         &mut self,
         request: &DeleteRangeRequest,
-        is_awaited: bool,
+        mut room: Option<&mut Room>,
     ) -> Result<DeleteRangeResponse, StateError> {
         let (mut from, mut response) = (request.key.clone(), DeleteRangeResponse::default());
         loop {
@@ -234,7 +250,7 @@ impl<'a> Writer<'a> {
             })?;
             let is_all = doomed.len() < DELETED_AT_ONCE;
             for (key, found) in doomed {
-                if request.prev_kv && is_awaited {
+                if request.prev_kv && room.as_mut().is_some_and(|room| room.take(found.bytes)) {
                     response.prev_kvs.push(self.keys().load(&found)?);
                 }
                 self.add_deletion(key.clone(), found)?;

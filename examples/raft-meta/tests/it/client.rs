@@ -37,6 +37,8 @@ pub(crate) struct Client {
     pub(crate) form: Form,
     pub(crate) needs_leader: bool,
     pub(crate) token: Option<String>,
+    /// Only for a simulated member.
+    pub(crate) timeout: Option<Duration>,
 }
 
 /// A call that is under way.
@@ -54,7 +56,13 @@ pub(crate) fn broken(cause: impl ToString) -> Error {
 
 impl Client {
     pub(crate) fn at(address: &str, form: Form) -> Self {
-        Self { place: Place::Address(address.to_owned()), form, needs_leader: false, token: None }
+        Self {
+            place: Place::Address(address.to_owned()),
+            form,
+            needs_leader: false,
+            token: None,
+            timeout: None,
+        }
     }
 
     pub(crate) fn needing_a_leader(self) -> Self {

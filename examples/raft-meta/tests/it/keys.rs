@@ -330,3 +330,61 @@ async fn members_report_a_version_of_etcd_and_the_leader_hands_over() {
     let status = members.client(leader).ok("maintenance/status", json!({})).await;
     assert_eq!((&status["version"], &status["leader"]), (&json!("3.5.30"), &json!(heir)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_history_is_compacted_although_no_leader_lasts_as_long_as_the_retention() {
+    let retention = Some(Retention::Time(Duration::from_secs(30)));
+    let members = Members::start_with(21, Settings { retention, ..Settings::default() }).await;
+    for _ in 0..5 {
+        let [leader, next, _] = members.roles().await;
+        members.client(leader).put("a", "").await;
+        sleep(Duration::from_secs(10)).await;
+        members.client(leader).ok("maintenance/transfer-leadership", json!({"targetID": next})).await;
+    }
+    assert!((2..=4).contains(&members.head(1).await.compacted));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_steps_by_which_kubernetes_compacts_pass_a_full_quota_and_disarming_does_not() {
+    let members =
+        Members::start_with(22, Settings { quota_bytes: Some(10_000), ..Settings::default() }).await;
+    let client = members.client(members.roles().await[1]);
+    client.put("a", &"x".repeat(6_000)).await;
+    let full = client.put("a", &"x".repeat(6_000)).await;
+    let disarm = json!({"action": "DEACTIVATE", "memberID": 1, "alarm": "NOSPACE"});
+    let refusal = client.ask("maintenance/alarm", disarm.clone()).await.unwrap_err();
+    assert!(refusal.message.contains("etcdctl compact"), "{refusal}");
+    let note = |value: String| {
+        let key = "compact_rev_key";
+        json!({"compare": [{"key": key, "target": "VERSION", "version": 0}], "success": [{"request_put": {"key": key, "value": value}}],
+            "failure": [{"request_range": {"key": key}}]})
+    };
+    assert_eq!(client.ask("kv/txn", note("x".repeat(100))).await, Err(Error::NO_SPACE));
+    assert_eq!(client.ok("kv/txn", note(full.to_string())).await["succeeded"], true);
+    client.ok("kv/compaction", json!({"revision": full})).await;
+    client.ok("maintenance/alarm", disarm).await;
+    sleep(Duration::from_secs(2)).await;
+    client.put("b", "1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_hangs_or_is_full_gives_way_long_before_the_stall_timeout() {
+    for (seed, is_full) in [(23, false), (24, true)] {
+        let members = Members::start(seed).await;
+        let [leader, follower, _] = members.roles().await;
+        let (disk, client) = (members.cluster.machine(leader).disk().clone(), members.client(follower));
+        let before = client.put("a", "").await;
+        if is_full {
+            disk.set_full(true)
+        } else {
+            disk.stall(Duration::from_secs(60))
+        }
+        // A write that outlasts five seconds fails.
+        for count in 1..=3 {
+            assert_eq!(client.put("a", &"x".repeat(100_000)).await, before + count);
+        }
+        disk.heal();
+        members.settle().await;
+        members.check_hashes();
+    }
+}

@@ -142,3 +142,15 @@ async fn a_renewal_does_not_wait_for_a_leader_that_hangs() {
         seconds(1).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn leases_are_listed_in_the_order_in_which_they_end() {
+    let client = Members::start(11).await.client(1);
+    for (id, ttl) in [(3, 100), (2, 300), (1, 200)] {
+        client.ok("lease/grant", json!({"ID": id, "TTL": ttl})).await;
+    }
+    assert_eq!(
+        client.ok("lease/leases", json!({})).await["leases"],
+        json!([{"ID": 3}, {"ID": 1}, {"ID": 2}])
+    );
+}

@@ -1,9 +1,12 @@
 //! Ranges that are longer than one piece, and pages.
 
+use std::time::Duration;
+
 use futures::TryStreamExt;
 use raft_meta::api::{Error, RangeRequest};
 use raft_meta::server::Answer;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::members::Members;
@@ -67,16 +70,21 @@ async fn a_slow_reader_gets_its_revision_or_an_error() {
     let compact = async |revision: i64| {
         client.ok("kv/compaction", json!({"revision": revision, "physical": true})).await
     };
-    let reading = begin().await;
-    compact(client.put(&format!("{}-new", key(50)), "").await).await;
-    let (left, pieces) = finish(reading).await.unwrap();
-    assert!(
-        pieces.iter().sum::<usize>() == left && pieces.iter().all(|bytes| *bytes < 300_000),
-        "{pieces:?}"
-    );
+    let too_long = Duration::from_secs(70);
+    for (changed, pause) in [(key(31), Duration::ZERO), (format!("{}-new", key(50)), too_long)] {
+        let reading = begin().await;
+        compact(client.put(&changed, "").await).await;
+        sleep(pause).await;
+        let (left, pieces) = finish(reading).await.unwrap();
+        assert!(
+            pieces.iter().sum::<usize>() == left && pieces.iter().all(|bytes| *bytes < 300_000),
+            "{pieces:?}"
+        );
+    }
 
     let reading = begin().await;
     compact(client.put(&key(30), "changed").await).await;
+    sleep(too_long).await;
     assert_eq!(finish(reading).await.unwrap_err().message, Error::COMPACTED.message);
 }
 

@@ -136,3 +136,21 @@ async fn an_observer_sees_each_leader_and_each_of_its_values() {
     }
     assert_eq!(client.ok("election/leader", name).await["kv"]["lease"], 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_leaves_the_queue_at_its_deadline_also_if_that_comes_while_it_enters() {
+    let members = Members::start(9).await;
+    let client = members.client(members.roles().await[1]);
+    let first = client.ok("lock/lock", json!({"name": "door"})).await;
+    for (lease, path, micros) in
+        [(2, "lock/lock", 5_000_000), (3, "election/campaign", 5_000_000), (4, "lock/lock", 100)]
+    {
+        client.ok("lease/grant", json!({"ID": lease, "TTL": 600})).await;
+        let hasty = Client { timeout: Some(Duration::from_micros(micros)), ..client.clone() };
+        let ended = hasty.ask(path, json!({"name": "door", "lease": lease})).await;
+        assert_eq!(ended.unwrap_err().code, tonic::Code::DeadlineExceeded);
+    }
+    let mut last = waiting(&client, "lock/lock", 5, "").await;
+    client.ok("lock/unlock", json!({"key": first["key"]})).await;
+    assert_eq!(last.next().await.unwrap()["key"], "door/5");
+}

@@ -4,21 +4,28 @@
 //!
 //! - `plain`: the JSON in which these tests write messages. `client`: sends it, in gRPC or through the gateway.
 //! - `members`: a simulated cluster. `processes`: a real one.
+//! - `certificates`: their kinds, their renewal and their end.
 //! - `differ`: the same requests to etcd and to us. `concurrent`: many clients under faults.
 //! - `keys`, `lists`, `watches`, `leases`, `locks`, `users`, `program`, `operating`, `moving`, `stored`: what
-//!   a recording of etcd cannot show.
+//!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc` and `installers`.
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time. In a simulation, tokio's clock is virtual.
 
+mod alerts;
+mod answers;
+mod certificates;
 mod client;
 mod concurrent;
 mod differ;
+mod grpc;
+mod installers;
 mod keys;
 mod leases;
 mod lists;
 mod locks;
 mod members;
 mod moving;
+mod names;
 mod operating;
 mod plain;
 mod processes;

@@ -48,6 +48,15 @@ impl Members {
     }
 
     pub(crate) async fn start_configured(seed: u64, settings: Settings, change: fn(&mut Config)) -> Self {
+        Self::start_limited(seed, settings, change, Shared::USUAL_ANSWER_BYTES).await
+    }
+
+    pub(crate) async fn start_limited(
+        seed: u64,
+        settings: Settings,
+        change: fn(&mut Config),
+        answer_bytes: u64,
+    ) -> Self {
         let (shared, starts) = (Arc::new(Mutex::new(BTreeMap::new())), AtomicU64::new(1));
         let of_starts = shared.clone();
         let create = move |id| {
@@ -57,7 +66,8 @@ impl Members {
                 bcrypt_cost: 4,
                 ..settings.clone()
             };
-            let shared = Shared::new(settings, starts.fetch_add(1, Ordering::Relaxed));
+            let shared =
+                Shared::with_answer_limit(settings, starts.fetch_add(1, Ordering::Relaxed), answer_bytes);
             of_starts.lock().insert(id, shared.clone());
             shared.builder(id, TestCluster::<Store>::DIRECTORY)
         };
@@ -99,6 +109,7 @@ impl Members {
             form: Form::Grpc,
             needs_leader: false,
             token: None,
+            timeout: None,
         }
     }
 
@@ -168,14 +179,16 @@ impl Members {
         client: &Client,
         requests: mpsc::UnboundedReceiver<Bytes>,
     ) -> Messages {
-        let ((mut connection, answers), &Client { form, needs_leader, .. }) = (mpsc::channel(0), client);
+        let ((mut connection, answers), &Client { form, needs_leader, timeout, .. }) =
+            (mpsc::channel(0), client);
         let requests = requests.map(move |bytes| {
             Ok(if form == Form::Grpc { Encoded::Protobuf(bytes) } else { Encoded::Json(bytes) })
         });
         let credentials = Credentials { token: client.token.clone().map(Bytes::from), common_name: None };
         let (is_there, has_gone) = oneshot::channel::<()>();
         self.spawn(id, async move |server| {
-            let answers = method.call(server, Context { needs_leader, credentials }, requests.boxed());
+            let answers =
+                method.call_within(server, Context { needs_leader, credentials }, timeout, requests.boxed());
             let answers = answers.unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
             let mut answers =
                 answers.and_then(move |answer| encode(answer, form)).take_until(has_gone).boxed();

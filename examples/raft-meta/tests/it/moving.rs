@@ -1,8 +1,12 @@
-//! Snapshots that clients save, the import of etcd's, and a raised revision.
+//! Snapshots that clients save, the import of etcd's, a raised revision, and what may lie in a directory.
 
 use std::path::Path;
+use std::process::Command;
 
+use openraft_test_support::http::request;
+use openraft_test_support::wait::eventually;
 use raft_meta::api::Error;
+use raft_meta::store::Import;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -165,4 +169,262 @@ async fn a_recovery_raises_the_revision_once_if_it_is_told_to_and_warns_otherwis
     assert!(processes.ok("recover m1.etcd m2.etcd --new-cluster --combine").contains("may have gone back"));
     let restored = processes.run("restore saved --data new --id 1 --address 127.0.0.1:1 --json");
     assert!(String::from_utf8_lossy(&restored.stderr).contains("Revisions have gone back"), "{restored:?}");
+}
+
+/// Saves a snapshot as `file` in the members' directory, and returns whether it is a database of etcd.
+async fn saves_a_database(processes: &Processes, client: &Client, file: &str) -> bool {
+    let file = processes.nodes.dir().join(file);
+    save(client, &file).await;
+    Import::recognizes(&std::fs::read(file).unwrap())
+}
+
+/// Writes a history with deletions, a compaction, leases and users, which takes several steps of an export. Returns root.
+async fn fill(client: &Client) -> Client {
+    client.put("a", "compacted").await;
+    let compacted = client.put("a", "oldest").await;
+    for id in [-5, 7, i64::MAX] {
+        client.ok("lease/grant", json!({"ID": id, "TTL": 100_000})).await;
+        client.ok("kv/put", json!({"key": format!("leased/{id}"), "lease": id})).await;
+    }
+    for round in 0..4 {
+        let put = |number| json!({"request_put": {"key": format!("many/{number}"), "value": "x".repeat(6_000 + round)}});
+        client.ok("kv/txn", json!({"success": (0..100).map(put).collect::<Vec<_>>()})).await;
+    }
+    client.ok("kv/deleterange", json!({"key": "many/1", "range_end": "many/9"})).await;
+    client.put("a", "newest").await;
+    client.ok("kv/compaction", json!({"revision": compacted})).await;
+    let [root, _] = root_and_ada(client).await;
+    root
+}
+
+/// What a server says of the things that [`fill`] writes.
+async fn content(client: &Client) -> Vec<Value> {
+    let (root, ada) = (client.logged_in("root").await, client.logged_in("ada").await);
+    assert_eq!(ada.ask("kv/put", json!({"key": "c"})).await, Err(Error::PERMISSION_DENIED));
+    let all = |at| json!({"key": "\0", "range_end": "\0", "revision": at, "keys_only": at != 0});
+    let mut asked: Vec<_> = (0..14).map(|at| ("kv/range", all(at))).collect();
+    asked.extend([-5, 7, i64::MAX].map(|id| ("lease/timetolive", json!({"ID": id, "keys": true}))));
+    asked.extend([("auth/user/get", json!({"name": "ada"})), ("auth/role/get", json!({"role": "ada"}))]);
+    let mut found = vec![json!(revision(&root.ok("kv/range", json!({"key": "a"})).await))];
+    for (path, request) in asked {
+        let mut answer =
+            root.ask(path, request).await.unwrap_or_else(|error| json!({"error": error.message}));
+        answer.as_object_mut().unwrap().retain(|name, _| name != "header" && name != "TTL");
+        found.push(answer);
+    }
+    found
+}
+
+#[tokio::test]
+async fn a_saved_database_is_restored_and_imported_with_history_leases_and_users() {
+    let mut processes = Processes::start(RAFT_META, 1, &["--bcrypt-cost=4"]);
+    let root = fill(&processes.client(0, Form::Grpc)).await;
+    assert!(saves_a_database(&processes, &root, "saved").await);
+    let metrics = request(&processes.addresses[0][0], "GET", "/metrics", b"").unwrap().text();
+    let noted = metrics.lines().find(|line| line.starts_with("raft_backup_timestamp_seconds")).unwrap();
+    assert!(!noted.ends_with(" 0"), "{noted}");
+    let term = async |client: &Client| {
+        number(&client.ok("kv/range", json!({"key": "a"})).await["header"]["raft_term"])
+    };
+    let (wanted, old_term) = (content(&root).await, term(&root).await);
+    processes.nodes.stop(0, "TERM");
+    for (command, replaces) in [("restore", "It replaces the cluster"), ("import", "It replaces no cluster")]
+    {
+        let said = processes
+            .ok(&format!("{command} saved --data {command} --id 1 --address {}", processes.addresses[0][1]));
+        assert!(said.contains(replaces), "{said}");
+        processes.launch(0, &["--data-dir", command]);
+        processes.wait_for(0);
+        assert!(content(&processes.client(0, Form::Grpc)).await == wanted, "{command}");
+        let root = processes.client(0, Form::Grpc).logged_in("root").await;
+        assert!(term(&root).await > old_term);
+        assert!(saves_a_database(&processes, &root, "again").await);
+        processes.nodes.stop(0, "TERM");
+    }
+}
+
+#[tokio::test]
+async fn an_empty_store_and_a_revision_without_an_event_are_saved() {
+    let mut processes = Processes::start(RAFT_META, 3, &[]);
+    assert!(saves_a_database(&processes, &processes.client(2, Form::Grpc), "saved").await);
+    processes.nodes.kill(&[0, 1, 2]);
+    for (flags, wanted) in [("", 1), (" --bump-revision 1000", 1_001), ("", 1_001)] {
+        let client = start_from(&mut processes, &format!("restore saved{flags}"));
+        let found = client.ok("kv/range", json!({"key": "\0", "range_end": "\0"})).await;
+        assert_eq!((revision(&found), number(&found["count"])), (wanted, 0));
+        assert!(saves_a_database(&processes, &client, "saved").await);
+        processes.nodes.stop(0, "TERM");
+        std::fs::remove_dir_all(processes.nodes.dir().join("new")).unwrap();
+    }
+}
+
+/// `tests/golden/make-users.sh` says what the directory has.
+#[tokio::test]
+async fn a_cluster_of_release_0_3_0_saves_the_old_form_until_it_is_raised() {
+    let mut processes = Processes::new(RAFT_META, 1);
+    processes.unpack("c51daad2-users.tar.gz");
+    processes.launch(0, &["--data-dir=member"]);
+    processes.wait_for(0);
+    let members =
+        async |root: &Client| list(&root.ok("cluster/member/list", json!({})).await["members"]).len();
+    let root = processes.client(0, Form::Grpc).logged_in("root").await;
+    assert_eq!(members(&root).await, 2);
+    assert!(!saves_a_database(&processes, &root, "old").await);
+    processes.nodes.stop(0, "TERM");
+    let root = start_from(&mut processes, "restore old --bump-revision 1000").logged_in("root").await;
+    assert_eq!(root.put("a", "later").await, 1_003);
+    processes.nodes.stop(0, "TERM");
+    std::fs::remove_dir_all(processes.nodes.dir().join("new")).unwrap();
+
+    let root = start_from(&mut processes, "restore old").logged_in("root").await;
+    assert_eq!((members(&root).await, root.get("a").await), (1, json!("of ada")));
+    assert!(!saves_a_database(&processes, &root, "old").await);
+    processes.ok("raise-version --app");
+    assert!(saves_a_database(&processes, &root, "raised").await);
+}
+
+/// Writes each file below `dir`, with its name as its content.
+fn place(dir: &Path, files: &[&str]) {
+    for file in files {
+        std::fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
+        std::fs::write(dir.join(file), file).unwrap();
+    }
+}
+
+fn are_untouched(dir: &Path, files: &[&str]) -> bool {
+    files.iter().all(|file| std::fs::read_to_string(dir.join(file)).unwrap() == *file)
+}
+
+#[tokio::test]
+async fn a_member_begins_and_an_import_writes_among_the_files_of_others() {
+    let mut processes = with_snapshot_of_etcd(1);
+    let (dir, files) = (processes.nodes.dir().to_owned(), ["config", "tls/ca.crt", "member/snap/db"]);
+    place(&dir.join("m0.etcd"), &files[..2]);
+    processes.launch(0, &[]);
+    processes.wait_for(0);
+    processes.nodes.stop(0, "TERM");
+    assert!(are_untouched(&dir.join("m0.etcd"), &files[..2]));
+
+    place(&dir.join("new"), &files);
+    let root = start_from(&mut processes, "import etcd.db").logged_in("root").await;
+    assert_eq!(root.get("a").await, "new");
+    assert!(are_untouched(&dir.join("new"), &files));
+    assert!(processes.nodes.log(0).contains("also has the data of etcd"));
+    // The file is not even looked for.
+    for command in ["import", "restore"] {
+        let output = processes.run(&format!("{command} missing --data new --id 1 --address 127.0.0.1:1"));
+        assert!(String::from_utf8_lossy(&output.stderr).contains("it has a store"), "{output:?}");
+    }
+}
+
+#[test]
+fn no_member_serves_an_import_after_etcd_has_run_again() {
+    let mut processes = with_snapshot_of_etcd(1);
+    let dir = processes.nodes.dir().join("new");
+    place(&dir, &["member/snap/db"]);
+    processes.ok(&format!("import etcd.db --data new --id 1 --address {}", processes.addresses[0][1]));
+    // First etcd's old data change. Then they are moved away, and a restore of etcd brings others.
+    for _ in 0..2 {
+        place(&dir, &["member/snap/db"]);
+        std::fs::write(dir.join("member/snap/db"), "a later commit").unwrap();
+        processes.launch(0, &["--data-dir=new"]);
+        assert_eq!(processes.nodes.wait_for_end(0).code(), Some(1));
+        assert!(processes.nodes.log(0).contains("etcd has written into member/ since"));
+        std::fs::remove_dir_all(dir.join("member")).unwrap();
+        processes.launch(0, &["--data-dir=new"]);
+        processes.wait_for(0);
+        processes.nodes.stop(0, "TERM");
+    }
+}
+
+#[test]
+fn the_members_of_an_earlier_move_do_not_serve_beside_a_new_import() {
+    let mut processes = Processes::start(RAFT_META, 3, &[]);
+    processes.unpack("etcd-3.5.30.tar.gz");
+    processes.nodes.kill(&[0, 1, 2]);
+    start_from(&mut processes, "import etcd.db");
+    for member in [1, 2] {
+        processes.launch(member, &[]);
+        assert_eq!(processes.nodes.wait_for_end(member).code(), Some(1));
+        assert!(processes.nodes.log(member).contains("for one that was imported"));
+    }
+    processes.nodes.stop(0, "TERM");
+    for member in [1, 2] {
+        processes.launch(member, &[]);
+        assert_eq!(processes.nodes.wait_for_end(member).code(), Some(1));
+        std::fs::remove_file(processes.nodes.dir().join(format!("m{member}.etcd/twin"))).unwrap();
+    }
+    (1..3).for_each(|member| processes.launch(member, &[]));
+    processes.wait_for(1);
+}
+
+#[tokio::test]
+async fn a_cluster_whose_members_were_restarted_while_it_formed_saves_a_database_that_a_pipe_restores() {
+    let mut processes = Processes::new(RAFT_META, 2);
+    processes.launch(0, &[]);
+    eventually("the first start", || request(&processes.addresses[0][1], "GET", "/node/v1/status", b"").ok());
+    processes.nodes.stop(0, "TERM");
+    (0..2).for_each(|member| processes.launch(member, &[]));
+    (0..2).for_each(|member| processes.wait_for(member));
+    assert!(saves_a_database(&processes, &processes.client(0, Form::Grpc), "saved").await);
+    let mut piped = Command::new("sh");
+    piped.args(["-c", "cat saved | \"$0\" restore - --data new --id 1 --address 127.0.0.1:1", RAFT_META]);
+    let output = piped.current_dir(processes.nodes.dir()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn no_member_begins_beside_data_that_it_would_ignore() {
+    for (file, words) in [
+        ("member/snap/db", "is a directory of etcd"),
+        ("log/1", "remains of a store"),
+        ("fenced-states", "remains of a store"),
+        ("twin", "remains of a store"),
+        ("unfinished-restore/db", "an unfinished restore"),
+        ("inner/openraft-store", "its subdirectory \"inner\" has one"),
+    ] {
+        let mut processes = Processes::new(RAFT_META, 1);
+        let dir = processes.nodes.dir().join("m0.etcd");
+        place(&dir, &["config", file]);
+        processes.launch(0, &[]);
+        assert_eq!(processes.nodes.wait_for_end(0).code(), Some(1));
+        let log = processes.nodes.log(0);
+        assert!(log.contains(words) && log.contains("`raft-meta import`"), "{log}");
+        assert_eq!(std::fs::read_dir(dir).unwrap().count(), 2);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn beside_etcd_a_saved_database_is_checked_restored_and_served() {
+    let etcd = std::env::var("ETCD").expect("ETCD must name the program of etcd 3.5");
+    let ours = Processes::start(RAFT_META, 1, &["--bcrypt-cost=4"]);
+    let mut theirs = Processes::new(&etcd, 1);
+    let (root, dir) = (fill(&ours.client(0, Form::Grpc)).await, theirs.nodes.dir().to_owned());
+    save(&root, &dir.join("saved")).await;
+    let peer = format!("http://{}", theirs.addresses[0][1]);
+    let restore = format!(
+        "restore saved --data-dir m0.etcd --name m0 --initial-cluster m0={peer} --initial-advertise-peer-urls {peer}"
+    );
+    for line in ["status saved", &restore] {
+        let mut etcdutl = Command::new(Path::new(&etcd).with_file_name("etcdutl"));
+        let output = etcdutl.current_dir(&dir).arg("snapshot").args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+    theirs.launch(0, &[]);
+    theirs.wait_for(0);
+    let client = theirs.client(0, Form::Grpc);
+    assert!(content(&client).await == content(&root).await);
+
+    let root = client.logged_in("root").await;
+    root.ok("lease/revoke", json!({"ID": -5})).await;
+    root.ok("kv/deleterange", json!({"key": "many/", "range_end": "many0"})).await;
+    let last = root.put("a", "of etcd").await;
+    root.ok("kv/compaction", json!({"revision": last, "physical": true})).await;
+    root.ok("maintenance/defragment", json!({})).await;
+    assert_eq!(root.ok("kv/range", json!({"key": "\0", "range_end": "\0"})).await["count"], 3);
+    // It still has our bucket, but what that says is not true of it.
+    save(&root, &ours.nodes.dir().join("back")).await;
+    assert!(String::from_utf8_lossy(&ours.run("restore back").stderr).contains("use `raft-meta import`"));
+    ours.ok("import back");
 }

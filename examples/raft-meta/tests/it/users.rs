@@ -123,3 +123,18 @@ async fn only_root_maintains_the_cluster() {
     }
     ada.ok("lock/lock", json!({"name": "a"})).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_may_have_forgotten_the_accounts_in_a_crash_tells_nothing_until_it_has_caught_up() {
+    for has_users in [false, true] {
+        let members = Members::start(21).await;
+        if has_users {
+            root_and_ada(&members.client(1)).await;
+        }
+        (1..=3).for_each(|id| members.cluster.crash(id));
+        members.restart(1).await;
+        for path in ["maintenance/status", "cluster/member/list"] {
+            assert_eq!(members.client(1).ask(path, json!({})).await.is_err(), has_users, "{path}");
+        }
+    }
+}

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_meta::api::Error;
+use futures::{FutureExt, StreamExt};
+use raft_meta::api::{Error, WatchCreateRequest, WatchRequest};
 use raft_meta::server::Settings;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -227,4 +228,73 @@ async fn a_stream_that_needs_a_leader_outlives_an_election_and_ends_on_a_member_
     sleep(A_WHILE).await;
     members.cluster.heal();
     assert_eq!(until(&mut patient, 2).await, [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_disk_hangs_sends_away_the_clients_that_have_asked_for_a_leader() {
+    let members = Members::start(21).await;
+    let [leader, stuck, _] = members.roles().await;
+    let client = members.client(stuck).needing_a_leader();
+    let (mut asking, mut patient) =
+        (client.watch(json!({"key": "a"})).await, members.client(stuck).watch(json!({"key": "a"})).await);
+    members.cluster.machine(stuck).disk().stall(Duration::from_secs(20));
+    let written = members.client(leader).put("a", "").await;
+    assert_eq!(asking.next().await, Err(Error::NO_LEADER));
+    assert_eq!(
+        client.ask("kv/range", json!({"key": "a", "serializable": true})).await,
+        Err(Error::NO_LEADER)
+    );
+    assert_eq!(until(&mut patient, written).await, [written]);
+    sleep(Duration::from_secs(2)).await;
+    client.watch(json!({"key": "a"})).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn watchers_that_resume_far_behind_get_their_own_events_before_the_progress() {
+    let members = Members::start(22).await;
+    let client = members.client(1);
+    for round in 0..3 {
+        let puts: Vec<_> =
+            (0..100).map(|number| json!({"request_put": {"key": format!("{number}/{round}")}})).collect();
+        client.ok("kv/txn", json!({"success": puts})).await;
+    }
+    let mut stream = client.open("watch");
+    for number in 0..20 {
+        let (key, range_end) = (format!("{number}/"), format!("{number}0"));
+        stream.send(json!({"create_request": {"key": key, "range_end": range_end, "start_revision": 3}}));
+    }
+    stream.send(progress());
+    let mut seen = Vec::new();
+    loop {
+        let message = stream.next().await.unwrap();
+        if message["watch_id"] == -1 {
+            break assert_eq!(revision(&message), 4);
+        }
+        seen.extend(revisions(&message));
+    }
+    seen.sort_unstable();
+    assert_eq!(seen, [[3; 20], [4; 20]].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_nobody_polls_any_more_keep_no_other_from_the_store() {
+    let members = Members::start(23).await;
+    let written = members.client(1).put("a", "").await;
+    let forgotten = members.ask(1, async move |server| {
+        let create =
+            WatchCreateRequest { key: "a".into(), start_revision: written, ..WatchCreateRequest::default() };
+        let request = WatchRequest { create_request: Some(create), ..WatchRequest::default() };
+        let mut streams = Vec::new();
+        for _ in 0..40 {
+            let mut stream = server.clone().watch(futures::stream::iter([Ok(request.clone())]).boxed());
+            assert!(stream.next().await.unwrap().unwrap().created);
+            streams.push(stream);
+        }
+        // Each now asks for its turn.
+        streams.iter_mut().for_each(|stream| drop(stream.next().now_or_never()));
+        streams
+    });
+    let _forgotten = forgotten.await;
+    let mut stream = members.client(1).watch(json!({"key": "a", "start_revision": written})).await;
+    assert_eq!(until(&mut stream, written).await, [written]);
 }

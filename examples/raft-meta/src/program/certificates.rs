@@ -1,0 +1,137 @@
+//! `Certificates`: what the flags say about TLS, for clients and for peers.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use openraft_ctl::exit::Failure;
+use openraft_node::{Tls, TlsFiles};
+
+use super::options::{number, one_of};
+use super::{Flags, Options, directory};
+use crate::server::{ClientTls, TlsSettings, Url, self_signed};
+
+#[derive(Debug)]
+pub(super) struct Certificates {
+    of_clients: Option<TlsSettings>,
+    of_peers: Option<TlsFiles>,
+    /// Where the member makes its own, for clients and for peers.
+    made_in: [Option<PathBuf>; 2],
+    years: u32,
+}
+
+/// An operator who gives one of these believes that the port is protected.
+fn refuse_without_https(flags: &Flags, names: &[&str], urls: &str) -> Result<(), String> {
+    let given = names.iter().find(|name| flags.text(name).is_some_and(|value| value != "false"));
+    given.map_or(Ok(()), |name| {
+        Err(format!("--{name} would protect nothing: let {urls} begin with https, or remove it"))
+    })
+}
+
+/// With `is_made`, the flags name none, and the path is filled in when the file is there.
+fn file_for_https(flags: &Flags, name: &str, is_made: bool) -> Result<PathBuf, String> {
+    let given = flags.text(name).or(is_made.then_some(""));
+    given.map(PathBuf::from).ok_or_else(|| format!("a URL with https needs --{name}"))
+}
+
+fn of_clients(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<TlsSettings>, String> {
+    if !is_wanted {
+        let names = ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "client-crl-file"];
+        return refuse_without_https(flags, &names, "one of --listen-client-urls").map(|()| None);
+    }
+    let version = |flag| flags.parse(flag, |text| one_of(text, &["TLS1.2", "TLS1.3"]));
+    let settings = TlsSettings {
+        cert: file_for_https(flags, "cert-file", is_made)?,
+        key: file_for_https(flags, "key-file", is_made)?,
+        ca: flags.text("trusted-ca-file").map(PathBuf::from),
+        revocations: flags.text("client-crl-file").map(PathBuf::from),
+        names_are_users: flags.is_on("client-cert-auth"),
+        versions: [
+            version("tls-min-version")? != Some("TLS1.3"),
+            version("tls-max-version")? != Some("TLS1.2"),
+        ],
+    };
+    match settings.ca.is_none() && (settings.names_are_users || settings.revocations.is_some()) {
+        true => Err("--client-cert-auth and --client-crl-file need --trusted-ca-file".to_owned()),
+        false => Ok(Some(settings)),
+    }
+}
+
+fn of_peers(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<TlsFiles>, String> {
+    let names = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth"];
+    if !is_wanted {
+        return refuse_without_https(flags, &names, "--listen-peer-urls").map(|()| None);
+    }
+    if is_made && (flags.text(names[2]).is_some() || flags.is_on(names[3])) {
+        return Err(
+            "--peer-auto-tls accepts anybody: to check certificates, a member needs --peer-cert-file"
+                .to_owned(),
+        );
+    }
+    let [cert, key, ca] = [0, 1, 2].map(|at| file_for_https(flags, names[at], is_made));
+    Ok(Some(TlsFiles { cert: cert?, key: key?, ca: ca? }))
+}
+
+fn host_of(address: &str) -> String {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']).to_owned()
+}
+
+impl Certificates {
+    /// The last two say whether clients and peers have URLs with `https`.
+    pub(super) fn of(flags: &Flags, data: &Path, for_clients: bool, for_peers: bool) -> Result<Self, String> {
+        // As in etcd, a certificate that is given comes first.
+        let made_in =
+            [("", "client", for_clients), ("peer-", "peer", for_peers)].map(|(prefix, name, is_wanted)| {
+                let is_given = ["cert-file", "key-file"]
+                    .iter()
+                    .any(|file| flags.text(&format!("{prefix}{file}")).is_some());
+                (is_wanted && !is_given && flags.is_on(&format!("{prefix}auto-tls")))
+                    .then(|| data.join("fixtures").join(name))
+            });
+        Ok(Self {
+            of_clients: of_clients(flags, for_clients, made_in[0].is_some())?,
+            of_peers: of_peers(flags, for_peers, made_in[1].is_some())?,
+            made_in,
+            years: flags
+                .parse("self-signed-cert-validity", |text| number(text, 1..=1_000))?
+                .map_or(1, |years| years as u32),
+        })
+    }
+
+    /// Reads the files, and first makes those that the member makes itself.
+    pub(super) fn open(options: &Options) -> Result<(Option<Arc<ClientTls>>, Option<Tls>), Failure> {
+        let Self { of_clients, of_peers, made_in: [clients_in, peers_in], years } = &options.certificates;
+        let make = |place: &Path, addresses: &[String]| {
+            directory::share(&options.data)?;
+            let hosts = addresses
+                .iter()
+                .map(|address| host_of(address))
+                .chain(["localhost", "127.0.0.1", "::1"].map(String::from));
+            self_signed(place, &hosts.collect::<Vec<_>>(), *years).map_err(Failure::error)
+        };
+        let urls = options.settings.client_urls.iter().filter_map(|url| url.parse::<Url>().ok());
+        let (addresses, mut of_clients): (Vec<_>, _) =
+            (urls.filter(|url| url.is_tls).map(|url| url.address).collect(), of_clients.clone());
+        if let Some((settings, place)) = of_clients.as_mut().zip(clients_in.as_ref()) {
+            tracing::warn!(
+                "--auto-tls: no CA has signed the certificate for clients, so they cannot know whom they have reached"
+            );
+            (settings.cert, settings.key) = make(place, &addresses)?;
+        }
+        let client_tls = of_clients.map(ClientTls::open).transpose().map_err(Failure::error)?;
+        client_tls.iter().for_each(|tls| tls.reached_at(addresses.clone()));
+        let peer_tls = match peers_in {
+            Some(place) => {
+                tracing::warn!(
+                    "--peer-auto-tls: members encrypt, but whoever reaches the port for peers can read and change everything"
+                );
+                let (cert, key) = make(place, std::slice::from_ref(&options.peer_address))?;
+                Some(Tls::trusting_anyone(cert, key))
+            }
+            None => of_peers.clone().map(Tls::open),
+        };
+        Ok((
+            client_tls.map(Arc::new),
+            peer_tls.transpose().map_err(|error| Failure::error(error.to_string()))?,
+        ))
+    }
+}

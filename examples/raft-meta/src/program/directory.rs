@@ -1,0 +1,193 @@
+//! What may lie in a member's directory beside its store.
+//!
+//! Installers keep files there, and etcd's may stay after an import. But a member that began empty where data are expected would
+//! serve an empty cluster, or vote as if it never had. So without a store, whatever points to such data is refused.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+use openraft_ctl::exit::Failure;
+use openraft_node::storage_sled::{OpenError, is_remnant_of_store, owner_of, share_directory};
+use sha2::{Digest, Sha256};
+
+/// The library's names: the file that makes a directory a store, where a restore builds one, the note of a member that is being
+/// replaced, and the beginning of the name of a store that it has given up.
+const MARKER: &str = "openraft-store";
+const UNFINISHED_RESTORE: &str = "unfinished-restore";
+const REJOIN: &str = "rejoin";
+const SET_ASIDE: &str = "set-aside-";
+/// Notes on a store that are no part of it. They stay when it is set aside.
+const NOTES: [&str; 3] = ["twin", "bump-revision", "replaced-by"];
+const DATABASE_OF_ETCD: &str = "member/snap/db";
+/// A digest of etcd's database as it was when the store took its place. If etcd still runs, an import leaves the file empty, and the
+/// first start fills it.
+const ETCD_LEFT: &str = "etcd-left";
+/// Every commit of etcd changes one of the first two pages, and no system has larger ones than 64 KiB.
+const META_PAGES_BYTES: u64 = 2 << 16;
+
+/// The names in a directory, in their order.
+struct Listing(Vec<String>);
+
+impl Listing {
+    /// Empty if there is no such directory.
+    fn of(data: &Path) -> Result<Self, Failure> {
+        let name = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
+        let listed =
+            std::fs::read_dir(data).and_then(|entries| entries.map(|entry| entry.map(name)).collect());
+        let mut names: Vec<String> = match listed {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            listed => listed
+                .map_err(|error| Failure::error(format!("{} cannot be listed: {error}", data.display())))?,
+        };
+        names.sort();
+        Ok(Self(names))
+    }
+
+    fn find(&self, is_meant: impl Fn(&str) -> bool) -> Option<&str> {
+        self.0.iter().map(String::as_str).find(|name| is_meant(name))
+    }
+
+    fn has(&self, wanted: &str) -> bool {
+        self.find(|name| name == wanted).is_some()
+    }
+
+    /// Whether the member was stopped between its old store and its new one. The library goes on from there.
+    fn is_being_replaced(&self) -> bool {
+        self.find(|name| name.starts_with(SET_ASIDE) && (self.has(REJOIN) || name.ends_with(".part")))
+            .is_some()
+    }
+}
+
+/// Checks `data` before a member starts on it, and lets it begin there among an installer's files. A refusal has written nothing.
+pub(super) fn prepare(data: &Path) -> Result<(), Failure> {
+    let (listing, shown) = (Listing::of(data)?, data.display());
+    if listing.has(MARKER) {
+        return match is_newer_than_etcd(data) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Failure::error(format!(
+                "{shown} has a store, but etcd has written into member/ since, so the store may lack writes. To keep etcd's, save a \
+                 snapshot of etcd, move the other files aside on every member, and repeat `raft-meta import` on one. To keep the store, move member/ away. \
+                 Nothing was changed"
+            ))),
+            Err(error) => {
+                Err(Failure::error(format!("{shown} cannot be compared with etcd's data in it: {error}")))
+            }
+        };
+    }
+    if listing.is_being_replaced() {
+        return Ok(());
+    }
+    let refused = |what: String| Err(Failure::error(format!("{shown} {what}. Nothing was changed")));
+    if listing.has(UNFINISHED_RESTORE) {
+        return refused(
+            "has an unfinished restore: repeat `raft-meta import` or `raft-meta restore`".to_owned(),
+        );
+    }
+    let had_store = listing.find(|name| name.starts_with(SET_ASIDE)).is_some();
+    if let Some(name) = listing.find(|name| is_remnant_of_store(name) || !had_store && NOTES.contains(&name))
+    {
+        return refused(format!(
+            "is not empty: it has remains of a store (found {name:?}), but not its file {MARKER}. Move them aside. Then join a cluster \
+             that runs, or begin one with `raft-meta import` or `raft-meta restore`"
+        ));
+    }
+    if ["member", "proxy"].into_iter().any(|name| data.join(name).is_dir()) {
+        return refused(
+            "is a directory of etcd, which raft-meta cannot read. Save a snapshot of etcd, and give it to `raft-meta import`, which \
+             may write into this directory. To join a cluster that runs, move etcd's files aside or give another --data-dir"
+                .to_owned(),
+        );
+    }
+    if let Some(name) =
+        listing.find(|name| !name.starts_with(SET_ASIDE) && data.join(name).join(MARKER).exists())
+    {
+        return refused(format!(
+            "has no store, but its subdirectory {name:?} has one. Give that as --data-dir, or move it away to begin empty. \
+             `raft-meta import` and `raft-meta restore` write the store into the directory that they are given"
+        ));
+    }
+    share_if_used(data)
+}
+
+/// Whether etcd has not run in `data` since raft-meta took its place.
+fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
+    let note = data.join(ETCD_LEFT);
+    let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else {
+        // Whatever comes there later is newer than the store.
+        if note.exists() {
+            std::fs::remove_file(note)?;
+        }
+        return Ok(true);
+    };
+    let digest = digest_of(&database)?;
+    match if_found(std::fs::read(&note))? {
+        Some(noted) if noted.is_empty() => write_note(data, &digest)?,
+        Some(noted) if noted == digest => {}
+        _ => return Ok(false),
+    }
+    tracing::warn!(
+        "{} also has the data of etcd, in member/. They are not used and get no writes: move them away once this cluster serves, so \
+         that no etcd starts on them",
+        data.display()
+    );
+    Ok(true)
+}
+
+fn digest_of(database: &File) -> io::Result<Vec<u8>> {
+    let mut beginning = Vec::new();
+    database.take(META_PAGES_BYTES).read_to_end(&mut beginning)?;
+    Ok(Sha256::digest(beginning).to_vec())
+}
+
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
+}
+
+fn write_note(data: &Path, content: &[u8]) -> io::Result<()> {
+    let (note, unfinished) = (data.join(ETCD_LEFT), data.join(ETCD_LEFT).with_extension("part"));
+    std::fs::write(&unfinished, content)?;
+    File::open(&unfinished)?.sync_all()?;
+    std::fs::rename(unfinished, note)?;
+    File::open(data)?.sync_all()
+}
+
+/// Lets a restore write into `data`, and its store take the place of etcd's data there. Call it after [`check_target`].
+pub(super) fn take_over(data: &Path) -> Result<(), Failure> {
+    let note_database = || {
+        let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else { return Ok(()) };
+        match database.try_lock_shared() {
+            Err(TryLockError::WouldBlock) => write_note(data, &[]),
+            _ => write_note(data, &digest_of(&database)?),
+        }
+    };
+    note_database().map_err(|error| Failure::error(format!("{} cannot be used: {error}", data.display())))?;
+    share_if_used(data)
+}
+
+/// Creates `data` if it is missing, and lets a store begin there beside other files. Call it before you write one, and after
+/// [`prepare`].
+pub(super) fn share(data: &Path) -> Result<(), Failure> {
+    share_directory(data).map_err(|error| Failure::error(error.to_string()))
+}
+
+/// Shares `data` if the library would refuse it for its files. It reports any other error itself.
+fn share_if_used(data: &Path) -> Result<(), Failure> {
+    if matches!(owner_of(data), Err(OpenError::Foreign { .. })) { share(data) } else { Ok(()) }
+}
+
+/// Fails if `data` has a store or remains of one, so that nothing can be restored there. It writes nothing.
+pub(super) fn check_target(data: &Path) -> Result<(), Failure> {
+    let listing = Listing::of(data)?;
+    // The library knows which files an interrupted restore has left, and removes them.
+    let is_repeated = listing.has(UNFINISHED_RESTORE);
+    let is_in_the_way = |name: &str| NOTES.contains(&name) || !is_repeated && is_remnant_of_store(name);
+    match listing.find(|name| name == MARKER).or_else(|| listing.find(is_in_the_way)) {
+        None => Ok(()),
+        Some(name) => Err(Failure::error(format!(
+            "{} is not empty: it has a store, or remains of one (found {name:?}). Move the old files aside first, or give another \
+             directory",
+            data.display()
+        ))),
+    }
+}

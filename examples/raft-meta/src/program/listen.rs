@@ -1,0 +1,73 @@
+//! Binds the addresses of etcd's flags, with the meaning that they have in Go.
+
+use std::io::{self, ErrorKind};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+
+use openraft_ctl::exit::Failure;
+use openraft_ctl::serve::cannot_listen;
+use socket2::{Domain, Type};
+use tokio::net::{TcpListener, UnixListener, lookup_host};
+
+/// The system may allow fewer.
+const WAITING_CONNECTIONS: i32 = 4_096;
+
+/// `0.0.0.0` and `[::]` both take IPv4 and IPv6. But `0.0.0.0` leaves IPv6 to another of `all` listeners that wants it on that port.
+/// Of a name's addresses, those of IPv4 come first.
+pub(super) async fn tcp(address: &str, all: &[String]) -> Result<TcpListener, Failure> {
+    let mut found: Vec<_> =
+        lookup_host(address).await.map_err(|error| cannot_listen(address, &error))?.collect();
+    found.sort_by_key(SocketAddr::is_ipv6);
+    let mut bound = Err(ErrorKind::AddrNotAvailable.into());
+    for mut one in found {
+        let wants_ipv6 = |other: SocketAddr| other.is_ipv6() && other.port() == one.port();
+        let leaves_ipv6 = one.is_ipv4() && all.iter().filter_map(|other| other.parse().ok()).any(wants_ipv6);
+        if one.ip().is_unspecified() && !leaves_ipv6 {
+            bound = bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), one.port()));
+            let is_taken = bound.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+            if is_taken && one.is_ipv4() {
+                bound = bind(one).inspect(|_| {
+                    tracing::warn!("{address} takes only IPv4: another listener has that port for IPv6")
+                });
+            }
+            // The machine may have no IPv6.
+            one.set_ip([0; 4].into());
+        }
+        bound = bound.or_else(
+            |error: io::Error| if error.kind() == ErrorKind::AddrInUse { Err(error) } else { bind(one) },
+        );
+    }
+    bound.map_err(|error| cannot_listen(address, &error))
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(WAITING_CONNECTIONS)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Takes the place of a socket that an earlier process has left.
+pub(super) fn unix(path: &Path) -> Result<UnixListener, Failure> {
+    let is_socket = path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket());
+    let is_left = is_socket
+        && std::os::unix::net::UnixStream::connect(path)
+            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused);
+    let removed = if is_left { std::fs::remove_file(path) } else { Ok(()) };
+    removed
+        .and_then(|()| UnixListener::bind(path))
+        .map_err(|error| Failure::error(format!("cannot listen on {}: {error}", path.display())))
+}
+
+/// As etcd does, this compares what the names stand for.
+pub(super) fn is_same_place(one: &str, other: &str) -> bool {
+    let [one, other] =
+        [one, other].map(|address| address.to_socket_addrs().into_iter().flatten().collect::<Vec<_>>());
+    one.iter().any(|found| other.contains(found))
+}

@@ -1,0 +1,283 @@
+//! Serves clients whose `:authority` is no host and port. etcd's Go client 3.5.0 sends `#initially=[…]` there, and gRPC's C core a
+//! whole list of addresses. etcd never looks at it, and the crate h2 resets each such call.
+//!
+//! A client sends the same authority in all calls. So only the first head of a connection is decoded. If that is sound, all bytes
+//! pass unread. Otherwise each head is written again with another authority, and without compression.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BufMut, BytesMut};
+use loona_hpack::Decoder;
+use loona_hpack::encoder::encode_integer;
+use openraft_node::axum::http::uri::Authority;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// How large the head of a request may be.
+pub(super) const HEAD_BYTES: usize = 256 << 10;
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// A frame begins with its length in three bytes, its kind, its flags, and its stream in four bytes.
+const FRAME_HEAD_BYTES: usize = 9;
+/// The server announces these two, which are the defaults of HTTP/2.
+const FRAME_BYTES: usize = 16 << 10;
+const TABLE_BYTES: usize = 4 << 10;
+const HEADERS: u8 = 1;
+const CONTINUATION: u8 = 9;
+const END_STREAM: u8 = 0x1;
+const END_HEADERS: u8 = 0x4;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    BeforePreface,
+    BeforeFirstHead,
+    Mending,
+    Passing,
+}
+
+/// Turns what a client sends into what the server reads. Without I/O.
+struct Mender {
+    mode: Mode,
+    input: BytesMut,
+    /// How many bytes of `input` are frames of a head that is not complete, and what they carry.
+    held: usize,
+    block: Vec<u8>,
+    decoder: Decoder<'static>,
+}
+
+impl Mender {
+    fn new() -> Self {
+        let mut decoder = Decoder::new();
+        decoder.set_max_allowed_table_size(TABLE_BYTES);
+        Self { mode: Mode::BeforePreface, input: BytesMut::new(), held: 0, block: Vec::new(), decoder }
+    }
+
+    fn push(&mut self, bytes: &[u8]) {
+        self.input.extend_from_slice(bytes);
+    }
+
+    /// The next bytes for the server, if enough have arrived. An error ends the connection.
+    fn take(&mut self) -> io::Result<Option<BytesMut>> {
+        match (self.step(), self.mode) {
+            (Some(bytes), _) => Ok(Some(bytes).filter(|bytes| !bytes.is_empty())),
+            (None, Mode::Mending) => {
+                Err(io::Error::new(io::ErrorKind::InvalidData, "a request has a head that is not valid"))
+            }
+            // The server says itself what is wrong, or speaks HTTP/1.
+            (None, _) => {
+                self.mode = Mode::Passing;
+                self.take()
+            }
+        }
+    }
+
+    /// Empty if more must arrive. `None` if the input is not understood.
+    fn step(&mut self) -> Option<BytesMut> {
+        match self.mode {
+            Mode::Passing => return Some(std::mem::take(&mut self.input)),
+            Mode::BeforePreface if self.input.starts_with(PREFACE) => {
+                self.mode = Mode::BeforeFirstHead;
+                return Some(self.input.split_to(PREFACE.len()));
+            }
+            Mode::BeforePreface => return PREFACE.starts_with(&self.input).then(BytesMut::new),
+            Mode::BeforeFirstHead | Mode::Mending => {}
+        }
+        while let Some((&[a, b, c, kind, flags, ref stream @ ..], rest)) =
+            self.input[self.held..].split_first_chunk::<FRAME_HEAD_BYTES>()
+        {
+            let length = u32::from_be_bytes([0, a, b, c]) as usize;
+            if length > FRAME_BYTES || self.held > HEAD_BYTES {
+                return None;
+            }
+            let Some(payload) = rest.get(..length) else { break };
+            self.block.extend(match (kind, self.held) {
+                (HEADERS, 0) => fragment_of(payload, flags)?,
+                (_, 0) => return Some(self.input.split_to(FRAME_HEAD_BYTES + length)),
+                (CONTINUATION, _) if *stream == self.input[5..FRAME_HEAD_BYTES] => payload,
+                _ => return None,
+            });
+            self.held += FRAME_HEAD_BYTES + length;
+            if flags & END_HEADERS != 0 {
+                return self.finish_head();
+            }
+        }
+        Some(BytesMut::new())
+    }
+
+    fn finish_head(&mut self) -> Option<BytesMut> {
+        let (mut mended, mut is_changed) = (Vec::new(), false);
+        let decoded = self.decoder.decode_with_cb(&std::mem::take(&mut self.block), |name, value| {
+            let is_wrong = *name == *b":authority" && Authority::try_from(&*value).is_err();
+            is_changed |= is_wrong;
+            // One byte can stand for a long field, many times.
+            if mended.len() <= HEAD_BYTES {
+                mended.push(0);
+                for text in [&name[..], if is_wrong { &b"localhost"[..] } else { &value[..] }] {
+                    mended.extend(encode_integer(text.len(), 7));
+                    mended.extend(text);
+                }
+            }
+        });
+        if decoded.is_err() || mended.len() > HEAD_BYTES || self.mode == Mode::BeforeFirstHead && !is_changed
+        {
+            return None;
+        }
+        self.mode = Mode::Mending;
+        let (old, mut frames) = (self.input.split_to(std::mem::take(&mut self.held)), BytesMut::new());
+        let (mut rest, mut kind, mut flags) = (&mended[..], HEADERS, old[4] & END_STREAM);
+        while frames.is_empty() || !rest.is_empty() {
+            let piece = rest.split_off(..rest.len().min(FRAME_BYTES))?;
+            frames.put_uint(piece.len() as u64, 3);
+            frames.put_slice(&[kind, if rest.is_empty() { flags | END_HEADERS } else { flags }]);
+            frames.put_slice(&old[5..FRAME_HEAD_BYTES]);
+            frames.put_slice(piece);
+            (kind, flags) = (CONTINUATION, 0);
+        }
+        Some(frames)
+    }
+}
+
+/// What a frame `HEADERS` has of its head.
+fn fragment_of(mut payload: &[u8], flags: u8) -> Option<&[u8]> {
+    let padding = if flags & PADDED == 0 { 0 } else { usize::from(*payload.split_off_first()?) };
+    payload.get(if flags & PRIORITY == 0 { 0 } else { 5 }..payload.len().checked_sub(padding)?)
+}
+
+/// A connection whose input goes through a [`Mender`], for as long as that is needed.
+pub(super) struct Mended<S> {
+    stream: S,
+    mender: Option<Mender>,
+    unread: BytesMut,
+}
+
+impl<S> Mended<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self { stream, mender: Some(Mender::new()), unread: BytesMut::new() }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Mended<S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, mender: place, unread } = self.get_mut();
+        while unread.is_empty() {
+            let Some(mender) = place else { return Pin::new(stream).poll_read(cx, out) };
+            match mender.take()? {
+                Some(bytes) => *unread = bytes,
+                None if mender.mode == Mode::Passing => (*place, *unread) = (None, BytesMut::new()),
+                None => {
+                    let mut room = [0; 4 << 10];
+                    let mut arrived = ReadBuf::new(&mut room);
+                    ready!(Pin::new(&mut *stream).poll_read(cx, &mut arrived))?;
+                    if arrived.filled().is_empty() {
+                        return Poll::Ready(Ok(()));
+                    }
+                    mender.push(arrived.filled());
+                }
+            }
+        }
+        let length = unread.len().min(out.remaining());
+        out.put_slice(&unread[..length]);
+        unread.advance(length);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Mended<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use loona_hpack::Encoder;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
+    }
+
+    /// Two calls with data between them. The first has padding, a priority, and a second frame.
+    fn calls(authority: &[u8], token: &[u8]) -> Vec<u8> {
+        let mut encoder = Encoder::new();
+        let [first, second] =
+            [0, 1].map(|_| encoder.encode([(&b":authority"[..], authority), (b"token", token)]));
+        let padded = [&[2, 0, 0, 0, 0, 16], &first[..5], &[0, 0]].concat();
+        let (begun, ended) =
+            (frame(HEADERS, PADDED | PRIORITY, &padded), frame(CONTINUATION, END_HEADERS, &first[5..]));
+        [
+            PREFACE.to_vec(),
+            frame(4, 0, &[]),
+            begun,
+            ended,
+            frame(0, 0, b"data"),
+            frame(HEADERS, END_HEADERS | END_STREAM, &second),
+        ]
+        .concat()
+    }
+
+    /// Gives `input` to a mender in pieces of any length.
+    fn mended(mut input: &[u8], random: &mut SmallRng) -> io::Result<Vec<u8>> {
+        let (mut mender, mut out) = (Mender::new(), Vec::new());
+        while let Some(piece) =
+            input.split_off(..input.len().min(random.random_range(1..40))).filter(|it| !it.is_empty())
+        {
+            mender.push(piece);
+            while let Some(bytes) = mender.take()? {
+                out.extend(bytes);
+            }
+        }
+        Ok(out)
+    }
+
+    #[test]
+    fn only_a_connection_with_a_wrong_authority_is_changed_and_keeps_all_else() {
+        let random = &mut SmallRng::seed_from_u64(1);
+        for sound in [calls(b"host:1", b"t"), b"POST /v3/kv/put HTTP/1.1\r\n".to_vec()] {
+            assert_eq!(mended(&sound, random).unwrap(), sound);
+        }
+        let head = b"\0\x0a:authority\x09localhost\0\x05token\x01t";
+        let (first, second) =
+            (frame(HEADERS, END_HEADERS, head), frame(HEADERS, END_HEADERS | END_STREAM, head));
+        let expected = [PREFACE.to_vec(), frame(4, 0, &[]), first, frame(0, 0, b"data"), second].concat();
+        assert_eq!(mended(&calls(b"#initially=[a:1;b:2]", b"t"), random).unwrap(), expected);
+    }
+
+    #[test]
+    fn no_changed_input_makes_it_panic_or_depend_on_the_borders_of_reads() {
+        for seed in 0..2_000 {
+            let (random, mut input) = (&mut SmallRng::seed_from_u64(seed), calls(b"a:1,b:2", &[b't'; 200]));
+            for _ in 0..random.random_range(1..4) {
+                let at = random.random_range(PREFACE.len()..input.len());
+                input[at] = random.random();
+            }
+            assert_eq!(mended(&input, random).ok(), mended(&input, random).ok(), "seed {seed}");
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! The metrics that etcd's alerts and dashboards read, under its names. Those of the library follow them.
+
+use std::fmt::{Display, Write};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use openraft_node::network_http::{LaneTraffic, PeerTraffic};
+use openraft_node::raft_core::TimeCounts;
+
+use super::calls::{CODES, Counts};
+use super::{METHODS, Server};
+use crate::api::ETCD_VERSION;
+
+/// Linux counts the times of a process in these.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// The text form of Prometheus. The samples of a metric must follow its head.
+#[derive(Default)]
+struct Text(String);
+
+impl Text {
+    fn head(&mut self, kind: &str, name: &str, help: &str) {
+        writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a string takes any text");
+    }
+
+    fn sample(&mut self, name: &str, labels: &str, value: impl Display) {
+        match labels {
+            "" => writeln!(self.0, "{name} {value}"),
+            _ => writeln!(self.0, "{name}{{{labels}}} {value}"),
+        }
+        .expect("a string takes any text");
+    }
+
+    /// A name that ends with `_total` is that of a counter, but for those of etcd's gauges that begin with `etcd_debugging`.
+    fn family<T: Display>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (String, T)>) {
+        let is_counter = name.ends_with("_total") && !name.starts_with("etcd_debugging");
+        self.head(if is_counter { "counter" } else { "gauge" }, name, help);
+        samples.into_iter().for_each(|(labels, value)| self.sample(name, &labels, value));
+    }
+
+    fn one(&mut self, name: &str, help: &str, value: impl Display) {
+        self.family(name, help, [(String::new(), value)]);
+    }
+
+    fn histograms(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = (String, TimeCounts)>) {
+        self.head("histogram", name, help);
+        for (labels, TimeCounts { counts, sum }) in all {
+            let (comma, mut so_far) = (if labels.is_empty() { "" } else { "," }, 0);
+            for (limit, count) in counts {
+                so_far += count;
+                let limit =
+                    if limit == Duration::MAX { "+Inf".to_owned() } else { limit.as_secs_f64().to_string() };
+                self.sample(&format!("{name}_bucket"), &format!("{labels}{comma}le=\"{limit}\""), so_far);
+            }
+            self.sample(&format!("{name}_sum"), &labels, sum.as_secs_f64());
+            self.sample(&format!("{name}_count"), &labels, so_far);
+        }
+    }
+}
+
+impl Server {
+    /// The answer of `/metrics`.
+    pub async fn metrics(&self) -> String {
+        let mut text = Text::default();
+        self.show_member(&mut text).await;
+        self.show_peers(&mut text);
+        self.show_calls(&mut text);
+        show_process(&mut text);
+        text.0 + &self.node.raft_node().prometheus()
+    }
+
+    async fn show_member(&self, text: &mut Text) {
+        let (shared, node, status) =
+            (&self.shared, self.node.raft_node(), self.own_status().await.unwrap_or_default());
+        let (head, leases, leaders) = {
+            let state = shared.state();
+            (state.head.clone(), state.deadlines.len(), state.leaders)
+        };
+        let (watchers, slow_watchers) = {
+            let hub = shared.hub.lock();
+            (hub.watchers(), hub.slow_watchers())
+        };
+        text.family(
+            "etcd_server_id",
+            "1, with this member's id.",
+            [(format!("server_id=\"{:x}\"", self.id()), 1)],
+        );
+        let version = [(format!("server_version=\"{ETCD_VERSION}\""), 1)];
+        text.family(
+            "etcd_server_version",
+            "1, with the release of etcd whose answers this member gives.",
+            version,
+        );
+        text.one(
+            "etcd_server_has_leader",
+            "1 if this member knows a leader.",
+            u8::from(self.check_leader().is_ok()),
+        );
+        text.one("etcd_server_is_leader", "1 if this member leads.", u8::from(status.leader == self.id()));
+        text.one("etcd_server_is_learner", "1 if this member has no vote.", u8::from(status.is_learner));
+        text.one("etcd_server_leader_changes_seen_total", "How often it has learned of a leader.", leaders);
+        text.one(
+            "etcd_server_proposals_committed_total",
+            "The last entry that it knows to be committed.",
+            status.raft_index,
+        );
+        text.one(
+            "etcd_server_proposals_applied_total",
+            "The last entry that it has applied.",
+            status.raft_applied_index,
+        );
+        text.one(
+            "etcd_server_proposals_pending",
+            "Its writes that are under way.",
+            shared.pending_proposals(),
+        );
+        let help = "Its writes that were not answered in time, or found no leader.";
+        text.one("etcd_server_proposals_failed_total", help, shared.failed_proposals.load(Relaxed));
+        text.one(
+            "etcd_mvcc_db_total_size_in_bytes",
+            "What the file of the state takes of the disk.",
+            status.db_size,
+        );
+        text.one(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "The part of that which holds rows.",
+            status.db_size_in_use,
+        );
+        let of_disk = node.spare_bytes().map(|spare| spare + status.db_size.unsigned_abs());
+        let help = "The quota. Without one, the size at which the file would fill the disk.";
+        text.family(
+            "etcd_server_quota_backend_bytes",
+            help,
+            shared.settings.quota_bytes.or(of_disk).map(unlabelled),
+        );
+        text.one(
+            "raft_meta_quota_used_bytes",
+            "What the stored versions weigh. The quota counts this.",
+            head.used_bytes,
+        );
+        text.one("etcd_debugging_mvcc_current_revision", "The last revision.", head.revision);
+        text.one(
+            "etcd_debugging_mvcc_compact_revision",
+            "The oldest revision that can be read.",
+            head.compacted.max(0),
+        );
+        text.one("etcd_debugging_mvcc_watcher_total", "The watchers on this member.", watchers);
+        text.one(
+            "etcd_debugging_mvcc_slow_watcher_total",
+            "Those that wait for a scan or for their client.",
+            slow_watchers,
+        );
+        text.one("raft_meta_leases", "The leases of the cluster.", leases);
+        let help = "How long the syncs of the log took.";
+        text.histograms("etcd_disk_wal_fsync_duration_seconds", help, node.sync_times().map(unlabelled));
+        let folds = shared.fold_times.get().map(|times| unlabelled(TimeCounts::from(&**times)));
+        let help = "How long it took to move the last writes into the file of the state.";
+        text.histograms("etcd_disk_backend_commit_duration_seconds", help, folds);
+    }
+
+    fn show_peers(&self, text: &mut Text) {
+        let (traffic, members) = (self.node.raft_node().traffic(), self.node.status().members);
+        let peers: Vec<_> = traffic
+            .list()
+            .into_iter()
+            .filter(|(id, _)| members.iter().any(|member| member.id == *id))
+            .collect();
+        let peers = || peers.iter().map(|(id, sent)| (format!("To=\"{id:x}\""), sent));
+        let in_all_lanes = |count: fn(&LaneTraffic) -> u64| {
+            peers().map(move |(to, sent)| {
+                (to, [&sent.control, &sent.append, &sent.snapshot].map(count).iter().sum::<u64>())
+            })
+        };
+        text.family(
+            "etcd_network_peer_sent_bytes_total",
+            "The bytes of messages to a member.",
+            in_all_lanes(|lane| lane.bytes),
+        );
+        let help = "Connections to a member that broke, or could not be opened.";
+        text.family(
+            "etcd_network_peer_sent_failures_total",
+            help,
+            in_all_lanes(|lane| lane.failures + lane.breaks),
+        );
+        text.one(
+            "etcd_network_peer_received_bytes_total",
+            "The bytes of messages from all members.",
+            traffic.received_bytes(),
+        );
+        let help = "How long a member took to answer heartbeats, and the questions of elections and reads.";
+        text.histograms(
+            "etcd_network_peer_round_trip_time_seconds",
+            help,
+            peers().map(|(to, sent)| (to, round_trips(sent))),
+        );
+    }
+
+    fn show_calls(&self, text: &mut Text) {
+        let calls = &self.shared.calls;
+        let methods = || {
+            METHODS.iter().map(|method| {
+                let ((service, name), kind) = (method.names(), method.kind());
+                (
+                    format!(r#"grpc_method="{name}",grpc_service="{service}",grpc_type="{kind}""#),
+                    &calls.of_methods[method.grpc],
+                )
+            })
+        };
+        let each = |count: fn(&Counts) -> u64| methods().map(move |(labels, counts)| (labels, count(counts)));
+        text.family(
+            "grpc_server_started_total",
+            "The calls that have begun.",
+            each(|it| it.started.load(Relaxed)),
+        );
+        // A rate misses the first failure unless its counter was there before.
+        let handled = methods().flat_map(|(labels, counts)| {
+            CODES
+                .iter()
+                .zip(&counts.handled)
+                .map(move |(code, count)| (format!(r#"grpc_code="{code}",{labels}"#), count.load(Relaxed)))
+        });
+        text.family("grpc_server_handled_total", "The calls that have ended, by their code.", handled);
+        text.family(
+            "grpc_server_msg_received_total",
+            "The messages of clients.",
+            each(|it| it.received.load(Relaxed)),
+        );
+        text.family(
+            "grpc_server_msg_sent_total",
+            "The messages to clients.",
+            each(|it| it.sent.load(Relaxed)),
+        );
+        let used = methods().filter(|(_, counts)| counts.started.load(Relaxed) > 0);
+        text.histograms(
+            "grpc_server_handling_seconds",
+            "How long calls took.",
+            used.map(|(labels, it)| (labels, (&it.times).into())),
+        );
+        text.one(
+            "etcd_network_client_grpc_received_bytes_total",
+            "The bytes of requests.",
+            calls.received_bytes.load(Relaxed),
+        );
+        text.one(
+            "etcd_network_client_grpc_sent_bytes_total",
+            "The bytes of answers in gRPC's form.",
+            calls.sent_bytes.load(Relaxed),
+        );
+    }
+}
+
+fn unlabelled<T>(value: T) -> (String, T) {
+    (String::new(), value)
+}
+
+/// The library counts them in microseconds.
+fn round_trips(PeerTraffic { control, .. }: &PeerTraffic) -> TimeCounts {
+    let limit = |micros| if micros == u64::MAX { Duration::MAX } else { Duration::from_micros(micros) };
+    let counts = control.answers.buckets().map(|(micros, count)| (limit(micros), count)).collect();
+    TimeCounts { counts, sum: Duration::from_micros(control.answers.sum()) }
+}
+
+/// The usual metrics of a process, as far as Linux tells them.
+#[allow(clippy::disallowed_methods)] // These files are the kernel's.
+fn show_process(text: &mut Text) {
+    let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
+    let after =
+        |text: &str, name: &str| text.split_once(name)?.1.split_whitespace().next()?.parse::<f64>().ok();
+    let (status, stat) = (read("/proc/self/status"), read("/proc/self/stat"));
+    // The program's name may have spaces. The third field follows it.
+    let seconds = |field: usize| {
+        Some(
+            stat.rsplit_once(')')?.1.split_whitespace().nth(field - 3)?.parse::<f64>().ok()?
+                / TICKS_PER_SECOND,
+        )
+    };
+    let sum = |one: Option<f64>, other: Option<f64>| Some(one? + other?);
+    for (name, help, value) in [
+        ("process_cpu_seconds_total", "Its time on processors.", sum(seconds(14), seconds(15))),
+        (
+            "process_start_time_seconds",
+            "When it began, since 1970.",
+            sum(after(&read("/proc/stat"), "btime"), seconds(22)),
+        ),
+        (
+            "process_resident_memory_bytes",
+            "Its memory that is in RAM.",
+            after(&status, "VmRSS:").map(|kib| kib * 1_024.0),
+        ),
+        (
+            "process_open_fds",
+            "Its open files.",
+            std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64),
+        ),
+        ("process_max_fds", "The limit on those.", after(&read("/proc/self/limits"), "Max open files")),
+    ] {
+        text.family(name, help, value.map(unlabelled));
+    }
+}

@@ -1,0 +1,141 @@
+//! The file of `etcdctl snapshot save`, and the version of the cluster from which that is a database of etcd.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use openraft_node::{BackupOrigin, Consistency, HeldView};
+
+use super::seal::Seal;
+use super::{Server, Shared};
+use crate::api::{Empty, Error, SnapshotResponse};
+use crate::store::{Export, Store};
+
+/// From this version of the application on, a snapshot is a database of etcd. Release 0.3.0 knows only 0, and cannot restore that.
+pub(crate) const APP_VERSION: u16 = 1;
+/// How long a client may pause.
+const UNREAD_FOR: Duration = Duration::from_secs(120);
+/// Most clients take no message of more than 4 MiB, and a value may be larger.
+const MESSAGE_BYTES: usize = 1 << 20;
+/// How long a new cluster with a leader tries to raise its version. The library's own raise comes first.
+const RAISES_FOR: Duration = Duration::from_secs(10);
+const RAISES_AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+type Pieces = BoxStream<'static, Result<SnapshotResponse, Error>>;
+
+impl Shared {
+    /// Says that this member is one of those that form a cluster, now or at an earlier start. If that cluster is new, the member raises
+    /// it to the version of this program. Call this before [`Server::run`].
+    pub fn forming(&self) {
+        self.is_forming.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Server {
+    /// A backup, with the end that etcdctl expects. It has every write that was acknowledged before.
+    pub async fn snapshot(self, _: Empty) -> Result<Pieces, Error> {
+        self.check_state()?;
+        self.check_root(Consistency::Linearizable).await?;
+        let held = self.node.hold_backup(UNREAD_FOR).await;
+        let (held, origin) = held.map_err(|error| Error::TIMED_OUT.because(error))?;
+        if origin.app_version() < APP_VERSION {
+            drop(held);
+            tracing::info!(
+                "this snapshot has the old form, which etcd cannot read, until `raft-meta raise-version --app`"
+            );
+            return Ok(sealed(self.backup_of_library().await?));
+        }
+        let pieces = sealed(database(self.clone(), held.into(), origin.clone()));
+        let noting = stream::try_unfold((pieces, self, origin), async |(mut pieces, server, origin)| {
+            let piece = pieces.try_next().await?;
+            if piece.is_none() {
+                server.node.note_backup_sent(&origin);
+            }
+            Ok(piece.map(|piece| (piece, (pieces, server, origin))))
+        });
+        Ok(noting.boxed())
+    }
+
+    async fn backup_of_library(&self) -> Result<Pieces, Error> {
+        let backup = self.node.raft_node().backup(Consistency::Linearizable).await;
+        let pieces = backup.map_err(|error| Error::TIMED_OUT.because(error))?;
+        let pieces = pieces.map_err(|error| Error::TIMED_OUT.because(error));
+        Ok(pieces.map_ok(|blob| SnapshotResponse { remaining_bytes: 0, blob }).boxed())
+    }
+
+    /// Raises a cluster that has just formed to [`APP_VERSION`]. One that has served stays as it is, so that it can go back to an
+    /// older program: a member that has lost its directory also begins as if it formed one.
+    pub(super) async fn raise_new_cluster(&self) {
+        let (env, mut end) = (&self.shared.env, None);
+        while self.shared.is_forming.load(Ordering::Relaxed) {
+            match self.is_new_cluster().await {
+                Ok(false) => return,
+                Ok(true) => {
+                    let end = *end.get_or_insert(env.now() + RAISES_FOR);
+                    let Err(error) = self.node.raise_app_version(Some(APP_VERSION)).await else { return };
+                    if env.now() >= end {
+                        return tracing::info!(%error, "snapshots have the old form until `raft-meta raise-version --app`");
+                    }
+                }
+                // There is no leader yet.
+                Err(_) => {}
+            }
+            env.sleep(RAISES_AGAIN_AFTER).await;
+        }
+    }
+
+    /// Whether it has only members that have formed it, and none of them has been ready. One with an older program announces itself
+    /// at once. Keys do not count, because a client that waits for the cluster may write before its members do.
+    async fn is_new_cluster(&self) -> Result<bool, Error> {
+        let is_unannounced =
+            self.read(Consistency::Linearizable, |view| Ok(view.members()?.is_empty())).await?;
+        let stored = self.node.raft().metrics().borrow().membership.clone();
+        Ok(is_unannounced && stored.membership.nodes().values().all(|member| member.admitted.index == 0))
+    }
+}
+
+/// A database of etcd that is being sent.
+struct Sending {
+    server: Server,
+    held: Arc<HeldView<Store>>,
+    export: Export,
+    /// What the last step has written, and no message has had yet.
+    unsent: Bytes,
+    sent_bytes: u64,
+}
+
+fn database(server: Server, held: Arc<HeldView<Store>>, origin: BackupOrigin) -> Pieces {
+    let first = Sending { server, held, export: Export::new(origin), unsent: Bytes::new(), sent_bytes: 0 };
+    let next = async |Sending { server, held, mut export, mut unsent, sent_bytes }| {
+        if export.bytes() == Some(sent_bytes) {
+            return Ok(None);
+        }
+        while unsent.is_empty() {
+            (unsent, export) =
+                server.scan_held(&held, move |view| Ok((export.step(view)?.into(), export))).await?;
+        }
+        let blob = unsent.split_to(unsent.len().min(MESSAGE_BYTES));
+        let sent_bytes = sent_bytes + blob.len() as u64;
+        let remaining_bytes = export.bytes().map_or(0, |bytes| bytes.saturating_sub(sent_bytes));
+        Ok(Some((
+            SnapshotResponse { remaining_bytes, blob },
+            Sending { server, held, export, unsent, sent_bytes },
+        )))
+    };
+    stream::try_unfold(first, next).boxed()
+}
+
+fn sealed(pieces: Pieces) -> Pieces {
+    let sealed = stream::try_unfold(Some((pieces, Seal::default())), async |saving| {
+        let Some((mut pieces, mut seal)) = saving else { return Ok(None) };
+        let Some(piece) = pieces.try_next().await? else {
+            return Ok(Some((SnapshotResponse { remaining_bytes: 0, blob: seal.end().into() }, None)));
+        };
+        seal.update(&piece.blob);
+        Ok(Some((piece, Some((pieces, seal)))))
+    });
+    sealed.boxed()
+}

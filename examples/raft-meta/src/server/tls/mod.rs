@@ -1,0 +1,126 @@
+//! TLS for clients: the library's [`ServerTls`], and the user that a certificate names.
+//!
+//! - `cryptography`: the curves and hashes that etcd takes and `ring` does not.
+//! - `self_signed`: the certificate of a member that is given none.
+
+mod cryptography;
+mod self_signed;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use openraft_node::{ServerTls, ServerTlsOptions};
+
+pub(crate) use self::cryptography::install_cryptography;
+pub(crate) use self::self_signed::self_signed;
+use super::port::Connection;
+
+/// The files are in PEM; a list of revocations may be in DER too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsSettings {
+    /// The member's certificate, followed by those between it and the CA.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// With this, clients must show a certificate that one of these CAs has signed.
+    pub ca: Option<PathBuf>,
+    /// The certificates that are revoked.
+    pub revocations: Option<PathBuf>,
+    /// Whether the common name of a client's certificate is its user.
+    pub names_are_users: bool,
+    /// Whether the versions 1.2 and 1.3 are spoken.
+    pub versions: [bool; 2],
+}
+
+/// The certificates of the ports for clients.
+pub struct ClientTls {
+    library: ServerTls,
+    names_are_users: bool,
+}
+
+impl ClientTls {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// Which of them cannot be used, and why.
+    pub fn open(settings: TlsSettings) -> Result<Self, String> {
+        let TlsSettings { cert, key, ca, revocations, names_are_users, versions: [tls12, tls13] } = settings;
+        if !tls12 && !tls13 {
+            return Err("--tls-min-version is above --tls-max-version".to_owned());
+        }
+        let options = ServerTlsOptions::new(cert, key).versions(tls12, tls13);
+        let options = ca.into_iter().fold(options, ServerTlsOptions::client_ca);
+        let options = revocations.into_iter().fold(options, ServerTlsOptions::revocations);
+        Ok(Self { library: ServerTls::open(options).map_err(|error| error.to_string())?, names_are_users })
+    }
+
+    /// Takes changed files into use for new connections, unless clients would refuse them. This blocks.
+    pub fn reload(&self) {
+        self.library.reload_and_log();
+    }
+
+    /// Says at which addresses (`host:port`) clients reach this member. A renewal must keep their names.
+    pub(crate) fn reached_at(&self, addresses: impl IntoIterator<Item = String>) {
+        self.library.reached_at(addresses);
+    }
+
+    /// Reloads regularly, and warns of a certificate that ends soon. Never completes.
+    pub(crate) fn keep_loaded(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
+        self.library().keep_loaded()
+    }
+
+    /// For the node's metrics.
+    pub(crate) fn library(&self) -> ServerTls {
+        self.library.clone()
+    }
+
+    /// The encrypted stream, and the user that the client's certificate names.
+    ///
+    /// # Errors
+    /// Why the handshake failed; `None` if the client only went away.
+    pub(super) async fn accept(
+        &self,
+        stream: Box<dyn Connection>,
+    ) -> Result<(Box<dyn Connection>, Option<Arc<str>>), Option<String>> {
+        let stream = self.library.accept(stream).await?;
+        let user = stream.certificate().filter(|_| self.names_are_users).and_then(user_of);
+        Ok((Box::new(stream), user))
+    }
+}
+
+fn user_of(certificate: &[u8]) -> Option<Arc<str>> {
+    common_name(webpki::EndEntityCert::try_from(&certificate.into()).ok()?.subject()).map(Arc::from)
+}
+
+/// Takes one value of DER from `bytes`, and returns its tag and its content.
+fn take_value<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let (&tag, &first) = (bytes.split_off_first()?, bytes.split_off_first()?);
+    let length = match first {
+        0..=0x7f => usize::from(first),
+        0x81 | 0x82 => bytes
+            .split_off(..usize::from(first - 0x80))?
+            .iter()
+            .fold(0, |length, byte| length << 8 | usize::from(*byte)),
+        _ => return None,
+    };
+    Some((tag, bytes.split_off(..length)?))
+}
+
+/// A subject is sets of pairs of an identifier and a text. As in etcd, the last common name counts.
+pub(crate) fn common_name(mut subject: &[u8]) -> Option<&str> {
+    const COMMON_NAME: (u8, &[u8]) = (6, &[0x55, 4, 3]);
+    /// UTF8String, PrintableString, TeletexString and IA5String.
+    const TEXTS: [u8; 4] = [12, 19, 20, 22];
+    let mut name = None;
+    while !subject.is_empty() {
+        let (_, mut set) = take_value(&mut subject)?;
+        while !set.is_empty() {
+            let (_, mut pair) = take_value(&mut set)?;
+            if take_value(&mut pair)? == COMMON_NAME {
+                let (_, text) = take_value(&mut pair).filter(|(tag, _)| TEXTS.contains(tag))?;
+                name = Some(str::from_utf8(text).ok()?);
+            }
+        }
+    }
+    name.filter(|name| !name.is_empty())
+}

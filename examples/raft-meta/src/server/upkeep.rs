@@ -1,0 +1,96 @@
+//! What every member does by itself: it notes its revisions, sees whether it is stuck, and logs a quota that is used up.
+
+use std::time::Duration;
+
+use futures::future::join;
+use openraft_node::engine::{LogIdOptionExt, Timestamp};
+
+use super::retention::step_of;
+use super::{Retention, Server};
+
+const LOOKS_EVERY: Duration = Duration::from_secs(1);
+/// A member is stuck when it has applied nothing for this time, although more is committed, and its log lacks some of that.
+const LOG_STUCK_AFTER: Duration = Duration::from_secs(3);
+/// The same if its log has it all. One large deletion may take long, and on all members at once.
+const STATE_STUCK_AFTER: Duration = Duration::from_secs(20);
+const QUOTA_LOGGED_EVERY: Duration = Duration::from_secs(60);
+pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and grants are refused. Run `etcdctl compact REVISION`, delete keys \
+    before if need be, or raise --quota-backend-bytes on all members";
+
+impl Server {
+    pub(super) async fn keep_up(&self) {
+        join(self.note_revisions(), self.look_regularly()).await;
+    }
+
+    async fn note_revisions(&self) {
+        let (shared, Some(Retention::Time(kept))) = (&self.shared, self.shared.settings.retention) else {
+            return;
+        };
+        loop {
+            {
+                let state = &mut *shared.state();
+                state.revisions.note(shared.env.now(), state.head.revision, kept);
+            }
+            shared.env.sleep(step_of(kept)).await;
+        }
+    }
+
+    async fn look_regularly(&self) {
+        let (mut standstill, mut quota_logged) = (None, None);
+        loop {
+            self.shared.env.sleep(LOOKS_EVERY).await;
+            self.see_if_stuck(&mut standstill);
+            self.log_quota(&mut quota_logged);
+        }
+    }
+
+    /// `standstill` is the end of what was applied, and since when more has waited.
+    fn see_if_stuck(&self, standstill: &mut Option<(u64, Timestamp)>) {
+        let [applied, flushed, committed] = {
+            let metrics = self.node.raft().metrics();
+            let metrics = metrics.borrow();
+            [metrics.applied, metrics.flushed, metrics.committed].map(|last| last.next_index())
+        };
+        let now = self.shared.env.now();
+        *standstill = standstill
+            .filter(|(before, _)| *before == applied)
+            .or(Some((applied, now)))
+            .filter(|_| applied < committed);
+        let patience = if flushed == applied { LOG_STUCK_AFTER } else { STATE_STUCK_AFTER };
+        let is_stuck = standstill.is_some_and(|(_, since)| now.since(since) >= patience);
+        if is_stuck != self.shared.state().is_stuck {
+            self.shared.change(|state| state.is_stuck = is_stuck);
+            match is_stuck {
+                true => tracing::warn!(
+                    applied,
+                    flushed,
+                    committed,
+                    "this member is stuck: it ends the streams that have asked for a leader"
+                ),
+                false => tracing::info!("this member applies entries again"),
+            }
+        }
+    }
+
+    fn log_quota(&self, logged: &mut Option<Timestamp>) {
+        let (now, head) = (self.shared.env.now(), self.shared.state().head.clone());
+        let (used_bytes, quota_bytes) = (head.used_bytes, self.shared.settings.quota_bytes);
+        match (self.shared.is_at_quota(&head), *logged) {
+            (true, Some(at)) if now.since(at) < QUOTA_LOGGED_EVERY => {}
+            (true, _) => {
+                tracing::warn!(
+                    used_bytes,
+                    quota_bytes,
+                    revision = head.revision,
+                    "alarm NOSPACE: {QUOTA_ADVICE}"
+                );
+                *logged = Some(now);
+            }
+            (false, Some(_)) => {
+                tracing::info!(used_bytes, quota_bytes, "the quota has room again");
+                *logged = None;
+            }
+            (false, None) => {}
+        }
+    }
+}

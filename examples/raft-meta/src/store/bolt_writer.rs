@@ -1,0 +1,243 @@
+//! `BoltWriter`: writes a file of the kind that `bolt` reads, from its beginning to its end.
+//!
+//! A *node* of a tree is a page with those that continue it. Each is written when it is full, so children come before their
+//! parents, and one node of each level is in memory. Only the first two pages depend on what follows them.
+
+use super::bolt::{BRANCH, ELEMENT_BYTES, HEAD_BYTES, LEAF, MAGIC, VERSION, fnv};
+
+const PAGE_BYTES: usize = 4_096;
+/// The rest of a node's last page is lost, so a node has several.
+const NODE_BYTES: usize = 16 << 10;
+/// The kinds of pages outside the trees.
+const META: u16 = 4;
+const FREE_LIST: u16 = 0x10;
+const FREE_LIST_PAGE: u64 = 2;
+/// The flag of an element whose value names a bucket.
+const IS_BUCKET: u32 = 1;
+/// bbolt panics when it deletes below a branch with fewer children.
+const FEWEST_CHILDREN: usize = 2;
+
+type Element = (Vec<u8>, Vec<u8>);
+
+/// What the first two pages say of the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Shape {
+    root: u64,
+    pages: u64,
+}
+
+impl Shape {
+    pub(super) fn bytes(self) -> u64 {
+        self.pages * PAGE_BYTES as u64
+    }
+}
+
+/// The elements of a node that is not written yet. The value of one in a branch is the id of its child.
+#[derive(Default)]
+struct Level {
+    elements: Vec<Element>,
+    bytes: usize,
+}
+
+fn bytes_of((key, value): &Element) -> usize {
+    ELEMENT_BYTES + key.len() + value.len()
+}
+
+pub(super) struct BoltWriter {
+    /// What is written, and not taken yet.
+    out: Vec<u8>,
+    next_page: u64,
+    /// Of the present bucket, from its leaf up.
+    levels: Vec<Level>,
+    /// Each bucket that has ended, with its root.
+    buckets: Vec<(&'static str, u64)>,
+}
+
+impl BoltWriter {
+    /// `shape` is what a writer has found that got the same calls. That one can begin with any.
+    pub(super) fn new(shape: Shape) -> Self {
+        let mut writer = Self { out: Vec::new(), next_page: 0, levels: Vec::new(), buckets: Vec::new() };
+        for transaction in 0..2 {
+            let mut meta = [MAGIC, VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat();
+            meta.extend(
+                [shape.root, 0, FREE_LIST_PAGE, shape.pages, transaction].map(u64::to_le_bytes).concat(),
+            );
+            meta.extend(fnv(&meta).to_le_bytes());
+            writer.write_node(META, 0, &meta);
+        }
+        writer.write_node(FREE_LIST, 0, &[]);
+        writer
+    }
+
+    /// Adds an element to the present bucket. Keys must ascend.
+    pub(super) fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.push(0, (key, value));
+    }
+
+    /// Makes a bucket of the elements since the last one.
+    pub(super) fn end_bucket(&mut self, name: &'static str) {
+        let mut depth = 0;
+        while depth + 1 < self.levels.len() {
+            self.pass_up(depth, self.levels[depth].elements.len());
+            depth += 1;
+        }
+        let top = std::mem::take(&mut self.levels).pop().unwrap_or_default();
+        let root = self.write_elements(depth, 0, &top.elements);
+        self.buckets.push((name, root));
+    }
+
+    /// Writes the list of the buckets, which is the last node.
+    pub(super) fn end(&mut self) -> Shape {
+        self.buckets.sort_unstable();
+        // After the id of its root comes a counter.
+        let element =
+            |(name, root): &(&str, u64)| ((*name).into(), [*root, 0].map(u64::to_le_bytes).concat());
+        let elements: Vec<Element> = self.buckets.iter().map(element).collect();
+        Shape { root: self.write_elements(0, IS_BUCKET, &elements), pages: self.next_page }
+    }
+
+    /// How many bytes [`take`](Self::take) would return.
+    pub(super) fn ready_bytes(&self) -> usize {
+        self.out.len()
+    }
+
+    /// The next bytes of the file.
+    pub(super) fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.out)
+    }
+
+    fn push(&mut self, depth: usize, element: Element) {
+        if depth == self.levels.len() {
+            self.levels.push(Level::default());
+        }
+        let Level { elements, bytes } = &self.levels[depth];
+        // A branch keeps children back, so that the last one of its level has enough with this element.
+        let (fewest, kept) = if depth == 0 { (1, 0) } else { (FEWEST_CHILDREN, FEWEST_CHILDREN - 1) };
+        if elements.len() >= fewest + kept && HEAD_BYTES + bytes + bytes_of(&element) > NODE_BYTES {
+            self.pass_up(depth, elements.len() - kept);
+        }
+        self.levels[depth].bytes += bytes_of(&element);
+        self.levels[depth].elements.push(element);
+    }
+
+    /// Writes the first `count` elements of a level as a node, and adds that to its parent.
+    fn pass_up(&mut self, depth: usize, count: usize) {
+        let level = &mut self.levels[depth];
+        let mut elements: Vec<Element> = level.elements.drain(..count).collect();
+        level.bytes = level.elements.iter().map(bytes_of).sum();
+        let id = self.write_elements(depth, 0, &elements);
+        self.push(depth + 1, (elements.swap_remove(0).0, id.to_le_bytes().into()));
+    }
+
+    fn write_elements(&mut self, depth: usize, flags: u32, elements: &[Element]) -> u64 {
+        assert!(depth == 0 || elements.len() >= FEWEST_CHILDREN, "a branch has {} children", elements.len());
+        let mut body = vec![0; elements.len() * ELEMENT_BYTES];
+        for (number, (key, value)) in elements.iter().enumerate() {
+            let at = number * ELEMENT_BYTES;
+            let [distance, key_bytes, value_bytes] = [body.len() - at, key.len(), value.len()]
+                .map(|length| u32::try_from(length).expect("a row has less than 4 GiB").to_le_bytes());
+            body.extend(key);
+            let fields: &[&[u8]] = if depth == 0 {
+                body.extend(value);
+                &[&flags.to_le_bytes(), &distance, &key_bytes, &value_bytes]
+            } else {
+                &[&distance, &key_bytes, value]
+            };
+            body[at..at + ELEMENT_BYTES].copy_from_slice(&fields.concat());
+        }
+        self.write_node(if depth == 0 { LEAF } else { BRANCH }, elements.len() as u16, &body)
+    }
+
+    /// Returns its id.
+    fn write_node(&mut self, kind: u16, count: u16, body: &[u8]) -> u64 {
+        let (id, pages) = (self.next_page, (HEAD_BYTES + body.len()).div_ceil(PAGE_BYTES));
+        let end = self.out.len() + pages * PAGE_BYTES;
+        self.out.extend(id.to_le_bytes());
+        self.out.extend([kind, count].map(u16::to_le_bytes).concat());
+        self.out.extend((pages as u32 - 1).to_le_bytes());
+        self.out.extend(body);
+        self.out.resize(end, 0);
+        self.next_page += pages as u64;
+        id
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::super::bolt::Bolt;
+    use super::*;
+
+    fn file_of(buckets: &[(&'static str, Vec<Element>)]) -> Vec<u8> {
+        let write = |shape| {
+            let mut writer = BoltWriter::new(shape);
+            for (name, elements) in buckets {
+                elements.iter().cloned().for_each(|(key, value)| writer.put(key, value));
+                writer.end_bucket(name);
+            }
+            (writer.end(), writer.take())
+        };
+        let (shape, file) = write(write(Shape::default()).0);
+        assert_eq!(shape.bytes(), file.len() as u64);
+        file
+    }
+
+    /// Counts the uses of each page below the node `id`. Returns its first key, and the height of its tree.
+    fn walk<'a>(file: &'a [u8], id: usize, uses: &mut [u32]) -> (&'a [u8], usize) {
+        let page = &file[id * PAGE_BYTES..];
+        let number =
+            |at: usize, bytes| page[at..][..bytes].iter().rfold(0, |sum, byte| sum << 8 | usize::from(*byte));
+        uses[id..=id + number(12, 4)].iter_mut().for_each(|count| *count += 1);
+        let (is_leaf, mut first, mut height) = (number(8, 2) == usize::from(LEAF), None, 0);
+        assert!(is_leaf || number(10, 2) >= 2);
+        for at in (HEAD_BYTES..).step_by(ELEMENT_BYTES).take(number(10, 2)) {
+            let fields = if is_leaf { at + 4 } else { at };
+            let start = at + number(fields, 4);
+            let key = &page[start..][..number(fields + 4, 4)];
+            if !is_leaf {
+                let below = walk(file, number(at + 8, 8), uses);
+                assert_eq!(below.0, key);
+                height = below.1;
+            } else if number(at, 4) == IS_BUCKET as usize {
+                height = height.max(walk(file, number(start + key.len(), 8), uses).1);
+            }
+            first.get_or_insert(key);
+        }
+        (first.unwrap_or_default(), height + 1)
+    }
+
+    #[test]
+    fn what_is_written_is_read_back_from_trees_that_have_each_page_once() {
+        let mut highest = 0;
+        for seed in 0..60 {
+            let mut dice = SmallRng::seed_from_u64(seed);
+            // Long keys make high trees of few elements.
+            let buckets = ["key", "auth", "meta"].map(|name| {
+                let mut most = || [1, 100, 3_000, 20_000][dice.random_range(0..4)];
+                let (key_bytes, value_bytes, count) = (most(), most(), dice.random_range(0..60_u32));
+                let element = |number: u32| {
+                    let key = [&number.to_be_bytes()[..], &vec![1; dice.random_range(0..key_bytes)]].concat();
+                    (key, vec![number as u8; dice.random_range(0..value_bytes)])
+                };
+                (name, (0..count).map(element).collect::<Vec<_>>())
+            });
+            let file = file_of(&buckets);
+            let mut bolt = Bolt::open(Cursor::new(&file), file.len() as u64).unwrap();
+            for (name, elements) in &buckets {
+                let read = bolt.bucket(name).unwrap().unwrap().map(Result::unwrap);
+                assert!(
+                    read.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(elements.clone()),
+                    "seed {seed}"
+                );
+            }
+            let mut uses = vec![0; file.len() / PAGE_BYTES];
+            highest = highest.max(walk(&file, uses.len() - 1, &mut uses).1);
+            assert!(uses[3..].iter().all(|count| *count == 1), "seed {seed}");
+        }
+        assert!(highest > 4, "{highest}");
+    }
+}

@@ -1,0 +1,166 @@
+//! `Export`: a view as a database of etcd, in steps. `import` describes the buckets.
+//!
+//! The bucket `raft-meta` is ours, and etcd ignores it. Its key `origin` has the text of a [`BackupOrigin`].
+
+use openraft_node::{BackupOrigin, StateError};
+use prost::Message;
+
+use super::bolt_writer::{BoltWriter, Shape};
+use super::rows::{self, LEASES, Place, ROLES, USERS, number_key};
+use super::versions::Stored;
+use super::{Lease, User, View};
+use crate::api::KeyValue;
+
+pub(super) const OWN_BUCKET: &str = "raft-meta";
+pub(super) const ORIGIN: &str = "origin";
+/// etcd fills this bucket when it restores a file.
+pub(super) const MEMBERS: &str = "members";
+const BUCKETS: [&str; 11] = [
+    "key",
+    "lease",
+    "authUsers",
+    "authRoles",
+    "auth",
+    "meta",
+    OWN_BUCKET,
+    "alarm",
+    "cluster",
+    MEMBERS,
+    "members_removed",
+];
+/// A step ends with the node by which it has written so much.
+const STEP_BYTES: usize = 1 << 20;
+
+type Element = (Vec<u8>, Vec<u8>);
+type Elements<'a> = Box<dyn Iterator<Item = Result<Element, StateError>> + 'a>;
+
+/// The file begins with its length and its root, so the view is read twice. The first pass only finds these.
+pub(crate) struct Export {
+    origin: BackupOrigin,
+    writer: BoltWriter,
+    /// Known after the first pass.
+    shape: Option<Shape>,
+    /// Where the next step begins: a number in [`BUCKETS`], and a key in that bucket or none.
+    next: (usize, Vec<u8>),
+}
+
+impl Export {
+    pub(crate) fn new(origin: BackupOrigin) -> Self {
+        Self { origin, writer: BoltWriter::new(Shape::default()), shape: None, next: (0, Vec::new()) }
+    }
+
+    /// The length of the file. It is known before its first byte.
+    pub(crate) fn bytes(&self) -> Option<u64> {
+        self.shape.map(Shape::bytes)
+    }
+
+    /// The next bytes of the file, which are none during the first pass. Each call must get the same view, and none may follow the
+    /// last byte.
+    pub(crate) fn step(&mut self, view: &View) -> Result<Vec<u8>, StateError> {
+        let (ended, written) = (self.advance(view)?, self.writer.take());
+        match (self.shape, ended) {
+            (Some(first), Some(second)) if first != second => {
+                Err(StateError::new("two passes over one view have found different rows"))
+            }
+            (Some(_), _) => Ok(written),
+            (None, None) => Ok(Vec::new()),
+            (None, Some(shape)) => {
+                (self.shape, self.writer, self.next) = (Some(shape), BoltWriter::new(shape), (0, Vec::new()));
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    /// Returns the shape at the end of a pass.
+    fn advance(&mut self, view: &View) -> Result<Option<Shape>, StateError> {
+        while let Some(bucket) = BUCKETS.get(self.next.0) {
+            for element in self.elements(view, bucket, &self.next.1)? {
+                let (key, value) = element?;
+                if self.writer.ready_bytes() >= STEP_BYTES {
+                    self.next.1 = key;
+                    return Ok(None);
+                }
+                self.writer.put(key, value);
+            }
+            self.writer.end_bucket(bucket);
+            self.next = (self.next.0 + 1, Vec::new());
+        }
+        Ok(Some(self.writer.end()))
+    }
+
+    /// The elements of a bucket, from the one with the key `from` on, or all if that is empty.
+    fn elements<'a>(&self, view: &'a View, bucket: &str, from: &[u8]) -> Result<Elements<'a>, StateError> {
+        let (head, last) = (view.head(), self.origin.last_log_id());
+        let number = |number: u64| number.to_be_bytes().to_vec();
+        let few = match bucket {
+            "key" => return events(view, from),
+            "lease" => return Ok(leases(view, from)),
+            "authUsers" => {
+                return Ok(Box::new(view.tables.range(USERS, from.to_vec()..).map(|row| {
+                    let (name, user) = row?;
+                    Ok((name, User { password_set_at: 0, ..rows::decode(user)? }.encode_to_vec()))
+                })));
+            }
+            "authRoles" => {
+                return Ok(Box::new(view.tables.range(ROLES, from.to_vec()..).map(|row| Ok(row?))));
+            }
+            "auth" => vec![
+                ("authEnabled", vec![u8::from(head.auth_enabled_at.is_some())]),
+                ("authRevision", number(head.auth_revision.max(1))),
+            ],
+            "meta" => {
+                let mut few = vec![("consistent_index", number(last.index))];
+                // etcd deletes the versions that the sweep has not reached at its own next compaction.
+                if head.compacted >= 0 {
+                    let names = ["finishedCompactRev", "scheduledCompactRev"];
+                    few.extend(names.map(|name| (name, name_of((head.compacted, 0)))));
+                }
+                few.push(("term", number(last.leader_id.term)));
+                few
+            }
+            OWN_BUCKET => vec![(ORIGIN, self.origin.to_string().into_bytes())],
+            _ => Vec::new(),
+        };
+        let rest: Vec<_> = few.into_iter().filter(|(key, _)| key.as_bytes() >= from).collect();
+        Ok(Box::new(rest.into_iter().map(|(key, value)| Ok((key.into(), value)))))
+    }
+}
+
+fn name_of((revision, position): Place) -> Vec<u8> {
+    [&revision.to_be_bytes()[..], b"_", &u64::from(position).to_be_bytes()].concat()
+}
+
+fn events<'a>(view: &'a View, from: &[u8]) -> Result<Elements<'a>, StateError> {
+    let from = match from {
+        [] => (i64::MIN, 0),
+        name => (i64::from_be_bytes(name[..8].try_into()?), u32::from_be_bytes(name[13..17].try_into()?)),
+    };
+    let events = view.keys().events(from).map(|event| {
+        let Stored { place, kv, .. } = event?;
+        Ok(match kv.version {
+            0 => (
+                [&name_of(place)[..], b"t"].concat(),
+                KeyValue { key: kv.key, ..KeyValue::default() }.encode_to_vec(),
+            ),
+            _ => (name_of(place), kv.encode_to_vec()),
+        })
+    });
+    // etcd takes its revision from the last row. So one that has no event gets a row without a value, as from `--bump-revision`.
+    let last = (view.head().revision, 0);
+    let is_bumped = last.0 > 1 && view.keys().events(last).next().transpose()?.is_none();
+    Ok(Box::new(events.chain(is_bumped.then(|| Ok((name_of(last), Vec::new()))))))
+}
+
+/// In the order of big-endian ids, the negative ones come last.
+fn leases<'a>(view: &'a View, from: &[u8]) -> Elements<'a> {
+    let from = from.first_chunk().map_or(0, |id| i64::from_be_bytes(*id));
+    let ranges = if from >= 0 { vec![(from, i64::MAX), (i64::MIN, -1)] } else { vec![(from, -1)] };
+    let all = ranges
+        .into_iter()
+        .flat_map(|(first, last)| view.tables.range(LEASES, number_key(first)..=number_key(last)));
+    Box::new(all.map(|row| {
+        // For etcd, the third field is the time that is left. Without it, a lease gets its whole time.
+        let lease = Lease { renewed: 0, ..rows::decode(row?.1)? };
+        Ok((lease.id.to_be_bytes().into(), lease.encode_to_vec()))
+    }))
+}
