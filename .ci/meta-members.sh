@@ -5,11 +5,13 @@
 . "$(dirname "${BASH_SOURCE[0]}")/processes.sh"
 export no_proxy='*'
 endpoints=http://$host:7611,http://$host:7612,http://$host:7613
+members=m1=http://$host:7621,m2=http://$host:7622,m3=http://$host:7623
 
-# start MEMBER FLAGS...
+# start MEMBER FLAGS...: `meta` may also be etcd, which needs all of these flags.
 start() {
     env -i "$meta" --name "m$1" --data-dir "$dir/$1" --listen-client-urls "http://$host:761$1" --listen-peer-urls "http://$host:762$1" \
-        --initial-cluster "m1=http://$host:7621,m2=http://$host:7622,m3=http://$host:7623" "${@:2}" </dev/null >>"$dir/$1.log" 2>&1 &
+        --advertise-client-urls "http://$host:761$1" --initial-advertise-peer-urls "http://$host:762$1" \
+        --initial-cluster "$members" "${@:2}" </dev/null >>"$dir/$1.log" 2>&1 &
     pids[$1]=$!
 }
 
@@ -56,7 +58,5 @@ now() {
     within 0 "$@"
 }
 
-if [ "${starts_members:-yes}" = yes ]; then
-    for id in 1 2 3; do start $id; done
-    for id in 1 2 3; do within 60 is_healthy $id; done
-fi
+for id in 1 2 3; do start $id; done
+for id in 1 2 3; do within 60 is_healthy $id; done

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs the commands of the systemd units in docs/operating, without systemd: three nodes from their files alone, with TLS; a
+# Runs the commands of raft-kv's systemd units in docs/operating, without systemd: three nodes from their files alone, with TLS; a
 # reload; the timer's backup, and a restore of it. Only paths and addresses are changed.
 # Usage: units.sh RAFT_KV
 set -euo pipefail
-program=$(realpath "$1") files=$(dirname "$0")/../docs/operating
-# shellcheck source=.ci/processes.sh
-. "$(dirname "$0")/processes.sh"
+program=$(realpath "$1")
+# shellcheck source=.ci/units-common.sh
+. "$(dirname "$0")/units-common.sh"
 
 # The file $1, as it would be on machine $2.
 here() {
@@ -13,23 +13,12 @@ here() {
         s#10\.0\.0\.([1-3]):7101#$host:771\1#g; s#0\.0\.0\.0:7101#$host:771$2#; s#^id = 1#id = $2#" "$files/$1"
 }
 
-# The value of the setting $3 in the unit $1 on machine $2, without systemd's escapes.
-setting() {
-    here "$1" "$2" | sed -n "s/^$3=//p" | sed 's/\$\$/$/g; s/%%/%/g'
-}
-
-new=(openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 30)
-"${new[@]}" -subj /CN=ca -keyout "$dir/ca.key" -out "$dir/ca.pem" 2>/dev/null
-"${new[@]}" -subj /CN=node -CA "$dir/ca.pem" -CAkey "$dir/ca.key" -addext basicConstraints=CA:FALSE -addext "subjectAltName=IP:$host" \
-    -keyout "$dir/node.key" -out "$dir/node.pem" 2>/dev/null
 mapfile -t variables < <(setting raft-kv-backup.service 1 Environment)
 client=(env "${variables[@]}" "$program")
 
 for id in 1 2 3; do
     here raft-kv.toml $id >"$dir/$id.toml"
-    # A service has no terminal.
-    env -i setsid sh -c "exec $(setting raft-kv.service $id ExecStart)" </dev/null 2>"$dir/$id.log" &
-    pids[$id]=$!
+    start_unit raft-kv.service $id
 done
 within 0 "${client[@]}" health --wait 60
 within 0 "${client[@]}" put city Oslo

@@ -65,7 +65,11 @@ spec:
         app: raft-kv
     spec:
       terminationGracePeriodSeconds: 30
-      securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -75,7 +79,10 @@ spec:
                   app: raft-kv
       containers:
         - name: raft-kv
-          image: registry.example/raft-kv
+          image: registry.example/raft-kv:0.4.0
+          securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+          resources:
+            requests: { cpu: 500m, memory: 512Mi }
           env:
             - name: ID
               valueFrom:
@@ -153,13 +160,22 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      # A job that hangs would keep all later ones from starting.
+      activeDeadlineSeconds: 3600
       template:
         spec:
           restartPolicy: OnFailure
-          securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
+          securityContext:
+            runAsNonRoot: true
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: registry.example/raft-kv
+              image: registry.example/raft-kv:0.4.0
+              securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+              resources:
+                requests: { cpu: 100m, memory: 64Mi }
               env:
                 - { name: RAFT_KV_ENDPOINTS, value: "raft-kv-clients:7201" }
               envFrom:

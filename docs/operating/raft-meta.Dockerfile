@@ -1,0 +1,16 @@
+# An image of raft-meta. In the root of the repository:
+#   docker build -f docs/operating/raft-meta.Dockerfile -t registry.example/raft-meta:0.4.0 .
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --release --locked --package raft-meta --bin raft-meta
+
+FROM debian:bookworm-slim
+RUN useradd --uid 10001 --user-group --no-create-home raft-meta && install -d -o raft-meta -g raft-meta -m 700 /data
+COPY --from=build /source/target/release/raft-meta /usr/local/bin/raft-meta
+USER 10001:10001
+# Below the root of the volume, so that it can be moved aside for a restore.
+ENV ETCD_DATA_DIR=/data/raft-meta
+VOLUME /data
+EXPOSE 2379 2380
+ENTRYPOINT ["raft-meta"]
