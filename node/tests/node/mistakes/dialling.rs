@@ -163,12 +163,13 @@ async fn idle_groups_are_handed_over_too_and_come_back_only_when_the_node_can_be
     })
     .await;
     // Node 1 is the preferred leader of both. These are the replicas of node 2.
-    let mut groups: Vec<Group<Words>> = Vec::new();
+    let (mut groups, mut of_first) = (Vec::<Group<Words>>::new(), Vec::new());
     for number in [3, 6] {
         let led = nodes[0].groups().lead(number).await.unwrap();
         groups.push(soon(nodes[1].groups().join(number, [nodes[0].address()])).await.unwrap());
         soon(nodes[2].groups().join(number, [nodes[0].address()])).await.unwrap();
         until(|| led.status().members.iter().filter(|member| member.voter).count() == 3).await;
+        of_first.push(led);
     }
     // The watch of idle groups notices nothing, because it opens its connections before this.
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -177,11 +178,26 @@ async fn idle_groups_are_handed_over_too_and_come_back_only_when_the_node_can_be
     let has_moved = |leader: Option<u64>| leader.is_some_and(|leader| leader != 1);
     until(|| has_moved(nodes[1].status().leader) && groups.iter().all(|it| has_moved(it.status().leader)))
         .await;
-    for group in &groups {
+    for (group, of_first) in groups.iter().zip(&of_first) {
         // On a busy machine, an election may leave the outcome of a write unknown. In a session, it can be repeated.
-        let mut session = succeeded(|| group.open_session()).await;
-        session.sequence += 1;
-        assert_eq!(succeeded(|| group.write_in_session(session, "word".to_owned())).await, 1);
+        let written = async {
+            let mut session = succeeded(|| group.open_session()).await;
+            session.sequence += 1;
+            succeeded(|| group.write_in_session(session, "word".to_owned())).await
+        };
+        // Node 1 may win that election, and by itself it hands a group over only once in a minute.
+        let handed_over_again = async {
+            loop {
+                if of_first.status().leader == Some(1) {
+                    drop(of_first.raft().transfer_leader(Some(2)).await);
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::select! {
+            words = written => assert_eq!(words, 1),
+            () = handed_over_again => {}
+        }
     }
     let spread = async |node: &Node<Words>| node.raft_node().groups().unwrap().spread_leaders().await;
     for node in &nodes[1..] {
