@@ -102,11 +102,10 @@ async fn start(flags: &Flags, own: String) -> Result<Node<Store>, Box<dyn Error>
 
 /// Waits until the node is told to stop, or was removed. Returns an error if the node has failed.
 async fn until_end(node: &Node<Store>, stop: &mut Stop) -> Result<(), Box<dyn Error>> {
-    let mut metrics = node.raft().metrics();
     tokio::select! {
         biased;
         fatal = node.stopped() => return Err(fatal.into()),
-        _ = metrics.wait_for(|metrics| metrics.removed) => {
+        Ok(()) = node.raft().wait_for_event(|metrics| metrics.removed) => {
             tracing::info!("stopping: this node was removed from its cluster");
         }
         // The cluster has permanently refused this node.

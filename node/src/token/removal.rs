@@ -39,15 +39,7 @@ async fn until_removed(raft: &dyn AnyRaft) -> bool {
     let me = raft.replica();
     let is_left_out =
         |m: &Metrics| m.membership.membership.requires_token() && !m.membership.membership.knows(&me);
-    // A new membership is an event, and its commit is none. Waiting for all metrics would cost each write.
-    while raft.wait_for_event(is_left_out).await.is_ok() {
-        match raft.wait_for(|m| m.removed || !is_left_out(m)).await {
-            Some(metrics) if is_left_out(&metrics) => return true,
-            Some(_) => {}
-            None => break,
-        }
-    }
-    false
+    raft.wait_for_event(|m| m.removed && is_left_out(m)).await.is_ok()
 }
 
 fn write(dir: &Path, store_id: StoreId) -> io::Result<()> {

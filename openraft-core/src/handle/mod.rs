@@ -552,8 +552,9 @@ impl<C: RaftTypeConfig> Raft<C> {
     }
 
     /// Waits until `condition` is true for the metrics. It looks when the leader, this node's role or the
-    /// membership has changed. A receiver of [`metrics`](Self::metrics) wakes its task a thousand times a
-    /// second while the node writes, because the indexes change; this does not.
+    /// membership has changed, and when this node learns that it was removed. A receiver of
+    /// [`metrics`](Self::metrics) wakes its task a thousand times a second while the node writes, because the
+    /// indexes change; this does not.
     ///
     /// # Errors
     /// If the node has ended, and `condition` is false for its last metrics: the cause.

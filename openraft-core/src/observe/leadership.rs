@@ -92,19 +92,27 @@ pub(crate) struct UrgentMetrics<C: RaftTypeConfig> {
     /// follows from `view`.
     state: Option<ServerState>,
     membership: Option<LogIdOf<C>>,
+    is_removed: bool,
     pub(crate) requires_token: bool,
 }
 
 impl<C: RaftTypeConfig> Default for UrgentMetrics<C> {
     fn default() -> Self {
-        Self { view: LeaderView::default(), state: None, membership: None, requires_token: false }
+        Self {
+            view: LeaderView::default(),
+            state: None,
+            membership: None,
+            is_removed: false,
+            requires_token: false,
+        }
     }
 }
 
 impl<C: RaftTypeConfig> UrgentMetrics<C> {
     pub(crate) fn of(engine: &Engine<C::NodeId, C::Node>, view: LeaderView<C>) -> Self {
         let state = view.leader.is_none().then(|| engine.role());
-        Self { view, state, membership: engine.membership().log_id, requires_token: engine.requires_token() }
+        let (membership, is_removed) = (engine.membership().log_id, engine.is_removed());
+        Self { view, state, membership, is_removed, requires_token: engine.requires_token() }
     }
 }
 

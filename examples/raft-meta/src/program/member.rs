@@ -287,15 +287,14 @@ async fn twin_of<'a>(own: &NodeStatus, options: &'a Options, client: &Client) ->
 
 /// Closes the ports for clients when the member is removed, so that they go to another. Returns if it becomes a member again.
 async fn until_back(node: &Node<Store>, shared: &Shared) {
-    let mut metrics = node.raft().metrics();
-    if metrics.wait_for(|metrics| metrics.removed).await.is_ok() {
+    if node.raft().wait_for_event(|metrics| metrics.removed).await.is_ok() {
         tracing::warn!(
             // The script of Bitnami's chart waits for the first words.
             "the member has been permanently removed from the cluster, and serves no clients. To come back, it needs `etcdctl member add` and an empty directory, or `raft-meta member replace`"
         );
         shared.close();
     }
-    if metrics.wait_for(|metrics| !metrics.removed).await.is_err() {
+    if node.raft().wait_for_event(|metrics| !metrics.removed).await.is_err() {
         std::future::pending().await
     }
 }
