@@ -1,7 +1,6 @@
 //! The process of a member.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +10,21 @@ use openraft_ctl::access::Access;
 use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::serve::{Service, Stop, make_room_for_connections, name_members_in_logs, start_failure};
-use openraft_ctl::status::node_status;
 use openraft_node::adapters::IdentityStore;
 use openraft_node::storage_sled::{SledStore, owner_of};
-use openraft_node::{Config, Fatal, Node, NodeBuilder, NodeStatus, NodeTypes, OfApp, ReadyError, Tls};
+use openraft_node::{Config, Fatal, Node, NodeBuilder, NodeTypes, OfApp, ReadyError, Tls};
 use tokio::sync::Semaphore;
 
 use super::certificates::Certificates;
 use super::options::{Address, Arrival, ClientPort};
-use super::place::{is_awaited, is_expected, moved_on, place_to_take, until_awaited};
-use super::{Options, directory, listen, member_id};
+use super::place::{is_awaited, is_expected, place_to_take, until_awaited};
+use super::{Options, directory, listen, member_id, twins};
 use crate::server::{ClientTls, Entrance, Server, Shared, Socket, Url, peer_routes, serve_entrance};
 use crate::store::Store;
 
 /// How many of the process's connections are for peers and operators, unless it may have only few.
 const PEER_CONNECTIONS: usize = 256;
 const PEER_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-/// In the directory of a member that has met another cluster with its data.
-const TWIN_FILE: &str = "twin";
 
 /// What a process keeps from one start of its node to the next.
 struct Process {
@@ -43,7 +39,7 @@ struct Process {
 pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failure> {
     let mut stop = if options.stops_with_stdin { Stop::listen()?.with_stdin() } else { Stop::listen()? };
     directory::prepare(&options.data)?;
-    refuse_twin(&options.data)?;
+    twins::refuse_marked(&options.data)?;
     let (client_tls, peer_tls) = Certificates::open(&options)?;
     if client_tls.is_some() || peer_tls.is_some() {
         let (client_tls, peer_tls) = (client_tls.clone(), peer_tls.clone());
@@ -83,6 +79,7 @@ pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failu
             biased;
             () = stop.wanted() => Some(Ok(())),
             failure = failure_of(&node) => Some(Err(failure)),
+            reason = twins::until_second_cluster(&node, &process.peers, options) => Some(Err(twins::mark(&options.data, reason))),
             () = until_back(&node, &shared) => None,
             () = until_awaited(&node, &process.peers, options), if matches!(options.arrival, Ok(Arrival::Forms)) => None,
         };
@@ -136,14 +133,6 @@ fn set_timing(options: &Options, config: &mut Config) {
     config.stall_timeout_ms = config.stall_timeout_ms.map(|usual| usual.max(2 * election_ms));
     config.write_timeout_ms = config.write_timeout_ms.max(election_ms);
     config.read_timeout_ms = config.read_timeout_ms.max(election_ms);
-}
-
-/// The other cluster may have taken writes, and be down for a moment. So a member that has met it once does not start again.
-fn refuse_twin(data: &Path) -> Result<(), Failure> {
-    let mark = data.join(TWIN_FILE);
-    std::fs::read_to_string(&mark).map_or(Ok(()), |reason| {
-        Err(Failure::error(format!("{reason}. If this is the directory to keep, delete {}", mark.display())))
-    })
 }
 
 impl Process {
@@ -240,49 +229,17 @@ impl Process {
             Err(wrong) => return Err(Failure::Usage(wrong.clone())),
         };
         let node = builder.start().await.map_err(start_failure)?;
-        let Some(reason) = second_cluster(&node.status(), options, peers).await else { return Ok(node) };
+        let Some(reason) = twins::second_cluster(&node.status(), peers, options).await else {
+            return Ok(node);
+        };
         drop(node.shutdown().await);
-        let mark = options.data.join(TWIN_FILE);
-        let marked = std::fs::write(&mark, &reason)
-            .and_then(|()| File::open(&mark)?.sync_all())
-            .and_then(|()| File::open(&options.data)?.sync_all());
-        marked.unwrap_or_else(|error| tracing::error!(%error, "{} cannot be written", mark.display()));
-        refuse_twin(&options.data).and(Err(Failure::error(reason)))
+        Err(twins::mark(&options.data, reason))
     }
-}
-
-/// Why this member must not serve, if another cluster has its data too.
-async fn second_cluster(own: &NodeStatus, options: &Options, peers: &Client) -> Option<String> {
-    if let Some(twin) = twin_of(own, options, peers).await {
-        return Some(format!(
-            "this member is alone in its cluster, and {twin} of --initial-cluster is in another one: both would take writes. \
-             Import, restore or recover on one machine only. Stop the others, move their directories aside, add them with \
-             `etcdctl member add`, and start them with --initial-cluster-state existing"
-        ));
-    }
-    let other = moved_on(own, peers, options).await?;
-    Some(format!(
-        "the member at {other} has left this directory's cluster for one that was imported: both would take writes. To join that \
-         one, move this directory aside, and add this member with `etcdctl member add`. Otherwise stop that member"
-    ))
 }
 
 fn is_in_a_cluster(data: &Path) -> bool {
     SledStore::<NodeTypes<Store>>::open_read_only(data)
         .is_ok_and(|store| store.identity().cluster_id.is_some())
-}
-
-/// etcd's backup is restored on every member. Here that makes one cluster of each. Each member answers before it asks, so of
-/// two such members at least one notices the other.
-async fn twin_of<'a>(own: &NodeStatus, options: &'a Options, client: &Client) -> Option<&'a str> {
-    if own.members.len() != 1 || own.cluster_id.is_none() || options.others.is_empty() {
-        return None;
-    }
-    let asked = options.others.iter().map(async |(name, address)| {
-        let other = node_status(client, address).await.1.ok()?;
-        (other.cluster_id.is_some() && other.cluster_id != own.cluster_id).then_some(name.as_str())
-    });
-    join_all(asked).await.into_iter().flatten().next()
 }
 
 /// Closes the ports for clients when the member is removed, so that they go to another. Returns if it becomes a member again.

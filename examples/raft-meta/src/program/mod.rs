@@ -5,7 +5,8 @@
 //! - `flags`: etcd's flags and variables, and which of them are used, ignored or refused.
 //!   `config_file`: the same in YAML.
 //! - `options`: what the used ones mean. `certificates`: those about TLS. `listen`: binds their addresses.
-//! - `member`: the process of a member. `directory`: what may lie beside its store. `demo`: three of them.
+//! - `member`: the process of a member. `directory`: what may lie beside its store. `place`: under which id it joins.
+//!   `twins`: when it must not serve. `demo`: three members.
 //! - `restore`: a new cluster from a backup, or from a snapshot of etcd. `recover`: one from what is left of the old one.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
@@ -20,6 +21,7 @@ mod options;
 mod place;
 mod recover;
 mod restore;
+mod twins;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -12,14 +12,13 @@ use openraft_ctl::exit::Failure;
 use openraft_ctl::http::Call;
 use openraft_ctl::status::node_status;
 use openraft_node::adapters::{Identity, IdentityStore};
-use openraft_node::api::MEMBER_NAMES;
 use openraft_node::axum::http::{Method, StatusCode};
 use openraft_node::storage_sled::{SledStore, set_aside};
-use openraft_node::{Consistency, MemberStatus, Node, NodeStatus, NodeTypes, ReadError};
+use openraft_node::{Consistency, MemberStatus, Node, NodeTypes, ReadError};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{Options, member_id};
+use super::Options;
 use crate::server::{EXPECTED_PATH, Expected};
 use crate::store::Store;
 
@@ -89,32 +88,6 @@ pub(super) async fn is_awaited(peers: &Client, options: &Options) -> Result<bool
         Some(Err(failure)) => Err(failure.to_string()),
         place => Ok(place.and_then(Result::ok).is_some_and(|place| place.taken_by.is_none())),
     }
-}
-
-/// The address of a member of `own`'s cluster that has since been put into an imported one. The remaining members may be a quorum,
-/// and would take writes beside that cluster. The library looks after clusters of which one says that it replaces the other, but an
-/// import cannot know.
-pub(super) async fn moved_on(own: &NodeStatus, peers: &Client, options: &Options) -> Option<String> {
-    own.cluster_id.as_ref()?;
-    let replaces = |new: &NodeStatus, old: &NodeStatus| {
-        let replaced = new.details.get("replaces").and_then(Value::as_array);
-        replaced.into_iter().flatten().any(|id| id.as_str() == old.cluster_id.as_deref())
-    };
-    let asked = own.members.iter().filter(|member| member.id != own.id).map(async |member| {
-        let other = node_status(peers, &member.address).await.1.ok()?;
-        let listed =
-            options.others.iter().find(|(_, peer)| *peer == member.address).map(|(name, _)| name.as_str());
-        let name = other
-            .details
-            .get(MEMBER_NAMES)
-            .and_then(|names| names[other.id.to_string()].as_str())
-            .or(listed)?;
-        // One with the id of its flags has only lost its directory, which must not stop the others.
-        let is_imported = other.address == member.address && other.id != member_id(name, &other.cluster);
-        let is_related = other.cluster_id == own.cluster_id || replaces(&other, own) || replaces(own, &other);
-        (is_imported && other.cluster_id.is_some() && !is_related).then(|| member.address.clone())
-    });
-    join_all(asked).await.into_iter().flatten().next()
 }
 
 /// Completes when `node` still tries to form its cluster, and [is awaited](is_awaited) in one.

@@ -346,7 +346,7 @@ fn the_members_of_an_earlier_move_do_not_serve_beside_a_new_import() {
     for member in [1, 2] {
         processes.launch(member, &[]);
         assert_eq!(processes.nodes.wait_for_end(member).code(), Some(1));
-        assert!(processes.nodes.log(member).contains("for one that was imported"));
+        assert!(processes.nodes.log(member).contains("one that was imported later"));
     }
     processes.nodes.stop(0, "TERM");
     for member in [1, 2] {
@@ -356,6 +356,22 @@ fn the_members_of_an_earlier_move_do_not_serve_beside_a_new_import() {
     }
     (1..3).for_each(|member| processes.launch(member, &[]));
     processes.wait_for(1);
+}
+
+#[test]
+fn the_members_of_an_earlier_move_stop_when_a_new_import_serves_beside_them() {
+    let mut processes = Processes::start(RAFT_META, 3, &[]);
+    processes.unpack("etcd-3.5.30.tar.gz");
+    processes.nodes.kill(&[0]);
+    let peer = processes.addresses[0][1].clone();
+    processes.ok(&format!("import etcd.db --data new --id 1 --address {peer}"));
+    // It does not know the others.
+    processes.launch(0, &["--data-dir=new", &format!("--initial-cluster=m0=http://{peer}")]);
+    for member in [1, 2] {
+        assert_eq!(processes.nodes.wait_for_end(member).code(), Some(1));
+        assert!(processes.nodes.dir().join(format!("m{member}.etcd/twin")).exists());
+    }
+    processes.wait_for(0);
 }
 
 #[tokio::test]
