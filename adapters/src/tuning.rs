@@ -17,6 +17,11 @@ pub enum Tuning {
     HeartbeatsLeftOut,
     SpareFollowers,
     JoinMessages,
+    JoinAnswers,
+    ShareViews,
+    /// This and the next one are for applications.
+    BundleWrites,
+    EncodeEventsOnce,
 }
 
 impl Tuning {
@@ -42,6 +47,10 @@ mod switches {
         HeartbeatsLeftOut,
         SpareFollowers,
         JoinMessages,
+        JoinAnswers,
+        ShareViews,
+        BundleWrites,
+        EncodeEventsOnce,
     ];
 
     /// One bit for each tuning that is off. The first call starts a thread that reads the file every 5 ms.

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use super::answer::Answered;
 use super::application::Application;
+use super::joining::JoinedAnswers;
 use super::origin::Origin;
 use super::places::ConnectionPlace;
 use super::routing;
@@ -107,12 +108,13 @@ async fn serve(
     origin: Arc<Origin>,
 ) {
     let (remote, used) = (origin.remote, &AtomicBool::new(false));
-    let builder = builder(&limits);
+    let (builder, mut answers) = (builder(&limits), JoinedAnswers::new(stream));
+    let requests = answers.requests();
     let service = service_fn(move |request: Request<Incoming>| {
         used.store(true, Ordering::Relaxed);
-        handler(request)
+        requests.count(request.version(), handler(request))
     });
-    let connection = builder.serve_connection(TokioIo::new(stream), service);
+    let connection = builder.serve_connection(TokioIo::new(answers.socket()), service);
     tokio::pin!(connection);
     let first_request_due = tokio::time::sleep(limits.header_timeout);
     let (draining, cut) = (reached(phase.clone(), Phase::Draining), reached(phase, Phase::Cut));
@@ -122,7 +124,7 @@ async fn serve(
         tokio::select! {
             biased;
             () = &mut cut => return,
-            result = &mut connection => {
+            result = answers.drive(connection.as_mut()) => {
                 if let Err(error) = result {
                     tracing::debug!(%remote, error, "a connection ended");
                 }

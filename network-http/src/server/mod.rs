@@ -7,7 +7,7 @@
 //!   connections share.
 //! - `places`: how many connections there may be, and which of them are kept for peers.
 //! - `connection`: one connection. `origin`: what its requests know of it. `visitor`: who is at its other
-//!   end.
+//!   end. `joining`: how its answers share a write.
 //! - `routing`: where each request goes. `answer`: the types of the answers. `application`: the application's
 //!   routes.
 //! - `refusal`: the answer to a request that is not served. `refusal_log`: what is logged of it.
@@ -24,6 +24,7 @@ mod connection;
 mod cores;
 mod guard;
 mod intake;
+mod joining;
 mod listeners;
 mod origin;
 mod peer_requests;
@@ -54,6 +55,7 @@ use crate::tls::Tls;
 use accept::Server;
 use application::Routes;
 pub use cores::RaftSlot;
+pub use joining::{HeldSocket, JoinedAnswers, OpenRequests};
 pub use listeners::Listeners;
 use typed::TypedService;
 pub use visitor::Visitor;

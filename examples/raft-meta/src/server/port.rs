@@ -14,6 +14,7 @@ use openraft_node::axum::http::StatusCode;
 use openraft_node::axum::http::header::CONTENT_TYPE;
 use openraft_node::axum::response::{IntoResponse, Response};
 use openraft_node::axum::routing::post;
+use openraft_node::network_http::JoinedAnswers;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, UnixListener};
@@ -208,11 +209,13 @@ async fn serve_http(
     common_name: Option<Arc<str>>,
     routes: Router,
 ) {
+    let mut answers = JoinedAnswers::new(Mended::new(connection));
+    let requests = answers.requests();
     let service = service_fn(move |mut request: Request<Incoming>| {
         if common_name.is_some() {
             request.extensions_mut().insert(Credentials { token: None, common_name: common_name.clone() });
         }
-        routes.clone().call(request)
+        requests.count(request.version(), routes.clone().call(request))
     });
     let mut http = Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_FOR);
@@ -226,14 +229,13 @@ async fn serve_http(
         .max_pending_accept_reset_streams(STREAMS_OF_A_CONNECTION as usize)
         // A stream that is not read must leave room for the others.
         .initial_connection_window_size(8 << 20);
-    let mut connection =
-        std::pin::pin!(http.serve_connection(TokioIo::new(Mended::new(connection)), service));
+    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(answers.socket()), service));
     let ended = tokio::select! {
         biased;
-        ended = &mut connection => ended,
+        ended = answers.drive(connection.as_mut()) => ended,
         () = server.shared.closed() => {
             connection.as_mut().graceful_shutdown();
-            connection.await
+            answers.drive(connection).await
         }
     };
     ended.unwrap_or_else(|error| tracing::debug!(error, "a client's connection has broken"));
