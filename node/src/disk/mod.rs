@@ -8,7 +8,8 @@
 //!   and `database` hides their type.
 //! - `outgoing` streams from a read view, and `incoming` into a new database.
 //! - `checkpoint` is what stands in the store in the place of a snapshot.
-//! - `reader` answers queries, and `held` keeps a view between them. `offline` reads the state of a node that does not run.
+//! - `reader` answers queries, `sharing` lets them share a view, and `held` keeps one between them.
+//! - `offline` reads the state of a node that does not run.
 
 pub(crate) mod app;
 pub(crate) mod batch;
@@ -24,6 +25,7 @@ pub(crate) mod reader;
 pub(crate) mod records;
 pub(crate) mod reporter;
 mod room;
+mod sharing;
 mod site;
 mod start;
 mod state;

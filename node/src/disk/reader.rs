@@ -1,7 +1,6 @@
 //! `DiskReader`: answers queries from read views, beside the writes.
 
 use std::io::Write;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use super::app::DiskApp;
 use super::error::StateError;
 use super::held::HELD_AT_ONCE;
 use super::outgoing::{self, Patience};
+use super::sharing::SharedReads;
 use super::site::Opened;
 use super::state::DiskState;
 use crate::app::group::Group;
@@ -29,15 +29,15 @@ const STREAMS_AT_ONCE: usize = 16;
 const FOR_STREAMS: Patience =
     Patience { idle: Duration::from_secs(30), total: Some(Duration::from_secs(600)) };
 
-pub(super) struct DiskReader<A> {
+pub(super) struct DiskReader<A: DiskApp> {
     pub(super) state: Arc<DiskState>,
-    queries: Arc<Semaphore>,
+    pub(super) queries: Arc<Semaphore>,
     streams: Arc<Semaphore>,
     pub(super) held: Arc<Semaphore>,
-    app: PhantomData<fn() -> A>,
+    pub(super) shared: SharedReads<A>,
 }
 
-impl<A> DiskReader<A> {
+impl<A: DiskApp> DiskReader<A> {
     pub(super) fn new() -> Self {
         let (queries, streams) = (Semaphore::new(QUERIES_AT_ONCE as usize), Semaphore::new(STREAMS_AT_ONCE));
         Self {
@@ -45,7 +45,7 @@ impl<A> DiskReader<A> {
             queries: queries.into(),
             streams: streams.into(),
             held: Semaphore::new(HELD_AT_ONCE).into(),
-            app: PhantomData,
+            shared: SharedReads::new(),
         }
     }
 }
@@ -71,18 +71,6 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
 }
 
 impl<A: DiskApp> DiskReader<A> {
-    async fn look<T: Send + 'static>(
-        self: Arc<Self>,
-        look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, ReadError> {
-        let work = |state: &DiskState| {
-            let opened = state.current()?;
-            let answer = opened.database().typed::<A>().view().and_then(|view| look(&view));
-            state.checked(&opened, answer)
-        };
-        self.in_turn(work).await
-    }
-
     /// Does `work` on a thread for queries, unless the state is fenced.
     pub(super) async fn in_turn<T: Send + 'static>(
         &self,
@@ -123,7 +111,7 @@ impl DiskState {
 
 impl<A: DiskApp> Group<A> {
     /// Like [`read`](Self::read), with a function in the place of a query: for reads that only this program makes.
-    /// `look` runs on a thread that may block.
+    /// `look` runs on a thread that may block. Other reads may use the same view before and after it.
     ///
     /// # Errors
     /// Like [`read`](Self::read).
