@@ -42,12 +42,16 @@ fn forms(kind: u8, request: Encoded) -> Result<(Vec<u8>, String), String> {
     match kind {
         b'o' => of::<RequestOp>(request, |request| {
             if check(request, 128).is_ok() {
-                let command = Command::from(Action::Keys(request.clone()));
-                assert_eq!(
-                    Command::decode(&command.encode_to_vec()[..]),
-                    Ok(command),
-                    "every member must read it"
-                );
+                let (alone, bundle) =
+                    (Command::from(Action::Keys(request.clone())), Command::bundle(vec![request.clone()]));
+                assert_eq!([&alone, &bundle].map(Command::needed_version), [0, Command::BUNDLES]);
+                for command in [alone, bundle] {
+                    assert_eq!(
+                        Command::decode(&command.encode_to_vec()[..]),
+                        Ok(command),
+                        "every member must read it"
+                    );
+                }
             }
         }),
         b'w' => of::<WatchRequest>(request, |_| {}),

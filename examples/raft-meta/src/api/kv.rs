@@ -240,6 +240,10 @@ impl RequestOp {
             op => op.is_some_and(holds),
         }
     }
+
+    pub(crate) fn has_put(&self) -> bool {
+        self.has(|op| matches!(op, Op::Put(_)))
+    }
 }
 
 macro_rules! operations {

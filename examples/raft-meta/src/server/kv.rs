@@ -84,7 +84,10 @@ impl Server {
         let (consistency, request) =
             (self.consistency_of(&request).await?, request.request_range.unwrap_or_default());
         let (mut answer, rest, held) = match request.range_end.is_empty() {
-            true => (self.get(*request, consistency).await?, None, None),
+            true => {
+                let look = move |view: &View, rights: &Rights| Ok(view.range(&request, rights)?.0);
+                (self.read_as_caller(consistency, look).await?, None, None)
+            }
             false => Box::pin(self.begin_list(request.into(), consistency)).await?,
         };
         answer.header = self.header(answer.header.unwrap_or_default().revision);

@@ -186,7 +186,7 @@ methods! {
     "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] unary delete_range,
     "/etcdserverpb.KV/Txn" ["kv/txn"] unary txn,
     "/etcdserverpb.KV/Compact" ["kv/compaction"] unary compact,
-    "/etcdserverpb.Watch/Watch" ["watch"] stream watch,
+    "/etcdserverpb.Watch/Watch" ["watch"] stream notify,
     "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] unary lease_grant,
     "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] unary lease_revoke,
     "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] stream lease_keep_alive,

@@ -5,8 +5,9 @@
 //! - this file: [`Server`], and the way of a write and of a read.
 //! - `shared`: what a process keeps beside its store, and how it follows that store. `settings`: what it is told.
 //! - `kv`, `leases`, `auth`, `locks`, `members`, `maintenance`: the calls. `watch`: one stream of watchers.
-//!   `gets`: reads of single keys.
-//! - `sessions`: why a write survives an election. `tokens`: who a client is. `saving`: a saved snapshot. `seal`: its end.
+//!   `notices`: its messages.
+//! - `sessions`: why a write survives an election. `bundles`: how writes share an entry. `tokens`: who a client is.
+//!   `saving`: a saved snapshot. `seal`: its end.
 //! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. `retention`: which history is old.
 //!   These only compute. `scans`: finds the events of watchers that lag. `turns`: keeps long reads from delaying short ones.
 //! - `jobs`: what the leader does by itself. `upkeep`: what every member does.
@@ -16,10 +17,10 @@
 mod answers;
 mod auth;
 mod authority;
+mod bundles;
 mod calls;
 mod deadlines;
 mod gateway;
-mod gets;
 mod grpc;
 mod hub;
 mod jobs;
@@ -30,6 +31,7 @@ mod maintenance;
 mod members;
 mod methods;
 mod metrics;
+mod notices;
 mod port;
 mod probes;
 mod retention;
@@ -48,7 +50,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join5;
+use futures::future::join4;
 use openraft_node::api::Effect;
 use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError};
 use prost::Message;
@@ -100,7 +102,7 @@ impl Server {
         tokio::select! {
             biased;
             () = self.shared.closed() => {}
-            _ = join5(self.announce(), self.write_renewals(), self.answer_gets(), self.scan_for_watchers(), self.keep_up()) => {}
+            _ = join4(self.announce(), self.write_renewals(), self.scan_for_watchers(), self.keep_up()) => {}
         }
     }
 
@@ -145,8 +147,7 @@ impl Server {
         {
             return Err(Error::NO_SPACE.because("this member's --quota-backend-bytes is used up"));
         }
-        let (command, awaited) = self.shared.command(command);
-        awaited.answer(self.write_in_session(command).await)
+        self.write_with_others(command).await
     }
 
     /// Whether this member's quota is used up, also when it has applied all that is committed.

@@ -12,10 +12,12 @@ use openraft_node::{BackupOrigin, Consistency, HeldView};
 use super::seal::Seal;
 use super::{Server, Shared};
 use crate::api::{Empty, Error, SnapshotResponse};
-use crate::store::{Export, Store};
+use crate::store::{Command, Export, Store};
 
 /// From this version of the application on, a snapshot is a database of etcd. Release 0.3.0 knows only 0, and cannot restore that.
-pub(crate) const APP_VERSION: u16 = 1;
+const SAVES_DATABASES: u16 = 1;
+/// The newest version that this program knows.
+pub(crate) const APP_VERSION: u16 = Command::BUNDLES;
 /// How long a client may pause.
 const UNREAD_FOR: Duration = Duration::from_secs(120);
 /// Most clients take no message of more than 4 MiB, and a value may be larger.
@@ -41,7 +43,7 @@ impl Server {
         self.check_root(Consistency::Linearizable).await?;
         let held = self.node.hold_backup(UNREAD_FOR).await;
         let (held, origin) = held.map_err(|error| Error::TIMED_OUT.because(error))?;
-        if origin.app_version() < APP_VERSION {
+        if origin.app_version() < SAVES_DATABASES {
             drop(held);
             tracing::info!(
                 "this snapshot has the old form, which etcd cannot read, until `raft-meta raise-version --app`"

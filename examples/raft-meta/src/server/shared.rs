@@ -14,9 +14,9 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::bundles::Bundles;
 use super::calls::Calls;
 use super::deadlines::Deadlines;
-use super::gets::Gets;
 use super::hub::Hub;
 use super::leases::Renewals;
 use super::retention::Revisions;
@@ -24,8 +24,8 @@ use super::sessions::Sessions;
 use super::tokens::Uses;
 use super::turns::Turns;
 use super::{Settings, jobs};
-use crate::api::{Error, Member};
-use crate::store::{Bump, Changes, Command, Head, Lease, Observer, Outcome, Store};
+use crate::api::{Error, Member, RequestOp};
+use crate::store::{Bump, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
 
 /// The bytes of clients' writes that a member holds, and of those that it has passed to the library. Seven members
 /// together stay below `UNCOMMITTED_BYTES`, and the rest of that is for renewals.
@@ -62,7 +62,7 @@ pub struct Shared {
     changed: Notify,
     pub(super) hub: Mutex<Hub>,
     pub(super) renewals: Renewals,
-    pub(super) gets: Gets,
+    pub(super) bundles: Bundles,
     pub(super) sessions: Sessions,
     pub(super) token_uses: Mutex<Uses>,
     pub(super) bcrypt_turns: Arc<Semaphore>,
@@ -165,7 +165,7 @@ impl Shared {
             changed: Notify::new(),
             hub: Mutex::new(Hub::new(settings.ring_bytes)),
             renewals: Renewals::new(),
-            gets: Gets::new(),
+            bundles: Bundles::default(),
             sessions: Sessions::default(),
             token_uses: Mutex::default(),
             bcrypt_turns: Arc::new(Semaphore::new(HASHED_AT_ONCE)),
@@ -197,7 +197,7 @@ impl Shared {
         let builder = Node::builder_on_disk(id, directory, open)
             .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
         let builder = builder.config(configure).compare_states_every(COMPARED_EVERY).fence_differing_states();
-        let builder = builder.app_version(super::APP_VERSION, |_| 0);
+        let builder = builder.app_version(super::APP_VERSION, Command::needed_version);
         match self.settings.quota_bytes {
             Some(bytes) => builder.state_limit(bytes, Command::is_held_to_quota),
             None => builder.adds_data(Command::is_held_to_quota),
@@ -215,11 +215,24 @@ impl Shared {
 
     pub(super) fn command(&self, command: Command) -> (Command, Awaited<'_>) {
         let request = self.counter.fetch_add(1, Ordering::Relaxed);
+        (Command { process: self.process, request, ..command }, self.await_answer(request))
+    }
+
+    /// Like [`command`](Self::command), for several writes of keys.
+    pub(super) fn bundle(
+        &self,
+        caller: Option<Caller>,
+        writes: Vec<RequestOp>,
+    ) -> (Command, Vec<Awaited<'_>>) {
+        let count = writes.len() as u64;
+        let request = self.counter.fetch_add(count, Ordering::Relaxed);
+        let awaited = (request..request + count).map(|request| self.await_answer(request)).collect();
+        (Command { process: self.process, request, caller, ..Command::bundle(writes) }, awaited)
+    }
+
+    fn await_answer(&self, request: u64) -> Awaited<'_> {
         self.answers.lock().insert(request, None);
-        (
-            Command { process: self.process, request, ..command },
-            Awaited { shared: self, request, has_failed: true },
-        )
+        Awaited { shared: self, request, has_failed: true }
     }
 
     /// How many commands of this member wait for their answers.

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, ReadyChunks};
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use openraft_node::Consistency;
 use openraft_node::engine::Timestamp;
-use prost::Message;
 use tokio::sync::Notify;
 
 use super::Server;
 use super::hub::Next;
-use crate::api::{Error, Event, Filter, Span, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::notices::{Notice, ToldEvent};
+use crate::api::{Error, Filter, Span, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::store::{Gap, Rights, Selection, Use, View, divide};
 
 /// The id in a message that is for no single watcher.
@@ -53,7 +53,7 @@ struct Stream {
     /// That revision when the round began.
     auth_revision: u64,
     next_tick: Timestamp,
-    unsent: VecDeque<WatchResponse>,
+    unsent: VecDeque<Notice>,
 }
 
 struct Watcher {
@@ -72,6 +72,14 @@ impl Server {
         self,
         requests: BoxStream<'static, Result<WatchRequest, Error>>,
     ) -> BoxStream<'static, Result<WatchResponse, Error>> {
+        self.notify(requests).map_ok(|notice| notice.to_response()).boxed()
+    }
+
+    /// Like [`watch`](Self::watch), without a copy of the events.
+    pub(super) fn notify(
+        self,
+        requests: BoxStream<'static, Result<WatchRequest, Error>>,
+    ) -> BoxStream<'static, Result<Notice, Error>> {
         let (number, wake) = self.shared.hub.lock().open_stream();
         let stream = Stream {
             next_tick: self.shared.env.now() + self.shared.settings.progress_interval,
@@ -104,7 +112,7 @@ impl Drop for Stream {
 }
 
 impl Stream {
-    async fn next(&mut self) -> Result<WatchResponse, Error> {
+    async fn next(&mut self) -> Result<Notice, Error> {
         loop {
             if let Some(message) = self.unsent.pop_front() {
                 return Ok(message);
@@ -187,7 +195,7 @@ impl Stream {
         for (id, cancel_reason) in refused.collect::<Vec<_>>() {
             self.remove(id);
             // The revision in a header would say that the watcher has had all events up to it.
-            self.unsent.push_back(WatchResponse { canceled: true, cancel_reason, ..self.message(id, 0) });
+            self.send(WatchResponse { canceled: true, cancel_reason, ..self.message(id, 0) });
         }
         self.round.retain(|id| self.watchers.contains_key(id));
         Ok(())
@@ -205,17 +213,18 @@ impl Stream {
         let shared = self.server.shared.clone();
         let Some(next) = shared.hub.lock().next((self.number, id), self.revision) else { return Ok(()) };
         let page = match next {
-            Next::Page(page) => Ok(page),
+            Next::Events(events, next) => Ok((events, next)),
             Next::Stored(runs, through) => {
                 let (selection, most_bytes) = (self.watchers[&id].selection.clone(), shared.answer_bytes);
                 let look = move |view: &View| view.page_of(&selection, &runs, through, most_bytes);
-                self.server.read_in_turn(&shared.turns.pages, Consistency::Stale, look).await?
+                let page = self.server.read_in_turn(&shared.turns.pages, Consistency::Stale, look).await?;
+                page.map(|page| (page.events.into_iter().map(ToldEvent::from).collect(), page.next))
             }
         };
         match page {
-            Ok(page) => {
-                shared.hub.lock().pass((self.number, id), page.next);
-                self.send_events(id, page.events);
+            Ok((events, next)) => {
+                shared.hub.lock().pass((self.number, id), next);
+                self.send_events(id, events);
             }
             Err(gap) => {
                 self.remove(id);
@@ -223,6 +232,10 @@ impl Stream {
             }
         }
         Ok(())
+    }
+
+    fn send(&mut self, message: WatchResponse) {
+        self.unsent.push_back(message.into());
     }
 
     fn message(&self, watch_id: i64, revision: i64) -> WatchResponse {
@@ -237,15 +250,10 @@ impl Stream {
                 (revision + 1, format!("the events of revision {revision} take more than --max-answer-bytes"))
             }
         };
-        self.unsent.push_back(WatchResponse {
-            canceled: true,
-            compact_revision,
-            cancel_reason,
-            ..self.message(id, 0)
-        });
+        self.send(WatchResponse { canceled: true, compact_revision, cancel_reason, ..self.message(id, 0) });
     }
 
-    fn send_events(&mut self, id: i64, events: Vec<Event>) {
+    fn send_events(&mut self, id: i64, events: Vec<ToldEvent>) {
         if events.is_empty() {
             return;
         }
@@ -254,21 +262,22 @@ impl Stream {
         watcher.is_busy = true;
         let most =
             if watcher.takes_fragments { self.server.shared.settings.max_request_bytes } else { usize::MAX };
-        let (mut message, mut bytes) = (empty.clone(), 0);
-        for event in events {
+        let (mut start, mut bytes, mut lengths) = (0, 0, Vec::new());
+        for (at, event) in events.iter().enumerate() {
             // Each event has a few bytes of framing.
             let weight = event.encoded_len() + 8;
             if bytes > 0 && bytes + weight > most {
-                self.unsent.push_back(WatchResponse {
-                    fragment: true,
-                    ..std::mem::replace(&mut message, empty.clone())
-                });
-                bytes = 0;
+                lengths.push(at - start);
+                (start, bytes) = (at, 0);
             }
             bytes += weight;
-            message.events.push(event);
         }
-        self.unsent.push_back(message);
+        let mut events = events.into_iter();
+        for length in lengths {
+            let response = WatchResponse { fragment: true, ..empty.clone() };
+            self.unsent.push_back(Notice { response, events: events.by_ref().take(length).collect() });
+        }
+        self.unsent.push_back(Notice { response: empty, events: events.collect() });
     }
 
     async fn settle_progress(&mut self) -> Result<(), Error> {
@@ -292,7 +301,7 @@ impl Stream {
         // The answer speaks for all watchers. One that begins in the future would resume too early.
         let latest_start = self.watchers.values().map(|watcher| watcher.start).max();
         if latest_start.is_some_and(|start| start <= self.revision + 1) {
-            self.unsent.push_back(self.message(NO_WATCHER, self.revision));
+            self.send(self.message(NO_WATCHER, self.revision));
         }
         Ok(())
     }
@@ -303,7 +312,7 @@ impl Stream {
             let is_current =
                 || hub.has_all((self.number, *id), self.revision) && watcher.start <= self.revision + 1;
             if !watcher.is_busy && watcher.wants_progress && is_current() {
-                self.unsent.push_back(WatchResponse { watch_id: *id, ..progress.clone() });
+                self.unsent.push_back(WatchResponse { watch_id: *id, ..progress.clone() }.into());
             }
             watcher.is_busy = false;
         }
@@ -315,12 +324,11 @@ impl Stream {
             if let Err(reason) = self.create(&create) {
                 let refusal =
                     WatchResponse { created: true, canceled: true, ..self.message(NO_WATCHER, revision) };
-                self.unsent.push_back(WatchResponse { cancel_reason: reason, ..refusal });
+                self.send(WatchResponse { cancel_reason: reason, ..refusal });
             }
         } else if let Some(cancel) = request.cancel_request {
             if self.remove(cancel.watch_id) {
-                self.unsent
-                    .push_back(WatchResponse { canceled: true, ..self.message(cancel.watch_id, revision) });
+                self.send(WatchResponse { canceled: true, ..self.message(cancel.watch_id, revision) });
             }
         } else if request.progress_request.is_some() {
             self.begin_round();
@@ -364,7 +372,7 @@ impl Stream {
             self.key_bytes += key_bytes;
         }
         drop(hub);
-        self.unsent.push_back(WatchResponse { created: true, ..self.message(id, revision) });
+        self.send(WatchResponse { created: true, ..self.message(id, revision) });
         if start < compacted {
             self.send_gap(id, Gap::Compacted(compacted));
         }

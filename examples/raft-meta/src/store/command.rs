@@ -9,7 +9,7 @@ use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{AccountCommand, Caller};
-use crate::api::{AlarmRequest, Empty, LeaseGrantRequest, Member, Op, RequestOp};
+use crate::api::{AlarmRequest, Compare, Empty, LeaseGrantRequest, Member, Op, RequestOp, TxnRequest};
 
 const COMPACTION_KEY: &str = "compact_rev_key";
 
@@ -34,7 +34,8 @@ pub struct Command {
 /// What a command does.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub enum Action {
-    /// A put, a deletion or a transaction that has passed [`check`](crate::api::check).
+    /// A put, a deletion or a transaction that has passed [`check`](crate::api::check). Or a *bundle* of those, which
+    /// has the form of a transaction that `check` refuses: its one comparison is empty.
     #[prost(message, tag = "3")]
     Keys(RequestOp),
     /// Gives up the history before this revision.
@@ -96,6 +97,31 @@ pub struct Expiry {
 }
 
 impl Command {
+    /// From this version of the application on, members know bundles. An earlier program would take one for a transaction.
+    pub(crate) const BUNDLES: u16 = 2;
+
+    /// One entry for several writes of one caller. Each is carried out as a command of its own, and they have the numbers from
+    /// [`request`](Self::request) on. It is no further [`Action`], because programs may match all variants of that.
+    pub(crate) fn bundle(writes: Vec<RequestOp>) -> Self {
+        Action::Keys(
+            TxnRequest { compare: vec![Compare::default()], success: writes, failure: Vec::new() }.into(),
+        )
+        .into()
+    }
+
+    /// Its writes, if it is a bundle.
+    pub(super) fn bundled(&self) -> Option<&[RequestOp]> {
+        let Some(Action::Keys(request)) = &self.action else { return None };
+        match request.op()? {
+            Op::Txn(TxnRequest { compare, success, .. }) if *compare == [Compare::default()] => Some(success),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn needed_version(&self) -> u16 {
+        if self.bundled().is_some() { Self::BUNDLES } else { 0 }
+    }
+
     /// Whether the quota, or a disk that is nearly full, refuses this. kube-apiserver notes a revision in one small key before
     /// each compaction. That passes, or it could never make room.
     pub(crate) fn is_held_to_quota(&self) -> bool {
@@ -109,7 +135,7 @@ impl Command {
     /// Whether an alarm for lack of space refuses this.
     pub fn adds_data(&self) -> bool {
         match &self.action {
-            Some(Action::Keys(request)) => request.has(|op| matches!(op, Op::Put(_))),
+            Some(Action::Keys(request)) => request.has_put(),
             action => matches!(action, Some(Action::Grant(_))),
         }
     }

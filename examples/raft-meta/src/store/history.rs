@@ -93,8 +93,13 @@ impl Page {
 
     /// Adds an event of a revision that it covers.
     pub fn push(&mut self, event: Event) {
-        self.bytes += Self::weight_of(&event);
+        self.count(event.encoded_len());
         self.events.push(event);
+    }
+
+    /// Like [`push`](Self::push), for an event of this encoded length that the caller keeps.
+    pub(crate) fn count(&mut self, bytes: usize) {
+        self.bytes += size_of::<Event>() + bytes;
     }
 
     /// About how much memory an event takes.

@@ -64,12 +64,36 @@ impl<'a> Writer<'a> {
     /// `index` is that of the command in the log.
     pub(super) fn execute(&mut self, index: u64, command: &Command) -> Result<(), StateError> {
         let is_awaited = self.changes.process == Some(command.process);
-        let outcome = divide(self.carry_out(index, command, is_awaited))?;
-        if is_awaited {
-            let outcome = outcome.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
-            self.changes.answers.push((command.request, outcome));
+        let Some(writes) = command.bundled() else {
+            let outcome = self.carry_out(index, command, is_awaited);
+            return self.answer(is_awaited.then_some(command.request), outcome);
+        };
+        for (nth, write) in (0..).zip(writes) {
+            let outcome = self.write_keys(command, write, is_awaited);
+            self.answer(is_awaited.then_some(command.request.wrapping_add(nth)), outcome)?;
         }
         Ok(())
+    }
+
+    /// Keeps the outcome, if this process waits for `request`.
+    fn answer(&mut self, request: Option<u64>, outcome: Result<Outcome, Fault>) -> Result<(), StateError> {
+        let outcome = divide(outcome)?.map(|outcome| Outcome { revision: self.head.revision, ..outcome });
+        self.changes.answers.extend(request.map(|request| (request, outcome)));
+        Ok(())
+    }
+
+    /// `write` is that of `command`, or one of its bundle.
+    fn write_keys(
+        &mut self,
+        command: &Command,
+        write: &RequestOp,
+        is_awaited: bool,
+    ) -> Result<Outcome, Fault> {
+        if command.process != 0 {
+            self.rights(command.caller.as_ref())?.check_request(write, self.tables)?;
+        }
+        self.head.check_alarms(|| write.has_put())?;
+        Ok(Outcome { response: self.change_keys(write, is_awaited)?, ..Outcome::default() })
     }
 
     fn carry_out(&mut self, index: u64, command: &Command, is_awaited: bool) -> Result<Outcome, Fault> {
@@ -79,11 +103,11 @@ impl<'a> Writer<'a> {
         if command.process != 0 {
             self.check_rights(action, command.caller.as_ref())?;
         }
-        if matches!(action, Action::Keys(_) | Action::Compact(_) | Action::Grant(_) | Action::Revoke(_)) {
+        if matches!(action, Action::Compact(_) | Action::Grant(_) | Action::Revoke(_)) {
             self.head.check_alarms(|| command.adds_data())?;
         }
         match action {
-            Action::Keys(request) => outcome.response = self.change_keys(request, is_awaited)?,
+            Action::Keys(write) => outcome = self.write_keys(command, write, is_awaited)?,
             Action::Compact(revision) => self.compact(*revision)?,
             Action::Sweep(events) => self.sweep(*events)?,
             Action::Grant(request) => outcome.ttls.push(Ok(self.grant(request, index)?)),
@@ -126,11 +150,10 @@ impl<'a> Writer<'a> {
 
     fn check_rights(&self, action: &Action, caller: Option<&Caller>) -> Result<(), Fault> {
         match action {
-            Action::Keys(request) => self.rights(caller)?.check_request(request, self.tables),
             Action::Grant(_) => self.rights(caller).map(drop),
             Action::Revoke(id) => self.rights(caller)?.check_lease(Use::Write, *id, self.tables),
-            // Each of its leases has a caller of its own.
-            Action::Renew(_) => Ok(()),
+            // Each of their writes and leases is checked by itself.
+            Action::Keys(_) | Action::Renew(_) => Ok(()),
             _ => Ok(self.rights(caller)?.check_root()?),
         }
     }

@@ -7,7 +7,7 @@
 //! - `certificates`: their kinds, their renewal and their end.
 //! - `differ`: the same requests to etcd and to us. `concurrent`: many clients under faults.
 //! - `keys`, `lists`, `watches`, `leases`, `locks`, `users`, `program`, `operating`, `moving`, `stored`: what
-//!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc` and `installers`.
+//!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc`, `installers` and `sharing`.
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time. In a simulation, tokio's clock is virtual.
 
@@ -30,6 +30,7 @@ mod operating;
 mod plain;
 mod processes;
 mod program;
+mod sharing;
 mod stored;
 mod users;
 mod watches;

@@ -103,6 +103,13 @@ impl Members {
         }
     }
 
+    /// Raises the version of the application, so that writes share entries.
+    pub(crate) async fn raise(&self) {
+        let raise = async |node: Node<Store>| node.raise_app_version(None).await;
+        self.cluster.on(IDS[0], raise).await.unwrap().unwrap();
+        self.settle().await;
+    }
+
     pub(crate) fn client(&self, id: u64) -> Client {
         Client {
             place: Place::Simulated(self.clone(), id),

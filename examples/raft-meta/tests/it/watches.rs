@@ -52,25 +52,31 @@ async fn a_watcher_in_the_future_gets_neither_events_nor_progress_before_its_sta
 
 #[tokio::test(start_paused = true)]
 async fn progress_follows_all_events_up_to_its_revision_and_none_beyond() {
-    let client = Members::start_with(2, Settings { ring_bytes: 0, ..Settings::default() }).await.client(1);
-    for _ in 0..6 {
-        client.put("a", &"x".repeat(200_000)).await;
-    }
-    let mut stream = client.open("watch");
-    for (id, start) in [(1, 2), (2, 7)] {
-        stream.send(json!({"create_request": {"key": "a", "watch_id": id, "start_revision": start}}));
-    }
-    stream.send(progress());
-    let mut last = [0; 3];
-    let told = loop {
-        let message = stream.next().await.unwrap();
-        match number(&message["watch_id"]) {
-            -1 => break revision(&message),
-            id => last[id as usize] = revisions(&message).pop().unwrap_or(0),
+    // The watcher of a range waits for a scan, and that of one key does not.
+    for range_end in ["", "b"] {
+        let settings = Settings { ring_bytes: 0, ..Settings::default() };
+        let client = Members::start_with(2, settings).await.client(1);
+        for _ in 0..6 {
+            client.put("a", &"x".repeat(200_000)).await;
         }
-        client.put("a", "").await;
-    };
-    assert_eq!(last[1..], [told, told]);
+        let mut stream = client.open("watch");
+        for (id, start) in [(1, 2), (2, 7)] {
+            let create = json!({"key": "a", "range_end": range_end, "watch_id": id, "start_revision": start});
+            stream.send(json!({"create_request": create}));
+        }
+        stream.send(progress());
+        let mut last = [0; 3];
+        let told = loop {
+            let message = stream.next().await.unwrap();
+            match number(&message["watch_id"]) {
+                -1 => break revision(&message),
+                _ if message["created"] == true => continue,
+                id => last[id as usize] = revisions(&message).pop().unwrap_or(0),
+            }
+            client.put("a", "").await;
+        };
+        assert_eq!(last[1..], [told, told], "up to {range_end:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,10 +14,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use openraft_node::adapters::Tuning;
 use tokio::sync::Notify;
 
 use self::backlog::Backlog;
 use self::spans::{Spans, WatcherId};
+use super::notices::{SharedEvent, ToldEvent};
 use crate::api::{Event, KeyValue};
 use crate::store::{Head, Page, Place, Run, Selection};
 
@@ -26,6 +28,8 @@ const RUNS: usize = 1 << 20;
 const RUNS_OF_A_WATCHER: (usize, usize) = (4, 4_096);
 /// A step of a scan ends when it has looked at so many events and watchers. Writes wait for its lock.
 const LOOKS_IN_A_STEP: usize = 16_384;
+/// An event is encoded in advance for so many watchers. That doubles its room in the ring.
+const ENCODED_FOR: usize = 4;
 
 const FIRST_WATCHER: WatcherId = (0, i64::MIN);
 
@@ -34,7 +38,7 @@ pub(super) struct Hub {
     compacted: i64,
     auth_revision: u64,
     /// All events from the revision `ring_from` on, and perhaps some of the one before.
-    ring: VecDeque<(Place, Event)>,
+    ring: VecDeque<(Place, Arc<SharedEvent>)>,
     ring_from: i64,
     ring_bytes: usize,
     most_ring_bytes: usize,
@@ -79,13 +83,10 @@ struct Stream {
 
 /// What a watcher gets next.
 pub(super) enum Next {
-    Page(Page),
+    /// These events are all before this revision.
+    Events(Vec<ToldEvent>, i64),
     /// These runs are in the store, and are whole up to this revision.
     Stored(Vec<Run>, i64),
-}
-
-fn kv_of(event: &Event) -> &KeyValue {
-    event.kv.as_ref().expect("the store gives each event its version")
 }
 
 impl Stream {
@@ -129,13 +130,14 @@ impl Watching {
         self.streams.get_mut(&id.0).expect("a stream ends after its watchers").settle(id.1, backlog);
     }
 
-    /// Tells the current watchers of a new event.
-    fn tell(&mut self, place: Place, kv: &KeyValue) {
-        let (most_runs, mut full) = (self.most_runs(), Vec::new());
+    /// Tells the current watchers of a new event. Returns how many want it.
+    fn tell(&mut self, place: Place, kv: &KeyValue) -> usize {
+        let (most_runs, mut full, mut told) = (self.most_runs(), Vec::new(), 0);
         self.looks += 1;
         for id in self.current.near(&kv.key) {
             let Watcher { selection, start, backlog } = self.watchers.get_mut(&id).expect("it is known");
             if place.0 >= *start && selection.wants(kv) {
+                told += 1;
                 let was_empty = backlog.is_empty();
                 backlog.note(place, self.looks, most_runs);
                 full.extend(backlog.is_full.then_some(id));
@@ -148,6 +150,7 @@ impl Watching {
             }
         }
         full.into_iter().for_each(|id| self.change(id, |_| {}));
+        told
     }
 
     /// One step of a scan through `events`, which are all from `from` to before `end`. Returns where it has stopped.
@@ -244,14 +247,15 @@ impl Hub {
     pub(super) fn publish(&mut self, head: &Head, events: Vec<Event>) {
         let mut place = (self.revision, 0);
         for event in events {
-            let kv = kv_of(&event);
+            let kv = event.kv.as_ref().expect("the store gives each event its version");
             place = (kv.mod_revision, if kv.mod_revision == place.0 { place.1 + 1 } else { 0 });
-            self.watching.tell(place, kv);
-            self.ring_bytes += Page::weight_of(&event);
+            let is_encoded = self.watching.tell(place, kv) >= ENCODED_FOR && Tuning::EncodeEventsOnce.is_on();
+            let event = SharedEvent::new(event, is_encoded);
+            self.ring_bytes += event.weight();
             self.ring.push_back((place, event));
         }
         while let Some((place, oldest)) = self.ring.pop_front_if(|_| self.ring_bytes > self.most_ring_bytes) {
-            self.ring_bytes -= Page::weight_of(&oldest);
+            self.ring_bytes -= oldest.weight();
             self.ring_from = place.0 + 1;
         }
         self.reach(head);
@@ -283,7 +287,10 @@ impl Hub {
         self.watching.has_lagging.clone()
     }
 
-    fn ring_after(ring: &VecDeque<(Place, Event)>, from: Place) -> impl Iterator<Item = &(Place, Event)> {
+    fn ring_after(
+        ring: &VecDeque<(Place, Arc<SharedEvent>)>,
+        from: Place,
+    ) -> impl Iterator<Item = &(Place, Arc<SharedEvent>)> {
         ring.range(ring.partition_point(|(place, _)| *place < from)..)
     }
 
@@ -293,7 +300,7 @@ impl Hub {
         let from =
             watching.first_unseen(self.ring_cursor.max(oldest)..).or_else(|| watching.first_unseen(oldest..));
         let Some(from) = from else { return false };
-        let events = Self::ring_after(&self.ring, from).map(|(place, event)| (*place, kv_of(event)));
+        let events = Self::ring_after(&self.ring, from).map(|(place, event)| (*place, event.kv()));
         self.ring_cursor = watching.scan((from, (self.revision + 1, 0)), events, self.revision);
         true
     }
@@ -342,18 +349,19 @@ impl Hub {
         let of_run = |run: Run| {
             Self::ring_after(&self.ring, run.first).take_while(move |(place, _)| *place <= run.last)
         };
-        let mut page = Page::through(known);
+        let (mut page, mut events) = (Page::through(known), Vec::new());
         for (place, event) in backlog.ready(through).flat_map(of_run) {
-            let kv = kv_of(event);
+            let kv = event.kv();
             if !page.covers(place.0) {
                 break;
             }
             if selection.wants(kv) {
-                let prev_kv = event.prev_kv.as_ref().filter(|_| selection.wants_prev_kv(kv)).cloned();
-                page.push(Event { kind: event.kind, kv: Some(kv.clone()), prev_kv });
+                let told = ToldEvent { shared: event.clone(), has_prev_kv: selection.wants_prev_kv(kv) };
+                page.count(told.encoded_len());
+                events.push(told);
             }
         }
-        Some(Next::Page(page))
+        Some(Next::Events(events, page.next))
     }
 
     /// A watcher has got its events before the revision `next`.

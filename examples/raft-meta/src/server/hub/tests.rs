@@ -65,7 +65,9 @@ impl Bench {
     fn read(&mut self, id: i64, through: i64) {
         let Some(next) = self.hub.next((1, id), through) else { return };
         let (kvs, next): (Vec<_>, _) = match next {
-            Next::Page(page) => (page.events.into_iter().filter_map(|event| event.kv).collect(), page.next),
+            Next::Events(events, next) => {
+                (events.iter().map(|event| event.shared.kv().clone()).collect(), next)
+            }
             Next::Stored(runs, known) => {
                 let of_run =
                     |run: Run| self.after(run.first).iter().take_while(move |(place, _)| *place <= run.last);

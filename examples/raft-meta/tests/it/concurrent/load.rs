@@ -172,34 +172,40 @@ impl Load<'_> {
         }
     }
 
+    fn any_request(&self) -> (&'static str, Value) {
+        let (key, put) = (self.any(&KEYS), |key| json!({"key": key, "value": self.unique()}));
+        match self.draw(10) {
+            0..3 => ("kv/put", put(*key)),
+            3 => ("kv/deleterange", self.span()),
+            4..6 => {
+                let known = self
+                    .history
+                    .borrow()
+                    .events
+                    .iter()
+                    .rfind(|event| event["kv"]["key"] == *key)
+                    .map_or(0, written);
+                let compare = json!({"key": key, "target": "MOD", "mod_revision": known});
+                let success = json!([{"request_put": put(*key)}, {"request_put": put("k5")}]);
+                ("kv/txn", json!({"compare": [compare], "success": success}))
+            }
+            kind => {
+                let mut range = self.span();
+                range["revision"] =
+                    if kind == 9 { (self.audited() - self.draw(20) as i64).max(1) } else { 0 }.into();
+                range["serializable"] = (kind == 8).into();
+                ("kv/range", range)
+            }
+        }
+    }
+
+    /// Now and then several calls go to a member at once, so that they share an entry or a view.
     async fn call_at_random(&self) {
         while !self.is_ending.get() {
-            let (key, put) = (self.any(&KEYS), |key| json!({"key": key, "value": self.unique()}));
-            let (path, request) = match self.draw(10) {
-                0..3 => ("kv/put", put(*key)),
-                3 => ("kv/deleterange", self.span()),
-                4..6 => {
-                    let known = self
-                        .history
-                        .borrow()
-                        .events
-                        .iter()
-                        .rfind(|event| event["kv"]["key"] == *key)
-                        .map_or(0, written);
-                    let compare = json!({"key": key, "target": "MOD", "mod_revision": known});
-                    let success = json!([{"request_put": put(*key)}, {"request_put": put("k5")}]);
-                    ("kv/txn", json!({"compare": [compare], "success": success}))
-                }
-                kind => {
-                    let mut range = self.span();
-                    range["revision"] =
-                        if kind == 9 { (self.audited() - self.draw(20) as i64).max(1) } else { 0 }.into();
-                    range["serializable"] = (kind == 8).into();
-                    ("kv/range", range)
-                }
-            };
-            self.call(self.any(self.members), path, request).await;
-            self.pause(150).await;
+            let (member, calls) = (self.any(self.members), if self.draw(16) == 0 { 16 } else { 1 });
+            let requests = (0..calls).map(|_| self.any_request());
+            join_all(requests.map(|(path, request)| self.call(member, path, request))).await;
+            self.pause(150 * calls).await;
         }
     }
 

@@ -41,6 +41,9 @@ async fn simulated(seed: u64) -> History {
     let settings =
         Settings { ring_bytes, progress_interval: Duration::from_millis(700), ..Settings::default() };
     let members = Members::start_with(seed, settings).await;
+    if seed % 4 != 1 {
+        members.raise().await;
+    }
     let history = load::run(&IDS.map(|id| members.client(id)), seed, faults::cause(&members, seed)).await;
     members.check_hashes();
     history
@@ -84,7 +87,7 @@ async fn chaos_of_real_processes_leaves_one_order_of_revisions() {
     eprintln!("{}", verdict.unwrap_or_else(|wrong| panic!("{wrong}")));
 }
 
-/// The members change there and back. At the end one runs the earlier release, so the last reads compare both.
+/// The members change there and back. After the load one runs the earlier release, so the last reads compare both. Then the upgrade ends.
 #[tokio::test]
 #[ignore = "needs EARLIER_RAFT_META"]
 async fn members_of_an_earlier_release_are_replaced_under_load() {
@@ -124,6 +127,14 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
     states_are_equal().await;
     sweep_in_long_steps(&clients).await;
     states_are_equal().await;
+
+    assert!(!processes.run("raise-version --app").status.success());
+    processes.nodes.stop(2, "TERM");
+    processes.launch(2, &flags);
+    processes.wait_for(2);
+    processes.ok("raise-version --app");
+    join_all((0..50).map(async |key| clients[2].put(&key.to_string(), "bundled").await)).await;
+    soon(async { while state_of(&processes, 0).await != state_of(&processes, 2).await {} }).await;
 }
 
 /// The first member leads, and compacts beside so many writes that its steps are longer than those of release 0.3.0.
@@ -184,7 +195,7 @@ fn the_judge_notices_a_history_that_is_altered() {
         ("is answered with", |it| find(it, "kv/range").answer.as_mut().unwrap()["count"] = 99.into()),
         ("began after", |it| {
             let end = find(it, "kv/put").end;
-            it.calls.iter_mut().find(|call| call.answer.is_ok()).unwrap().start =
+            it.calls.iter_mut().find(|call| call.path == "kv/put" && call.answer.is_ok()).unwrap().start =
                 end + Duration::from_secs(1);
         }),
         ("nobody has asked", |it| deletion(it).answer = Err(raft_meta::api::Error::NO_LEADER)),
