@@ -4,7 +4,8 @@
 #   ETCD=/opt/etcd/etcd benches/meta.sh                    # all of it, about 10 minutes after the build
 #   ETCD=/opt/etcd/etcd PLOT=plot.svg benches/meta.sh requests watch
 #
-# The parts are requests, watch, list, compaction, memory and restart. Each begins with empty clusters. The speed of a shared machine
+# The parts are requests, watch, list, compaction, memory, restart and kubernetes. The last one runs if K8S_BIN names a directory with
+# kube-apiserver. Each begins with empty clusters. The speed of a shared machine
 # changes within seconds, so each load goes to one system right after the other, ROUNDS (3) times. The table has the medians, also of
 # the rounds' factors. A factor above 1 is in raft-meta's favour. Clients use the leader. Both have their defaults, but for etcd's quota.
 #
@@ -12,55 +13,10 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-rounds=${ROUNDS:-3} built=${CARGO_TARGET_DIR:-target}/release
-declare -A program=([etcd]=${ETCD:?must name the program of etcd} [raft-meta]=$built/raft-meta) base=([etcd]=27100 [raft-meta]=27200) pids=()
-version=$("$ETCD" --version | sed -n 's/^etcd Version: //p')
+rounds=${ROUNDS:-3} systems=(etcd raft-meta)
+version=$("${ETCD:?must name the program of etcd}" --version | sed -n 's/^etcd Version: //p')
 [ -n "${BUILT:-}" ] || cargo build --release --locked -q -p raft-meta --features load
-
-end_all() {
-    [ ${#pids[@]} -eq 0 ] || { kill -KILL "${pids[@]}" && wait "${pids[@]}"; } 2>/dev/null || true
-    pids=()
-}
-. benches/scratch.sh meta-bench
-
-# start SYSTEM MEMBER
-start() {
-    local first=${base[$1]} n cluster=
-    for n in 1 2 3; do cluster+=${cluster:+,}n$n=http://127.0.0.1:$((first + 10 + n)); done
-    "${program[$1]}" --name "n$2" --data-dir "$dir/data/$1-$2" --log-level error --quota-backend-bytes $((8 << 30)) --initial-cluster "$cluster" \
-        --{listen,advertise}-client-urls="http://127.0.0.1:$((first + $2))" \
-        --{listen,initial-advertise}-peer-urls="http://127.0.0.1:$((first + 10 + $2))" >>"$dir/$1-$2.log" 2>&1 &
-    pids[$1$2]=$!
-}
-
-# The number of the member of the system $1 that leads.
-leader() {
-    local n end=$((SECONDS + 120))
-    while [ $SECONDS -lt $end ]; do
-        for n in 1 2 3; do
-            if curl -fs -m 5 "http://127.0.0.1:$((base[$1] + n))/metrics" | grep -x 'etcd_server_is_leader 1' >/dev/null; then echo $n && return; fi
-        done
-        sleep 0.2
-    done
-    return 1
-}
-
-# load SYSTEM LOAD OPTIONS...: prints the rate, the 99th percentile and the greatest time.
-load() {
-    "$built/meta-load" "$2" "127.0.0.1:$((base[$1] + $(leader "$1")))" "${@:3}"
-    sync
-}
-
-# Starts both systems empty, and fills them with these options.
-anew() {
-    local system n
-    end_all
-    rm -rf "$dir/data"
-    for system in etcd raft-meta; do
-        for n in 1 2 3; do start $system $n; done
-        load $system fill --clients 4 "$@" >/dev/null
-    done
-}
+. benches/meta-clusters.sh
 
 # measure WHAT COMMAND...: the command gets each system in turn, and prints figures. WHAT names them, with `|` between, and `-`
 # for one to leave out. A name with "a second" is better if it is greater.
@@ -91,6 +47,7 @@ part_requests() {
 part_watch() {
     anew --keys 10000
     measure "events a second to 1,000 watchers" load watch --clients 1000 --seconds 2
+    measure "transactions a second beside a watcher with prev_kv|p99 of those, ms" load txn --watched --value-bytes 2048 --seconds 2
 }
 
 # Adds by how much the leader's memory has risen at most.
@@ -108,7 +65,7 @@ list_with_memory() {
 part_list() {
     anew --keys 100000 --value-bytes 1024
     # Memory that a list has taken stays with the process, so only the first one shows it.
-    rounds=1 measure "-|-|-|memory for a list of 100,000 keys of 1 KiB, MiB" list_with_memory
+    rounds=1 measure "-|-|-|-|memory for a list of 100,000 keys of 1 KiB, MiB" list_with_memory
     measure "keys a second in such a list" load list
     measure "keys a second in pages of 500" load list --page 500
 }
@@ -122,6 +79,7 @@ compaction() {
 part_compaction() {
     anew --keys 100000 --value-bytes 1024
     measure "slowest put, ms|slowest put during a compaction, ms" compaction
+    measure "transactions a second while compactions go on|p99 of those, ms" load txn --compacted --value-bytes 2048 --seconds 3
 }
 
 leaders_memory() {
@@ -131,6 +89,8 @@ leaders_memory() {
 part_memory() {
     anew --keys 1000000
     rounds=1 measure "memory with 1,000,000 keys, MiB" leaders_memory
+    measure "puts a second among 1,000,000 keys|p99 of those, ms" load put --keys 1000000 --seconds 3
+    measure "gets a second among 1,000,000 keys|p99 of those, ms" load get --keys 1000000 --seconds 2
 }
 
 # Kills a follower, and reads from it as soon as it has started again. The system has its files in memory.
@@ -149,7 +109,41 @@ part_restart() {
     done
 }
 
-[ $# -gt 0 ] || set -- requests watch list compaction memory restart
+# Creates 1,000 config maps of 2 KiB through the kube-apiserver of the system $1, 64 at once, and then updates each.
+objects() {
+    local url=https://$host:$((base[$1] + 50))/api/v1/namespaces/default/configmaps name=$EPOCHSECONDS-$RANDOM method began
+    for method in POST PUT; do
+        awk -v url="$url" -v name="$name" -v method=$method -v token="$token" -v cert="$dir/cert" 'BEGIN {
+            for (n = 0; n < 1000; n++) {
+                printf "%surl = %s\nrequest = %s\n", n ? "next\n" : "", method == "PUT" ? url "/" name "-" n : url, method
+                printf "json = {\"metadata\":{\"name\":\"%s-%d\"},\"data\":{\"%s\":\"%02048d\"}}\n", name, n, method, n
+                printf "oauth2-bearer = %s\ncacert = %s\noutput = /dev/null\nwrite-out = %%{http_code},%%{time_total};\n", token, cert
+            } }' >"$dir/$method"
+    done
+    began=$EPOCHREALTIME
+    for method in POST PUT; do curl --no-progress-meter --parallel --parallel-max 64 --config "$dir/$method"; done >"$dir/answers"
+    tr ';' '\n' <"$dir/answers" | sort -t, -k2g | awk -F, -v began="$began" -v ended="$EPOCHREALTIME" '
+        $1 !~ /^20[01]$/ { print "kube-apiserver has answered " $1 >"/dev/stderr"; failed = 1; exit 1 }
+        { times[NR] = $2 }
+        END { if (!failed) printf "%d %.1f\n", NR / (ended - began), 1000 * times[int(NR * 0.99)] }'
+}
+
+# shellcheck disable=SC2034 # The script of kube-apiserver uses these variables.
+part_kubernetes() {
+    local system bin=${K8S_BIN:?must name a directory with kube-apiserver} host=127.0.0.1 cache=true token
+    export no_proxy='*'
+    anew --keys 100
+    . .ci/meta-apiserver.sh
+    for system in "${systems[@]}"; do
+        run_api "http://$host:$((base[$system] + $(leader "$system")))" $((base[$system] + 50))
+        pids[api-$system]=$!
+        curl -fs -o /dev/null --retry 180 --retry-delay 1 --retry-all-errors --cacert "$dir/cert" --oauth2-bearer "$token" \
+            "https://$host:$((base[$system] + 50))/api/v1/namespaces/default"
+    done
+    measure "objects a second through kube-apiserver|p99 of those, ms" objects
+}
+
+[ $# -gt 0 ] || set -- requests watch list compaction memory restart ${K8S_BIN:+kubernetes}
 for part in "$@"; do "part_$part"; done
 
 awk -F '\t' -v version="$version" -v plot="${PLOT:-/dev/null}" '

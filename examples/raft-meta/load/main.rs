@@ -1,7 +1,7 @@
 //! `meta-load`: the clients of `benches/meta.sh`, for raft-meta and for etcd alike.
 //!
-//! Each client has one request under way. The program prints one line: a rate, and the 99th percentile and the greatest of
-//! the times in milliseconds.
+//! Each client has one request under way. The program prints one line: a rate, the 99th percentile and the greatest of
+//! the times in milliseconds, and the count behind the rate.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // It measures real time.
 
 mod wire;
@@ -18,6 +18,7 @@ use self::wire::{Connection, Failure};
 
 /// Clients share so many connections.
 const CONNECTIONS: usize = 10;
+const COMPACTED_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Parser)]
 #[command(about = "Puts load on a server of etcd's API that is there to be thrown away")]
@@ -36,6 +37,12 @@ struct Options {
     /// For `list`: the keys of a page. 0 is all.
     #[arg(long, default_value_t = 0)]
     page: i64,
+    /// For `put` and `txn`: one watcher gets all events, with `prev_kv`. The load ends when it has them.
+    #[arg(long)]
+    watched: bool,
+    /// For these too: every half second, the history up to the last such moment is compacted.
+    #[arg(long, conflicts_with = "watched")]
+    compacted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -71,6 +78,19 @@ fn all() -> RangeRequest {
 
 fn revision_of(header: Option<ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
+}
+
+async fn present_revision(mut connection: Connection) -> Result<i64, Failure> {
+    let now: RangeResponse =
+        connection.call("KV/Range", RangeRequest { key: key(0), ..RangeRequest::default() }).await?;
+    Ok(revision_of(now.header))
+}
+
+fn watch_of_all(prev_kv: bool) -> WatchRequest {
+    let RangeRequest { key, range_end, .. } = all();
+    let create_request =
+        Some(WatchCreateRequest { key, range_end, prev_kv, ..WatchCreateRequest::default() });
+    WatchRequest { create_request, ..WatchRequest::default() }
 }
 
 impl Options {
@@ -149,10 +169,7 @@ impl Options {
 
     /// Returns when each watcher has had each event.
     async fn watch(&self, connections: &[Connection]) -> Result<usize, Failure> {
-        let RangeRequest { key, range_end, .. } = all();
-        let create_request = Some(WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() });
-        let requests =
-            vec![WatchRequest { create_request, ..WatchRequest::default() }; self.clients / CONNECTIONS];
+        let requests = vec![watch_of_all(false); self.clients / CONNECTIONS];
         let mut streams = Vec::new();
         for mut connection in connections.iter().cloned() {
             let mut stream = connection.begin("Watch/Watch", &requests).await?;
@@ -186,11 +203,54 @@ impl Options {
         }
     }
 
+    async fn watched_clients(&self, connections: &[Connection]) -> Result<Vec<Duration>, Failure> {
+        let mut connection = Connection::open(&self.target).await?;
+        let (mut stream, seen) =
+            (connection.begin("Watch/Watch", &[watch_of_all(true)]).await?, Cell::new(0));
+        stream.next::<Empty>().await?;
+        let reading = async {
+            while let Some(event) = stream.next::<WatchResponse>().await?.events.pop() {
+                seen.set(event.kv.map_or(0, |kv| kv.mod_revision));
+            }
+            Err("the watcher was canceled".into())
+        };
+        let writing = async {
+            let (times, last) = (self.clients(connections).await?, present_revision(connection).await?);
+            while seen.get() < last {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            Ok(times)
+        };
+        tokio::select! {
+            failed = reading => failed,
+            times = writing => times,
+        }
+    }
+
+    async fn compacted_clients(&self, connections: &[Connection]) -> Result<Vec<Duration>, Failure> {
+        let mut connection = Connection::open(&self.target).await?;
+        let compacting = async {
+            let mut compacted = 0;
+            loop {
+                let revision = present_revision(connection.clone()).await?;
+                tokio::time::sleep(COMPACTED_EVERY).await;
+                if std::mem::replace(&mut compacted, revision) < revision {
+                    connection
+                        .call::<Empty>("KV/Compact", CompactionRequest { revision, physical: false })
+                        .await?;
+                }
+            }
+        };
+        tokio::select! {
+            failed = compacting => failed,
+            times = self.clients(connections) => times,
+        }
+    }
+
     async fn compact(&self, mut connection: Connection) -> Result<Vec<Duration>, Failure> {
-        let now: RangeResponse =
-            connection.call("KV/Range", RangeRequest { key: key(0), ..RangeRequest::default() }).await?;
+        let revision = present_revision(connection.clone()).await?;
         let (writer, mut times) = (Self { clients: 1, seconds: 0.05, ..self.clone() }, Vec::new());
-        let request = CompactionRequest { revision: revision_of(now.header), physical: true };
+        let request = CompactionRequest { revision, physical: true };
         let connections = [connection.clone()];
         let compacting = tokio::spawn(async move { connection.call::<Empty>("KV/Compact", request).await });
         while !compacting.is_finished() {
@@ -225,11 +285,17 @@ async fn main() -> Result<(), Failure> {
         Load::List => (options.list(connections[0].clone()).await?, vec![began.elapsed()]),
         Load::Watch => (options.watch(&connections).await?, vec![began.elapsed()]),
         Load::Compact => counted(options.compact(connections[0].clone()).await?),
+        _ if options.watched => counted(options.watched_clients(&connections).await?),
+        _ if options.compacted => counted(options.compacted_clients(&connections).await?),
         _ => counted(options.clients(&connections).await?),
     };
     let rate = count as f64 / began.elapsed().as_secs_f64();
     times.sort_unstable();
     let millis = |at: usize| times.get(at).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3);
-    println!("{rate:.0} {:.2} {:.2}", millis(times.len() * 99 / 100), millis(times.len().saturating_sub(1)));
+    println!(
+        "{rate:.0} {:.2} {:.2} {count}",
+        millis(times.len() * 99 / 100),
+        millis(times.len().saturating_sub(1))
+    );
     Ok(())
 }
