@@ -33,9 +33,9 @@ const ASKS_EVERY: Duration = Duration::from_secs(2);
 enum Twin {
     /// It is alone in its cluster, and one of `--initial-cluster` is in another one.
     OfLoneMember,
-    /// One of its cluster's members is in an imported cluster, which has a leader or not.
+    /// One of its cluster's members is in an imported cluster. If that takes this one's place, a member that runs stops too.
     Newer {
-        has_leader: bool,
+        takes_over: bool,
     },
     Older,
 }
@@ -46,27 +46,28 @@ impl Twin {
         if other.cluster_id.is_none() || other.cluster_id == own.cluster_id {
             return None;
         }
-        let is_newer = other.term > own.term;
         // Such a store stops when it has seen this one. A follower names its last leader also if that is gone.
         let knows_own = other.members.iter().any(|member| member.address == own.address);
         let is_idle = other.members.len() > 1 && other.leader != Some(other.id);
-        if !is_newer && knows_own && is_idle && is_imported(own, own_name) && !replaces(own, other) {
+        if knows_own && is_idle && is_imported(own, own_name) && succeeds(own, other) {
             return None;
         }
         let names = other.details.get(MEMBER_NAMES);
         let name = names.and_then(|names| names[other.id.to_string()].as_str()).or(listed);
         let is_of_import = name.is_some_and(|name| is_imported(other, name))
-            && (other.cluster == own.cluster || other.cluster == USUAL_TOKEN)
             && !replaces(own, other)
             && !replaces(other, own);
-        match (is_of_import, is_newer) {
-            (true, true) if other.term >= LEAST_TERM_AFTER_CUT => {
-                Some(Self::Newer { has_leader: other.leader.is_some() })
+        // A cluster that has shrunk to one member may still list machines that serve others now.
+        let is_alone = own.members.len() == 1;
+        let may_stop = !is_alone || own.term >= LEAST_TERM_AFTER_CUT;
+        match (is_of_import, other.term > own.term) {
+            (true, true) => {
+                Some(Self::Newer { takes_over: may_stop && other.leader.is_some() && succeeds(other, own) })
             }
             // Each member answers before it asks, so of two such members at least one notices the other.
-            _ if own.members.len() == 1 => Some(Self::OfLoneMember),
-            (true, false) if knows_own => Some(Self::Older),
-            _ => None,
+            _ if is_alone => Some(Self::OfLoneMember),
+            (true, false) => Some(Self::Older),
+            (false, _) => None,
         }
     }
 
@@ -83,8 +84,8 @@ impl Twin {
                  join that one, move this directory aside, and add this member with `etcdctl member add`. Otherwise stop that member"
             ),
             Self::Older => format!(
-                "the member {other} serves a cluster that was imported before this directory's: both would take writes. Stop that \
-                 cluster, and start its members on their newer directories"
+                "the member {other} is in another cluster, whose term says that it was imported earlier: both would take writes. Keep one \
+                 of the two, and add the members of the other to it"
             ),
         }
     }
@@ -93,6 +94,12 @@ impl Twin {
 fn replaces(new: &NodeStatus, old: &NodeStatus) -> bool {
     let replaced = new.details.get("replaces").and_then(Value::as_array);
     replaced.into_iter().flatten().any(|id| id.as_str() == old.cluster_id.as_deref())
+}
+
+/// Whether `new` looks like a later import of the data of `old`. An unrelated cluster has another name, or only terms of elections.
+fn succeeds(new: &NodeStatus, old: &NodeStatus) -> bool {
+    let has_its_name = new.cluster == old.cluster || new.cluster == USUAL_TOKEN;
+    has_its_name && new.term > old.term && new.term >= LEAST_TERM_AFTER_CUT && !replaces(new, old)
 }
 
 /// A member with the id of its flags may only have lost its directory, which must not stop the others.
@@ -134,7 +141,7 @@ pub(super) async fn until_second_cluster(node: &Node<Store>, peers: &Client, opt
     loop {
         tokio::time::sleep(ASKS_EVERY).await;
         let own = node.status();
-        let serves = |twin| twin == Twin::Newer { has_leader: true };
+        let serves = |twin| twin == Twin::Newer { takes_over: true };
         let seen = look(&own, peers, options, serves).await;
         match seen {
             Some(reason) if was_seen => return reason,
@@ -182,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_cluster_that_could_take_the_same_writes_keeps_a_member_from_serving() {
+    fn a_member_does_not_start_beside_an_import_and_stops_only_for_one_that_takes_its_place() {
         let of_flags = |status| NodeStatus { id: member_id("name", USUAL_TOKEN), ..status };
         let named = |status| NodeStatus { cluster: "other".to_owned(), ..status };
         let replacing = |mut status: NodeStatus, old: &str| {
@@ -190,7 +197,7 @@ mod tests {
             status
         };
         let (three, alone) = (member(5, 3, false), member(5, 1, false));
-        let newer = |has_leader| Some(Twin::Newer { has_leader });
+        let newer = |takes_over| Some(Twin::Newer { takes_over });
         for (row, (own, other, wanted)) in [
             (three.clone(), member(5, 3, true), None),
             (three.clone(), NodeStatus::default(), None),
@@ -199,7 +206,14 @@ mod tests {
             (named(three.clone()), member(9, 1, true), newer(true)),
             (three.clone(), member(2, 3, true), Some(Twin::Older)),
             (three.clone(), member(2, 3, false), None),
-            (three.clone(), named(member(9, 1, true)), None),
+            (three.clone(), named(member(9, 1, true)), newer(false)),
+            (named(alone.clone()), member(2, 3, false), Some(Twin::OfLoneMember)),
+            (NodeStatus { term: 1, ..alone.clone() }, member(9, 1, true), newer(false)),
+            (
+                NodeStatus { address: "new".to_owned(), ..three.clone() },
+                member(2, 1, true),
+                Some(Twin::Older),
+            ),
             (three.clone(), of_flags(member(9, 1, true)), None),
             (three.clone(), replacing(member(9, 1, true), "5"), None),
             (alone.clone(), member(2, 1, false), Some(Twin::OfLoneMember)),
@@ -211,7 +225,11 @@ mod tests {
                 member(2, 3, false),
                 Some(Twin::OfLoneMember),
             ),
-            (NodeStatus { term: 1, ..three.clone() }, NodeStatus { term: 7, ..member(9, 3, true) }, None),
+            (
+                NodeStatus { term: 1, ..three.clone() },
+                NodeStatus { term: 7, ..member(9, 3, true) },
+                newer(false),
+            ),
             (alone.clone(), member(2, 3, false), None),
             (of_flags(alone.clone()), member(2, 3, false), Some(Twin::OfLoneMember)),
             (replacing(alone, "2"), member(2, 3, false), Some(Twin::OfLoneMember)),
