@@ -1,6 +1,6 @@
 //! `Content`: the bytes of a file, in the page cache and on the device.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rand::Rng;
@@ -15,6 +15,8 @@ const BLOCK: usize = BLOCK_BYTES as usize;
 /// The least that a device writes whole.
 const SECTOR: usize = 512;
 const ZEROS: Block = [0; BLOCK];
+/// So many syncs of a file can be taken back.
+const KEPT_SYNCS: usize = 8;
 
 type Block = [u8; BLOCK];
 
@@ -74,9 +76,14 @@ pub(super) struct Content {
     pub(super) last_write: Option<(Instant, u64)>,
     /// Where in that block the write has ended.
     pub(super) last_end: usize,
-    /// The blocks that the last sync has replaced on the device, in that order.
-    replaced: Vec<(u64, Option<Arc<Block>>)>,
+    /// Like `last_write`, among the blocks before the file's last one.
+    pub(super) last_inner_write: Option<(Instant, u64)>,
+    /// For the last syncs, the oldest first.
+    replaced: VecDeque<Replaced>,
 }
+
+/// The blocks that a sync has replaced on the device, in that order.
+type Replaced = Vec<(u64, Option<Arc<Block>>)>;
 
 /// The parts of the range of `len` bytes from `at` on: the number of a block, the place in it, and the part of
 /// the range.
@@ -108,6 +115,10 @@ impl Content {
         Some(len)
     }
 
+    fn last_block(&self) -> u64 {
+        self.cached.len.saturating_sub(1) / BLOCK_BYTES
+    }
+
     pub(super) fn write(&mut self, bytes: &[u8], at: u64) {
         for (number, within, part) in parts(at, bytes.len()) {
             let end = within + part.len();
@@ -115,6 +126,9 @@ impl Content {
             let block = self.cached.change(number, write);
             if block.is_some() {
                 (self.last_write, self.last_end) = (Some((virtual_now(), number)), end);
+                if number < self.last_block() {
+                    self.last_inner_write = self.last_write;
+                }
             }
             self.unsynced.push(Unsynced::Block(number, block));
             self.unreadable.remove(&number);
@@ -138,13 +152,11 @@ impl Content {
     }
 
     pub(super) fn sync(&mut self) {
-        if !self.unsynced.is_empty() {
-            self.replaced.clear();
-        }
+        let mut replaced = Replaced::new();
         for change in std::mem::take(&mut self.unsynced) {
             match change {
                 Unsynced::Block(number, block) => {
-                    self.replaced.push((number, self.durable.blocks.get(&number).cloned()));
+                    replaced.push((number, self.durable.blocks.get(&number).cloned()));
                     self.durable.put(number, block);
                 }
                 Unsynced::Grown(_) => {}
@@ -152,12 +164,23 @@ impl Content {
             }
         }
         self.durable.len = self.cached.len;
+        if !replaced.is_empty() {
+            self.replaced.push_back(replaced);
+            self.replaced.drain(..self.replaced.len().saturating_sub(KEPT_SYNCS));
+        }
     }
 
-    /// Puts back the blocks that the last sync has replaced.
+    /// Puts back what the last sync has replaced before the file's last block. A sync of that block alone does not count.
     pub(super) fn undo_sync(&mut self) {
-        for (number, block) in std::mem::take(&mut self.replaced).into_iter().rev() {
-            self.damage(|blocks| blocks.put(number, block.clone()));
+        let last = self.last_block();
+        while let Some(mut replaced) = self.replaced.pop_back() {
+            replaced.retain(|(number, _)| *number < last);
+            for (number, block) in replaced.iter().rev() {
+                self.damage(|blocks| blocks.put(*number, block.clone()));
+            }
+            if !replaced.is_empty() {
+                return;
+            }
         }
     }
 

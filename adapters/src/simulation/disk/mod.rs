@@ -241,6 +241,12 @@ impl Disk {
         self.with_content(file, |content| content.last_write)?
     }
 
+    /// The same among the blocks before the last one of `file`. For a segment of the log, this is where the log ends: its
+    /// last block has the evidence.
+    pub fn last_inner_write(&self, file: &Path) -> Option<(Instant, u64)> {
+        self.with_content(file, |content| content.last_inner_write)?
+    }
+
     /// Changes one bit in a block, before the zeros at its end. `pick` says which.
     pub fn flip_bit(&self, file: &Path, block: u64, pick: u64) {
         self.with_content(file, |content| content.flip_bit(block, BLOCK_BYTES as usize, BLOCK_BYTES, pick));
@@ -272,7 +278,8 @@ impl Disk {
         found.flatten().is_some()
     }
 
-    /// The device has acknowledged the writes of the last sync of `file`, and has not made them.
+    /// The device has acknowledged the writes of the last sync of `file`, and has not made them. The file's last block
+    /// stays as it is, and a sync of that alone does not count. Each further call takes back an earlier sync, up to a few.
     pub fn lose_last_sync(&self, file: &Path) {
         self.with_content(file, Content::undo_sync);
     }

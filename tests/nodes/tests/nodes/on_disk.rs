@@ -350,7 +350,8 @@ async fn only_the_application_recovers_a_state_that_is_ahead_of_its_damaged_log(
         .into_iter()
         .filter(|(path, _)| path.extension().is_some_and(|it| it == "segment"));
     // The entry before the last one: damage in the last could pass for a write that was never finished.
-    let mut ends: Vec<_> = segments.filter_map(|(path, _)| Some((disk.last_write(&path)?, path))).collect();
+    let mut ends: Vec<_> =
+        segments.filter_map(|(path, _)| Some((disk.last_inner_write(&path)?, path))).collect();
     ends.sort();
     let ((_, last_block), segment) = &ends[ends.len() - 2];
     disk.flip_bit(segment, last_block - 2, 5);

@@ -26,7 +26,7 @@ async fn a_node_with_many_damaged_entries_repairs_them_and_stays_up() {
         sleep(SECOND).await;
         cluster.shutdown(3).await;
         // The first block has the vote. Repaired entries are at the end of the log, so they are hit again.
-        for block in 1..disk.last_write(&segment).unwrap().1 {
+        for block in 1..disk.last_inner_write(&segment).unwrap().1 {
             (0..4).for_each(|pick| disk.flip_bit(&segment, block, (1 + 4 * round + pick) * 7_919));
         }
         cluster.restart(3).await.unwrap();

@@ -70,9 +70,9 @@ fn damage_log(cluster: &Cluster, id: u64, back: u64) {
         .into_iter()
         .filter(|(path, _)| path.extension().is_some_and(|it| it == "segment"));
     let long_enough =
-        segments.filter(|(path, _)| disk.last_write(path).is_some_and(|(_, block)| block > back));
-    let (segment, _) = long_enough.max_by_key(|(path, _)| disk.last_write(path)).unwrap();
-    disk.flip_bit(&segment, disk.last_write(&segment).unwrap().1 - back, 5);
+        segments.filter(|(path, _)| disk.last_inner_write(path).is_some_and(|(_, block)| block > back));
+    let (segment, _) = long_enough.max_by_key(|(path, _)| disk.last_inner_write(path)).unwrap();
+    disk.flip_bit(&segment, disk.last_inner_write(&segment).unwrap().1 - back, 5);
 }
 
 #[tokio::test(start_paused = true)]
