@@ -23,8 +23,8 @@ programs=${CARGO_TARGET_DIR:-target}/release
 kv_load=${CARGO_TARGET_DIR:-benches/peers/target}/release/kv-load
 declare -A tunings=(
     [memory]="YieldOnce ApplyNow SpareFollowers"
-    [kv]="YieldWhileWritesArrive HeartbeatsLeftOut JoinMessages"
-    [meta]="JoinAnswers ShareViews BundleWrites EncodeEventsOnce"
+    [kv]="OneSync YieldWhileWritesArrive HeartbeatsLeftOut JoinMessages"
+    [meta]="OneSync JoinAnswers ShareViews BundleWrites EncodeEventsOnce"
     [groups]="HeartbeatLimit HeartbeatsLeftOut"
 )
 kinds=(memory kv meta groups)

@@ -19,6 +19,7 @@ pub enum Tuning {
     JoinMessages,
     JoinAnswers,
     ShareViews,
+    OneSync,
     /// This and the next one are for applications.
     BundleWrites,
     EncodeEventsOnce,
@@ -49,6 +50,7 @@ mod switches {
         JoinMessages,
         JoinAnswers,
         ShareViews,
+        OneSync,
         BundleWrites,
         EncodeEventsOnce,
     ];

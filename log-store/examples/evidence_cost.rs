@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use openraft_adapters::system::fs::File;
-use openraft_log_store::system::drop_cached;
 
 const BLOCK: u64 = 4096;
 const SEGMENT: u64 = 64 << 20;
 const TURNS: usize = 9;
+const SYNCED_AFTER: Duration = Duration::from_millis(80);
 const TURN: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -23,11 +23,11 @@ enum Way {
     Unnoticed,
     /// Each round begins a block.
     OwnBlocks,
-    /// The evidence is written and synced after each round.
-    EvidenceAfter,
-    /// The device writes the evidence beside the next round, and it is synced after that. The log store does
-    /// this.
-    EvidenceBeside,
+    /// A file of the evidence is written and synced after each round. The log store does this for a vote.
+    InFile,
+    /// Each round is named in the segment's last block too, and the files are synced every 80 ms. The log store
+    /// does this for other rounds.
+    InSegment,
 }
 
 fn main() -> io::Result<()> {
@@ -36,7 +36,7 @@ fn main() -> io::Result<()> {
     fs::create_dir_all(&dir)?;
     let segment = filled(&dir.join("segment"), SEGMENT)?;
     let evidence = [filled(&dir.join("0"), BLOCK)?, filled(&dir.join("1"), BLOCK)?];
-    let ways = [Way::Unnoticed, Way::OwnBlocks, Way::EvidenceAfter, Way::EvidenceBeside];
+    let ways = [Way::Unnoticed, Way::OwnBlocks, Way::InFile, Way::InSegment];
     for bytes in [256, 16 << 10] {
         let mut rates = ways.map(|_| Vec::new());
         for _ in 0..TURNS {
@@ -63,22 +63,26 @@ fn filled(path: &Path, bytes: u64) -> io::Result<File> {
 fn rounds_a_second(way: Way, bytes: u64, segment: &File, evidence: &[File; 2]) -> io::Result<u64> {
     let content = vec![7; (bytes + 2 * BLOCK) as usize];
     let (began, mut rounds, mut at) = (Instant::now(), 0, 0);
+    let mut synced = began;
     while began.elapsed() < TURN {
         let (from, to) = (at / BLOCK * BLOCK, (at + bytes).next_multiple_of(BLOCK));
         segment.write_at(&content[..(to - from) as usize], from)?;
         segment.sync_data()?;
         at = if way == Way::OwnBlocks { to } else { at + bytes } % (SEGMENT / 2);
-        let (file, other) = (&evidence[rounds % 2], &evidence[1 - rounds % 2]);
+        let (file, block) = (&evidence[rounds % 2], &content[..BLOCK as usize]);
         match way {
             Way::Unnoticed | Way::OwnBlocks => {}
-            Way::EvidenceAfter => {
-                file.write_at(&content[..BLOCK as usize], 0)?;
+            Way::InFile => {
+                file.write_at(block, 0)?;
                 file.sync_data()?;
             }
-            Way::EvidenceBeside => {
-                other.sync_data()?;
-                file.write_at(&content[..BLOCK as usize], 0)?;
-                drop_cached(file)?;
+            Way::InSegment => {
+                file.write_at(block, 0)?;
+                segment.write_at(block, SEGMENT - BLOCK)?;
+                if synced.elapsed() >= SYNCED_AFTER {
+                    evidence.iter().try_for_each(File::sync_data)?;
+                    synced = Instant::now();
+                }
             }
         }
         rounds += 1;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft_adapters::system::fs::{self, File, LockKind, Open, sync_dir};
+use openraft_adapters::system::scaled;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
@@ -16,6 +17,9 @@ use crate::system::{
 
 const LOCK_FILE: &str = "lock";
 const EXTENSION: &str = "segment";
+/// A file that is made ahead of time is synced after so many bytes. A round waits behind all that the device
+/// has been given.
+const SLICE_BYTES: u64 = 256 << 10;
 
 /// A directory that no other process changes.
 pub(crate) struct Directory {
@@ -105,8 +109,17 @@ impl Disk for Directory {
     }
 
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
+        self.create_ahead(id, bytes, &|| true)
+    }
+
+    fn create_ahead(
+        &self,
+        id: u64,
+        bytes: u64,
+        is_awaited: &dyn Fn() -> bool,
+    ) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let mut file = File::private(&path, Open::New)?;
+        let mut file = NewFile { file: File::private(&path, Open::New)?, is_awaited };
         inherit_owner(&path);
         let filled = fill(&mut file, bytes).and_then(|()| sync_dir(&self.dir));
         if let Err(error) = filled {
@@ -114,7 +127,7 @@ impl Disk for Directory {
             let _ = fs::remove_file(&path);
             return Err(error);
         }
-        Ok(Arc::new(OpenFile { id, len: bytes, file }))
+        Ok(Arc::new(OpenFile { id, len: bytes, file: file.file }))
     }
 
     fn remove(&self, id: u64) -> io::Result<()> {
@@ -130,8 +143,13 @@ impl Disk for Directory {
     }
 }
 
+struct NewFile<'a> {
+    file: File,
+    is_awaited: &'a dyn Fn() -> bool,
+}
+
 /// Writes zeros. A file with a length but without written blocks would have to get them later, at each sync.
-fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
+fn fill(NewFile { file, is_awaited }: &mut NewFile<'_>, bytes: u64) -> io::Result<()> {
     // Small, because the allocator keeps this memory for the thread that makes the files.
     let zeros = vec![0; 64 << 10];
     let mut left = bytes;
@@ -139,6 +157,9 @@ fn fill(file: &mut File, bytes: u64) -> io::Result<()> {
         let now = left.min(zeros.len() as u64);
         file.write_all(&zeros[..now as usize])?;
         left -= now;
+        if left > 0 && (bytes - left).is_multiple_of(scaled(SLICE_BYTES)) && !is_awaited() {
+            file.sync_data()?;
+        }
     }
     file.sync_all()?;
     // Linux may cache the zeros in units as large as these writes, and then walks a whole unit for each block
@@ -172,11 +193,6 @@ impl SegmentFile for OpenFile {
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         self.file.write_at(bytes, at)
-    }
-
-    fn begin_sync(&self) {
-        // If this fails, the sync does all the work.
-        let _ = drop_cached(&self.file);
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -20,6 +20,16 @@ pub(crate) trait Disk: Send + Sync + 'static {
     /// later [`SegmentFile::sync`] has to write data only.
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>>;
 
+    /// Like [`create`](Self::create), but leaves the device to the rounds, until the file `is_awaited`.
+    fn create_ahead(
+        &self,
+        id: u64,
+        bytes: u64,
+        _is_awaited: &dyn Fn() -> bool,
+    ) -> io::Result<Arc<dyn SegmentFile>> {
+        self.create(id, bytes)
+    }
+
     /// Removes a file. A power failure may bring it back.
     fn remove(&self, id: u64) -> io::Result<()>;
 
@@ -51,10 +61,6 @@ pub(crate) trait SegmentFile: Send + Sync + 'static {
     /// Writes `bytes` at the place `at`. A power failure may take any part of this until [`sync`](Self::sync)
     /// returns.
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()>;
-
-    /// Lets the device begin with the writes, and does not wait for it. The next [`sync`](Self::sync) reports
-    /// a failure.
-    fn begin_sync(&self) {}
 
     /// Makes all writes durable.
     fn sync(&self) -> io::Result<()>;

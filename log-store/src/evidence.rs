@@ -1,21 +1,31 @@
 //! The evidence of how far the log has reached. By it, a start notices that the log has become shorter.
 //!
-//! The end of a log does not show whether it is complete: a segment whose last block is lost looks like one
-//! that was never written further. So two small files name the last round, in turn. Either is enough, so the
-//! loss of one costs nothing.
+//! The end of a log does not show whether it is complete: a segment whose last rounds are lost looks like one
+//! that was never written further. So the last round is named in two places: in the
+//! [last block](crate::segment::Segment::write_last_block) of its segment, and in two small files, in
+//! turn. Either file is enough, so the loss of one costs nothing.
 //!
 //! - A round is named only *after* its sync. So the evidence is never ahead of a sound log, whenever the
 //!   power fails.
-//! - The next round is acknowledged only when this is durable. So at most the newest acknowledged round is
-//!   not named.
+//! - The sync of the next round makes the name in the segment durable. So at most the newest acknowledged
+//!   round is not named.
+//! - The files show a loss that takes that block too. They are synced before a vote is acknowledged, and
+//!   otherwise after [`SYNCED_AFTER`].
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_adapters::system::Stopwatch;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::{Halt, OpenError};
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK};
+
+/// How long a name waits for the sync of its file. It is to be durable within 100 ms, and a round may be under
+/// way when this time is over.
+const SYNCED_AFTER: Duration = Duration::from_millis(80);
 
 /// The last round of a log. The default is that of a log without any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,13 +37,23 @@ pub(crate) struct Reach {
 }
 
 impl Reach {
+    /// The record for one of the two files.
     pub(crate) fn encode(self) -> [u8; HEAD] {
-        let head = Head { len: 0, kind: Kind::Evidence, count: self.round, first: 0, group: self.segment };
-        head.seal(Seed::default(), 0, [])
+        self.seal(Seed::default())
     }
 
     pub(crate) fn decode(record: &[u8]) -> Option<Self> {
-        let head = Head::open(Seed::default(), 0, record).filter(|head| head.kind == Kind::Evidence)?;
+        Self::open(Seed::default(), record)
+    }
+
+    /// The record for the segment that has `seed`. In another use of its file, it does not count.
+    pub(crate) fn seal(self, seed: Seed) -> [u8; HEAD] {
+        let head = Head { len: 0, kind: Kind::Evidence, count: self.round, first: 0, group: self.segment };
+        head.seal(seed, 0, [])
+    }
+
+    pub(crate) fn open(seed: Seed, record: &[u8]) -> Option<Self> {
+        let head = Head::open(seed, 0, record).filter(|head| head.kind == Kind::Evidence)?;
         Some(Self { segment: head.group, round: head.count })
     }
 }
@@ -45,6 +65,8 @@ struct Slot {
     file: Option<Arc<dyn SegmentFile>>,
     /// What it says, unless it is damaged.
     reach: Option<Reach>,
+    /// Whether it was written since its last sync.
+    is_unsynced: bool,
 }
 
 impl Slot {
@@ -52,7 +74,7 @@ impl Slot {
         let failed = |e| OpenError::io(format!("reading {}", disk.name(id)), e);
         let file = match disk.open(id) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Self { id, file: None, reach: None });
+                return Ok(Self { id, file: None, reach: None, is_unsynced: false });
             }
             opened => opened.map_err(failed)?,
         };
@@ -66,15 +88,16 @@ impl Slot {
                 "one of the two files that name the log's last round is damaged"
             );
         }
-        Ok(Self { id, reach, file: (is_readable && file.len() == BLOCK as u64).then_some(file) })
+        let file = (is_readable && file.len() == BLOCK as u64).then_some(file);
+        Ok(Self { id, file, reach, is_unsynced: false })
     }
 }
 
 pub(crate) struct Evidence {
     disk: Arc<dyn Disk>,
     slots: [Slot; 2],
-    /// The file that was written, and is not synced yet.
-    unsynced: Option<Arc<dyn SegmentFile>>,
+    /// The age of the oldest name that is not synced yet.
+    unsynced: Option<Stopwatch>,
 }
 
 impl Evidence {
@@ -95,24 +118,34 @@ impl Evidence {
             && self.slots.iter().all(|slot| slot.file.is_some() && slot.reach.is_some())
     }
 
-    /// Names `reach`, which must be durable, in the file that is further behind. What was named before is
-    /// durable when this returns, and `reach` is on its way to the device.
+    /// Names `reach`, which must be durable, in the file that is further behind. The name is durable after
+    /// [`sync`](Self::sync).
     pub(crate) fn advance(&mut self, reach: Reach) -> Result<(), Halt> {
-        self.write(usize::from(self.slots[1].reach < self.slots[0].reach), reach)
+        self.write(self.behind(), reach)
     }
 
     /// Names `reach`, which must be durable, in both files, and syncs them.
     pub(crate) fn settle(&mut self, reach: Reach) -> Result<(), Halt> {
         // The file that says more may have to be replaced, and until the other one is durable it is the only
         // evidence.
-        let behind = usize::from(self.slots[1].reach < self.slots[0].reach);
-        self.write(behind, reach)?;
-        self.write(1 - behind, reach)?;
-        self.sync()
+        let behind = self.behind();
+        for slot in [behind, 1 - behind] {
+            self.write(slot, reach)?;
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    /// How long [`sync`](Self::sync) may still wait. `None` if it has nothing to do.
+    pub(crate) fn time_to_sync(&self) -> Option<Duration> {
+        self.unsynced.as_ref().map(|age| SYNCED_AFTER.saturating_sub(age.elapsed()))
+    }
+
+    fn behind(&self) -> usize {
+        usize::from(self.slots[1].reach < self.slots[0].reach)
     }
 
     fn write(&mut self, slot: usize, reach: Reach) -> Result<(), Halt> {
-        self.sync()?;
         let (disk, slot) = (&*self.disk, &mut self.slots[slot]);
         let failed = |e| Halt::of(format!("writing to {}", disk.name(slot.id)), e);
         let file = match &slot.file {
@@ -126,15 +159,24 @@ impl Evidence {
         let mut block = [0; BLOCK];
         block[..HEAD].copy_from_slice(&reach.encode());
         file.write(&block, 0).map_err(failed)?;
-        // The device writes it beside the next round. The sync then has little to wait for.
-        file.begin_sync();
-        (slot.reach, self.unsynced) = (Some(reach), Some(file));
+        (slot.reach, slot.is_unsynced) = (Some(reach), true);
+        self.unsynced.get_or_insert_with(Stopwatch::start);
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<(), Halt> {
-        let Some(file) = self.unsynced.take() else { return Ok(()) };
-        file.sync().map_err(|e| Halt::of_sync(&self.disk.name(file.id()), e))
+    /// Makes the names durable, the newest first. A name lies in one sector, so a power failure leaves each file
+    /// with its old one or its new one.
+    pub(crate) fn sync(&mut self) -> Result<(), Halt> {
+        self.unsynced = None;
+        let behind = self.behind();
+        for slot in [1 - behind, behind] {
+            if let Slot { id, file: Some(file), is_unsynced: is_unsynced @ true, .. } = &mut self.slots[slot]
+            {
+                *is_unsynced = false;
+                file.sync().map_err(|e| Halt::of_sync(&self.disk.name(*id), e))?;
+            }
+        }
+        Ok(())
     }
 }
 

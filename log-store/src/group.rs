@@ -65,6 +65,12 @@ impl<C: RaftTypeConfig> Work<C> {
         }
     }
 
+    /// Whether this changes the vote, or what the node may do with it. Such a write waits for the files of the
+    /// evidence.
+    pub(crate) fn concerns_vote(&self) -> bool {
+        matches!(self, Work::Vote(_) | Work::Mark(_) | Work::Remove)
+    }
+
     /// The record of this write to the log of `group`, or `None` if there is nothing to write.
     pub(crate) fn draft(&self, group: u64) -> Option<Draft<&[u8]>> {
         let small = |kind, first, body| Some(Draft::repeated(kind, group, first, 0, body));

@@ -12,7 +12,7 @@
 //! - `sectors`: stamps in each sector, by which a start tells an unfinished write from damage.
 //! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats
 //!   what a start needs of the others. `damaged`: which entries are known to be damaged.
-//! - `evidence`: the files that name the last round. `mark`: what a store remembers of writes that it has
+//! - `evidence`: what names the last round. `mark`: what a store remembers of writes that it has
 //!   lost.
 //! - `spares`: files that are ready to become segments.
 //! - `journal`: the segment that is written to, and those that hold live entries.

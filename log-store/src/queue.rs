@@ -89,17 +89,29 @@ impl<C: RaftTypeConfig> Queue<C> {
 
     /// Takes the writes of the next round. Waits while there are none. Returns `None` once the queue is
     /// closed and empty.
-    pub(crate) fn take(&self) -> Option<Vec<Submission<C>>> {
+    ///
+    /// If the writer has other work that is `due_in` some time, it gets an empty list when that time is over,
+    /// and before the end.
+    pub(crate) fn take(&self, due_in: Option<Duration>) -> Option<Vec<Submission<C>>> {
         let mut state = self.lock();
         // Committed log ids alone are not worth a round.
-        while state.shown == state.queued {
-            if state.closed {
-                return None;
+        let is_idle = |state: &mut QueueState<C>| {
+            state.sleeps = state.shown == state.queued && !state.closed;
+            state.sleeps
+        };
+        match due_in {
+            Some(Duration::ZERO) => return Some(Vec::new()),
+            Some(longest) => self.work.wait_while_for(&mut state, is_idle, longest),
+            None => {
+                while is_idle(&mut state) {
+                    self.work.wait(&mut state);
+                }
             }
-            state.sleeps = true;
-            self.work.wait(&mut state);
         }
         state.sleeps = false;
+        if state.shown == state.queued {
+            return due_in.map(|_| Vec::new());
+        }
         let mut bytes = 0;
         let fits = state.items.iter().take_while(|item| {
             bytes += item.work.weight();

@@ -57,7 +57,7 @@ impl<C: RaftTypeConfig> Writer<C> {
             active.begin_round();
         }
         self.write()?;
-        self.sync()
+        self.sync(true)
     }
 
     /// Lets the evidence name the last round, which a start may have found before it was named. Others rely
@@ -73,7 +73,7 @@ impl<C: RaftTypeConfig> Writer<C> {
 
     /// A file system that copies on write may find out only in the sync that it has no room. That would end
     /// the store.
-    fn check_room(&self, len: usize) -> Result<(), Halt> {
+    pub(crate) fn check_room(&self, len: usize) -> Result<(), Halt> {
         let needed = len as u64 + ROOM_MARGIN;
         match self.journal.disk.room_to_overwrite() {
             Some(room) if room < needed => {
@@ -84,6 +84,15 @@ impl<C: RaftTypeConfig> Writer<C> {
         }
     }
 
+    /// Waits before the next attempt, and returns whether the store is still open. The evidence does not wait
+    /// so long, unless its own sync may lack room.
+    fn pause(&mut self) -> Result<bool, Halt> {
+        if self.check_room(0).is_ok() {
+            self.journal.evidence.sync()?;
+        }
+        Ok(self.shared.queue.pause(PAUSE))
+    }
+
     /// Repeats `attempt` while it fails for a shortage, until the store is closed.
     pub(crate) fn patiently<T>(
         &mut self,
@@ -92,7 +101,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         let mut has_waited = false;
         loop {
             match attempt(self) {
-                Err(halt) if halt.is_shortage && self.waits && self.shared.queue.pause(PAUSE) => {
+                Err(halt) if halt.is_shortage && self.waits && self.pause()? => {
                     if std::mem::replace(&mut has_waited, true) {
                         continue;
                     }

@@ -51,7 +51,7 @@ pub(crate) enum Kind {
     /// too, it was set back. Each later segment begins with this record, until one with a `count` of 0 takes
     /// the mark away.
     Mark = 13,
-    /// The only record in a file of the evidence: the round `count` of the segment `group` was synced.
+    /// Only in a file of the evidence, or in a segment's last block: the round `count` of the segment `group` was synced.
     Evidence = 14,
 }
 

@@ -114,22 +114,23 @@ impl<C: RaftTypeConfig> Opened<C> {
     fn replay(&mut self, segment: &Arc<Segment>, older: &[Arc<Segment>]) -> Result<bool, OpenError> {
         let mut replay = Replay::new(segment.clone(), older);
         let mut rounds = Rounds::new(segment);
-        let (named, mut is_whole) = (self.journal.evidence.reach(), true);
+        let (names, mut is_whole) = ([self.journal.evidence.reach(), segment.named_round()?], true);
         let end = loop {
             while rounds.next(|found| replay.record(found))? {}
             let next = Reach { segment: segment.seed.number, round: rounds.ordinal + 1 };
-            let is_named = named.is_some_and(|named| named.segment == next.segment && named >= next);
+            let is_named =
+                names.into_iter().flatten().any(|named| named.segment == next.segment && named >= next);
             let damage = match rounds.end(is_named)? {
                 End::Damaged(damage) => damage,
                 end => break end,
             };
             is_whole = false;
             let Some(records) = rounds.outline()? else {
-                // Without its first round, the whole segment is lost.
-                self.mark(
-                    if is_named || rounds.ordinal == 0 { Mark::SetBack } else { Mark::LostVotes },
-                    damage,
-                );
+                // Without its first round, the whole segment is lost. A cut has taken the name in its last
+                // block, and the files may be many rounds behind.
+                let is_cut = segment.cut().is_some() && self.journal.evidence.reach().is_some();
+                let is_shorter = is_named || rounds.ordinal == 0 || is_cut;
+                self.mark(if is_shorter { Mark::SetBack } else { Mark::LostVotes }, damage);
                 break End::Torn;
             };
             tracing::error!(%damage, "a part of the log is damaged: votes and log ids are read from their second copy, and the entries have to come from other nodes");

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::disk::SegmentFile;
 use crate::error::{Damage, OpenError, ReadFailure};
+use crate::evidence::Reach;
 use crate::record::{HEAD, Head, Kind, Seed};
 use crate::sectors::{self, BLOCK, SECTOR, Stamp};
 
@@ -24,13 +25,6 @@ pub(crate) struct Segment {
     /// The length that the file had, if it is shorter now.
     cut_from: Option<u64>,
     has_unreadable_blocks: AtomicBool,
-}
-
-/// The first record of a segment in a file of `bytes`, at the position `at`.
-pub(crate) fn header(seed: Seed, bytes: u64, at: u64) -> [u8; HEAD] {
-    let first = u64::from(seed.tag) | (bytes / BLOCK as u64) << 32;
-    let head = Head { len: 0, kind: Kind::Segment, count: FORMAT, first, group: seed.number };
-    head.seal(Seed::default(), at, [])
 }
 
 /// What a file holds, by its headers.
@@ -137,12 +131,33 @@ impl Segment {
         bytes - SECTOR as u64
     }
 
-    /// Writes the copy of the header, by which a start knows the segment if its first sector is damaged.
-    pub(crate) fn write_copy(&self) -> io::Result<()> {
-        let at = Self::copy_at(self.file.len());
+    /// The segment's first record, or its copy, for the position `at`.
+    pub(crate) fn header(&self, at: u64) -> [u8; HEAD] {
+        let first = u64::from(self.seed.tag) | (self.file.len() / BLOCK as u64) << 32;
+        let head = Head { len: 0, kind: Kind::Segment, count: self.format, first, group: self.seed.number };
+        head.seal(Seed::default(), at, [])
+    }
+
+    /// Writes the block that no round reaches. Its first sector names the round `synced`, which must be
+    /// durable. Its last one has the copy of the header, by which a start knows the segment if the file's first
+    /// sector is damaged.
+    pub(crate) fn write_last_block(&self, synced: Option<u32>) -> io::Result<()> {
         let mut block = [0; BLOCK];
-        block[BLOCK - SECTOR..][..HEAD].copy_from_slice(&header(self.seed, self.file.len(), at));
+        if let Some(round) = synced {
+            block[..HEAD].copy_from_slice(&Reach { segment: self.seed.number, round }.seal(self.seed));
+        }
+        block[BLOCK - SECTOR..][..HEAD].copy_from_slice(&self.header(Self::copy_at(self.file.len())));
         self.file.write(&block, self.file.len() - BLOCK as u64)
+    }
+
+    /// The round that the last block names. `None` if it names none yet, or is damaged or cut off.
+    pub(crate) fn named_round(&self) -> Result<Option<Reach>, ReadFailure> {
+        if self.cut_from.is_some() || !is_whole(self.file.len()) {
+            return Ok(None);
+        }
+        let mut record = [0; HEAD];
+        self.read(&mut record, self.file.len() - BLOCK as u64).map_err(|e| self.failed(e))?;
+        Ok(Reach::open(self.seed, &record))
     }
 
     /// How much payload the file holds.

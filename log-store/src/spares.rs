@@ -21,6 +21,8 @@ struct SparesState {
     /// Files that the thread should remove.
     unwanted: Vec<u64>,
     making: bool,
+    /// The writer waits for the file that is being made.
+    is_awaited: bool,
     closed: bool,
 }
 
@@ -51,6 +53,7 @@ impl Spares {
             wanted: None,
             unwanted: Vec::new(),
             making: false,
+            is_awaited: false,
             closed: false,
         };
         Self { disk, state: Arc::new((Mutex::new(state), Condvar::default())), thread: None }
@@ -86,6 +89,7 @@ impl Spares {
             if !state.making {
                 break;
             }
+            state.is_awaited = true;
             changed.wait(&mut state);
         }
         state.wanted = None;
@@ -152,9 +156,12 @@ fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)
         let id = state.next_id;
         state.next_id += 1;
         drop(state);
-        let made = disk.create(id, bytes);
+        let made = disk.create_ahead(id, bytes, &|| {
+            let state = shared.lock();
+            state.is_awaited || state.closed
+        });
         state = shared.lock();
-        state.making = false;
+        (state.making, state.is_awaited) = (false, false);
         match made {
             Ok(file) => state.keep(file),
             // The writer will try again itself, and report it if that fails as well.

@@ -57,7 +57,7 @@ impl Default for LogOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogMetrics {
-    /// Rounds of the writer. Each writes and syncs a segment once, and the evidence once.
+    /// Rounds of the writer. Each writes and syncs a segment once. One with a vote also syncs the evidence.
     pub rounds: u64,
     /// Bytes of all records in these rounds.
     pub bytes: u64,
@@ -181,8 +181,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         Ok(Self { handle: Arc::new(OpenStore { shared, thread: None, read_only, has_evidence }) })
     }
 
-    /// Removes the evidence of the log's end from `dir`, which must not be open. The directory is then as
-    /// release 0.2.0 writes it. That is durable when this returns. Stop
+    /// Removes the files of the evidence from `dir`, which must not be open. Release 0.2.0 can then write to
+    /// the directory. That is durable when this returns. Stop
     /// [demanding](LogOptions::demand_evidence) the evidence first.
     ///
     /// # Errors
@@ -317,13 +317,13 @@ impl<C: RaftTypeConfig> LogStore<C> {
         }
     }
 
-    /// How long each sync of a round has taken. The store goes on counting in it.
+    /// How long each sync has taken: of a round, or of the evidence between two. The store goes on counting in it.
     pub fn sync_times(&self) -> Arc<openraft_adapters::Durations> {
         self.handle.shared.counters.syncs.clone()
     }
 
-    /// The number of the round that is being written, waits for room, or has failed. While it stays the same,
-    /// no write of any group becomes durable.
+    /// The number of the round that is being written, waits for room, or has failed. A sync of the evidence
+    /// between two rounds has a number too. While it stays the same, no write of any group becomes durable.
     pub fn unfinished_round(&self) -> Option<u64> {
         Some(self.handle.shared.counters.unfinished.load(Relaxed)).filter(|number| *number > 0)
     }

@@ -45,6 +45,8 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// records.
     pub(crate) fn next_segment(&mut self, len: usize) -> Result<(), Halt> {
         self.store_points()?;
+        // The next file may take long.
+        self.journal.evidence.sync()?;
         self.journal.release();
         let groups: Vec<_> = {
             let mut groups = self.shared.groups.lock();
@@ -113,7 +115,7 @@ impl<C: RaftTypeConfig> Writer<C> {
             }
         }
         if self.write()? > 0 {
-            self.sync()?;
+            self.sync(false)?;
         }
         for (group, first, at) in stored {
             group.index.lock().extents.stored(first, at);

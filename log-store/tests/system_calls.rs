@@ -13,7 +13,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use openraft_adapters::engine::Vote;
+use openraft_adapters::engine::{LogId, Vote};
 use openraft_adapters::{IoFlushed, RaftLogStorage, declare_raft_types};
 use openraft_log_store::{LogOptions, LogStore};
 
@@ -23,6 +23,7 @@ declare_raft_types!(T: D = bytes::Bytes);
 const USER: u32 = 61_234;
 /// Tells a test that it is the traced process, and names its directory.
 const TRACED: &str = "LOG_STORE_TRACED_IN";
+const SPARE: &str = "00000002.segment";
 
 fn open(dir: &Path) -> LogStore<T> {
     LogStore::open(dir, LogOptions::default()).unwrap()
@@ -74,26 +75,30 @@ fn call(line: &str) -> Option<String> {
     let (call, rest) = line.split_once('(')?;
     let (path, _) = rest.split_once('<')?.1.split_once('>')?;
     let file = path.rsplit('/').next()?;
-    // Whether the spare file is made before the store is closed is up to the scheduler.
-    (path.contains("/parent") && file != "00000002.segment").then(|| format!("{call} {file}"))
+    path.contains("/parent").then(|| format!("{call} {file}"))
 }
 
 #[test]
 fn every_write_is_synced_before_anything_relies_on_it() {
     let work = |dir: &Path| {
         let (store, (tell, told)) = (open(&dir.join("log")), std::sync::mpsc::channel());
-        for term in 1..=2 {
+        for nth in 0..3 {
             let (mut file, tell) = (File::create(dir.join("acknowledged")).unwrap(), tell.clone());
             let done = IoFlushed::new(move |result| tell.send((result, file.write_all(b"!"))).unwrap());
-            store.log(1).save_vote(Vote::new(term, 1).into(), done);
+            match nth {
+                0 | 1 => store.log(1).save_vote(Vote::new(1 + nth, 1).into(), done),
+                _ => store.log(1).purge(LogId::new(1, 1, 5), done),
+            }
             assert!(matches!(told.recv(), Ok((Ok(()), Ok(())))));
         }
         drop(store);
         LogStore::<T>::remove_evidence(&dir.join("log")).unwrap();
     };
-    let Some(threads) = trace("every_write_is_synced_before_anything_relies_on_it", 0o777, work) else {
+    let Some(mut threads) = trace("every_write_is_synced_before_anything_relies_on_it", 0o777, work) else {
         return;
     };
+    // Whether the spare file is made before the store is closed is up to the scheduler.
+    threads.iter_mut().for_each(|calls| calls.retain(|call| !call.ends_with(SPARE)));
     let opener = [
         // The new directory, its path, and its listing.
         "fsync parent, fsync parent, fsync log",
@@ -111,9 +116,14 @@ fn every_write_is_synced_before_anything_relies_on_it() {
         "fsync log",
     ];
     let writer = [
-        "pwrite64 00000001.segment, fdatasync 00000001.segment, pwrite64 evidence-0, write acknowledged",
+        // A vote waits for a file of the evidence.
         "pwrite64 00000001.segment, fdatasync 00000001.segment",
-        "fdatasync evidence-0, pwrite64 evidence-1, write acknowledged",
+        "pwrite64 evidence-0, fdatasync evidence-0, write acknowledged",
+        "pwrite64 00000001.segment, fdatasync 00000001.segment",
+        "pwrite64 evidence-1, fdatasync evidence-1, write acknowledged",
+        // Another round is named in a file and in the segment, and the file is synced later.
+        "pwrite64 00000001.segment, fdatasync 00000001.segment",
+        "pwrite64 evidence-0, pwrite64 00000001.segment, write acknowledged, fdatasync evidence-0",
     ];
     for expected in [opener.join(", "), writer.join(", ")] {
         assert!(
@@ -121,6 +131,21 @@ fn every_write_is_synced_before_anything_relies_on_it() {
             "{expected} is not in {threads:#?}"
         );
     }
+}
+
+/// Otherwise a round would wait behind all of it.
+#[test]
+fn a_spare_file_is_synced_in_slices() {
+    let work = |dir: &Path| {
+        let _store = open(dir);
+        while !fs::metadata(dir.join(SPARE)).is_ok_and(|file| file.len() == 1 << 20) {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+    };
+    let Some(threads) = trace("a_spare_file_is_synced_in_slices", 0o777, work) else { return };
+    let slice = |sync| [vec![format!("write {SPARE}"); 4], vec![format!("{sync} {SPARE}")]].concat();
+    let expected = ["fdatasync", "fdatasync", "fdatasync", "fsync"].map(slice).concat();
+    assert!(threads.iter().any(|calls| calls.starts_with(&expected)), "{threads:#?}");
 }
 
 #[test]

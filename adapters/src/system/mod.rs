@@ -17,11 +17,12 @@ pub mod thread;
 
 use std::any::Any;
 use std::cell::RefCell;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures::future::BoxFuture;
+use openraft_engine::Timestamp;
 use tokio::sync::oneshot;
 
 use crate::runtime::{Env, TaskHandle};
@@ -157,16 +158,45 @@ pub fn scaled(bytes: u64) -> u64 {
 }
 
 /// Runs `work`, which may block. Returns its result and how long it took.
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)] // Threads have no other clock.
 pub fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
-    match simulated().map(|program| program.env()) {
-        Some(env) => {
-            let begun = env.now();
-            (work(), env.now().since(begun))
-        }
-        None => {
-            let begun = std::time::Instant::now();
-            (work(), begun.elapsed())
+    let watch = Stopwatch::start();
+    (work(), watch.elapsed())
+}
+
+/// Measures time for a thread, which has no [`Env`].
+pub struct Stopwatch(Begun);
+
+impl fmt::Debug for Stopwatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Stopwatch").field(&self.elapsed()).finish()
+    }
+}
+
+#[allow(clippy::disallowed_types)] // Threads have no other clock.
+enum Begun {
+    Real(std::time::Instant),
+    Simulated(Env, Timestamp),
+}
+
+impl Stopwatch {
+    /// Begins now.
+    #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
+    pub fn start() -> Self {
+        Self(match simulated().map(|program| program.env()) {
+            Some(env) => {
+                let now = env.now();
+                Begun::Simulated(env, now)
+            }
+            None => Begun::Real(std::time::Instant::now()),
+        })
+    }
+
+    /// The time since the start.
+    #[allow(clippy::disallowed_methods)]
+    pub fn elapsed(&self) -> Duration {
+        match &self.0 {
+            Begun::Real(begun) => begun.elapsed(),
+            Begun::Simulated(env, begun) => env.now().since(*begun),
         }
     }
 }

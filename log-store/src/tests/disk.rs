@@ -14,6 +14,7 @@ use rand::{Rng, SeedableRng};
 use rustix::io::Errno;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
+use crate::record::HEAD;
 use crate::sectors::BLOCK;
 
 pub(crate) struct MemoryDisk(Arc<Mutex<DiskState>>);
@@ -215,6 +216,13 @@ impl MemoryDisk {
     pub(crate) fn without_evidence(&self) -> Self {
         let copy = self.copy();
         EVIDENCE.into_iter().for_each(|id| copy.lose(id));
+        for id in copy.segment_files().into_keys() {
+            copy.change(id, |bytes| {
+                if let Some(last_block) = bytes.len().checked_sub(BLOCK) {
+                    bytes[last_block..][..HEAD].fill(0);
+                }
+            });
+        }
         copy
     }
 

@@ -4,6 +4,7 @@ mod cuts;
 mod damage;
 mod disk;
 mod model;
+mod one_sync;
 mod reuse;
 mod sharing;
 mod shortage;

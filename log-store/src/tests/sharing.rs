@@ -35,7 +35,7 @@ fn committed_hints_that_wait_belong_to_their_groups() {
         submit(id, Work::Committed(LogId::new(1, 1, index)));
     }
     submit(1, vote(1));
-    let waiting = queue.take().unwrap();
+    let waiting = queue.take(None).unwrap();
     let hints: Vec<_> = waiting
         .iter()
         .filter_map(|one| match one.work {

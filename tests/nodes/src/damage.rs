@@ -162,14 +162,22 @@ async fn spoil_vote(scene: &Scene, id: u64) {
     Target::of(scene, id).spoil_last_round();
 }
 
-/// Only the evidence shows this loss.
+/// Only the evidence shows these losses: its files after a kill, and the name in the segment after a power failure.
 async fn lose_last_round(scene: &Scene, id: u64) {
-    scene.write(id, scene.pick(scene.groups_of(id)).unwrap_or(0)).await.ok();
-    let stopped = Stopped::by(scene, id, Stop::Kill).await;
-    if !stopped.is_torn {
-        Target::of(scene, id).lose_last_round();
-        stopped.examine().await.ok();
+    let (group, target) = (scene.pick(scene.groups_of(id)).unwrap_or(0), Target::of(scene, id));
+    let how = if scene.chance.one_in(2) { Stop::Kill } else { Stop::PowerFailure };
+    for _ in 0..3 {
+        scene.write(id, group).await.ok();
     }
+    let stopped = Stopped::by(scene, id, how).await;
+    if stopped.is_torn {
+        // The newest round alone may go unnoticed.
+        target.lose_last_rounds(2);
+    } else {
+        target.lose_last_rounds(1);
+        target.lose_name_in_segment();
+    }
+    stopped.examine().await.ok();
 }
 
 async fn spoil_stopped(scene: &Scene, id: u64) {

@@ -147,7 +147,12 @@ impl<'a> Target<'a> {
         let newest = used.iter().filter(is_segment).max_by_key(|(path, _)| disk.last_write(path));
         let file = newest.filter(|_| is_hot(2)).or_else(|| scene.pick(&used));
         let (Some((file, len)), Some(harm)) = (file.cloned(), scene.pick(harms)) else { return };
-        let last = disk.last_write(&file).map(|(_, block)| block).filter(|_| is_hot(3));
+        // A segment's last block is written as often as the end of its log.
+        let last = match Files::Segments.weight(&file) > 0 && !scene.chance.one_in(4) {
+            true => disk.last_inner_write(&file),
+            false => disk.last_write(&file),
+        };
+        let last = last.map(|(_, block)| block).filter(|_| is_hot(3));
         let block = last.or_else(|| scene.pick(disk.used_blocks(&file))).unwrap_or(0);
         let tell =
             |what: &dyn Display| scene.tell(format_args!("node {}, {}: {what}", self.id, file.display()));
@@ -167,13 +172,13 @@ impl<'a> Target<'a> {
         tell(&format_args!("{harm:?}, block {block}"));
     }
 
-    /// The segment and the block that were written last.
+    /// The segment and the block that have the log's last round.
     fn end_of_log(&self) -> Option<(PathBuf, u64)> {
         let files = self.disk.files(directory()).into_iter().map(|(path, _)| path);
         let file = files
             .filter(|path| Files::Segments.weight(path) > 0)
-            .max_by_key(|path| self.disk.last_write(path))?;
-        self.disk.last_write(&file).map(|(_, block)| (file, block))
+            .max_by_key(|path| self.disk.last_inner_write(path))?;
+        self.disk.last_inner_write(&file).map(|(_, block)| (file, block))
     }
 
     /// Changes a bit in what the log has written last.
@@ -188,13 +193,28 @@ impl<'a> Target<'a> {
         ));
     }
 
-    /// The device has dropped what the log has synced last.
-    pub(crate) fn lose_last_round(&self) {
+    /// The device has dropped the last `rounds` that the log has synced. The segment's last block still names them.
+    pub(crate) fn lose_last_rounds(&self, rounds: u64) {
         let Some((file, _)) = self.end_of_log() else { return };
         self.note_harm();
-        self.disk.lose_last_sync(&file);
-        self.scene.tell(format_args!("node {}, {}: the last sync is lost", self.id, file.display()));
+        (0..rounds).for_each(|_| self.disk.lose_last_sync(&file));
+        self.scene.tell(format_args!(
+            "node {}, {}: the last {rounds} syncs are lost",
+            self.id,
+            file.display()
+        ));
         self.scene.count(Event::LostRound, 0);
+    }
+
+    /// The last block of the newest segment reads as zeros.
+    pub(crate) fn lose_name_in_segment(&self) {
+        let Some((file, _)) = self.end_of_log() else { return };
+        let Some((_, len)) = self.disk.files(directory()).into_iter().find(|(path, _)| *path == file) else {
+            return;
+        };
+        self.note_harm();
+        self.disk.zero_block(&file, len.saturating_sub(1) / BLOCK_BYTES);
+        self.scene.tell(format_args!("node {}, {}: the last block is lost", self.id, file.display()));
     }
 
     /// Changes a bit in each of up to `count` blocks of the newest segment, whose entries a start applies again.

@@ -2,6 +2,7 @@
 
 mod adopted_groups;
 mod differing_states;
+mod evidence;
 mod fencing_tokens;
 mod full_disks;
 mod group_backups;

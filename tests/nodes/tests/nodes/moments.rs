@@ -19,7 +19,7 @@ use crate::tools::try_tool;
 use crate::{Cluster, SECOND, file};
 
 /// Like a power failure that keeps nothing which was not synced.
-fn keep_only_what_is_durable(disk: &Disk) {
+pub(crate) fn keep_only_what_is_durable(disk: &Disk) {
     let directory = Path::new(Cluster::DIRECTORY);
     disk.put(directory, &disk.durable_copy(directory).unwrap());
 }
