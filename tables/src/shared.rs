@@ -391,6 +391,11 @@ impl Owner for Shared {
         }
     }
 
+    fn share_of_next_layer(&self, whole: u64) -> u64 {
+        let full = self.fold_bytes();
+        whole * self.state.lock().view.0.active.bytes.min(full) / full
+    }
+
     fn await_room(&self, has_room: &mut dyn FnMut() -> bool) {
         let Some(observer) = self.observer.get() else { return };
         observer.waits_for_room(true);

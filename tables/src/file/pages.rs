@@ -1,6 +1,7 @@
 //! `Pages`: what redb has in the place of a file. It hands out no page that is not verified, keeps the first error for
 //! ever, and waits for room inside a write.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::{fmt, io};
@@ -14,12 +15,16 @@ use super::format::{HEADER_BYTES, Header};
 use super::sums::Sums;
 use crate::error::{Error, is_lack_of_room};
 
-/// The file is synced after each slice of a fold. Otherwise a sync of the log would wait behind all of it.
-const SLICE_BYTES: u64 = 1 << 20;
+/// The file is synced after each slice of a fold. Otherwise a sync of the log would wait behind all of it. Short
+/// slices keep that wait short, and long ones end the fold sooner.
+const SLICE_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
 
 /// The store whose file this is.
 pub(crate) trait Owner: Send + Sync {
     fn failed(&self, error: &Error);
+
+    /// The part of `whole` that stands for how full the next layer is. When that is full, writers wait.
+    fn share_of_next_layer(&self, whole: u64) -> u64;
 
     /// Calls `has_room` now and then until it says yes, if the store waits for room at all.
     fn await_room(&self, has_room: &mut dyn FnMut() -> bool);
@@ -135,7 +140,13 @@ impl Pages {
             _ => self.sums.note_written(at, bytes),
         }
         let unsynced = self.unsynced_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        if unsynced + bytes.len() as u64 >= scaled(SLICE_BYTES) { self.sync() } else { Ok(()) }
+        if self.is_slice(unsynced + bytes.len() as u64) { self.sync() } else { Ok(()) }
+    }
+
+    /// Whether so many unsynced bytes are a slice. It grows as the writers catch up with the fold.
+    fn is_slice(&self, bytes: u64) -> bool {
+        let (shortest, longest) = (scaled(*SLICE_BYTES.start()), scaled(*SLICE_BYTES.end()));
+        bytes >= shortest && bytes >= self.owner().map_or(longest, |owner| owner.share_of_next_layer(longest))
     }
 
     /// Unlike a sync, `call` may be repeated: it changes all that the one before may have changed.

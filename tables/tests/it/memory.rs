@@ -117,9 +117,9 @@ async fn a_large_fold_is_synced_in_slices() {
     let fill =
         |tables: &mut Writer| (0..1_000_u32).for_each(|key| tables.put(DATA, key.to_be_bytes(), [1; 1_000]));
     rig.with(&store, move |store| write(store, fill).and(store.sync())).await.unwrap();
-    // At the scale of the simulation, a slice has 16 pages.
+    // At the scale of the simulation, a slice has 2 pages while nobody writes beside the fold.
     let runs = runs.lock().clone();
-    assert!(runs.iter().sum::<u32>() > 250 && runs.iter().all(|writes| *writes <= 20), "{runs:?}");
+    assert!(runs.iter().sum::<u32>() > 250 && runs.iter().all(|writes| *writes <= 6), "{runs:?}");
 }
 
 /// glibc gives each new thread another arena, and each of those would keep a cache's worth of freed pages.
