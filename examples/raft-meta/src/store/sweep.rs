@@ -13,13 +13,19 @@ use crate::api::Error;
 
 /// How many events a step looks at while nobody else writes.
 pub const SWEEP_STEP: u32 = 256;
-/// Other writes wait for a step, and its deletions are in memory together.
+/// The same beside few writes. Each of them waits for a step.
+const SHORTEST_STEP: u64 = 48;
+/// A step's deletions are in memory together.
 const LONGEST_STEP: u64 = 1 << 16;
 
 /// The size of the step after the `last` one, if so many events were `written` meanwhile. A step waits behind the clients' writes,
 /// so one of a fixed size would fall behind them. This one gains as much as they add, unless that is a single large write.
 pub(crate) fn sweep_step(last: u32, written: u64) -> u32 {
-    written.saturating_mul(2).min(4 * u64::from(last)).clamp(SWEEP_STEP.into(), LONGEST_STEP) as u32
+    let wanted = match written {
+        0 => (last + last / 4).min(SWEEP_STEP).into(),
+        _ => written.saturating_mul(2).min(4 * u64::from(last)),
+    };
+    wanted.clamp(SHORTEST_STEP, LONGEST_STEP) as u32
 }
 
 impl Writer<'_> {
@@ -53,4 +59,11 @@ impl Writer<'_> {
         }
         Ok(())
     }
+}
+
+#[test]
+fn a_step_is_short_beside_few_writes_and_keeps_ahead_of_many() {
+    let settled = |written| (0..20).fold(0, |last, _| sweep_step(last, written));
+    assert_eq!([0, 1, 1_000, u64::MAX].map(settled), [SWEEP_STEP, 48, 2_000, 1 << 16]);
+    assert_eq!([sweep_step(48, 0), sweep_step(48, 100_000)], [60, 192]);
 }
