@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use openraft_node::adapters::Tuning;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
@@ -62,9 +61,10 @@ impl Lane {
     fn add(
         &self,
         write: RequestOp,
+        bytes: usize,
         tell: oneshot::Sender<Result<Outcome, Error>>,
     ) -> Option<Arc<Mutex<Bundle>>> {
-        let (bytes, mut last) = (write.encoded_len(), self.last.lock());
+        let mut last = self.last.lock();
         if let Some(mut bundle) = last.as_ref().map(|last| last.lock())
             && !bundle.is_sent
             && bundle.bytes + bytes <= BUNDLE_BYTES
@@ -81,10 +81,9 @@ impl Lane {
 }
 
 impl Server {
-    /// Writes a client's command, with others if many are under way. Those on leases use the index of their entry.
-    pub(super) async fn write_with_others(&self, command: Command) -> Result<Outcome, Error> {
-        let fits =
-            matches!(&command.action, Some(Action::Keys(write)) if write.encoded_len() <= BUNDLE_BYTES / 4);
+    /// Writes a client's command of about `bytes`, with others if many are under way. Those on leases use the index of their entry.
+    pub(super) async fn write_with_others(&self, command: Command, bytes: usize) -> Result<Outcome, Error> {
+        let fits = matches!(command.action, Some(Action::Keys(_))) && bytes <= BUNDLE_BYTES / 4;
         if !fits || !Tuning::BundleWrites.is_on() {
             return self.write_alone(command).await;
         }
@@ -95,7 +94,7 @@ impl Server {
             _ => return self.write_alone(command).await,
         };
         let (tell, told) = oneshot::channel();
-        if let Some(bundle) = lane.add(write, tell) {
+        if let Some(bundle) = lane.add(write, bytes, tell) {
             self.shared.env.spawn("bundle", self.clone().send_bundle(bundle));
         }
         told.await.map_err(|_| Error::TIMED_OUT.because("the member has stopped"))?
@@ -154,8 +153,7 @@ mod tests {
     #[test]
     fn a_write_begins_another_bundle_if_the_last_one_is_full_or_sent() {
         let lane = Bundles::default().lane_of(&Command::default());
-        let put = PutRequest { value: vec![0; BUNDLE_BYTES / 5].into(), ..PutRequest::default() };
-        let add = || lane.add(put.clone().into(), oneshot::channel().0);
+        let add = || lane.add(PutRequest::default().into(), BUNDLE_BYTES / 4, oneshot::channel().0);
         let begun: Vec<_> = (0..6).filter_map(|_| add()).collect();
         assert_eq!(begun.iter().map(|bundle| bundle.lock().writes.len()).collect::<Vec<_>>(), [4, 2]);
         begun[1].lock().is_sent = true;

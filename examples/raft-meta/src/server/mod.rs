@@ -136,7 +136,8 @@ impl Server {
     async fn write(&self, action: Action) -> Result<Outcome, Error> {
         let Shared { waiting_room, writing_room, env, .. } = &*self.shared;
         let busy = || Error::TOO_MANY_REQUESTS.because("too many writes are under way on this member");
-        let weight = u32::try_from(action.encoded_len() + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
+        let bytes = action.encoded_len();
+        let weight = u32::try_from(bytes + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
         let _waits = waiting_room.try_acquire_many(weight).map_err(|_| busy())?;
         let _writes = env.timeout(PATIENCE, writing_room.acquire_many(weight)).await.map_err(|_| busy())?;
         let command = Command { caller: self.caller.as_deref().cloned(), ..action.into() };
@@ -147,7 +148,7 @@ impl Server {
         {
             return Err(Error::NO_SPACE.because("this member's --quota-backend-bytes is used up"));
         }
-        self.write_with_others(command).await
+        self.write_with_others(command, bytes).await
     }
 
     /// Whether this member's quota is used up, also when it has applied all that is committed.
