@@ -54,10 +54,14 @@ impl Twin {
         }
         let names = other.details.get(MEMBER_NAMES);
         let name = names.and_then(|names| names[other.id.to_string()].as_str()).or(listed);
+        // An added member has no id of its flags either. Its cluster may have nothing to do with this one.
+        let is_unrelated = other.term < LEAST_TERM_AFTER_CUT && !knows_own && !has_name_of(other, own);
         let is_of_import = name.is_some_and(|name| is_imported(other, name))
+            && !is_unrelated
             && !replaces(own, other)
             && !replaces(other, own);
-        // A cluster that has shrunk to one member may still list machines that serve others now.
+        // A cluster that has shrunk to one member may still list machines that serve others now. So only one that may be
+        // an earlier import stops.
         let is_alone = own.members.len() == 1;
         let may_stop = !is_alone || own.term >= LEAST_TERM_AFTER_CUT;
         match (is_of_import, other.term > own.term) {
@@ -98,8 +102,12 @@ fn replaces(new: &NodeStatus, old: &NodeStatus) -> bool {
 
 /// Whether `new` looks like a later import of the data of `old`. An unrelated cluster has another name, or only terms of elections.
 fn succeeds(new: &NodeStatus, old: &NodeStatus) -> bool {
-    let has_its_name = new.cluster == old.cluster || new.cluster == USUAL_TOKEN;
-    has_its_name && new.term > old.term && new.term >= LEAST_TERM_AFTER_CUT && !replaces(new, old)
+    has_name_of(new, old) && new.term > old.term && new.term >= LEAST_TERM_AFTER_CUT && !replaces(new, old)
+}
+
+/// An import has the usual name unless it is given one.
+fn has_name_of(new: &NodeStatus, old: &NodeStatus) -> bool {
+    new.cluster == old.cluster || new.cluster == USUAL_TOKEN
 }
 
 /// A member with the id of its flags may only have lost its directory, which must not stop the others.
@@ -229,6 +237,11 @@ mod tests {
                 NodeStatus { term: 1, ..three.clone() },
                 NodeStatus { term: 7, ..member(9, 3, true) },
                 newer(false),
+            ),
+            (
+                NodeStatus { term: 1, address: "new".to_owned(), ..three.clone() },
+                NodeStatus { term: 7, ..named(member(9, 3, true)) },
+                None,
             ),
             (alone.clone(), member(2, 3, false), None),
             (of_flags(alone.clone()), member(2, 3, false), Some(Twin::OfLoneMember)),
