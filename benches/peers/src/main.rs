@@ -5,6 +5,7 @@
 //! # Layout
 //!
 //! - [`table`]: which cells are measured, alternately, and how they are shown.
+//! - [`nodes`]: this library with all that a `Node` has.
 //! - [`openraft_cluster`]: the peer.
 //! - [`floor`]: the algorithm alone, or the disk alone.
 //! - [`actors`]: the algorithm and the disk together, for many groups.
@@ -15,6 +16,7 @@
 
 mod actors;
 mod floor;
+mod nodes;
 mod openraft_cluster;
 mod spinner;
 mod table;
@@ -67,6 +69,9 @@ enum Apart {
     /// Measures a cell, given as JSON, on this library.
     #[command(hide = true)]
     Ours { cell: String },
+    /// Measures it on whole nodes of this library.
+    #[command(hide = true)]
+    Nodes { cell: String },
     /// Measures it on openraft.
     #[command(hide = true)]
     Peer { cell: String },
@@ -134,6 +139,7 @@ fn main() -> ExitCode {
             measure_groups(&groups, async |groups| Ok(openraft_cluster::measure_groups(groups).await))
         }
         Some(Apart::Ours { cell }) => measure(&cell, cluster::measure),
+        Some(Apart::Nodes { cell }) => measure(&cell, nodes::measure),
         Some(Apart::Peer { cell }) => measure(&cell, openraft_cluster::measure),
         Some(Apart::Floor { cell }) => measure(&cell, floor::measure),
         Some(Apart::Spin { at_most_ms }) => {

@@ -39,6 +39,9 @@ pub(crate) struct Options {
     /// Keep the logs on disk, below this directory. The floor is then three raw files.
     #[arg(long)]
     disk: Option<PathBuf>,
+    /// Our side is three whole nodes with their default settings, which talk HTTP over loopback.
+    #[arg(long, requires = "disk", conflicts_with_all = ["batch", "keep_log"])]
+    nodes: bool,
     /// One JSON object for each row instead of a table.
     #[arg(long)]
     json: bool,
@@ -100,8 +103,9 @@ impl Options {
 
     fn row(&self, cell: &Cell, spinner: bool) -> Result<Row, String> {
         let (mut ours, mut peer, mut floor) = (Vec::new(), Vec::new(), Vec::new());
+        let our_side = if self.nodes { "nodes" } else { "ours" };
         for _ in 0..self.rounds {
-            for (command, measured) in [("ours", &mut ours), ("peer", &mut peer), ("floor", &mut floor)] {
+            for (command, measured) in [(our_side, &mut ours), ("peer", &mut peer), ("floor", &mut floor)] {
                 // Long enough for a node to start and a leader to be found, too.
                 let at_most = Duration::from_millis(cell.warm_up_ms + cell.measured_ms + 10_000);
                 let _awake = spinner.then(|| Spinners::start(at_most)).transpose()?;
