@@ -6,7 +6,7 @@
 #
 # The kinds of load:
 #   memory   three nodes in one process, with logs in memory; 1 and 64 clients
-#   kv       three processes of raft-kv on disk; puts of 64 clients, each with a connection of its own
+#   kv       three processes of raft-kv on disk; puts of 1 and 64 clients, each with a connection of its own
 #   meta     three processes of raft-meta; puts and gets of 1, 64 and 1,000 clients on ten connections, and 1,000 watchers
 #   groups   three nodes in one process with GROUP_COUNT (1000) groups on disk; 64 clients write to them at random
 #
@@ -72,8 +72,10 @@ for kind in "${kinds[@]}"; do
         ;;
     kv)
         start_kv
-        measure "raft-kv" 60 --command \
-            "$kv_load --system raft-kv-http1 --target $leader --operation put --warm-up-ms 30 --seconds 0.08"
+        for clients in 1 64; do
+            measure "raft-kv, clients: $clients" 60 --command \
+                "$kv_load --system raft-kv-http1 --target $leader --operation put --clients $clients --warm-up-ms 30 --seconds 0.08"
+        done
         ;;
     meta)
         anew --keys 10000
