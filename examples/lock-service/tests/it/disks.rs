@@ -155,7 +155,8 @@ async fn the_limit_counts_keys_and_values_and_a_deletion_lifts_it() {
     }
     assert!(matches!(set(&cluster, 10, 1).await, Err(WriteError::Refused { .. })));
     set(&cluster, 0, 0).await.unwrap();
-    sleep(Duration::from_secs(1)).await;
+    // A deletion counts from its fold on, which comes after five seconds at the latest.
+    sleep(Duration::from_secs(6)).await;
     set(&cluster, 10, 1).await.unwrap();
 }
 
