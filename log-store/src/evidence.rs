@@ -3,7 +3,7 @@
 //! The end of a log does not show whether it is complete: a segment whose last rounds are lost looks like one
 //! that was never written further. So the last round is named in two places: in the
 //! [last block](crate::segment::Segment::write_last_block) of its segment, and in two small files, in
-//! turn. Either file is enough, so the loss of one costs nothing.
+//! turn. A start makes a lost file again.
 //!
 //! - A round is named only *after* its sync. So the evidence is never ahead of a sound log, whenever the
 //!   power fails.

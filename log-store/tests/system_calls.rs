@@ -116,12 +116,12 @@ fn every_write_is_synced_before_anything_relies_on_it() {
         "fsync log",
     ];
     let writer = [
-        // A vote waits for a file of the evidence.
+        // A round is named in a file of the evidence and in the segment. A vote waits for the sync of that file.
         "pwrite64 00000001.segment, fdatasync 00000001.segment",
-        "pwrite64 evidence-0, fdatasync evidence-0, write acknowledged",
+        "pwrite64 evidence-0, pwrite64 00000001.segment, fdatasync evidence-0, write acknowledged",
         "pwrite64 00000001.segment, fdatasync 00000001.segment",
-        "pwrite64 evidence-1, fdatasync evidence-1, write acknowledged",
-        // Another round is named in a file and in the segment, and the file is synced later.
+        "pwrite64 evidence-1, pwrite64 00000001.segment, fdatasync evidence-1, write acknowledged",
+        // For another round, the file is synced later.
         "pwrite64 00000001.segment, fdatasync 00000001.segment",
         "pwrite64 evidence-0, pwrite64 00000001.segment, write acknowledged, fdatasync evidence-0",
     ];

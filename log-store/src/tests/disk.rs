@@ -43,6 +43,8 @@ struct DiskState {
     failing: BTreeMap<Call, (u64, Errno)>,
     /// What the disk says of its room, if it copies on write.
     room: Option<u64>,
+    /// How many more times it says that it has none.
+    full_answers: u64,
     /// Whether a sync does what it says.
     syncs: bool,
     /// What happens while the next read is under way.
@@ -119,6 +121,7 @@ impl MemoryDisk {
             power: u64::MAX,
             failing: BTreeMap::new(),
             room: None,
+            full_answers: 0,
             syncs: true,
             meanwhile: None,
         };
@@ -200,6 +203,11 @@ impl MemoryDisk {
     /// From now on, the disk copies on write, and has this room.
     pub(crate) fn set_room(&self, bytes: u64) {
         self.0.lock().room = Some(bytes);
+    }
+
+    /// The next `times` that the disk is asked for its room, it has none.
+    pub(crate) fn deny_room(&self, times: u64) {
+        self.0.lock().full_answers = times;
     }
 
     /// From now on, every read that touches this block of the file fails.
@@ -294,7 +302,10 @@ impl Disk for MemoryDisk {
     }
 
     fn room_to_overwrite(&self) -> Option<u64> {
-        self.0.lock().room
+        let mut state = self.0.lock();
+        let Some(left) = state.full_answers.checked_sub(1) else { return state.room };
+        state.full_answers = left;
+        Some(0)
     }
 
     fn name(&self, id: u64) -> String {

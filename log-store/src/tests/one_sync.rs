@@ -34,6 +34,17 @@ fn going_back(disk: &MemoryDisk) -> impl Fn() + '_ {
     move || before.iter().for_each(|(id, old)| disk.change(*id, |bytes| bytes.copy_from_slice(old)))
 }
 
+/// Like [`going_back`], but the last blocks stay.
+fn losing_rounds(disk: &MemoryDisk) -> impl Fn() + '_ {
+    let before = disk.segment_files();
+    move || {
+        for (id, old) in &before {
+            let end = old.len() - BLOCK;
+            disk.change(*id, |bytes| bytes[..end].copy_from_slice(&old[..end]));
+        }
+    }
+}
+
 #[test]
 fn appends_sync_no_file_of_the_evidence_and_either_names_all_but_the_newest() {
     let disk = MemoryDisk::new(1);
@@ -63,6 +74,36 @@ fn a_file_names_a_vote_durably_before_it_is_acknowledged() {
         go_back();
         assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");
     }
+}
+
+#[test]
+fn the_last_block_shows_the_loss_of_a_vote_whose_file_is_lost_too() {
+    for lost in EVIDENCE {
+        let disk = MemoryDisk::new(7);
+        let mut writer = start(&disk, 1).unwrap();
+        append(&mut writer, 0..2);
+        let lose_rounds = losing_rounds(&disk);
+        write(&mut writer, 7, vote(2));
+        lose_rounds();
+        disk.lose(lost);
+        assert_eq!(mark_of(&disk), Mark::SetBack);
+    }
+}
+
+#[test]
+fn a_segment_without_a_name_in_its_last_block_is_continued_and_gets_one() {
+    let first = MemoryDisk::new(8);
+    append(&mut start(&first, 1).unwrap(), 0..3);
+    let disk = first.without_evidence();
+    let mut writer = start(&disk, 2).unwrap();
+    let lose_rounds = losing_rounds(&disk);
+    append(&mut writer, 3..10);
+    assert_eq!(writer.journal.newest, Some(1));
+    assert_eq!(mark_of(&disk.copy()), Mark::None);
+
+    lose_rounds();
+    EVIDENCE.into_iter().for_each(|id| disk.lose(id));
+    assert_eq!(start(&disk, 3).unwrap().shared.mark(), Mark::SetBack);
 }
 
 #[test]
@@ -140,6 +181,17 @@ fn on_a_full_disk_that_copies_on_write_the_files_wait_for_room_too() {
     shared.queue.close();
     let error = writer.round(&[(the_group(&writer), vote(2))]).unwrap_err().to_string();
     assert!(error.contains("0 bytes free"), "{error}");
+}
+
+#[test]
+fn a_sync_of_the_files_that_fails_as_room_returns_is_reported() {
+    let disk = MemoryDisk::new(9);
+    let mut writer = start(&disk, 1).unwrap();
+    append(&mut writer, 0..3);
+    disk.deny_room(1);
+    // Only once: a second sync would succeed, although the names are not durable.
+    disk.fail(OF_A_FILE, 1, Errno::IO);
+    assert!(!writer.sync_evidence().unwrap_err().is_shortage);
 }
 
 #[test]
