@@ -54,8 +54,12 @@ impl Twin {
         }
         let names = other.details.get(MEMBER_NAMES);
         let name = names.and_then(|names| names[other.id.to_string()].as_str()).or(listed);
-        // An added member has no id of its flags either. Its cluster may have nothing to do with this one.
-        let is_unrelated = other.term < LEAST_TERM_AFTER_CUT && !knows_own && !has_name_of(other, own);
+        // An added member has no id of its flags either. Its cluster may have nothing to do with this one. But it looks like an import
+        // by release 0.3.0, which has etcd's term. So only a member that cannot have come from an import overlooks it.
+        let is_unrelated = other.term < LEAST_TERM_AFTER_CUT
+            && !knows_own
+            && !has_name_of(other, own)
+            && !is_imported(own, own_name);
         let is_of_import = name.is_some_and(|name| is_imported(other, name))
             && !is_unrelated
             && !replaces(own, other)
@@ -200,6 +204,9 @@ mod tests {
     fn a_member_does_not_start_beside_an_import_and_stops_only_for_one_that_takes_its_place() {
         let of_flags = |status| NodeStatus { id: member_id("name", USUAL_TOKEN), ..status };
         let named = |status| NodeStatus { cluster: "other".to_owned(), ..status };
+        let elsewhere = |status| NodeStatus { address: "new".to_owned(), ..status };
+        // Release 0.3.0 gives an import the term of etcd.
+        let of_etcd = |term| NodeStatus { term, ..member(term, 3, true) };
         let replacing = |mut status: NodeStatus, old: &str| {
             status.details.insert("replaces".to_owned(), json!([old]));
             status
@@ -217,32 +224,22 @@ mod tests {
             (three.clone(), named(member(9, 1, true)), newer(false)),
             (named(alone.clone()), member(2, 3, false), Some(Twin::OfLoneMember)),
             (NodeStatus { term: 1, ..alone.clone() }, member(9, 1, true), newer(false)),
-            (
-                NodeStatus { address: "new".to_owned(), ..three.clone() },
-                member(2, 1, true),
-                Some(Twin::Older),
-            ),
+            (elsewhere(three.clone()), member(2, 1, true), Some(Twin::Older)),
             (three.clone(), of_flags(member(9, 1, true)), None),
             (three.clone(), replacing(member(9, 1, true), "5"), None),
             (alone.clone(), member(2, 1, false), Some(Twin::OfLoneMember)),
             (alone.clone(), member(2, 3, true), Some(Twin::OfLoneMember)),
             (alone.clone(), member(9, 1, true), newer(true)),
             (alone.clone(), NodeStatus { leader: Some(2), ..member(2, 3, true) }, None),
-            (
-                NodeStatus { address: "new".to_owned(), ..alone.clone() },
-                member(2, 3, false),
-                Some(Twin::OfLoneMember),
-            ),
+            (elsewhere(alone.clone()), member(2, 3, false), Some(Twin::OfLoneMember)),
             (
                 NodeStatus { term: 1, ..three.clone() },
                 NodeStatus { term: 7, ..member(9, 3, true) },
                 newer(false),
             ),
-            (
-                NodeStatus { term: 1, address: "new".to_owned(), ..three.clone() },
-                NodeStatus { term: 7, ..named(member(9, 3, true)) },
-                None,
-            ),
+            (of_flags(elsewhere(of_etcd(1))), named(of_etcd(7)), None),
+            (elsewhere(of_etcd(1)), named(of_etcd(7)), newer(false)),
+            (elsewhere(three.clone()), named(of_etcd(7)), Some(Twin::Older)),
             (alone.clone(), member(2, 3, false), None),
             (of_flags(alone.clone()), member(2, 3, false), Some(Twin::OfLoneMember)),
             (replacing(alone, "2"), member(2, 3, false), Some(Twin::OfLoneMember)),
