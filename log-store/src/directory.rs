@@ -119,15 +119,15 @@ impl Disk for Directory {
         is_awaited: &dyn Fn() -> bool,
     ) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let mut file = NewFile { file: File::private(&path, Open::New)?, is_awaited };
+        let mut file = File::private(&path, Open::New)?;
         inherit_owner(&path);
-        let filled = fill(&mut file, bytes).and_then(|()| sync_dir(&self.dir));
+        let filled = fill(&mut file, bytes, is_awaited).and_then(|()| sync_dir(&self.dir));
         if let Err(error) = filled {
             // Free the space of the incomplete file. If this fails too, the next start removes it.
             let _ = fs::remove_file(&path);
             return Err(error);
         }
-        Ok(Arc::new(OpenFile { id, len: bytes, file: file.file }))
+        Ok(Arc::new(OpenFile { id, len: bytes, file }))
     }
 
     fn remove(&self, id: u64) -> io::Result<()> {
@@ -143,13 +143,8 @@ impl Disk for Directory {
     }
 }
 
-struct NewFile<'a> {
-    file: File,
-    is_awaited: &'a dyn Fn() -> bool,
-}
-
 /// Writes zeros. A file with a length but without written blocks would have to get them later, at each sync.
-fn fill(NewFile { file, is_awaited }: &mut NewFile<'_>, bytes: u64) -> io::Result<()> {
+fn fill(file: &mut File, bytes: u64, is_awaited: &dyn Fn() -> bool) -> io::Result<()> {
     // Small, because the allocator keeps this memory for the thread that makes the files.
     let zeros = vec![0; 64 << 10];
     let mut left = bytes;

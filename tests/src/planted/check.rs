@@ -299,6 +299,15 @@ pub const CHECKS: &[Check] = &[
         searches: false,
         seeds: None,
     },
+    Check {
+        name: "meta-ports",
+        what: "a member of `raft-meta` is removed, among real processes",
+        runs: &["examples/raft-meta/src/program/"],
+        programs: &[test(META, "it", &["a_removed_member_closes_its_port"])],
+        limit: Duration::from_secs(300),
+        searches: false,
+        seeds: None,
+    },
 ];
 
 const fn seeds(name: &'static str, what: &'static str, mode: Mode, programs: &'static [Program]) -> Check {

@@ -57,7 +57,8 @@ impl Processes {
 
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        command.env_clear().current_dir(self.nodes.dir());
+        let planted = std::env::vars_os().filter(|(name, _)| name == "OPENRAFT_PLANTED_DEFECT");
+        command.env_clear().envs(planted).current_dir(self.nodes.dir());
         command
     }
 
