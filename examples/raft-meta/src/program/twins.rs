@@ -52,22 +52,19 @@ impl Twin {
         if knows_own && is_idle && is_imported(own, own_name) && succeeds(own, other) {
             return None;
         }
-        let names = other.details.get(MEMBER_NAMES);
-        let name = names.and_then(|names| names[other.id.to_string()].as_str()).or(listed);
-        // An added member has no id of its flags either. Its cluster may have nothing to do with this one. But it looks like an import
-        // by release 0.3.0, which has etcd's term. So only a member that cannot have come from an import overlooks it.
-        let is_unrelated = other.term < LEAST_TERM_AFTER_CUT
-            && !knows_own
-            && !has_name_of(other, own)
-            && !is_imported(own, own_name);
+        let name = name_of(other, other.id).or(listed);
+        // An added member has no id of its flags either, and an import by release 0.3.0 has no term from the clock. Only a founder
+        // among its members shows that a cluster is no import.
+        let is_unrelated =
+            has_founder(other) && other.term < LEAST_TERM_AFTER_CUT && !knows_own && !has_name_of(other, own);
         let is_of_import = name.is_some_and(|name| is_imported(other, name))
             && !is_unrelated
             && !replaces(own, other)
             && !replaces(other, own);
         // A cluster that has shrunk to one member may still list machines that serve others now. So only one that may be
-        // an earlier import stops.
+        // an earlier import stops, also one by release 0.3.0.
         let is_alone = own.members.len() == 1;
-        let may_stop = !is_alone || own.term >= LEAST_TERM_AFTER_CUT;
+        let may_stop = !is_alone || own.term >= LEAST_TERM_AFTER_CUT || is_imported(own, own_name);
         match (is_of_import, other.term > own.term) {
             (true, true) => {
                 Some(Self::Newer { takes_over: may_stop && other.leader.is_some() && succeeds(other, own) })
@@ -117,6 +114,16 @@ fn has_name_of(new: &NodeStatus, old: &NodeStatus) -> bool {
 /// A member with the id of its flags may only have lost its directory, which must not stop the others.
 fn is_imported(member: &NodeStatus, name: &str) -> bool {
     member.id != member_id(name, &member.cluster)
+}
+
+fn name_of(status: &NodeStatus, id: u64) -> Option<&str> {
+    status.details.get(MEMBER_NAMES)?[id.to_string()].as_str()
+}
+
+/// Whether a member of this cluster has the id of its flags.
+fn has_founder(status: &NodeStatus) -> bool {
+    let is_founder = |id| name_of(status, id).is_some_and(|name| id == member_id(name, &status.cluster));
+    status.members.iter().any(|member| is_founder(member.id))
 }
 
 /// The first reason for which `counts` is true. Only a member that is alone asks those of `--initial-cluster`: the flag may still name
@@ -207,6 +214,13 @@ mod tests {
         let elsewhere = |status| NodeStatus { address: "new".to_owned(), ..status };
         // Release 0.3.0 gives an import the term of etcd.
         let of_etcd = |term| NodeStatus { term, ..member(term, 3, true) };
+        let founded = |mut status: NodeStatus| {
+            status.members[1].id = member_id("founder", &status.cluster);
+            status
+                .details
+                .insert(MEMBER_NAMES.to_owned(), json!({status.members[1].id.to_string(): "founder"}));
+            status
+        };
         let replacing = |mut status: NodeStatus, old: &str| {
             status.details.insert("replaces".to_owned(), json!([old]));
             status
@@ -223,7 +237,8 @@ mod tests {
             (three.clone(), member(2, 3, false), None),
             (three.clone(), named(member(9, 1, true)), newer(false)),
             (named(alone.clone()), member(2, 3, false), Some(Twin::OfLoneMember)),
-            (NodeStatus { term: 1, ..alone.clone() }, member(9, 1, true), newer(false)),
+            (NodeStatus { term: 1, ..alone.clone() }, member(9, 1, true), newer(true)),
+            (of_flags(NodeStatus { term: 1, ..alone.clone() }), member(9, 1, true), newer(false)),
             (elsewhere(three.clone()), member(2, 1, true), Some(Twin::Older)),
             (three.clone(), of_flags(member(9, 1, true)), None),
             (three.clone(), replacing(member(9, 1, true), "5"), None),
@@ -237,7 +252,9 @@ mod tests {
                 NodeStatus { term: 7, ..member(9, 3, true) },
                 newer(false),
             ),
-            (of_flags(elsewhere(of_etcd(1))), named(of_etcd(7)), None),
+            (of_flags(elsewhere(of_etcd(1))), founded(named(of_etcd(7))), None),
+            (elsewhere(of_etcd(1)), founded(named(of_etcd(7))), None),
+            (of_flags(elsewhere(of_etcd(1))), named(of_etcd(7)), newer(false)),
             (elsewhere(of_etcd(1)), named(of_etcd(7)), newer(false)),
             (elsewhere(three.clone()), named(of_etcd(7)), Some(Twin::Older)),
             (alone.clone(), member(2, 3, false), None),
