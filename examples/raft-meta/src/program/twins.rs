@@ -54,15 +54,16 @@ impl Twin {
         }
         let name = name_of(other, other.id).or(listed);
         // An added member has no id of its flags either, and an import by release 0.3.0 has no term from the clock. Only a founder
-        // among its members shows that a cluster is no import.
+        // among the members of each cluster shows that neither is an import.
+        let are_founded = has_founder(other) && (has_founder(own) || !is_imported(own, own_name));
         let is_unrelated =
-            has_founder(other) && other.term < LEAST_TERM_AFTER_CUT && !knows_own && !has_name_of(other, own);
+            are_founded && other.term < LEAST_TERM_AFTER_CUT && !knows_own && !has_name_of(other, own);
         let is_of_import = name.is_some_and(|name| is_imported(other, name))
             && !is_unrelated
             && !replaces(own, other)
             && !replaces(other, own);
-        // A cluster that has shrunk to one member may still list machines that serve others now. So only one that may be
-        // an earlier import stops, also one by release 0.3.0.
+        // A cluster that has shrunk to one member may still list machines that serve others now. So a founder goes on. An added
+        // member stops, because it cannot be told from an import by release 0.3.0.
         let is_alone = own.members.len() == 1;
         let may_stop = !is_alone || own.term >= LEAST_TERM_AFTER_CUT || is_imported(own, own_name);
         match (is_of_import, other.term > own.term) {
@@ -253,7 +254,8 @@ mod tests {
                 newer(false),
             ),
             (of_flags(elsewhere(of_etcd(1))), founded(named(of_etcd(7))), None),
-            (elsewhere(of_etcd(1)), founded(named(of_etcd(7))), None),
+            (founded(elsewhere(of_etcd(1))), founded(named(of_etcd(7))), None),
+            (elsewhere(three.clone()), founded(named(of_etcd(7))), Some(Twin::Older)),
             (of_flags(elsewhere(of_etcd(1))), named(of_etcd(7)), newer(false)),
             (elsewhere(of_etcd(1)), named(of_etcd(7)), newer(false)),
             (elsewhere(three.clone()), named(of_etcd(7)), Some(Twin::Older)),
