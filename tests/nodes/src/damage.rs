@@ -32,6 +32,15 @@ pub(crate) fn copy_directories(scene: &Scene) {
 }
 
 pub(crate) async fn and_mend(scene: &Scene) {
+    spoil_and_mend(scene, false).await;
+}
+
+/// Like [`and_mend`], but the damage is always to the states.
+pub(crate) async fn of_states_and_mend(scene: &Scene) {
+    spoil_and_mend(scene, true).await;
+}
+
+async fn spoil_and_mend(scene: &Scene, only_states: bool) {
     let id = victim(scene);
     let store_id = async |node: Node<Ledger>| Ok::<_, String>(node.status().store_id);
     let store =
@@ -42,6 +51,7 @@ pub(crate) async fn and_mend(scene: &Scene) {
     // With a plan, a lost disk is a task of its own, and nobody knows which replicas must have everything.
     let way = if scene.settings.planned.is_some() { 3 + scene.below(15) } else { scene.below(18) };
     match way {
+        _ if only_states => spoil_states(scene, id).await,
         3.. if rots => rot(scene, id).await,
         3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
             spoil_states(scene, id).await
@@ -58,7 +68,7 @@ pub(crate) async fn and_mend(scene: &Scene) {
     check_that_it_remembers(scene, id).await;
     // A leader may have told it just now that it was set back.
     let takes_part = |group| scene.metrics(id, group).is_none_or(|metrics| metrics.misfit.is_none());
-    let is_lost = way <= 2 || !scene.groups().into_iter().all(takes_part);
+    let is_lost = (way <= 2 && !only_states) || !scene.groups().into_iter().all(takes_part);
     if is_lost || !damage_in(&Stopped::somehow(scene, id).await.examine().await).is_empty() {
         match scene.settings.planned {
             Some(_) => changing(scene, planned::tasks::replace_store(scene, id, &store)).await,
@@ -97,12 +107,15 @@ fn spoil_running(scene: &Scene, id: u64) {
 async fn spoil_states(scene: &Scene, id: u64) {
     let target = Target::of(scene, id);
     for _ in 0..=scene.below(4) {
+        let aims_at_row = scene.settings.table_memory.is_some() && scene.chance.one_in(2);
+        let row = aims_at_row.then(|| target.recent_write()).flatten();
+        // A node that runs may have the page in its cache. A start reads it from the disk.
         let stopped = if scene.chance.one_in(2) { Some(Stopped::somehow(scene, id).await) } else { None };
         target.disk.write_back();
         let harms = if stopped.is_some() { Harm::ALL } else { Harm::OF_BLOCKS };
-        match scene.settings.table_memory.is_some() && stopped.is_none() && scene.chance.one_in(2) {
-            true => target.spoil_rows(),
-            false => (0..=scene.below(4)).for_each(|_| target.spoil(Files::States, harms)),
+        match row {
+            Some((group, name)) => target.spoil_rows(group, name),
+            None => (0..=scene.below(4)).for_each(|_| target.spoil(Files::States, harms)),
         }
         drop(stopped);
         count_fetched_states(scene, id, 40 + scene.below(560)).await;

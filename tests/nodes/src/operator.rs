@@ -15,6 +15,8 @@ use crate::{absence, damage, diverging, doctor, doubt, groups, machines, service
 pub(crate) enum Task {
     /// A part of a disk is ruined, and the operator mends the node later.
     Damage,
+    /// The same for the states. It is not drawn like the others, but is the [last task](last_task) of many runs on tables.
+    DamageStates,
     /// A node stops, and `doctor` reads its directory.
     Examine,
     /// All other faults pause, and a node fails.
@@ -86,6 +88,7 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
     scene.tell(format_args!("{number}: {task:?}"));
     let work = match (task, scene.pick(scene.groups().into_iter().skip(1))) {
         (Task::Damage, _) => damage::and_mend(scene).boxed(),
+        (Task::DamageStates, _) => damage::of_states_and_mend(scene).boxed(),
         (Task::Examine, _) => doctor::examine_sound_node(scene).boxed(),
         (Task::LoseNode, _) => service::lose_a_node(scene).boxed(),
         (Task::ReplaceMachine, _) => changing(scene, machines::replace_machine(scene)).boxed(),
@@ -113,7 +116,11 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
 pub(crate) async fn last_task(scene: &Scene) {
     let has_vacancy = scene.groups().len() > 1 && scene.members().len() > 3;
     let tasks = [Task::LoseNode, Task::Damage].into_iter().chain(has_vacancy.then_some(Task::BypassLeader));
-    if let Some(task) = scene.pick(tasks).filter(|_| !scene.chance.one_in(3)) {
+    let task = match scene.settings.table_memory.is_some() && scene.chance.one_in(2) {
+        true => Some(Task::DamageStates),
+        false => scene.pick(tasks).filter(|_| !scene.chance.one_in(3)),
+    };
+    if let Some(task) = task {
         carry_out(scene, 0, task).await;
         scene.book().is_quiet = true;
     }

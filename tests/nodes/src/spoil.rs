@@ -117,13 +117,18 @@ impl<'a> Target<'a> {
         is_spoilt
     }
 
-    /// Changes a bit in the rows of the tables that have the name of a recent write. A random bit is seldom in a row.
-    pub(crate) fn spoil_rows(&self) {
-        let Self { scene, id, disk, .. } = self;
-        let Some(group) = scene.pick(scene.groups_of(*id)) else { return };
+    /// A group of the running node, and the name of a write that is the last one of its key there.
+    pub(crate) fn recent_write(&self) -> Option<(u64, u64)> {
+        let Self { scene, id, .. } = self;
+        let group = scene.pick(scene.groups_of(*id))?;
         let names = |ledger: &Ledger| Vec::from_iter(ledger.keys.values().map(|(name, _)| *name));
         let names = scene.cluster.look(*id, |_| database::peek(group, names)).ok().flatten().flatten();
-        let Some(name) = scene.pick(names.unwrap_or_default()) else { return };
+        Some((group, scene.pick(names?)?))
+    }
+
+    /// Changes a bit in the rows of the tables that have the `name` of a write. A random bit is seldom in a row.
+    pub(crate) fn spoil_rows(&self, group: u64, name: u64) {
+        let Self { scene, id, disk, .. } = self;
         let files = disk.files(&directory().join(format!("app-states/{group}")));
         for (file, _) in files.iter().filter(|(file, _)| file.ends_with(database::TABLES)) {
             // Free pages have older copies of the row.
