@@ -19,16 +19,16 @@ use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused};
 use serde_json::{Map, Value};
 
+use crate::base::deadline::PAUSE;
+use crate::base::message::Outcome;
+use crate::base::requirements::NodeTypeConfig;
+use crate::erased::changed::changed;
 use crate::erased::error::CallError;
 use crate::erased::metrics::{Metrics, MetricsReader};
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
-use crate::order::changed::changed;
-use crate::order::message::Outcome;
-use crate::order::submit::PAUSE;
-use crate::order::whois::{self, Found};
-use crate::parts::NodeTypeConfig;
+use crate::peers::whois::{self, Found};
 
 /// The fields of the status. A node that has neither knows the version 0.
 const STATED: &str = "app_version";
@@ -218,7 +218,7 @@ pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, with
     }
     // A node that has joined meanwhile was not asked.
     let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
-    match crate::http::deadline::before(&host.env, begun + within, raft.raise_app_version(to, unchanged))
+    match crate::base::deadline::before(&host.env, begun + within, raft.raise_app_version(to, unchanged))
         .await
     {
         Ok(Err(CallError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {

@@ -9,9 +9,9 @@ use openraft_core::{Fatal, Raft, WriteReply};
 
 use super::shared;
 use super::state::SharedState;
-use super::types::NodeTypes;
-use crate::error::ReadyError;
-use crate::observe::report::NodeStatus;
+use crate::base::error::ReadyError;
+use crate::base::status::NodeStatus;
+use crate::base::types::NodeTypes;
 use crate::raft_node::RaftNode;
 
 /// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being

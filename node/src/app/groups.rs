@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 
 use super::group::Group;
 use super::state::{AnyState, Context, SharedState, StateKind};
-use super::types::NodeTypes;
-use crate::builder::check;
+use crate::base::check;
+use crate::base::types::NodeTypes;
 use crate::observe::group_info::GroupInfo;
 use crate::plan::Tables;
 use crate::raft_node::RaftNode;

@@ -14,10 +14,10 @@ use tokio::sync::watch;
 
 use super::groups::GroupStates;
 use super::state::SharedState;
-use super::types::NodeTypes;
 use crate::app_version::AppVersion;
+use crate::base::message::Outcome;
+use crate::base::types::NodeTypes;
 use crate::erased::raft::not_written;
-use crate::order::message::Outcome;
 use crate::plan::Planning;
 
 /// What a [job](crate::NodeBuilder::while_leader) gets: its group, for the one term in which this node leads it.

@@ -12,8 +12,8 @@ use openraft_core::{Objection, Raft};
 
 use super::groups::GroupStates;
 use super::state::StateSettings;
-use super::types::NodeTypes;
 use crate::app_version::AppVersion;
+use crate::base::types::NodeTypes;
 
 /// The states of a node, without the application's types.
 pub(crate) trait StateSizes: Send + Sync {

@@ -30,8 +30,8 @@ use openraft_engine::{
 use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
 use super::state::{Context, SharedState, StateKind};
-use super::threads::{CHANGES, LOOKS};
-use super::types::NodeTypes;
+use crate::base::threads::{CHANGES, LOOKS};
+use crate::base::types::NodeTypes;
 
 /// The whole content of a snapshot that is a checkpoint of a state on disk.
 pub(crate) const CHECKPOINT: &[u8] = b"openraft checkpoint 1: the state is in app-states\n";

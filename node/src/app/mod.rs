@@ -10,12 +10,9 @@ pub(crate) mod leader;
 pub(crate) mod limit;
 pub(crate) mod machine;
 pub(crate) mod node;
-pub(crate) mod pipe;
 #[cfg(feature = "sled")]
 mod room;
 pub(crate) mod shared;
 mod snapshots;
 pub(crate) mod state;
-pub(crate) mod threads;
-pub(crate) mod types;
 mod watching;

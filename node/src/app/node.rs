@@ -7,10 +7,10 @@ use openraft_core::{Fatal, Raft};
 use super::group::Group;
 use super::groups::{GroupStates, Groups};
 use super::state::SharedState;
-use super::types::NodeTypes;
-use crate::error::ReadyError;
-use crate::observe::report::NodeStatus;
-use crate::order::message::Order;
+use crate::base::error::ReadyError;
+use crate::base::message::Order;
+use crate::base::status::NodeStatus;
+use crate::base::types::NodeTypes;
 use crate::raft_node::RaftNode;
 
 /// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and

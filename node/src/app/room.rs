@@ -8,7 +8,7 @@ use openraft_adapters::Env;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_client::App;
 
-use crate::observe::disk::AnyDisk;
+use crate::base::disk_probe::AnyDisk;
 
 /// The pause before the disk is looked at again.
 const PAUSE: Duration = Duration::from_secs(1);

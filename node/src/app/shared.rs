@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
-use super::threads::{CHANGES, LOOKS, QUERIES_AT_ONCE};
+use crate::base::threads::{CHANGES, LOOKS, QUERIES_AT_ONCE};
 
 /// How long [`SharedApp::read_soon`] waits.
 const SOON: Duration = Duration::from_millis(20);

@@ -8,7 +8,7 @@ use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{SnapshotSink, SnapshotSource, StorageError};
 use tokio::sync::mpsc;
 
-use super::pipe;
+use crate::base::pipe;
 
 /// Writes the content of a snapshot.
 pub(super) type WriteContent = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;

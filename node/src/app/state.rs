@@ -13,7 +13,7 @@ use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::types::NodeTypes;
+use crate::base::types::NodeTypes;
 use crate::comparison::Comparisons;
 
 /// The state of one replica, as its readers see it.
@@ -213,7 +213,7 @@ pub(crate) struct Context<A: Protocol> {
     #[cfg(feature = "sled")]
     pub(crate) env: openraft_adapters::Env,
     #[cfg(feature = "sled")]
-    pub(crate) disk: crate::observe::disk::AnyDisk,
+    pub(crate) disk: crate::base::disk_probe::AnyDisk,
     /// It leads nowhere if the node has stores of its own.
     #[cfg(feature = "sled")]
     pub(crate) store: std::sync::Weak<openraft_storage_sled::SledStore<NodeTypes<A>>>,

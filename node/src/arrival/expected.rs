@@ -11,9 +11,9 @@ use openraft_adapters::{JoinReply, JoinRequest, JoinServer};
 use openraft_client::ReadError;
 use openraft_engine::BasicNode;
 
+use crate::base::message::{Order, VoterCheck, removal};
+use crate::base::requirements::NodeTypeConfig;
 use crate::host::replica::Replica;
-use crate::order::message::{Order, VoterCheck, removal};
-use crate::parts::NodeTypeConfig;
 
 /// Says whether the node with this id may join.
 pub(crate) type IsExpected =

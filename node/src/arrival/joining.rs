@@ -14,10 +14,10 @@ use openraft_adapters::{Env, JoinReply, JoinRequest, NetworkError};
 use openraft_engine::{BasicNode, ClusterId, Timestamp};
 use parking_lot::Mutex;
 
-use crate::dials::report::{DIALS_PATH, Report};
 use crate::erased::bootstrap::{AnyBootstrap, AnyJoinNetwork};
-use crate::order::forward::Forwarder;
-use crate::order::whois::Found;
+use crate::peers::forward::Forwarder;
+use crate::peers::report::{DIALS_PATH, Report};
+use crate::peers::whois::Found;
 
 /// How long a node may take to say in which cluster it is. A member that hangs must not keep others from joining.
 const ASKED_WITHIN: Duration = Duration::from_millis(500);

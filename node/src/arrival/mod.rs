@@ -9,7 +9,6 @@
 pub(crate) mod alone;
 pub(crate) mod expected;
 mod joining;
-pub(crate) mod notes;
 pub(crate) mod rejoining;
 pub(crate) mod succession;
 pub(crate) mod task;

@@ -10,16 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft_adapters::system::fs;
-use openraft_adapters::system::thread::{SlowMutex, spawn_blocking};
 use openraft_engine::{BasicNode, ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::alone::Alone;
-use super::notes::read_note;
-use super::notes::write_note;
 use super::task::Arrival;
 use super::waiting::Waiting;
+use crate::directory::NodeDirectory;
+use crate::directory::notes::{read_note, write_note};
 use crate::erased::bootstrap::AnyBootstrap;
 
 /// The file of the note. The store leaves it alone.
@@ -72,10 +71,7 @@ impl RejoinNote {
 
 /// What a node needs to join again.
 pub(crate) struct Rejoining {
-    /// `None` if the program has stores of its own.
-    pub(crate) dir: Option<PathBuf>,
-    /// Held while the note is written or removed.
-    note_lock: SlowMutex<()>,
+    pub(crate) dir: Arc<NodeDirectory>,
     /// Whether the node was started to be a voter.
     pub(crate) promote: bool,
     /// The note, for a node that is in no cluster and so can join without a restart.
@@ -92,8 +88,7 @@ impl Rejoining {
     pub(crate) fn new(dir: Option<PathBuf>, promote: bool) -> Arc<Self> {
         let (told, waiting) = (watch::Sender::new(None), watch::Sender::new(None));
         Arc::new(Self {
-            dir,
-            note_lock: SlowMutex::new(()),
+            dir: NodeDirectory::new(dir),
             promote,
             told,
             waiting,
@@ -103,7 +98,7 @@ impl Rejoining {
     }
 
     pub(crate) fn is_possible(&self) -> bool {
-        self.dir.is_some()
+        self.dir.path().is_some()
     }
 
     pub(crate) fn has_stopped_the_node(&self) -> bool {
@@ -111,8 +106,8 @@ impl Rejoining {
     }
 
     /// Makes `note` durable. One that only says to wait does not replace an operator's order.
-    pub(crate) async fn remember(self: &Arc<Self>, note: RejoinNote) -> Result<(), String> {
-        let written = self.in_directory(move |dir| {
+    pub(crate) async fn remember(&self, note: RejoinNote) -> Result<(), String> {
+        let written = self.dir.change_notes(move |dir| {
             let is_ordered =
                 || RejoinNote::read(dir).is_ok_and(|known| known.is_some_and(|known| !known.waits));
             if note.waits && is_ordered() { Ok(()) } else { note.write(dir) }
@@ -123,26 +118,14 @@ impl Rejoining {
     }
 
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
-    pub(crate) async fn forget(self: &Arc<Self>, new: StoreId) {
-        let removed = self.in_directory(move |dir| match RejoinNote::read(dir) {
+    pub(crate) async fn forget(&self, new: StoreId) {
+        let removed = self.dir.change_notes(move |dir| match RejoinNote::read(dir) {
             Ok(Some(note)) if note.old_store != Some(new) => fs::remove_file(&dir.join(NOTE_FILE)),
             _ => Ok(()),
         });
         if let Err(error) = removed.await {
             tracing::warn!(%error, "the file `{NOTE_FILE}` in the node's directory is no longer needed, and cannot be removed");
         }
-    }
-
-    pub(crate) async fn in_directory(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
-        let this = self.clone();
-        let done = spawn_blocking(move || {
-            let _held = this.note_lock.lock();
-            work(this.dir.as_deref().ok_or_else(|| io::Error::other("its program has stores of its own"))?)
-        });
-        done.await?
     }
 }
 

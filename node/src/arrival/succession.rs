@@ -15,10 +15,10 @@ use openraft_core::{Fatal, ReadPolicy};
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::notes::{read_note, write_note};
-use crate::dials::report::{DIALS_PATH, Report};
+use crate::directory::notes::{read_note, write_note};
 use crate::host::replica::Replica;
-use crate::order::whois::Found;
+use crate::peers::report::{DIALS_PATH, Report};
+use crate::peers::whois::Found;
 
 /// The store leaves this file alone.
 const FILE: &str = "replaced-by";
@@ -138,7 +138,9 @@ impl Replica {
         tracing::error!(id = me.node_id, "{cause}");
         self.host.wrong_cluster.get_or_init(|| cause);
         let note = StopNote { store_id: me.store_id, by, is_undone: false };
-        if let Err(error) = self.host.rejoining.in_directory(move |dir| write_note(dir, FILE, &note)).await {
+        if let Err(error) =
+            self.host.rejoining.dir.change_notes(move |dir| write_note(dir, FILE, &note)).await
+        {
             tracing::warn!(id = me.node_id, %error, "the node cannot note this, so it would serve again after a start");
         }
         self.stop_all_replicas().await;

@@ -21,13 +21,13 @@ use super::rejoining::{RejoinNote, Rejoining};
 use super::versions::Versions;
 use super::versions::forming::AskVersions;
 use super::waiting::Waiting;
+use crate::base::message::VoterCheck;
 use crate::erased::bootstrap::{AnyBootstrap, AnyJoining, AnyTokenNetwork};
 use crate::erased::groups::AnyGroups;
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
-use crate::order::forward::Forwarder;
-use crate::order::message::VoterCheck;
-use crate::order::whois::Found;
+use crate::peers::forward::Forwarder;
+use crate::peers::whois::Found;
 
 /// How long a node whose new address was refused waits before it asks again: an earlier process of it may
 /// still be ending.

@@ -14,36 +14,20 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft_core::{Fatal, ReadPolicy, formation};
-use openraft_engine::{BasicNode, ClusterId, StoreId};
+use openraft_engine::{BasicNode, ClusterId};
 use serde::{Deserialize, Serialize};
 
 use super::alone::FirstStart;
 use super::rejoining::RejoinNote;
-use crate::dials::report::{DIALS_PATH, Report};
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::order::whois::Found;
+use crate::peers::report::{DIALS_PATH, Place, Report};
+use crate::peers::whois::Found;
 
 /// Where a node takes a [`Claim`].
 pub(crate) const CLAIM_PATH: &str = "/node/v1/claim";
 /// The pause before the leader looks at its members again.
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// A node as a membership names it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
-    cluster_name: String,
-    id: u64,
-    address: String,
-    store_id: StoreId,
-}
-
-impl Place {
-    /// Whether both are the same node, on different stores.
-    fn is_twin_of(&self, other: &Self) -> bool {
-        self.store_id != other.store_id && *self == Self { store_id: self.store_id, ..other.clone() }
-    }
-}
 
 /// A leader says that its committed membership has this member.
 #[derive(Debug, Serialize, Deserialize)]
@@ -186,30 +170,5 @@ impl Replica {
         rejoining.stopped.fetch_or(remembered.is_ok(), Ordering::Release);
         self.stop_all_replicas().await;
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_twin_has_the_name_the_id_and_the_address_of_a_member_and_another_store() {
-        let place = |name: &str, id, address: &str, store| Place {
-            cluster_name: name.to_owned(),
-            id,
-            address: address.to_owned(),
-            store_id: StoreId(store),
-        };
-        let member = place("shop", 1, "a:1", 1);
-        assert!(place("shop", 1, "a:1", 2).is_twin_of(&member));
-        for other in [
-            member.clone(),
-            place("bank", 1, "a:1", 2),
-            place("shop", 2, "a:1", 2),
-            place("shop", 1, "b:1", 2),
-        ] {
-            assert!(!other.is_twin_of(&member), "{other:?}");
-        }
     }
 }

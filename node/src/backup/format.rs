@@ -17,7 +17,7 @@ use openraft_engine::{ClusterId, ClusterVersion, LogId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::app::pipe::CHUNK_BYTES;
+use crate::base::pipe::CHUNK_BYTES;
 
 /// The first line of a backup that states its length, and of one in pieces.
 const FIRST_LINE: &str = "openraft backup 1\n";

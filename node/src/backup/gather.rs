@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 
 use super::BackupError;
 use super::bundle::{self, EMPTY_LINE, Pieces};
+use crate::base::sets::{is_quorum, named};
 use crate::host::replica::Replica;
 use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
-use crate::members::sets::{is_quorum, named};
 use crate::observe::counters::Counters;
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.

@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256};
 use super::Backup;
 use super::format::{Head, first_lines, framed, last_line};
 use super::origin::BackupOrigin;
-use crate::app::pipe::CHUNK_BYTES;
+use crate::base::any_types::AnyTypes;
+use crate::base::pipe::CHUNK_BYTES;
 use crate::disk::error::StateError;
-use crate::offline::any_types::AnyTypes;
 
 impl Backup {
     /// Writes a backup to `out` whose state comes from another system. [Restore](Self::restore) it to begin a cluster with

@@ -30,7 +30,7 @@ use openraft_engine::LogId;
 use openraft_storage_sled::OpenError;
 
 use self::format::{GroupContent, Head};
-use crate::app::pipe::CHUNK_BYTES;
+use crate::base::pipe::CHUNK_BYTES;
 
 /// Why there is no backup, or why it was not restored.
 #[derive(Debug, thiserror::Error)]

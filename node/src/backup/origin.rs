@@ -12,11 +12,11 @@ use openraft_engine::{ClusterVersion, LogId};
 use super::BackupError;
 use super::format::Head;
 use crate::app::node::Node;
+use crate::base::requirements::GROUP;
 use crate::disk::app::DiskApp;
 use crate::disk::error::StateError;
 use crate::disk::held::HeldView;
 use crate::disk::records::Stored;
-use crate::parts::GROUP;
 
 /// Where and when a state was saved: the name, ids and versions of its cluster, and its last entry.
 ///

@@ -13,9 +13,9 @@ use openraft_storage_sled::{SledOptions, SledStore};
 use super::format::Head;
 use super::target::Target;
 use super::{Backup, BackupError, on_disk};
-use crate::builder::check;
-use crate::offline::any_types::AnyTypes;
-use crate::parts::GROUP;
+use crate::base::any_types::AnyTypes;
+use crate::base::check;
+use crate::base::requirements::GROUP;
 
 /// How many pieces of the file are read ahead of the store.
 const PIECES_AHEAD: usize = 4;

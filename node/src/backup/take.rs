@@ -8,9 +8,9 @@ use openraft_engine::{LogId, LogIdOptionExt};
 use super::BackupError;
 use super::bundle::Pieces;
 use super::format::{Head, encoded};
+use crate::base::requirements::GROUP;
 use crate::erased::raft::AnySnapshot;
 use crate::host::replica::Replica;
-use crate::parts::GROUP;
 
 /// How long to wait before looking again whether a snapshot is done.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -13,8 +13,8 @@ use openraft_adapters::system::fs::{self, File, LockKind};
 use openraft_storage_sled::{OpenError, SledStore};
 
 use super::BackupError;
-use crate::offline::any_types::AnyTypes;
-use crate::offline::files::{MARKER, create_dir, remove, sync_dir};
+use crate::base::any_types::AnyTypes;
+use crate::directory::files::{MARKER, create_dir, remove, sync_dir};
 
 const UNFINISHED: &str = "unfinished-restore";
 /// The file in [`UNFINISHED`] that lists what is moved up, one name in a line.

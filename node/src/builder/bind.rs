@@ -8,9 +8,9 @@ use openraft_engine::BasicNode;
 use openraft_network_http::{Dns, Listener, Listeners, Resolver, Role, TlsMode};
 use tokio::net::TcpListener;
 
-use super::check;
 use super::settings::Settings;
-use crate::error::StartError;
+use crate::base::check;
+use crate::base::error::StartError;
 
 /// Where a node is.
 pub(super) struct Addresses {

@@ -17,11 +17,11 @@ use openraft_core::FOR_ROOM;
 use openraft_engine::{BasicNode, ClusterVersion};
 use tokio::sync::watch;
 
+use crate::base::answers::{json, refusal};
+use crate::base::requirements::NodeTypeConfig;
+use crate::base::status::NodeStatus;
 use crate::http::access::probes::Probe;
 use crate::http::access::{Admitted, Gate};
-use crate::http::answers::{json, refusal};
-use crate::observe::report::NodeStatus;
-use crate::parts::NodeTypeConfig;
 
 const STARTING: &str = "it is starting, and waits for a snapshot or for room";
 

@@ -5,7 +5,6 @@
 //! `settings`.
 
 mod bind;
-pub(crate) mod check;
 mod early;
 mod network;
 pub(crate) mod of_app;
@@ -28,8 +27,8 @@ use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, ServerTls
 use tokio::net::TcpListener;
 
 use self::settings::Settings;
+use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
 use crate::http::access::probes::ProbePaths;
-use crate::parts::{NodeNetwork, NodeTypeConfig};
 
 /// Describes a node and starts it. Made by [`Node::builder`](crate::Node::builder),
 /// [`Node::builder_on`](crate::Node::builder_on) or [`RaftNode::builder`](crate::RaftNode::builder); `M` is

@@ -11,7 +11,7 @@ use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, To
 
 use super::settings::Settings;
 use crate::arrival::alone::Call;
-use crate::parts::{NodeNetwork, NodeTypeConfig};
+use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
 use crate::token::requirement::TokenNetwork;
 
 pub(super) struct Network<C: NodeTypeConfig> {

@@ -26,8 +26,9 @@ use crate::app::machine::InMemory;
 use crate::app::node::Node;
 use crate::app::shared::SharedApp;
 use crate::app::state::{Context, SharedState, StateKind, StateSettings};
-use crate::app::types::NodeTypes;
 use crate::app_version::AppVersion;
+use crate::base::error::StartError;
+use crate::base::types::NodeTypes;
 use crate::builder::NodeBuilder;
 #[cfg(feature = "sled")]
 use crate::disk::{
@@ -36,7 +37,6 @@ use crate::disk::{
     error::StateError,
     machine::OnDisk,
 };
-use crate::error::StartError;
 #[cfg(feature = "routes")]
 use crate::http::clients;
 #[cfg(feature = "routes")]
@@ -116,7 +116,7 @@ impl<A: App> Node<A> {
             log,
             snapshots,
             groups: None,
-            disk: Arc::new(crate::observe::disk::Unknown),
+            disk: Arc::new(crate::base::disk_probe::Unknown),
             dir: None,
             #[cfg(feature = "sled")]
             sled: std::sync::Weak::new(),
@@ -374,7 +374,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         let planning = self.planning()?;
         self.settings.planning = planning.clone();
         if self.settings.env.is_none() {
-            super::check::runtime()?;
+            crate::base::check::runtime()?;
         }
         let env = self.settings.env.get_or_insert_with(Env::tokio).clone();
         let (comparisons, fences) = (self.settings.comparisons.clone(), self.settings.fences);

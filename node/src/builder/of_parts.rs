@@ -13,8 +13,8 @@ use serde_json::{Map, Value};
 use super::NodeBuilder;
 use super::parts::{GroupParts, OfParts};
 use super::start::start;
-use crate::error::StartError;
-use crate::parts::NodeTypeConfig;
+use crate::base::error::StartError;
+use crate::base::requirements::NodeTypeConfig;
 use crate::raft_node::RaftNode;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
@@ -41,7 +41,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
             state_machine,
             groups: None,
             on_start: None,
-            disk: Arc::new(crate::observe::disk::Unknown),
+            disk: Arc::new(crate::base::disk_probe::Unknown),
             dir: None,
         })
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, RaftStateMachine};
 use openraft_multi::{OnStart, StateMachines};
 
-use crate::observe::disk::AnyDisk;
-use crate::parts::NodeTypeConfig;
+use crate::base::disk_probe::AnyDisk;
+use crate::base::requirements::NodeTypeConfig;
 
 /// The state machine is an author's own, as are log store and identity.
 pub struct OfParts<C: NodeTypeConfig> {

@@ -15,11 +15,11 @@ use crate::app::limit::StateSizes;
 use crate::app_version::AppVersion;
 use crate::arrival::alone::LISTENS_FOR;
 use crate::arrival::expected::IsExpected;
+use crate::base::status::Details;
 use crate::comparison::{Comparisons, USUAL_PAUSE};
 use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
-use crate::observe::report::Details;
 use crate::observe::status::MemberNames;
 use crate::plan::{PlanSettings, Planning};
 

@@ -22,12 +22,12 @@ use super::starting::{Running, Starting};
 use crate::app_version::Doorman;
 use crate::arrival::expected::OnlyExpected;
 use crate::arrival::versions::Versions;
+use crate::base::error::StartError;
+use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
 use crate::erased::bootstrap::Bootstrap;
 use crate::erased::raft::AnyRaft;
-use crate::error::StartError;
 use crate::host::Phase;
 use crate::host::replica::Replica;
-use crate::parts::{NodeNetwork, NodeTypeConfig};
 use crate::raft_node::RaftNode;
 use crate::token::enforcement;
 

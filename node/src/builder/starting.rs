@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use super::bind::Addresses;
-use super::check;
 use super::early::StartupAnswers;
 use super::network::AnyNetwork;
 use super::port::Port;
@@ -30,24 +29,24 @@ use crate::arrival::succession;
 use crate::arrival::task::{Arrival, ArrivalContext};
 use crate::arrival::versions::Versions;
 use crate::arrival::waiting::Waiting;
+use crate::base::bodies::room::BodyMemory;
+use crate::base::disk_probe::AnyDisk;
+use crate::base::error::StartError;
+use crate::base::message::largest_order;
+use crate::base::status::NodeStatus;
+use crate::base::{bodies, check};
 use crate::dials::knowledge::Dials;
 use crate::erased::bootstrap::AnyBootstrap;
 use crate::erased::groups::AnyGroups;
 use crate::erased::raft::AnyRaft;
-use crate::error::StartError;
 use crate::host::replica::{OwnGroup, Replica, WhichGroup};
 use crate::host::{Host, OpenParts, Phase, ServerTask};
 use crate::http::access::Gate;
 use crate::http::access::origins::Origins;
-use crate::http::bodies;
-use crate::http::bodies::room::BodyMemory;
 use crate::http::service::NodeService;
 use crate::observe::counters::Counters;
-use crate::observe::disk::AnyDisk;
-use crate::observe::report::NodeStatus;
-use crate::order::budget::OrderBudget;
-use crate::order::forward::Forwarder;
-use crate::order::message::largest_order;
+use crate::peers::budget::OrderBudget;
+use crate::peers::forward::Forwarder;
 use crate::token::enforcement::{self, DemandToken};
 use crate::token::joining::ToJoin;
 use crate::token::requirement::TokenRequirement;
@@ -130,7 +129,7 @@ impl Starting {
 
     /// Refuses a store whose cluster was replaced, and one that is in no cluster if the program has said that it is.
     pub(super) fn check_store(&mut self, identity: &Identity<u64>) -> Result<(), StartError> {
-        let dir = self.rejoining.dir.as_deref();
+        let dir = self.rejoining.dir.path();
         if self.settings.is_existing && identity.cluster_id.is_none() && self.note.is_none() {
             return Err(check::not_existing(self.id, dir));
         }
@@ -174,12 +173,13 @@ impl Starting {
         identity: &Identity<u64>,
         is_set_back: bool,
     ) -> Result<(Arc<Versions>, Arc<TokenRequirement>), StartError> {
-        let versions = Versions::new(self.env.clone(), raft, identity, self.rejoining.dir.clone());
+        let versions =
+            Versions::new(self.env.clone(), raft, identity, self.rejoining.dir.path().map(Path::to_owned));
         let versions = Arc::new(versions.forming_with((!is_set_back).then_some(self.settings.first_version)));
         // A node without a membership may be told to join later.
         let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
-        let joins = joins
-            && !crate::token::removal::is_noted(self.rejoining.dir.as_deref(), identity.replica.store_id);
+        let joins =
+            joins && !crate::token::removal::is_noted(self.rejoining.dir.path(), identity.replica.store_id);
         let token = TokenRequirement::new(raft, versions.clone(), joins);
         if self.settings.token.is_none() && raft.metrics_meet(&mut |metrics| token.is_stated(raft, metrics)) {
             return Err(StartError::Node { id: self.id, reason: Fatal::NoToken.to_string() });

@@ -12,13 +12,13 @@ use openraft_client::Protocol;
 #[cfg(feature = "sled")]
 use openraft_storage_sled::{OpenError, SledOptions, SledStore};
 
-use crate::app::types::NodeTypes;
 #[cfg(feature = "sled")]
 use crate::arrival::rejoining::RejoinNote;
-use crate::error::StartError;
-use crate::observe::disk::AnyDisk;
+use crate::base::disk_probe::AnyDisk;
+use crate::base::error::StartError;
 #[cfg(feature = "sled")]
-use crate::parts::{GROUP, NodeTypeConfig};
+use crate::base::requirements::{GROUP, NodeTypeConfig};
+use crate::base::types::NodeTypes;
 
 /// Where an application's node stores its data.
 pub(super) enum Storage<A: Protocol> {
@@ -49,7 +49,7 @@ impl<A: Protocol> Storage<A> {
         match self {
             #[cfg(feature = "sled")]
             Self::Directory { dir, options } if is_existing && is_empty(&dir) => {
-                Err(super::check::not_existing(options.node_id, Some(&dir)))
+                Err(crate::base::check::not_existing(options.node_id, Some(&dir)))
             }
             #[cfg(feature = "sled")]
             Self::Directory { dir, options } => open(dir, options).await,

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::fences::Stage;
 use super::judge::Finding;
+use crate::base::sets::named;
+use crate::directory::fences::Stage;
 use crate::host::replica::Replica;
-use crate::members::sets::named;
 
 /// How the state of a replica differs, as nodes tell it to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

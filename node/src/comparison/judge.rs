@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft_engine::{BasicNode, Membership, Replica, StateHash};
 
 use super::{Told, ToldReplica};
-use crate::members::sets::is_quorum;
+use crate::base::sets::is_quorum;
 
 /// How a state compares, after the entry at `index`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,6 @@
 //! - `advice`: what an operator is told.
 
 pub(crate) mod advice;
-pub(crate) mod fences;
 mod judge;
 mod round;
 
@@ -21,8 +20,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use self::fences::Fences;
 use self::judge::Finding;
+use crate::directory::fences::Fences;
 
 /// Where a node tells its hashes to another member. Release 0.3.0 and earlier ones do not have this path.
 pub(crate) const HASHES_PATH: &str = "/node/v1/state-hashes";

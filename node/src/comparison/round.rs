@@ -12,7 +12,7 @@ use super::judge::{Finding, Witnesses};
 use super::{Compared, HASHES_PATH, Told};
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
-use crate::order::whois::{self, Found};
+use crate::peers::whois::{self, Found};
 
 /// How many states are hashed at a time.
 const AT_ONCE: usize = 2;
@@ -56,7 +56,7 @@ impl Replica {
                 }
                 is_any_raised |= is_raised;
             }
-            comparisons.fences.save(&self.host.rejoining).await;
+            comparisons.fences.save(&self.host.rejoining.dir).await;
             let left = end.since(env.now());
             env.sleep(if is_any_raised { left.min(FENCE_PAUSE) } else { left }).await;
         }
@@ -83,7 +83,7 @@ impl Replica {
         let open: Vec<Open> = hashing.buffered(AT_ONCE).filter_map(std::future::ready).collect().await;
         let answers = if asks { self.ask_for_hashes(&open).await } else { BTreeMap::new() };
         open.iter().for_each(|open| self.judge_state(open, &answers));
-        comparisons.fences.save(&self.host.rejoining).await;
+        comparisons.fences.save(&self.host.rejoining.dir).await;
     }
 
     /// `None` if there is nothing to compare.

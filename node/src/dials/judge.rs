@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use openraft_engine::{Backoff, Timestamp};
 
-use super::knowledge::{Dial, ReportedDials};
-use crate::members::sets::is_quorum;
+use super::knowledge::ReportedDials;
+use crate::base::sets::is_quorum;
+use crate::peers::report::Dial;
 
 /// How long a voter must have failed to dial the leader.
 const FAILING_FOR: Duration = Duration::from_secs(5);

@@ -7,18 +7,8 @@ use std::time::Duration;
 
 use openraft_engine::{ClusterId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 
-/// A node's last dial of another one. It has no instants, because each node has a clock of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Dial {
-    pub(super) connected: bool,
-    /// How long ago it has ended.
-    pub(super) age: Duration,
-    /// The time from the first failure in a row to this one. Only failures count while the other node was
-    /// known as a leader: one that was down, and is elected after its start, begins at zero.
-    pub(super) failing_for: Duration,
-}
+use crate::peers::report::Dial;
 
 /// The dials of another node, and when it has told them.
 #[derive(Clone, Debug)]

@@ -19,6 +19,5 @@
 mod judge;
 pub(crate) mod knowledge;
 mod peers;
-pub(crate) mod report;
 mod round;
 mod slow_disk;

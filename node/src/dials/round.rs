@@ -13,13 +13,13 @@ use openraft_client::exchange::{Answer, NoAnswer};
 use openraft_engine::ClusterId;
 
 use super::judge::{Complaints, Transfers, WhyStillLeads};
-use super::knowledge::{Dial, Dials, ReportedDials, second_cluster};
+use super::knowledge::{Dials, ReportedDials, second_cluster};
 use super::peers::{Led, Peers};
-use super::report::Report;
+use crate::base::sets::named;
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
-use crate::members::sets::named;
-use crate::order::forward::Forwarder;
+use crate::peers::forward::Forwarder;
+use crate::peers::report::{Dial, Report};
 
 /// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);

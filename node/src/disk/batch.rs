@@ -10,7 +10,7 @@ use super::app::DiskApp;
 use super::error::StateError;
 use super::records::{Meta, Position, Record};
 use crate::app::machine::{execute_with, note_cut};
-use crate::app::types::NodeTypes;
+use crate::base::types::NodeTypes;
 
 /// The commands that [`DiskApp::apply`] gets. There may be none.
 pub struct Batch<'a, A: Protocol> {

@@ -7,7 +7,7 @@ use openraft_adapters::{LogIdOf, Snapshot, SnapshotSink, StorageError};
 
 use super::verdict::Kind;
 use crate::app::machine::CHECKPOINT;
-use crate::parts::NodeTypeConfig;
+use crate::base::requirements::NodeTypeConfig;
 
 /// Stores a checkpoint through the writer of its snapshot.
 pub(crate) async fn write(mut writer: Box<dyn SnapshotSink>) -> Result<(), StorageError> {

@@ -15,8 +15,8 @@ use super::batch;
 use super::error::StateError;
 use super::records::{Meta, Position, Record, Stored};
 use super::reporter::{NodePool, StateReporter};
-use crate::observe::disk::AnyDisk;
-use crate::offline::any_types::AnyTypes;
+use crate::base::any_types::AnyTypes;
+use crate::base::disk_probe::AnyDisk;
 
 /// [`DiskApp`] explains the methods.
 pub(crate) trait Database: Send + Sync {

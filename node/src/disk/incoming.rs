@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::records::Meta;
 use super::state::DiskState;
-use crate::observe::disk::AnyDisk;
+use crate::base::disk_probe::AnyDisk;
 
 /// How many chunks may wait for the database.
 const WAITING_CHUNKS: usize = 2;

@@ -34,9 +34,9 @@ use super::site::{Opened, Part};
 use super::state::DiskState;
 use super::syncing::{CheckpointBuilder, Unsynced};
 use crate::app::state::{Context, SharedState, StateKind, downcast};
-use crate::app::threads::{CHANGES, LOOKS};
-use crate::app::types::NodeTypes;
-use crate::observe::disk::Purpose;
+use crate::base::disk_probe::Purpose;
+use crate::base::threads::{CHANGES, LOOKS};
+use crate::base::types::NodeTypes;
 
 /// The states of a node are the databases of `A`.
 pub(crate) struct OnDisk<A>(pub(crate) StateOpener, pub(crate) PhantomData<fn() -> A>);

@@ -21,7 +21,7 @@ use super::database::Export;
 use super::error::StateError;
 use super::site::Opened;
 use super::state::DiskState;
-use crate::parts::NodeTypeConfig;
+use crate::base::requirements::NodeTypeConfig;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 

@@ -22,7 +22,7 @@ use super::state::DiskState;
 use crate::app::group::Group;
 use crate::app::node::Node;
 use crate::app::state::{AnyState, Gauges, downcast};
-use crate::app::threads::{LOOKS, QUERIES_AT_ONCE};
+use crate::base::threads::{LOOKS, QUERIES_AT_ONCE};
 
 /// How many streams of one group may be open. Each has a thread, a view and 1 MiB.
 const STREAMS_AT_ONCE: usize = 16;

@@ -175,7 +175,7 @@ mod tests {
     use openraft_engine::StoreId;
 
     use super::*;
-    use crate::offline::any_types::AnyTypes;
+    use crate::base::any_types::AnyTypes;
 
     type Records = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::error::StateError;
 use super::site::{Opened, Site};
 use super::state::DiskState;
-use crate::observe::disk::{AnyDisk, Purpose};
+use crate::base::disk_probe::{AnyDisk, Purpose};
 
 /// Tells the node what happens to a database on threads of its own. It is cheap to clone, and no call blocks.
 #[derive(Clone)]

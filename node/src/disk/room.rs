@@ -18,9 +18,9 @@ use super::machine::DiskMachine;
 use super::records::Stored;
 use super::site::{Opened, Part, Progress, Site};
 use super::state::DiskState;
-use crate::app::threads::CHANGES;
-use crate::app::types::NodeTypes;
-use crate::observe::disk::Purpose;
+use crate::base::disk_probe::Purpose;
+use crate::base::threads::CHANGES;
+use crate::base::types::NodeTypes;
 
 /// The pause before the disk is looked at again.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -17,7 +17,7 @@ use super::error::StateError;
 use super::reader::{DiskReader, unavailable};
 use super::site::Opened;
 use super::state::DiskState;
-use crate::app::threads::LOOKS;
+use crate::base::threads::LOOKS;
 
 /// The reads that no thread has taken yet, by the order of their arrival.
 struct Queue<R> {

@@ -21,8 +21,8 @@ use super::database::{Database, StateOpener};
 use super::error::StateError;
 use super::records::{Meta, Stored};
 use super::reporter::StateReporter;
-use crate::app::types::NodeTypes;
-use crate::observe::disk::AnyDisk;
+use crate::base::disk_probe::AnyDisk;
+use crate::base::types::NodeTypes;
 
 /// Whoever uses files of the replica has a reference to this.
 pub(super) struct Site {

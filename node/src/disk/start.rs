@@ -14,11 +14,11 @@ use super::machine::DiskMachine;
 use super::records::Stored;
 use super::site::{Opened, Site};
 use super::verdict::{Surroundings, Verdict};
-use crate::app::pipe::CHUNK_BYTES;
-use crate::app::threads::CHANGES;
-use crate::app::types::NodeTypes;
-use crate::observe::disk::Purpose;
-use crate::offline::any_types::AnyTypes;
+use crate::base::any_types::AnyTypes;
+use crate::base::disk_probe::Purpose;
+use crate::base::pipe::CHUNK_BYTES;
+use crate::base::threads::CHANGES;
+use crate::base::types::NodeTypes;
 
 pub(crate) const OF_ANOTHER_HISTORY: &str = "committed entries of the log contradict it, so the two are copies from \
     different times. Put the right files back, or move that directory away: the node then gets the state from the \

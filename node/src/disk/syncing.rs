@@ -17,8 +17,8 @@ use super::records::Meta;
 use super::room::{Failure, PAUSES};
 use super::site::Opened;
 use super::state::DiskState;
-use crate::app::types::NodeTypes;
-use crate::observe::disk::Purpose;
+use crate::base::disk_probe::Purpose;
+use crate::base::types::NodeTypes;
 
 /// The state is synced when applying has taken this long since the last sync, or the entries weigh this much. A
 /// restart applies them again, and some databases reuse their pages only after a sync.

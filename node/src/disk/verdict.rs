@@ -3,7 +3,7 @@
 use openraft_adapters::LogState;
 use openraft_engine::{LogId, LogIdOptionExt, LogIds};
 
-use crate::parts::NodeTypeConfig;
+use crate::base::requirements::NodeTypeConfig;
 
 type Id = Option<LogId<u64>>;
 

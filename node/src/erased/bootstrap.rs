@@ -16,7 +16,7 @@ use openraft_engine::{BasicNode, ClusterId, InitialNodes, Replica};
 use openraft_network_http::HttpNetwork;
 use tokio::sync::watch;
 
-use crate::parts::{NodeNetwork, NodeTypeConfig};
+use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
 
 /// What the replica of the group 0 needs for them.
 pub(crate) struct Bootstrap<C: NodeTypeConfig> {

@@ -3,7 +3,7 @@
 use openraft_core::{ChangeMembershipError, Fatal, ForwardToLeader, ReadIndexError, TransferError};
 use openraft_engine::{ChangeRefused, TransferRefused};
 
-use crate::parts::NodeTypeConfig;
+use crate::base::requirements::NodeTypeConfig;
 
 /// Why a call has failed. `R` is the reason for which this kind of call is refused.
 #[derive(Debug, thiserror::Error)]

@@ -14,9 +14,9 @@ use openraft_multi::{
 use tokio::sync::watch;
 
 use super::raft::AnyRaft;
+use crate::base::requirements::NodeTypeConfig;
 #[cfg(feature = "sled")]
-use crate::offline::discarding::ReplicaCopy;
-use crate::parts::NodeTypeConfig;
+use crate::directory::discarding::ReplicaCopy;
 
 /// A [`GroupStatus`].
 pub(crate) enum AnyGroupStatus {

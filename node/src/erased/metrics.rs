@@ -6,7 +6,7 @@ use litemap::LiteMap;
 use openraft_core::{Fatal, Misfit, RaftMetrics, ServerState, StepDown};
 use openraft_engine::{BasicNode, ClusterVersion, LogId, StoredMembership, Vote};
 
-use crate::parts::NodeTypeConfig;
+use crate::base::requirements::NodeTypeConfig;
 
 /// Reads the present metrics of a replica. Unlike a handle of Raft, it does not keep the replica running.
 pub(crate) type MetricsReader = Box<dyn Fn() -> Metrics + Send + Sync>;

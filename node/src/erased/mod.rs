@@ -7,6 +7,7 @@
 //! calls that generic code makes return a `BoxFuture`.
 
 pub(crate) mod bootstrap;
+pub(crate) mod changed;
 pub(crate) mod error;
 pub(crate) mod groups;
 pub(crate) mod metrics;

@@ -19,8 +19,8 @@ use openraft_engine::{
 
 use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
-use crate::order::message::{Order, Outcome, Proposal, VoterCheck};
-use crate::parts::NodeTypeConfig;
+use crate::base::message::{Order, Outcome, Proposal, VoterCheck};
+use crate::base::requirements::NodeTypeConfig;
 
 /// Gets the leader and its term, or `None` if no leader is known.
 type LeaderHook = Box<dyn Fn(Option<(u64, u64)>) + Send>;

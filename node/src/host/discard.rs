@@ -8,7 +8,7 @@ use openraft_storage_sled::SledOptions;
 
 use super::DISCARDS_ITSELF;
 use super::replica::Replica;
-use crate::offline::discarding::ReplicaCopy;
+use crate::directory::discarding::ReplicaCopy;
 
 /// The order to drop a node's replica of a group. For [`RaftNode::discard`](crate::RaftNode::discard).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +50,13 @@ impl Replica {
     pub(crate) fn copy_for(&self, Discard { group, force }: Discard) -> Option<ReplicaCopy> {
         let options = SledOptions::new(self.raft.replica().node_id, self.host.cluster_name.clone());
         let node = BasicNode::new(&self.host.address);
-        Some(ReplicaCopy { group, dir: self.host.rejoining.dir.clone()?, options, node, force, fence: None })
+        Some(ReplicaCopy {
+            group,
+            dir: self.host.rejoining.dir.path()?.to_owned(),
+            options,
+            node,
+            force,
+            fence: None,
+        })
     }
 }

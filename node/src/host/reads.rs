@@ -6,9 +6,8 @@ use openraft_core::ReadPolicy;
 use openraft_engine::LogId;
 
 use super::replica::Replica;
+use crate::base::deadline::{self, PAUSE};
 use crate::erased::error::CallError;
-use crate::http::deadline;
-use crate::order::submit::PAUSE;
 
 impl Replica {
     /// Waits until the state is as new as `consistency` requires. Returns the entry that had to be applied

@@ -12,10 +12,10 @@ use tokio::sync::watch;
 
 use super::{Host, Phase};
 use crate::arrival::waiting::Waiting;
+use crate::base::bodies::{self, BodyError};
+use crate::base::status::Details;
 use crate::erased::groups::AnyGroupReplica;
 use crate::erased::raft::AnyRaft;
-use crate::http::bodies::{self, BodyError};
-use crate::observe::report::Details;
 
 pub(crate) struct Replica {
     pub(crate) host: Arc<Host>,

@@ -7,11 +7,8 @@
 pub(crate) mod access;
 #[cfg(feature = "routes")]
 pub(crate) mod admin;
-pub(crate) mod answers;
-pub(crate) mod bodies;
 #[cfg(feature = "routes")]
 pub(crate) mod clients;
-pub(crate) mod deadline;
 #[cfg(feature = "routes")]
 mod guards;
 #[cfg(feature = "routes")]

@@ -16,17 +16,18 @@ use openraft_network_http::Role;
 use tower_service::Service;
 
 use super::access::probes::Probe;
-use super::access::{Admitted, AtAddress, Denied, Gate, at_address};
-use super::answers::{json, only_for_nodes, refusal, unread};
-use super::deadline::{Deadline, InTime, in_time};
+use super::access::{Admitted, Denied, Gate};
 use crate::arrival::twins::CLAIM_PATH;
+use crate::base::answers::{json, only_for_nodes, refusal, unread};
+use crate::base::at_address::{AtAddress, at_address};
+use crate::base::deadline::{Deadline, InTime, in_time};
+use crate::base::message::{MAX_CHANGE_BYTES, ORDER_PATH};
 use crate::comparison::HASHES_PATH;
-use crate::dials::report::DIALS_PATH;
 use crate::host::replica::Replica;
 use crate::members::holdings::HOLDINGS_PATH;
 use crate::members::rejoin::REJOIN_PATH;
-use crate::order::message::{MAX_CHANGE_BYTES, ORDER_PATH};
 use crate::order::receive::take_order;
+use crate::peers::report::DIALS_PATH;
 use crate::plan::recovery::checks::groups_to_check;
 use crate::plan::recovery::replaced::REPLACED_PATH;
 
@@ -99,7 +100,8 @@ impl Service<Request<Incoming>> for NodeService {
             Err(denied) => return own_answer(self.refuse(denied, request)),
         };
         request.extensions_mut().insert(caller.clone());
-        let deadline = match Deadline::of_request(request.headers(), &self.gate.env, &self.node) {
+        let started = || self.node.upgrade().map(|node| (node.raft.replica().store_id, node.host.started));
+        let deadline = match Deadline::of_request(request.headers(), &self.gate.env, started) {
             Ok(deadline) => deadline,
             Err(not_now) => {
                 let gate = self.gate.clone();

@@ -12,7 +12,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use openraft_client::api;
 use tower_service::Service;
 
-use super::answers::json;
+use crate::base::answers::json;
 use crate::host::replica::Replica;
 
 /// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at

@@ -12,8 +12,8 @@ use crate::erased::groups::AnyGroupStatus;
 use crate::host::replica::Replica;
 use crate::observe::group_info::{self, GroupInfo};
 use crate::observe::role::ReplicaRole;
-use crate::order::forward::Forwarder;
-use crate::order::whois::Found;
+use crate::peers::forward::Forwarder;
+use crate::peers::whois::Found;
 use crate::room::shortages::Shortages;
 
 /// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
@@ -273,7 +273,7 @@ mod tests {
     use super::*;
     use crate::NodeStatus;
     use crate::api::STATUS_PATH;
-    use crate::order::whois::WITHIN;
+    use crate::peers::whois::WITHIN;
 
     /// What is found at a node that has only a status with this `role`, and `groups` if its release has them.
     async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<Holdings> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft_core::Misfit;
 use serde::{Deserialize, Serialize};
 
-use super::sets::named;
+use crate::base::sets::named;
 use crate::erased::metrics::Metrics;
 
 /// A [`Misfit`], as nodes tell it to each other.

@@ -9,4 +9,3 @@ pub(crate) mod misfit;
 pub(crate) mod rejoin;
 pub(crate) mod removal;
 pub(crate) mod replacement;
-pub(crate) mod sets;

@@ -9,8 +9,8 @@ use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
 use crate::arrival::rejoining::RejoinNote;
+use crate::base::message::{Address, Order};
 use crate::host::replica::Replica;
-use crate::order::message::{Address, Order};
 
 /// Where a node takes a [`RejoinOrder`].
 pub(crate) const REJOIN_PATH: &str = "/node/v1/rejoin";

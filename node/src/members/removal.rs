@@ -9,11 +9,11 @@ use openraft_engine::{BasicNode, MembershipChange};
 use tokio::sync::MutexGuard;
 
 use super::census::{CENSUS_WITHIN, Census};
-use super::sets::named;
+use crate::base::deadline::{self, InTime};
+use crate::base::message::{Changed, Order, VoterCheck, removal};
+use crate::base::sets::named;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::http::deadline::{self, InTime};
-use crate::order::message::{Changed, Order, VoterCheck, removal};
 
 /// The removal of a node from its cluster, and which checks it skips. For
 /// [`RaftNode::remove`](crate::RaftNode::remove).

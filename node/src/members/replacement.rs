@@ -26,11 +26,11 @@ use super::census::{CENSUS_WITHIN, Census, FoundGroup};
 use super::holdings::{HeldReplica, Holdings};
 use super::rejoin::{REJOIN_PATH, RejoinOrder, ReplacedNode};
 use super::removal::in_doubt_if;
-use super::sets::{is_quorum, named};
-use crate::builder::check;
+use crate::base::check;
+use crate::base::message::{Address, Changed, Order, Outcome, VoterCheck, removal};
+use crate::base::sets::{is_quorum, named};
 use crate::host::replica::Replica;
-use crate::order::message::{Address, Changed, Order, Outcome, VoterCheck, removal};
-use crate::order::whois::Found;
+use crate::peers::whois::Found;
 
 /// How many groups remove the old replica at the same time.
 const AT_ONCE: usize = 64;

@@ -12,8 +12,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use super::history::{History, Totals};
+use crate::base::message::Outcome;
 use crate::erased::raft::AnyRaft;
-use crate::order::message::Outcome;
 
 /// The time from a proposal to its answer: in seconds, from 0.1 ms to 13 s.
 const SHORTEST: f64 = 0.0001;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use openraft_core::SnapshotFailure;
 
+use crate::base::sets::named;
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
-use crate::members::sets::named;
 
 /// One failure is only logged: the next attempt often succeeds.
 const AGAIN_AND_AGAIN: u64 = 2;

@@ -153,7 +153,7 @@ impl crate::host::replica::Replica {
 
     /// That of this node, and then those of the members that answer within a second.
     pub(crate) async fn recent_of_all(&self) -> Vec<Recent> {
-        use crate::order::whois::Found;
+        use crate::peers::whois::Found;
         let (host, metrics) = (&self.host, self.raft.metrics());
         let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
         let others: Vec<_> = others.map(|(id, member)| (*id, member.node.addr.clone())).collect();

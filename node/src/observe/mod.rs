@@ -1,14 +1,12 @@
 //! What a node tells operators about itself: status, readiness, metrics and its last minutes.
 
 pub(crate) mod counters;
-pub(crate) mod disk;
 mod failing_snapshots;
 pub(crate) mod group_info;
 pub(crate) mod history;
 pub(crate) mod metrics;
 mod readiness;
 mod reasons;
-pub(crate) mod report;
 pub(crate) mod role;
 pub(crate) mod status;
 pub(crate) mod verdicts;

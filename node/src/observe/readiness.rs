@@ -7,10 +7,10 @@ use openraft_adapters::engine::LogIdOptionExt;
 use openraft_core::{Fatal, ReadPolicy};
 
 use super::reasons::waits_for_state;
-use super::report::DiskStatus;
+use crate::base::error::ReadyError;
+use crate::base::status::DiskStatus;
 use crate::erased::error::{CallError, TooManyReads};
 use crate::erased::metrics::Metrics;
-use crate::error::ReadyError;
 use crate::host::Phase;
 use crate::host::replica::Replica;
 

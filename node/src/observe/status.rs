@@ -10,13 +10,13 @@ use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
 use super::reasons::waits_for_state;
-use super::report::{Details, DiskStatus, FoundNode, MemberStatus, NodeStatus};
 use crate::arrival::waiting::Waiting;
+use crate::base::at_address::may_name_peers;
+use crate::base::status::{Details, DiskStatus, FoundNode, MemberStatus, NodeStatus};
 use crate::comparison::advice::advice;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::http::access::may_name_peers;
-use crate::order::whois::Found;
+use crate::peers::whois::Found;
 
 /// How long a member may take to send its status.
 pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(1);

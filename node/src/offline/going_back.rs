@@ -6,11 +6,11 @@ use openraft_adapters::system::fs;
 use openraft_adapters::{GroupStore, IdentityStore, StorageError};
 use openraft_storage_sled::{GoBackError, SledStore};
 
-use super::any_types::AnyTypes;
 use super::examination::open;
 use super::examination::reading::has_ended;
 use crate::arrival::versions::record::VersionRecord;
-use crate::comparison::fences::{self, why_fenced};
+use crate::base::any_types::AnyTypes;
+use crate::directory::fences::{self, why_fenced};
 
 /// Makes the directory of a node that does not run ready for the oldest release that knows the version of its
 /// cluster: 0.1.0 for version 4, and 0.2.0 for versions 5 and 6.

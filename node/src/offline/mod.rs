@@ -1,8 +1,5 @@
 //! Works on the files of a node or a replica that does not run.
 
-pub(crate) mod any_types;
-pub(crate) mod discarding;
 pub(crate) mod examination;
-pub(crate) mod files;
 pub(crate) mod going_back;
 pub(crate) mod recovery;

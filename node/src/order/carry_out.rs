@@ -11,15 +11,15 @@ use openraft_engine::{
     TransferRefused,
 };
 
-use super::changed::changed;
-use super::message::{Changed, Order, Outcome, Proposal, VoterCheck};
 use super::require_token;
 use crate::app_version;
+use crate::base::deadline::{self, before};
+use crate::base::message::{Changed, Order, Outcome, Proposal, VoterCheck};
+use crate::base::sets::named;
+use crate::erased::changed::changed;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
-use crate::http::deadline::{self, before};
-use crate::members::sets::named;
 use crate::room::admission::Addition;
 
 /// How long an order waits for a member that does not answer, before it is refused. The leader tries such a member

@@ -4,13 +4,7 @@
 //! there, and `receive` takes it. On the leader, `carry_out` calls Raft. `whois` is what comes of the other
 //! questions that `forward` asks. `stores` keeps orders from a twin that has the id of this cluster.
 
-pub(crate) mod budget;
 mod carry_out;
-pub(crate) mod changed;
-pub(crate) mod forward;
-pub(crate) mod message;
 pub(crate) mod receive;
 pub(crate) mod require_token;
-mod stores;
 pub(crate) mod submit;
-pub(crate) mod whois;

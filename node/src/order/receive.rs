@@ -11,13 +11,13 @@ use hyper::{Method, Request, Response};
 use openraft_client::api::POSTCARD;
 use openraft_engine::ClusterId;
 
-use super::message::{Address, GROUP_QUERY, Order, Outcome};
+use crate::base::answers::{only_for_nodes, unread};
+use crate::base::bodies::BodyError;
+use crate::base::message::{Address, GROUP_QUERY, Order, Outcome};
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::http::access::Caller;
-use crate::http::answers::{only_for_nodes, unread};
-use crate::http::bodies::BodyError;
 use crate::order::carry_out::carry_out;
 
 /// Carries out an order that another node has forwarded, because it takes this node for the leader.

@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused, HumanTime, Member, Replica};
 
-use super::changed::changed;
-use super::message::Outcome;
-use super::whois;
+use crate::base::deadline::before;
+use crate::base::message::Outcome;
 use crate::erased::bootstrap::AnyTokenNetwork;
+use crate::erased::changed::changed;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
-use crate::http::deadline::before;
+use crate::peers::whois;
 
 pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which sends no token: upgrade it first";
 

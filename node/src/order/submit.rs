@@ -12,14 +12,12 @@ use openraft_engine::LogId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::message::{Address, ORDER_OVERHEAD_BYTES, Order, Outcome, Proposal};
+use crate::base::deadline::{self, PAUSE};
+use crate::base::message::{Address, ORDER_OVERHEAD_BYTES, Order, Outcome, Proposal};
+use crate::base::requirements::NodeTypeConfig;
 use crate::host::replica::Replica;
-use crate::http::deadline;
 use crate::order::carry_out::carry_out;
-use crate::parts::NodeTypeConfig;
 
-/// The pause before the next attempt to reach the leader.
-pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 /// Nearly all orders are answered sooner, so only a few watch who leads.
 const WATCHED_AFTER: Duration = Duration::from_millis(250);
 

@@ -15,9 +15,9 @@ use super::rows::NODE;
 use super::silence::{Presence, Presences, Silences, is_unheard};
 use super::view::{View, submit};
 use super::{GroupPlan, Planning, placing, voters};
+use crate::base::message::VoterCheck;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::order::message::VoterCheck;
 
 /// The pause after an attempt that has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);

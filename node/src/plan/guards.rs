@@ -8,10 +8,10 @@ use openraft_multi::GroupError;
 use super::Planning;
 use super::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
 use super::view::View;
+use crate::base::sets::named;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::members::census::{Census, Planned};
-use crate::members::sets::named;
 
 impl Planning {
     /// Whether this node's replica of `group` has applied that the group may take data.

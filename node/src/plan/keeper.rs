@@ -13,17 +13,14 @@ use openraft_adapters::PlanEdit;
 use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ClusterId, StoreId, Timestamp};
 
-use super::Planning;
 use super::pace::{Pace, pause_of_a_round};
 use super::placing::MOVES_PER_NODE;
-use super::recovery::{
-    self,
-    steps::{Halted, RecoveryStep},
-};
+use super::recovery::steps::{Halted, RecoveryStep};
 use super::rows::{GroupRow, NodeRow, NodeState, Seat, Stage, draw};
 use super::steps::{self, Held, Me, Step};
 use super::tending::Tended;
 use super::view::{View, submit};
+use super::{Planning, recovery};
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;

@@ -9,13 +9,13 @@ use openraft_client::shared::values;
 use openraft_engine::{Replica as Store, Timestamp};
 
 use super::view::View;
+use crate::base::message::{Address, Order};
+use crate::base::sets::is_quorum;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::members::sets::is_quorum;
 use crate::observe::role::ReplicaRole;
-use crate::order::message::{Address, Order};
-use crate::order::whois::{self, Found};
+use crate::peers::whois::{self, Found};
 
 /// How long the groups of a removed node wait for it. `member replace` brings it back with a new store.
 const RETURNS_WITHIN: Duration = Duration::from_secs(30);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 
-use super::recovery::{self, steps::RecoveryStep};
+use super::recovery;
+use super::recovery::steps::RecoveryStep;
 use super::retirement::Retirement;
 use super::rows::{Claim, GroupRow, Members, Stage};
 use super::view::View;

@@ -10,11 +10,11 @@ use super::retirement::Retirement;
 use super::rows::{self, OPEN};
 use super::steps::{Held, Step, possible_retirement};
 use super::view::View;
+use crate::base::message::{Address, Order, VoterCheck};
 use crate::erased::groups::AnyGroups;
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
-use crate::order::message::{Address, Order, VoterCheck};
 
 /// How long the members of a group may take to show that they answer and have caught up.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);

@@ -9,9 +9,9 @@ use openraft_engine::{ClusterId, LogId, LogIdOptionExt, StoreId};
 
 use super::Planning;
 use super::rows::{self, GROUP, GroupRow, LAYOUT, Layout, Members, NODE, NodeRow, NodeState, Seat};
+use crate::base::message::Order;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::order::message::Order;
 
 /// The size of the edits in one entry. An order of this size is read by every node.
 const ENTRY_BYTES: u64 = 32 << 10;

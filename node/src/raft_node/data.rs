@@ -9,7 +9,7 @@ use openraft_core::WriteReply;
 use super::RaftNode;
 use crate::app::state::check_fence;
 use crate::backup::BackupError;
-use crate::parts::NodeTypeConfig;
+use crate::base::requirements::NodeTypeConfig;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Writes a proposal. When this returns, the proposal is durable on a quorum, and the leader has applied

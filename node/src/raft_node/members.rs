@@ -9,12 +9,12 @@ use openraft_engine::{BasicNode, ClusterVersion, MembershipChange};
 use openraft_multi::GroupError;
 
 use super::RaftNode;
+use crate::base::message::{Order, VoterCheck, removal};
+use crate::base::requirements::NodeTypeConfig;
 #[cfg(feature = "sled")]
 use crate::host::discard::Discard;
 use crate::members::removal::Removal;
 use crate::members::replacement::Replacement;
-use crate::order::message::{Order, VoterCheck, removal};
-use crate::parts::NodeTypeConfig;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Changes the members of the cluster. Returns the index of the committed entry with the new membership,

@@ -21,11 +21,11 @@ use openraft_adapters::{FormationServer, JoinServer, ReplicaOf};
 use openraft_core::{Config, Fatal, Raft};
 use openraft_multi::MultiRaft;
 
+use crate::base::bodies::BodyError;
+use crate::base::error::ReadyError;
+use crate::base::requirements::NodeTypeConfig;
 use crate::erased::bootstrap::Bootstrap;
-use crate::error::ReadyError;
 use crate::host::replica::Replica;
-use crate::http::bodies::BodyError;
-use crate::parts::NodeTypeConfig;
 
 /// A handle to a running node with any log store, state machine, network and clock. In addition to
 /// [`Raft`](openraft_core::Raft), such a node forms or joins its cluster, has a server, and sends writes to

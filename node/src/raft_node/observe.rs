@@ -6,10 +6,10 @@ use std::time::Duration;
 use openraft_network_http::{SnapshotTransfers, Traffic};
 
 use super::RaftNode;
+use crate::base::requirements::NodeTypeConfig;
+use crate::base::status::{FoundNode, NodeStatus};
 use crate::members::census::health::GroupsHealth;
 use crate::observe::group_info::GroupInfo;
-use crate::observe::report::{FoundNode, NodeStatus};
-use crate::parts::NodeTypeConfig;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// The node's view of itself and its cluster.

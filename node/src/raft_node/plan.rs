@@ -3,7 +3,7 @@
 use openraft_client::WriteError;
 
 use super::RaftNode;
-use crate::parts::NodeTypeConfig;
+use crate::base::requirements::NodeTypeConfig;
 use crate::plan::Size;
 use crate::plan::beginning::Existing;
 use crate::plan::drain::Drain;

@@ -10,11 +10,11 @@ use openraft_adapters::ClientSession;
 use openraft_core::ReadPolicy;
 
 use super::known::Room;
+use crate::base::message::Outcome;
+use crate::base::sets::{is_quorum, named};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
-use crate::members::sets::{is_quorum, named};
-use crate::order::message::Outcome;
 
 /// A command is taken to need so many times its size: in the log, in the state, and for the database's own pages.
 const COST_FACTOR: u64 = 3;

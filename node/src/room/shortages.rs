@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::dials::report::{DIALS_PATH, Report};
+use crate::base::sets::named;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::members::sets::named;
-use crate::order::whois::Found;
+use crate::peers::report::{DIALS_PATH, Report};
+use crate::peers::whois::Found;
 
 /// Release 0.3.0 tells none of this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

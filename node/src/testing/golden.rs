@@ -9,7 +9,7 @@ use openraft_adapters::codec::{decode_value, encode_value};
 use openraft_engine::{BasicNode, ClusterId, LogId, MembershipChange, NewNode, StoreId};
 use openraft_hostile::{Golden, check_golden};
 
-use crate::order::message::{Address, Order, Outcome};
+use crate::base::message::{Address, Order, Outcome};
 
 const ABOUT: &str = "What release 0.1.0 sent to /node/v1/order, and what it answered.
 Never changed: hostile/src/golden.rs says why.

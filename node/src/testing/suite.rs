@@ -14,7 +14,7 @@ use openraft_storage_sled::StateOwner;
 use tempfile::TempDir;
 
 use super::mirror::{Files, pack, unpack};
-use crate::app::types::NodeTypes;
+use crate::base::types::NodeTypes;
 use crate::disk::app::{DiskApp, Opening};
 use crate::disk::batch::Ledger;
 use crate::disk::database::{Database, Export, StateOpener};

@@ -7,9 +7,9 @@ use openraft_core::{Fatal, Raft};
 use openraft_network_http::RaftSlot;
 
 use super::{joining, removal};
+use crate::base::requirements::NodeTypeConfig;
 use crate::host::Phase;
 use crate::host::replica::Replica;
-use crate::parts::NodeTypeConfig;
 
 /// Tells the server whether to demand the token from other nodes.
 pub(crate) type DemandToken = Box<dyn Fn(bool) + Send>;

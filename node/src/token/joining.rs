@@ -13,7 +13,7 @@ use openraft_engine::ClusterId;
 
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::order::whois::Found;
+use crate::peers::whois::Found;
 
 /// The pause before a member is asked again. An operator may take the requirement back.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -9,7 +9,7 @@ use std::path::Path;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_engine::StoreId;
 
-use crate::arrival::notes::{read_note, write_note};
+use crate::directory::notes::{read_note, write_note};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
@@ -24,7 +24,7 @@ pub(crate) fn is_noted(dir: Option<&Path>, store_id: StoreId) -> bool {
 
 /// Writes the note when `node` learns of its removal. The future ends then, or with the node.
 pub(super) fn note(node: &Replica) -> impl Future<Output = ()> + Send + use<> {
-    let (raft, dir) = (node.raft.clone(), node.host.rejoining.dir.clone());
+    let (raft, dir) = (node.raft.clone(), node.host.rejoining.dir.path().map(Path::to_owned));
     async move {
         let (Some(dir), true) = (dir, until_removed(&*raft).await) else { return };
         let store_id = raft.replica().store_id;

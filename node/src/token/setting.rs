@@ -4,10 +4,10 @@ use futures::future::BoxFuture;
 use openraft_client::WriteError;
 use openraft_engine::ClusterVersion;
 
+use crate::base::message::Order;
 use crate::host::replica::Replica;
-use crate::order::message::Order;
 use crate::order::require_token::{EARLIER_RELEASE, not_shown};
-use crate::order::whois::Found;
+use crate::peers::whois::Found;
 
 impl Replica {
     /// See [`RaftNode::set_token_required`](crate::RaftNode::set_token_required).

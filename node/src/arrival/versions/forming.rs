@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::record::VersionRecord;
 use super::{RaisePlan, Versions};
 use crate::erased::bootstrap::{AnyBootstrap, AnyFormationNetwork, AnyTokenNetwork};
-use crate::order::forward::Forwarder;
-use crate::order::whois::Found;
+use crate::peers::forward::Forwarder;
+use crate::peers::whois::Found;
 
 /// The network for forming a cluster. It asks each node that agrees for its status too, and passes the last
 /// agreement on only when the plan is recorded. So no node votes or leads without it.

@@ -9,7 +9,7 @@ use openraft_core::formation::is_formed_from;
 use openraft_engine::{ClusterId, ClusterVersion, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::arrival::notes::{read_note, remove_note, write_note};
+use crate::directory::notes::{read_note, remove_note, write_note};
 
 /// The store leaves this file alone.
 pub(super) const FILE: &str = "first-version";

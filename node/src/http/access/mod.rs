@@ -19,11 +19,10 @@ use openraft_adapters::Env;
 use openraft_client::Token;
 use openraft_client::api::{Code, TOKEN_CHALLENGE};
 use openraft_network_http::{Role, TokenHolder, Visitor};
-use tokio::task::futures::TaskLocalFuture;
 
 use self::origins::{Origins, Server};
 use self::probes::{Probe, ProbePaths};
-use super::answers::refusal;
+use crate::base::answers::refusal;
 
 /// How long the rest of a refused request is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
@@ -69,24 +68,6 @@ impl fmt::Display for Caller {
             None => self.visitor.fmt(f),
         }
     }
-}
-
-tokio::task_local! {
-    static REACHES_PEERS: bool;
-}
-
-/// The future of a request, which knows at which address it came.
-pub(crate) type AtAddress<F> = TaskLocalFuture<bool, F>;
-
-/// Lets [`may_name_peers`] say `for_peers` while `request` runs.
-pub(crate) fn at_address<F: Future>(for_peers: bool, request: F) -> AtAddress<F> {
-    REACHES_PEERS.scope(for_peers, request)
-}
-
-/// Whether the client of the present request may be sent to the address of another node. True outside of
-/// requests.
-pub(crate) fn may_name_peers() -> bool {
-    REACHES_PEERS.try_with(|reaches| *reaches).unwrap_or(true)
 }
 
 /// A request that is answered.

@@ -6,7 +6,7 @@ use http_body_util::Full;
 use hyper::{Method, Response};
 use openraft_client::api::{Code, HEALTH_PATH, READY_PATH, STATUS_PATH};
 
-use crate::http::answers::{json, refusal};
+use crate::base::answers::{json, refusal};
 
 pub(crate) const PAGE_PATH: &str = "/node/v1/ui";
 

@@ -12,13 +12,13 @@ use super::answers::HealthAnswer;
 use super::error::{AdminError, AdminErrorCode};
 use super::queries::{WithinQuery, query};
 use super::weak_node::WeakNode;
-use crate::http::access::may_name_peers;
+use crate::base::at_address::may_name_peers;
+use crate::base::status::{FoundNode, MemberStatus, NodeStatus};
 use crate::members::census::CENSUS_WITHIN;
 use crate::members::census::health::{GroupMap, GroupsHealth};
 use crate::observe::group_info::GroupInfo;
 use crate::observe::history::Recent;
 use crate::observe::metrics::PROMETHEUS;
-use crate::observe::report::{FoundNode, MemberStatus, NodeStatus};
 use crate::observe::status::members;
 use crate::plan::status::PlanStatus;
 

@@ -20,10 +20,10 @@ use super::queries::{
 };
 use super::weak_node::WeakNode;
 use crate::backup::BackupError;
+use crate::base::message::{Order, VoterCheck};
 use crate::host::replica::Replica;
 use crate::members::removal::Removal;
 use crate::members::replacement::Replacement;
-use crate::order::message::{Order, VoterCheck};
 use crate::plan::drain::Drain;
 use crate::plan::recovery::order::LostGroup;
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::error::{AdminError, AdminErrorCode};
-use crate::builder::check;
+use crate::base::check;
 use crate::plan::recovery::order::GroupRecovery;
 
 /// The query string of `uri`. `usage` describes it in the error.

@@ -28,10 +28,10 @@ use self::cluster_id::OfThisCluster;
 use self::routing::{Forwarded, Named};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
-use super::deadline;
 use crate::app::groups::GroupStates;
 use crate::app::state::SharedState;
-use crate::app::types::NodeTypes;
+use crate::base::deadline;
+use crate::base::types::NodeTypes;
 use crate::host::replica::Replica;
 
 /// The part of these routes that knows the application's types. Both methods take a body, and return that of

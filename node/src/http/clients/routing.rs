@@ -16,10 +16,10 @@ use openraft_client::shared::attempts::{self, Next, Sent};
 use openraft_client::{SLOTS, slot_of};
 
 use super::{cluster_id, no_replica};
+use crate::base::at_address::may_name_peers;
+use crate::base::deadline;
 use crate::host::replica::Replica;
-use crate::http::access::may_name_peers;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
-use crate::http::deadline;
 
 /// Marks a request that a node has passed on. It has the id of the cluster, because another one may have a node at
 /// that address by now. The request is not passed on again.

@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Census, FoundGroup};
+use crate::base::requirements::GROUP;
+use crate::base::sets::named;
 use crate::comparison::advice::advice;
 use crate::host::replica::Replica;
 use crate::members::holdings::HeldReplica;
 use crate::members::misfit::advice_for_groups;
-use crate::members::sets::named;
-use crate::parts::GROUP;
 
 /// How a cluster is, in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

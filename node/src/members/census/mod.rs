@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, FutureExt, join_all};
 use openraft_engine::{ClusterId, LogId, StoreId};
 
 use super::holdings::{HeldReplica, Holdings};
-use super::sets::is_quorum;
+use crate::base::sets::is_quorum;
 use crate::host::replica::Replica;
 use crate::observe::role::ReplicaRole;
 

@@ -4,8 +4,8 @@ use openraft_client::Consistency;
 
 use super::health::Verdict;
 use super::*;
+use crate::base::sets::named;
 use crate::members::misfit::Unfit;
-use crate::members::sets::named;
 use crate::observe::group_info::GroupInfo;
 
 /// The members 1 to `count`, of which the `answering` ones answer. The store of each node has its id as its

@@ -9,7 +9,7 @@ use openraft_storage_sled::SledStore;
 use serde::Serialize;
 
 use super::{Examination, ExaminationError, open};
-use crate::offline::any_types::AnyTypes;
+use crate::base::any_types::AnyTypes;
 
 /// An entry of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -7,7 +7,7 @@ use openraft_engine::{ClusterId, LogId};
 use openraft_storage_sled::StateOwner;
 use serde::Serialize;
 
-use crate::observe::report::MemberStatus;
+use crate::base::status::MemberStatus;
 
 /// What a node has of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

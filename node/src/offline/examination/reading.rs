@@ -9,12 +9,12 @@ use openraft_adapters::{
 use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry};
 
 use super::group::{GroupExamination, LogFault};
-use crate::app::pipe::CHUNK_BYTES;
-use crate::comparison::fences::why_fenced;
+use crate::base::any_types::{AnyTypes, Store};
+use crate::base::pipe::CHUNK_BYTES;
+use crate::base::requirements::GROUP;
+use crate::base::status::MemberStatus;
+use crate::directory::fences::why_fenced;
 use crate::disk::database::StateOpener;
-use crate::observe::report::MemberStatus;
-use crate::offline::any_types::{AnyTypes, Store};
-use crate::parts::GROUP;
 
 /// How many entries are read at once, and how many bytes of them.
 const READ_ENTRIES: u64 = 1 << 16;

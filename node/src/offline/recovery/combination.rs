@@ -10,11 +10,11 @@ use serde::Serialize;
 use super::comparison::{Choice, Comparison};
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use super::{RecoveryError, Survivor};
-use crate::members::sets::{is_quorum, named};
-use crate::observe::report::MemberStatus;
+use crate::base::requirements::GROUP;
+use crate::base::sets::{is_quorum, named};
+use crate::base::status::MemberStatus;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
-use crate::parts::GROUP;
 use crate::plan::generation;
 use crate::plan::recovery::ranking::{self, Candidate};
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::Survivor;
 use super::plan::{RecoveryPlan, entries};
-use crate::members::sets::named;
+use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault};
 

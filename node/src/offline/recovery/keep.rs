@@ -7,7 +7,7 @@ use openraft_adapters::StorageError;
 use openraft_adapters::system::fs::{self, Entry, File, Open};
 use openraft_adapters::system::thread::spawn_blocking;
 
-use crate::offline::files::{create_dir, give_to_owner, remove, sync_dir};
+use crate::directory::files::{create_dir, give_to_owner, remove, sync_dir};
 
 /// The store leaves subdirectories alone whose names begin with this.
 const SET_ASIDE: &str = "set-aside-";

@@ -13,13 +13,13 @@ use openraft_storage_sled::SnapshotWriter;
 use super::combination::Taken;
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use super::{Survivor, states};
-use crate::app::pipe::CHUNK_BYTES;
-use crate::arrival::notes::remove_note;
 use crate::arrival::rejoining::NOTE_FILE;
-use crate::comparison::fences;
-use crate::offline::any_types::{AnyTypes, Store};
+use crate::base::any_types::{AnyTypes, Store};
+use crate::base::pipe::CHUNK_BYTES;
+use crate::base::requirements::GROUP;
+use crate::directory::fences;
+use crate::directory::notes::remove_note;
 use crate::offline::examination::reading::{examine, has_ended};
-use crate::parts::GROUP;
 
 /// Notes in `store` what the plan may erase, before anything else is changed.
 pub(super) async fn mark(plan: &RecoveryPlan, store: &Store) -> Result<(), StorageError> {

@@ -26,14 +26,14 @@ use openraft_storage_sled::{OpenError, SledStore};
 
 use self::combination::{Combination, Taken};
 use self::plan::RecoveryPlan;
-use super::any_types::Store;
 use super::examination::{Examination, open};
-use crate::builder::check;
+use crate::base::any_types::Store;
+use crate::base::check;
+use crate::base::requirements::GROUP;
+use crate::base::status::{MemberStatus, NodeStatus};
 use crate::disk::database::StateOpener;
-use crate::observe::report::{MemberStatus, NodeStatus};
-use crate::order::forward::Forwarder;
-use crate::order::whois::{self, Found};
-use crate::parts::GROUP;
+use crate::peers::forward::Forwarder;
+use crate::peers::whois::{self, Found};
 
 /// The directory of a node whose cluster has permanently lost its majority.
 ///

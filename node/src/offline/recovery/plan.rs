@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use openraft_engine::{LogId, LogIdOptionExt, LogIds};
 
 use super::combination::Taken;
-use crate::members::sets::named;
-use crate::observe::report::MemberStatus;
+use crate::base::requirements::GROUP;
+use crate::base::sets::named;
+use crate::base::status::MemberStatus;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault, StateExamination};
-use crate::parts::GROUP;
 
 type Id = LogId<u64>;
 

@@ -6,11 +6,11 @@ use openraft_storage_sled::StatePlace;
 use tokio::sync::oneshot;
 
 use super::plan::{GroupPlan, RecoveryPlan, SnapshotStep};
-use crate::app::pipe;
+use crate::base::any_types::Store;
+use crate::base::pipe;
 use crate::disk::checkpoint;
 use crate::disk::database::StateOpener;
 use crate::disk::error::StateError;
-use crate::offline::any_types::Store;
 use crate::offline::examination::Examination;
 use crate::offline::examination::state::stored_state;
 

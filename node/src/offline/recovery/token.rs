@@ -7,9 +7,9 @@ use openraft_adapters::{IdentityStore, StorageError};
 use openraft_engine::{LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::arrival::notes::{self, read_note, write_note};
-use crate::offline::any_types::Store;
-use crate::parts::GROUP;
+use crate::base::any_types::Store;
+use crate::base::requirements::GROUP;
+use crate::directory::notes::{self, read_note, write_note};
 
 /// It is in the directory while a recovery has yet to require the token. A crash may leave it there for longer.
 const FILE: &str = "recovery-requires-token";

@@ -16,7 +16,7 @@ use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::members::census::Census;
 use crate::members::holdings::{Checked, HOLDINGS_PATH, HeldReplica, Readable};
-use crate::order::whois::Found;
+use crate::peers::whois::Found;
 
 /// How long a node waits for its reads before it answers, and how often it looks at them meanwhile.
 const ANSWER_WITHIN: Duration = Duration::from_millis(1_500);

@@ -81,7 +81,7 @@ async fn hand_over_state(node: &Replica, group: u64, store_id: StoreId) -> Resul
     use openraft_adapters::system::thread::spawn_blocking;
     use openraft_storage_sled::{StateOwner, StatePlace};
 
-    let Some(place) = node.host.rejoining.dir.as_ref().map(|dir| StatePlace::new(dir, group)) else {
+    let Some(place) = node.host.rejoining.dir.path().map(|dir| StatePlace::new(dir, group)) else {
         return Ok(());
     };
     let noted = spawn_blocking(move || place.add_former_owner(StateOwner { group, store_id })).await;

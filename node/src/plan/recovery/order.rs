@@ -13,7 +13,7 @@ use super::removed;
 use crate::host::replica::Replica;
 use crate::members::census::{CENSUS_WITHIN, Census};
 use crate::members::holdings::{HOLDINGS_PATH, Holdings};
-use crate::order::whois::Found;
+use crate::peers::whois::Found;
 use crate::plan::view::{View, submit};
 
 /// How often the rows are written. An attempt fails for a row that has changed meanwhile.

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use crate::erased::groups::AnyGroups;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::order::whois::Found;
+use crate::peers::whois::Found;
 use crate::plan::Planning;
 
 /// Where a node tells the ids that its plan has replaced.

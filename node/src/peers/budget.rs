@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft_core::Config;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::http::bodies::FREE_BYTES;
+use crate::base::bodies::FREE_BYTES;
 
 /// All clones share the memory.
 #[derive(Clone)]

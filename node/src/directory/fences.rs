@@ -12,15 +12,15 @@ use openraft_engine::{Replica, StoreId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::arrival::notes::{read_note, write_note};
-use crate::arrival::rejoining::Rejoining;
+use super::NodeDirectory;
+use super::notes::{read_note, write_note};
 
 /// The store takes this file along when it is set aside.
 pub(crate) const FILE: &str = "fenced-states";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// It is fenced, and asks for the state of the majority.
     Fetches,
     /// It has got that, and serves.
@@ -33,9 +33,9 @@ pub(super) enum Stage {
 pub(crate) struct Note {
     /// The note says nothing of a later replica of the group.
     store_id: StoreId,
-    pub(super) stage: Stage,
+    pub(crate) stage: Stage,
     /// After this entry the state has differed.
-    pub(super) index: u64,
+    pub(crate) index: u64,
     donors: Vec<Replica<u64>>,
 }
 
@@ -122,7 +122,7 @@ impl Fences {
         Some(fence)
     }
 
-    pub(super) fn note(&self, group: u64, store_id: StoreId) -> Option<Note> {
+    pub(crate) fn note(&self, group: u64, store_id: StoreId) -> Option<Note> {
         self.notes.lock().get(&group).filter(|note| note.store_id == store_id).cloned()
     }
 
@@ -143,12 +143,12 @@ impl Fences {
         Ok(note.filter(|note| note.stage != Stage::Replaced && store_id.is_none_or(|it| it == note.store_id)))
     }
 
-    pub(super) fn groups(&self) -> Vec<u64> {
+    pub(crate) fn groups(&self) -> Vec<u64> {
         self.notes.lock().keys().copied().collect()
     }
 
     /// Fences a state that differs from that of the `donors` after the entry at `index`.
-    pub(super) fn raise(
+    pub(crate) fn raise(
         &self,
         (group, store_id): (u64, StoreId),
         fence: &StateFence<u64>,
@@ -162,7 +162,7 @@ impl Fences {
     }
 
     /// The first donors may have left the group.
-    pub(super) fn add_donors(
+    pub(crate) fn add_donors(
         &self,
         group: u64,
         fence: &StateFence<u64>,
@@ -181,7 +181,7 @@ impl Fences {
 
     /// Brings the note of a running replica up to date. Returns whether its state was replaced since the last call. If the
     /// node ends before this is saved, it counts as fenced again.
-    pub(super) fn follow(&self, group: u64, store_id: StoreId, is_raised: bool) -> bool {
+    pub(crate) fn follow(&self, group: u64, store_id: StoreId, is_raised: bool) -> bool {
         let mut notes = self.notes.lock();
         match notes.get_mut(&group) {
             Some(note) if note.store_id != store_id => {
@@ -196,13 +196,13 @@ impl Fences {
     }
 
     /// Makes the notes durable, if they have changed.
-    pub(super) async fn save(&self, rejoining: &Arc<Rejoining>) {
+    pub(crate) async fn save(&self, dir: &Arc<NodeDirectory>) {
         let notes = self.notes.lock().clone();
         if notes == *self.saved.lock() {
             return;
         }
         let written = notes.clone();
-        let result = rejoining.in_directory(move |dir| write_note(dir, FILE, &written)).await;
+        let result = dir.change_notes(move |dir| write_note(dir, FILE, &written)).await;
         let had_failed = self.has_failed.swap(result.is_err(), Ordering::Relaxed);
         match result {
             Ok(()) => *self.saved.lock() = notes,
@@ -257,7 +257,7 @@ mod tests {
         let (fences, store) = (opened().unwrap(), StoreId(u128::MAX));
         let fence = fences.make(7, store).unwrap();
         fences.raise((7, store), &fence, 9, vec![Replica { node_id: 2, store_id: store }]);
-        fences.save(&Rejoining::new(Some(dir.path().to_owned()), true)).await;
+        fences.save(&NodeDirectory::new(Some(dir.path().to_owned()))).await;
         assert!(fence.is_raised());
         assert_eq!(opened().unwrap().make(7, store).unwrap().fenced(), fence.fenced());
         assert!(!opened().unwrap().make(7, StoreId(1)).unwrap().is_raised());

@@ -19,12 +19,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::budget::OrderBudget;
-use super::message::{Address, GROUP_QUERY, ORDER_PATH, Order, Outcome};
+use super::report::DIALS_PATH;
 use super::stores::NoTwins;
 use super::whois::{self, Found};
-use crate::dials::report::DIALS_PATH;
+use crate::base::deadline;
+use crate::base::message::{Address, GROUP_QUERY, ORDER_PATH, Order, Outcome};
 use crate::erased::raft::AnyRaft;
-use crate::http::deadline;
 
 /// How much longer than the order's own time limit this node waits. The leader answers at that limit at the
 /// latest, and its answer needs some time to arrive.
@@ -233,7 +233,7 @@ mod tests {
     use openraft_network_http::Dialer;
 
     use super::*;
-    use crate::http::bodies::FREE_BYTES;
+    use crate::base::bodies::FREE_BYTES;
 
     #[tokio::test]
     async fn large_orders_that_wait_for_a_silent_leader_take_no_more_than_their_room() {

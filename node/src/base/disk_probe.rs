@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use openraft_core::TimeCounts;
 
-use super::report::DiskStatus;
+use super::status::DiskStatus;
 
 /// The disk under a node's store.
 pub(crate) trait DiskProbe: Send + Sync {
@@ -93,7 +93,9 @@ impl DiskProbe for Unknown {
 
 /// The reference is weak, so that the directory can be opened again after a shutdown, even if handles of the node remain.
 #[cfg(feature = "sled")]
-impl<C: crate::parts::NodeTypeConfig> DiskProbe for std::sync::Weak<openraft_storage_sled::SledStore<C>> {
+impl<C: super::requirements::NodeTypeConfig> DiskProbe
+    for std::sync::Weak<openraft_storage_sled::SledStore<C>>
+{
     fn status(&self) -> Option<DiskStatus> {
         let store = self.upgrade()?;
         let written = store.log_metrics();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft_engine::{BasicNode, Membership};
 
-use crate::error::StartError;
+use super::error::StartError;
 
 /// Whether the caller runs on tokio.
 ///
@@ -171,7 +171,7 @@ fn refused<T>(words: String) -> Result<T, StartError> {
 }
 
 /// The error of the node `id`, which must be in a cluster already, and whose store in `dir` is in none.
-pub(super) fn not_existing(id: u64, dir: Option<&std::path::Path>) -> StartError {
+pub(crate) fn not_existing(id: u64, dir: Option<&std::path::Path>) -> StartError {
     let place = dir.map_or("its store".to_owned(), |dir| dir.display().to_string());
     let reason = format!(
         "node {id} was started as a member of an existing cluster, but {place} belongs to none: is the volume mounted? If the \

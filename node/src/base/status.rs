@@ -102,7 +102,7 @@ pub struct DiskStatus {
 
 impl DiskStatus {
     /// What the node waits for if the disk is nearly full.
-    pub(super) fn shortage(&self) -> Option<String> {
+    pub(crate) fn shortage(&self) -> Option<String> {
         let short = self.free_bytes < self.needed_bytes;
         let (free, needed) = (self.free_bytes >> 20, self.needed_bytes >> 20);
         let or_inodes = if self.free_bytes == 0 { " (or no inodes)" } else { "" };

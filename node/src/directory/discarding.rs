@@ -13,10 +13,10 @@ use openraft_adapters::{IdentityStore, RaftLogStorage, Snapshot, SnapshotStore, 
 use openraft_engine::{BasicNode, LogIdOptionExt, LogIds, StoreId};
 use openraft_storage_sled::{SledOptions, SledStore, StatePlace};
 
+use super::fences::Note;
 use super::files::{remove, sync_dir};
-use crate::app::pipe::CHUNK_BYTES;
-use crate::comparison::fences::Note;
-use crate::parts::{GROUP, NodeTypeConfig};
+use crate::base::pipe::CHUNK_BYTES;
+use crate::base::requirements::{GROUP, NodeTypeConfig};
 
 /// How much of the log is read at once, in bytes.
 const READ_BYTES: u64 = 4 << 20;

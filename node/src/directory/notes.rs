@@ -13,7 +13,7 @@ pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::R
     let mut file = File::create(&unfinished)?;
     // An operator may run a tool as root.
     #[cfg(feature = "sled")]
-    crate::offline::files::give_to_owner(&unfinished);
+    super::files::give_to_owner(&unfinished);
     file.write_all(&serde_json::to_vec(note)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, &dir.join(name))?;
@@ -42,7 +42,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, chown};
 
     use super::*;
-    use crate::offline::files::MARKER;
+    use crate::directory::files::MARKER;
 
     #[test]
     #[ignore = "needs root"]

@@ -12,8 +12,8 @@ use openraft_engine::StoreId;
 
 use super::forward::Forwarder;
 use super::whois::Found;
+use crate::base::status::NodeStatus;
 use crate::erased::metrics::MetricsReader;
-use crate::observe::report::NodeStatus;
 
 /// Opens no connection to a twin of a member.
 pub(super) struct NoTwins {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft_engine::{ChangeRefused, HumanTime, LogId};
 
-use super::message::Outcome;
+use crate::base::message::Outcome;
 use crate::erased::error::{CallError, ChangeError};
 
 /// The log id of the new membership, or the outcome if the change has failed.

@@ -8,7 +8,7 @@ use openraft_client::api::ErrorBody;
 use openraft_client::exchange::{Answer, NoAnswer};
 use serde::de::DeserializeOwned;
 
-use crate::observe::report::NodeStatus;
+use crate::base::status::NodeStatus;
 
 /// How long a connection and the answer on it may take, each.
 pub(crate) const WITHIN: Duration = Duration::from_secs(2);

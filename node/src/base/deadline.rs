@@ -9,7 +9,6 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Weak;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -19,15 +18,16 @@ use hyper::{HeaderMap, Response, StatusCode};
 use openraft_adapters::Env;
 use openraft_client::api::{Code, WITHIN_HEADER};
 use openraft_client::shared::order::{ASKS_FOR_CLOCK, CLOCK_HEADER, Moment, UNTIL_HEADER};
-use openraft_engine::Timestamp;
+use openraft_engine::{StoreId, Timestamp};
 use tokio::task::futures::TaskLocalFuture;
 
 use super::answers::refusal;
-use crate::host::replica::Replica;
 
 /// Why an order is not begun.
 pub(crate) const TIME_IS_OVER: &str = "the time of the order was over before it could begin";
 
+/// The pause before the next attempt to reach the leader.
+pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 /// How long before the client's deadline the node answers: a tenth of the time, and at most this.
 const MAX_MARGIN: Duration = Duration::from_millis(500);
 
@@ -64,18 +64,20 @@ impl NotNow {
 }
 
 impl Deadline {
-    /// The deadline of a request that has just arrived at `node`.
+    /// The deadline of a request that has just arrived. `node` gives the store of the node and the time of its start, unless
+    /// it has ended.
     pub(crate) fn of_request(
         headers: &HeaderMap,
         env: &Env,
-        node: &Weak<Replica>,
+        node: impl FnOnce() -> Option<(StoreId, Timestamp)>,
     ) -> Result<Option<Self>, NotNow> {
         let stated = Self::of(headers, env);
-        let Some((until, node)) = headers.get(UNTIL_HEADER).and_then(|until| Some((until, node.upgrade()?)))
+        let Some((until, (store_id, started))) =
+            headers.get(UNTIL_HEADER).and_then(|until| Some((until, node()?)))
         else {
             return Ok(stated);
         };
-        let now = Moment::new(node.raft.replica().store_id, env.now().since(node.host.started));
+        let now = Moment::new(store_id, env.now().since(started));
         if until == ASKS_FOR_CLOCK {
             return Err(NotNow::Clock(now));
         }
@@ -83,7 +85,7 @@ impl Deadline {
             None => Ok(stated),
             Some(until) if until.uptime <= now.uptime => Err(NotNow::Late),
             Some(until) => {
-                let at = node.host.started + until.uptime;
+                let at = started + until.uptime;
                 Ok(Some(Self { env: env.clone(), at: stated.map_or(at, |stated| stated.at.min(at)) }))
             }
         }

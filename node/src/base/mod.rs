@@ -1,0 +1,24 @@
+//! Types and small tools that all floors share. Nothing here knows a feature, or a running node.
+//!
+//! - `requirements`, `types` and `any_types`: the type parameter of a node, of an application, and of a tool that knows none.
+//! - `status` and `error`: what a node tells its program. `message`: what it asks of a leader.
+//! - `answers`, `bodies`, `deadline` and `at_address`: the parts of serving a request that need no router.
+//! - `threads` and `pipe`: for the application's code that blocks.
+//! - `check`: addresses and lists of nodes. `sets`: quorums. `disk_probe`: the room on the disk.
+
+pub(crate) mod answers;
+#[cfg(feature = "sled")]
+pub(crate) mod any_types;
+pub(crate) mod at_address;
+pub(crate) mod bodies;
+pub(crate) mod check;
+pub(crate) mod deadline;
+pub(crate) mod disk_probe;
+pub(crate) mod error;
+pub(crate) mod message;
+pub(crate) mod pipe;
+pub(crate) mod requirements;
+pub(crate) mod sets;
+pub(crate) mod status;
+pub(crate) mod threads;
+pub(crate) mod types;

@@ -1,0 +1,92 @@
+//! What a node tells the others of itself and of its dials.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use openraft_engine::{ClusterId, StoreId};
+use serde::{Deserialize, Serialize};
+
+/// Where a node tells its [`Report`]. A dial asks for it too, and so learns who listens.
+pub(crate) const DIALS_PATH: &str = "/node/v1/dials";
+
+/// What a node says of itself and of its last dials.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) id: u64,
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// Release 0.3.0 does not tell this and the next two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_name: Option<String>,
+    /// The clusters from which that one was restored or recovered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaces: Vec<ClusterId>,
+    /// The node, if it would give way to a leader that knows it under another store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) alone: Option<Place>,
+    /// How many bytes its disk has left for new data. Release 0.3.0 does not tell it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spare_bytes: Option<u64>,
+    /// Whether those are only in the files that it has, so that no new replica fits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_disk_full: bool,
+    /// Whether its disk hangs, or was slow a moment ago. Release 0.3.0 does not tell it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_disk_slow: bool,
+    /// By the node that was dialled.
+    pub(crate) dials: BTreeMap<u64, Dial>,
+    /// How long its last round of dials took.
+    #[serde(default)]
+    pub(crate) round: Duration,
+}
+
+/// A node's last dial of another one. It has no instants, because each node has a clock of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dial {
+    pub(crate) connected: bool,
+    /// How long ago it has ended.
+    pub(crate) age: Duration,
+    /// The time from the first failure in a row to this one. Only failures count while the other node was
+    /// known as a leader: one that was down, and is elected after its start, begins at zero.
+    pub(crate) failing_for: Duration,
+}
+
+/// A node as a membership names it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Place {
+    pub(crate) cluster_name: String,
+    pub(crate) id: u64,
+    pub(crate) address: String,
+    pub(crate) store_id: StoreId,
+}
+
+impl Place {
+    /// Whether both are the same node, on different stores.
+    pub(crate) fn is_twin_of(&self, other: &Self) -> bool {
+        self.store_id != other.store_id && *self == Self { store_id: self.store_id, ..other.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_twin_has_the_name_the_id_and_the_address_of_a_member_and_another_store() {
+        let place = |name: &str, id, address: &str, store| Place {
+            cluster_name: name.to_owned(),
+            id,
+            address: address.to_owned(),
+            store_id: StoreId(store),
+        };
+        let member = place("shop", 1, "a:1", 1);
+        assert!(place("shop", 1, "a:1", 2).is_twin_of(&member));
+        for other in [
+            member.clone(),
+            place("bank", 1, "a:1", 2),
+            place("shop", 2, "a:1", 2),
+            place("shop", 1, "b:1", 2),
+        ] {
+            assert!(!other.is_twin_of(&member), "{other:?}");
+        }
+    }
+}
