@@ -58,7 +58,7 @@ impl FirstStart {
 
 #[derive(Default)]
 pub(crate) struct Alone {
-    pub(super) first_start: watch::Sender<FirstStart>,
+    pub(crate) first_start: watch::Sender<FirstStart>,
 }
 
 impl Alone {

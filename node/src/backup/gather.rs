@@ -15,12 +15,12 @@ use openraft_client::{Consistency, ReadError};
 use openraft_engine::ClusterId;
 use parking_lot::Mutex;
 
-use super::BackupError;
-use super::bundle::{self, EMPTY_LINE, Pieces};
 use crate::base::sets::{is_quorum, named};
+use crate::cluster::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
+use crate::host::counters::Counters;
 use crate::host::replica::Replica;
-use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
-use crate::observe::counters::Counters;
+use crate::offline::backup::BackupError;
+use crate::offline::backup::bundle::{self, EMPTY_LINE, Pieces};
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.
 const MISSING_FOR: Duration = Duration::from_secs(10);
@@ -108,7 +108,7 @@ impl Census {
 }
 
 /// A backup that began at `taken_at` was sent to its end.
-pub(super) fn note_sent(counters: &Counters, env: &Env, taken_at: u64) {
+pub(crate) fn note_sent(counters: &Counters, env: &Env, taken_at: u64) {
     counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
     counters.history.note(env.now(), "this node has sent a backup");
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft_engine::{LogId, LogIdOptionExt};
 
-use super::BackupError;
-use super::bundle::Pieces;
-use super::format::{Head, encoded};
 use crate::base::requirements::GROUP;
 use crate::erased::raft::AnySnapshot;
 use crate::host::replica::Replica;
+use crate::offline::backup::BackupError;
+use crate::offline::backup::bundle::Pieces;
+use crate::offline::backup::format::{Head, encoded};
 
 /// How long to wait before looking again whether a snapshot is done.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -17,6 +17,7 @@ pub(crate) mod disk_probe;
 pub(crate) mod error;
 pub(crate) mod message;
 pub(crate) mod pipe;
+pub(crate) mod process;
 pub(crate) mod requirements;
 pub(crate) mod sets;
 pub(crate) mod status;

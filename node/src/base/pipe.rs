@@ -49,21 +49,28 @@ impl Write for ChunkWriter {
 /// Returns a reader for a blocking thread, and the sender of its chunks. If an error is sent, the reader
 /// returns it.
 pub(crate) fn reader() -> (mpsc::Sender<io::Result<Bytes>>, ChunkReader) {
-    let (chunks, input) = mpsc::channel(WAITING_CHUNKS);
-    (chunks, ChunkReader { held: Bytes::new(), chunks: input })
+    let (chunks, mut input) = mpsc::channel(WAITING_CHUNKS);
+    (chunks, ChunkReader::new(move || block_on(input.recv()).transpose()))
 }
 
 /// Reads the received chunks as a stream of bytes.
 pub(crate) struct ChunkReader {
     held: Bytes,
-    chunks: mpsc::Receiver<io::Result<Bytes>>,
+    next: Box<dyn FnMut() -> io::Result<Option<Bytes>> + Send>,
+}
+
+impl ChunkReader {
+    /// `next` blocks until there is a chunk. It returns `None` at the end, also if it is called again.
+    pub(crate) fn new(next: impl FnMut() -> io::Result<Option<Bytes>> + Send + 'static) -> Self {
+        Self { held: Bytes::new(), next: Box::new(next) }
+    }
 }
 
 impl Read for ChunkReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.held.is_empty() {
-            match block_on(self.chunks.recv()) {
-                Some(chunk) => self.held = chunk?,
+            match (self.next)()? {
+                Some(chunk) => self.held = chunk,
                 None => return Ok(0),
             }
         }

@@ -19,30 +19,31 @@ use serde_json::{Map, Value};
 use super::parts::{GroupParts, OfParts};
 use super::start::start;
 use super::storage::{Storage, Store};
-use crate::app::groups::GroupStates;
-use crate::app::leader::{Job, Jobs, Leader};
-use crate::app::limit::{Sizes, screen_writes};
-use crate::app::machine::InMemory;
-use crate::app::node::Node;
-use crate::app::shared::SharedApp;
-use crate::app::state::{Context, SharedState, StateKind, StateSettings};
-use crate::app_version::AppVersion;
 use crate::base::error::StartError;
 use crate::base::types::NodeTypes;
 use crate::builder::NodeBuilder;
-#[cfg(feature = "sled")]
-use crate::disk::{
-    app::{DiskApp, Opening},
-    database::StateOpener,
-    error::StateError,
-    machine::OnDisk,
-};
+use crate::handle::leader::{Job, Jobs, Leader};
+use crate::handle::node::Node;
+use crate::handle::raft_node::RaftNode;
 #[cfg(feature = "routes")]
 use crate::http::clients;
 #[cfg(feature = "routes")]
 use crate::http::routes::Make;
 use crate::plan::{GroupPlan, Planning};
-use crate::raft_node::RaftNode;
+use crate::safeguards::app_version::AppVersion;
+#[cfg(feature = "sled")]
+use crate::state::disk::app::{DiskApp, Opening};
+#[cfg(feature = "sled")]
+use crate::state::disk::database::StateOpener;
+#[cfg(feature = "sled")]
+use crate::state::disk::error::StateError;
+#[cfg(feature = "sled")]
+use crate::state::disk::machine::OnDisk;
+use crate::state::groups::GroupStates;
+use crate::state::limit::{Sizes, screen_writes};
+use crate::state::memory::machine::InMemory;
+use crate::state::memory::shared::SharedApp;
+use crate::state::{Context, SharedState, StateKind, StateSettings};
 #[cfg(feature = "sled")]
 use crate::tables::{self, TableApp};
 

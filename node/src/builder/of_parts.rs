@@ -15,7 +15,7 @@ use super::parts::{GroupParts, OfParts};
 use super::start::start;
 use crate::base::error::StartError;
 use crate::base::requirements::NodeTypeConfig;
-use crate::raft_node::RaftNode;
+use crate::handle::raft_node::RaftNode;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Returns a builder for a node with the given log store and state machine. `identity` has the id of the

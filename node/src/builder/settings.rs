@@ -11,17 +11,17 @@ use openraft_network_http::{HttpOptions, Resolver, Role, ServerLimits, ServerTls
 use serde_json::Map;
 use tokio::net::TcpListener;
 
-use crate::app::limit::StateSizes;
-use crate::app_version::AppVersion;
 use crate::arrival::alone::LISTENS_FOR;
-use crate::arrival::expected::IsExpected;
 use crate::base::status::Details;
-use crate::comparison::{Comparisons, USUAL_PAUSE};
+use crate::cluster::expected::IsExpected;
 use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
 use crate::observe::status::MemberNames;
 use crate::plan::{PlanSettings, Planning};
+use crate::safeguards::app_version::AppVersion;
+use crate::safeguards::comparison::{Comparisons, USUAL_PAUSE};
+use crate::state::limit::StateSizes;
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
 pub(super) type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;

@@ -19,17 +19,17 @@ use super::parts::{GroupParts, OfParts};
 use super::port::Port;
 use super::settings::Settings;
 use super::starting::{Running, Starting};
-use crate::app_version::Doorman;
-use crate::arrival::expected::OnlyExpected;
 use crate::arrival::versions::Versions;
 use crate::base::error::StartError;
 use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
+use crate::cluster::expected::OnlyExpected;
 use crate::erased::bootstrap::Bootstrap;
 use crate::erased::raft::AnyRaft;
+use crate::handle::raft_node::RaftNode;
 use crate::host::Phase;
 use crate::host::replica::Replica;
-use crate::raft_node::RaftNode;
-use crate::token::enforcement;
+use crate::safeguards::app_version::Doorman;
+use crate::safeguards::token::enforcement;
 
 /// Binds, opens the parts of `machine` when that has succeeded, and starts. `network` is that of the
 /// application, if it has one.

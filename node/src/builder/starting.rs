@@ -22,10 +22,8 @@ use super::early::StartupAnswers;
 use super::network::AnyNetwork;
 use super::port::Port;
 use super::settings::Settings;
-use crate::app_version::stop_when_too_old;
 use crate::arrival::alone::FirstStart;
 use crate::arrival::rejoining::{RejoinNote, Rejoining};
-use crate::arrival::succession;
 use crate::arrival::task::{Arrival, ArrivalContext};
 use crate::arrival::versions::Versions;
 use crate::arrival::waiting::Waiting;
@@ -35,21 +33,23 @@ use crate::base::error::StartError;
 use crate::base::message::largest_order;
 use crate::base::status::NodeStatus;
 use crate::base::{bodies, check};
-use crate::dials::knowledge::Dials;
 use crate::erased::bootstrap::AnyBootstrap;
 use crate::erased::groups::AnyGroups;
 use crate::erased::raft::AnyRaft;
+use crate::host::counters::Counters;
 use crate::host::replica::{OwnGroup, Replica, WhichGroup};
 use crate::host::{Host, OpenParts, Phase, ServerTask};
 use crate::http::access::Gate;
 use crate::http::access::origins::Origins;
 use crate::http::service::NodeService;
-use crate::observe::counters::Counters;
 use crate::peers::budget::OrderBudget;
 use crate::peers::forward::Forwarder;
-use crate::token::enforcement::{self, DemandToken};
-use crate::token::joining::ToJoin;
-use crate::token::requirement::TokenRequirement;
+use crate::safeguards::app_version::stop_when_too_old;
+use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::succession;
+use crate::safeguards::token::enforcement::{self, DemandToken};
+use crate::safeguards::token::joining::ToJoin;
+use crate::safeguards::token::requirement::TokenRequirement;
 
 /// A node whose ports are bound and whose store is open.
 pub(super) struct Starting {
@@ -178,8 +178,11 @@ impl Starting {
         let versions = Arc::new(versions.forming_with((!is_set_back).then_some(self.settings.first_version)));
         // A node without a membership may be told to join later.
         let joins = self.note.is_some() || !self.settings.join.is_empty() || !raft.is_initialized();
-        let joins =
-            joins && !crate::token::removal::is_noted(self.rejoining.dir.path(), identity.replica.store_id);
+        let joins = joins
+            && !crate::safeguards::token::removal::is_noted(
+                self.rejoining.dir.path(),
+                identity.replica.store_id,
+            );
         let token = TokenRequirement::new(raft, versions.clone(), joins);
         if self.settings.token.is_none() && raft.metrics_meet(&mut |metrics| token.is_stated(raft, metrics)) {
             return Err(StartError::Node { id: self.id, reason: Fatal::NoToken.to_string() });

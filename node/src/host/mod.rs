@@ -5,11 +5,14 @@
 //! each in the file of its subject.
 
 mod cluster_ids;
-#[cfg(feature = "sled")]
-pub(crate) mod discard;
+pub(crate) mod counters;
+pub(crate) mod group_info;
+pub(crate) mod history;
+pub(crate) mod misfit;
 mod reads;
+pub(crate) mod reasons;
 pub(crate) mod replica;
-mod shutdown;
+pub(crate) mod role;
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,24 +23,24 @@ use openraft_network_http::{ServerTls, SnapshotTransfers, Tls, Traffic, Troubles
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
-use crate::app::limit::StateSizes;
-use crate::app_version::AppVersion;
+use self::counters::Counters;
 use crate::arrival::rejoining::Rejoining;
 use crate::arrival::versions::Versions;
 use crate::base::bodies::room::BodyMemory;
 use crate::base::disk_probe::AnyDisk;
-use crate::comparison::Comparisons;
-use crate::dials::knowledge::Dials;
 use crate::erased::bootstrap::AnyBootstrap;
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};
 use crate::erased::raft::AnyRaft;
 use crate::http::access::Gate;
-use crate::observe::counters::Counters;
 use crate::observe::verdicts::Verdicts;
 use crate::peers::forward::Forwarder;
 use crate::plan::Planning;
-use crate::room::known::Rooms;
-use crate::token::requirement::{TokenNetwork, TokenRequirement};
+use crate::safeguards::app_version::AppVersion;
+use crate::safeguards::comparison::Comparisons;
+use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::room::known::Rooms;
+use crate::safeguards::token::requirement::{TokenNetwork, TokenRequirement};
+use crate::state::limit::StateSizes;
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the
 /// group 0 does.

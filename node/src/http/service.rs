@@ -17,19 +17,19 @@ use tower_service::Service;
 
 use super::access::probes::Probe;
 use super::access::{Admitted, Denied, Gate};
-use crate::arrival::twins::CLAIM_PATH;
 use crate::base::answers::{json, only_for_nodes, refusal, unread};
 use crate::base::at_address::{AtAddress, at_address};
 use crate::base::deadline::{Deadline, InTime, in_time};
 use crate::base::message::{MAX_CHANGE_BYTES, ORDER_PATH};
-use crate::comparison::HASHES_PATH;
+use crate::cluster::holdings::HOLDINGS_PATH;
+use crate::cluster::rejoin::REJOIN_PATH;
 use crate::host::replica::Replica;
-use crate::members::holdings::HOLDINGS_PATH;
-use crate::members::rejoin::REJOIN_PATH;
-use crate::order::receive::take_order;
 use crate::peers::report::DIALS_PATH;
 use crate::plan::recovery::checks::groups_to_check;
 use crate::plan::recovery::replaced::REPLACED_PATH;
+use crate::request::receive::take_order;
+use crate::safeguards::comparison::HASHES_PATH;
+use crate::safeguards::twins::CLAIM_PATH;
 
 /// The paths that only other nodes use. They need the role node.
 const FOR_NODES: &[&str] =

@@ -14,10 +14,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::counters::{Label, label};
+use crate::cluster::census::health::Verdict;
 use crate::erased::metrics::Follower;
+use crate::host::counters::{Label, label};
 use crate::host::replica::Replica;
-use crate::members::census::health::Verdict;
 
 /// The form of [`RaftNode::prometheus`](crate::RaftNode::prometheus), for the header `content-type`.
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
@@ -260,7 +260,7 @@ impl Replica {
     fn show_service(&self, shown: &mut Exposition) {
         let (counters, release) = (&self.host.counters, label("release", env!("CARGO_PKG_VERSION")));
         shown.gauges("build_info", "1, with the release of the library", [(release, 1)]);
-        if let Some(bytes) = super::resident_bytes() {
+        if let Some(bytes) = crate::base::process::resident_bytes() {
             shown.gauge("resident_bytes", "The memory of the whole process that is in RAM", bytes);
         }
         let help = "The time until a read that is not stale could be answered";

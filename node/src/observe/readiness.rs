@@ -6,12 +6,12 @@ use futures::future::BoxFuture;
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_core::{Fatal, ReadPolicy};
 
-use super::reasons::waits_for_state;
 use crate::base::error::ReadyError;
 use crate::base::status::DiskStatus;
 use crate::erased::error::{CallError, TooManyReads};
 use crate::erased::metrics::Metrics;
 use crate::host::Phase;
+use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
 
 /// How many committed entries may wait to be applied on a node that calls itself ready.

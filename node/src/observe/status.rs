@@ -9,14 +9,14 @@ use openraft_adapters::engine::LogIdOptionExt;
 use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
-use super::reasons::waits_for_state;
 use crate::arrival::waiting::Waiting;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{Details, DiskStatus, FoundNode, MemberStatus, NodeStatus};
-use crate::comparison::advice::advice;
 use crate::erased::metrics::Metrics;
+use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
+use crate::safeguards::comparison::advice::advice;
 
 /// How long a member may take to send its status.
 pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(1);
@@ -194,6 +194,6 @@ fn role(metrics: &Metrics, standing: &Standing, waiting: &Waiting) -> &'static s
             Waiting::Forming(..) | Waiting::Alone(..) => "forming",
             Waiting::Joining(_) => "joining",
         },
-        Standing::Member => super::role::ReplicaRole::of(metrics).name(),
+        Standing::Member => crate::host::role::ReplicaRole::of(metrics).name(),
     }
 }

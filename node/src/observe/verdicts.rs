@@ -6,10 +6,10 @@ use std::time::Duration;
 use openraft_engine::Timestamp;
 use tokio::sync::watch;
 
+use crate::cluster::census::CENSUS_WITHIN;
+use crate::cluster::census::health::GroupsHealth;
 use crate::host::Phase;
 use crate::host::replica::Replica;
-use crate::members::census::CENSUS_WITHIN;
-use crate::members::census::health::GroupsHealth;
 
 /// A verdict of this age is shown without a new census.
 const FRESH_FOR: Duration = Duration::from_secs(1);

@@ -10,8 +10,8 @@ use super::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Layout, Seat, Stage};
 use super::view::submit;
 use super::{Planning, Size};
 use crate::base::sets::named;
+use crate::cluster::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
 use crate::host::replica::Replica;
-use crate::members::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
 
 /// What becomes of groups with the plan's numbers that the program has created.
 #[derive(Clone, Copy, PartialEq, Eq)]

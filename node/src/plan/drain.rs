@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::rows::{NODE, NodeRow, NodeState};
 use super::view::{View, submit};
 use crate::base::sets::named;
+use crate::cluster::census::{CENSUS_WITHIN, Census};
 use crate::host::replica::Replica;
-use crate::members::census::{CENSUS_WITHIN, Census};
 
 /// How often the row is written. An attempt fails if the row of any node has changed meanwhile.
 const ATTEMPTS: u32 = 5;

@@ -9,9 +9,9 @@ use super::Planning;
 use super::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
 use super::view::View;
 use crate::base::sets::named;
+use crate::cluster::census::{Census, Planned};
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
-use crate::members::census::{Census, Planned};
 
 impl Planning {
     /// Whether this node's replica of `group` has applied that the group may take data.

@@ -10,8 +10,8 @@ use openraft_engine::{ClusterId, Timestamp};
 
 use super::silence::Presences;
 use super::view::View;
+use crate::cluster::holdings::{HeldReplica, Holdings};
 use crate::host::replica::Replica;
-use crate::members::holdings::{HeldReplica, Holdings};
 
 /// How often the nodes are asked for their room, and how long each may take.
 const ROOM_EVERY: Duration = Duration::from_secs(5);

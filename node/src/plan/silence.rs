@@ -14,7 +14,7 @@ use crate::base::sets::is_quorum;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::observe::role::ReplicaRole;
+use crate::host::role::ReplicaRole;
 use crate::peers::whois::{self, Found};
 
 /// How long the groups of a removed node wait for it. `member replace` brings it back with a new store.

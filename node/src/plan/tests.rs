@@ -20,8 +20,8 @@ use super::silence::{Presence, Presences, Silences};
 use super::steps::{self, Held, Me, Step};
 use super::view::View;
 use super::{placing, voters};
-use crate::members::census::tests::cluster;
-use crate::members::holdings::{Checked, HeldReplica, Readable};
+use crate::cluster::census::tests::cluster;
+use crate::cluster::holdings::{Checked, HeldReplica, Readable};
 use crate::{LostGroup, LostState};
 
 const CLUSTER: ClusterId = ClusterId(1);

@@ -8,7 +8,7 @@ use openraft_engine::LogId;
 use openraft_tables::{View, Writer};
 
 use super::Migration;
-use crate::disk::error::StateError;
+use crate::state::disk::error::StateError;
 
 /// A replicated application whose state is in tables on disk. Each replica has one value of this type, for handles and
 /// settings of the program. All that commands change must be in the tables.

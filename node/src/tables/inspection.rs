@@ -8,9 +8,9 @@ use openraft_engine::LogId;
 use openraft_tables::{View, Writer};
 
 use super::{Store, TableApp};
-use crate::disk::app::Opening;
-use crate::disk::database::StateOpener;
-use crate::disk::error::StateError;
+use crate::state::disk::app::Opening;
+use crate::state::disk::database::StateOpener;
+use crate::state::disk::error::StateError;
 
 const CACHE_BYTES: usize = 1 << 20;
 

@@ -11,8 +11,8 @@ use openraft_storage_sled::StatePlace;
 use openraft_tables::{Error, ErrorKind as TableErrorKind, Pool, Store, Writer};
 
 use super::store::RECORDS;
-use crate::disk::app::Opening;
-use crate::disk::error::StateError;
+use crate::state::disk::app::Opening;
+use crate::state::disk::error::StateError;
 
 const UNFINISHED: &str = "migrating";
 const MIGRATED: &str = "migrated";

@@ -13,10 +13,10 @@ use openraft_tables::{Error, Observer, Sizes, Table, View};
 
 use super::TableApp;
 use super::migration::check_nothing_is_left;
-use crate::disk::app::{DiskApp, Opening};
-use crate::disk::batch::Batch;
-use crate::disk::error::StateError;
-use crate::disk::reporter::StateReporter;
+use crate::state::disk::app::{DiskApp, Opening};
+use crate::state::disk::batch::Batch;
+use crate::state::disk::error::StateError;
+use crate::state::disk::reporter::StateReporter;
 
 pub(super) const RECORDS: Table = Table::local("records");
 

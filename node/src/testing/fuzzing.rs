@@ -11,12 +11,12 @@ use openraft_engine::{BasicNode, ClusterId, ClusterVersion, LogId, MembershipCha
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::backup::bundle::{self, read};
-use crate::backup::format::{Head, first_lines, framed, last_line};
 use crate::base::message::{Address, Order, Outcome, removal};
 use crate::base::pipe::CHUNK_BYTES;
 #[cfg(feature = "routes")]
 use crate::http::admin::queries;
+use crate::offline::backup::bundle::{self, read};
+use crate::offline::backup::format::{Head, first_lines, framed, last_line};
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[

@@ -8,6 +8,4 @@ pub mod fuzzing;
 #[cfg(test)]
 mod golden;
 #[cfg(feature = "testing")]
-pub(crate) mod mirror;
-#[cfg(feature = "testing")]
 pub(crate) mod suite;

@@ -13,13 +13,13 @@ use openraft_engine::{BasicNode, ClusterVersion, LogId, LogIdOptionExt, Membersh
 use openraft_storage_sled::StateOwner;
 use tempfile::TempDir;
 
-use super::mirror::{Files, pack, unpack};
 use crate::base::types::NodeTypes;
-use crate::disk::app::{DiskApp, Opening};
-use crate::disk::batch::Ledger;
-use crate::disk::database::{Database, Export, StateOpener};
-use crate::disk::error::StateError;
-use crate::disk::records::{Meta, Position, Stored};
+use crate::state::disk::app::{DiskApp, Opening};
+use crate::state::disk::batch::Ledger;
+use crate::state::disk::database::{Database, Export, StateOpener};
+use crate::state::disk::error::StateError;
+use crate::state::disk::mirror::{Files, pack, unpack};
+use crate::state::disk::records::{Meta, Position, Stored};
 
 const OWNER: StateOwner = StateOwner { group: 7, store_id: StoreId(1) };
 const BATCHES: u64 = 12;

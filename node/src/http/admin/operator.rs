@@ -19,11 +19,11 @@ use super::queries::{
     transfer_target,
 };
 use super::weak_node::WeakNode;
-use crate::backup::BackupError;
 use crate::base::message::{Order, VoterCheck};
+use crate::cluster::removal::Removal;
+use crate::cluster::replacement::Replacement;
 use crate::host::replica::Replica;
-use crate::members::removal::Removal;
-use crate::members::replacement::Replacement;
+use crate::offline::backup::BackupError;
 use crate::plan::drain::Drain;
 use crate::plan::recovery::order::LostGroup;
 

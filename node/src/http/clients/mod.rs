@@ -28,11 +28,11 @@ use self::cluster_id::OfThisCluster;
 use self::routing::{Forwarded, Named};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
-use crate::app::groups::GroupStates;
-use crate::app::state::SharedState;
 use crate::base::deadline;
 use crate::base::types::NodeTypes;
 use crate::host::replica::Replica;
+use crate::state::SharedState;
+use crate::state::groups::GroupStates;
 
 /// The part of these routes that knows the application's types. Both methods take a body, and return that of
 /// the answer.

@@ -18,10 +18,10 @@ use serde::Serialize;
 use self::group::{GroupExamination, LogFault};
 use self::reading::{examine, has_ended};
 use crate::arrival::rejoining::RejoinNote;
-use crate::arrival::succession;
 use crate::base::any_types::Store;
 use crate::base::requirements::GROUP;
-use crate::disk::database::StateOpener;
+use crate::safeguards::succession;
+use crate::state::disk::database::StateOpener;
 
 /// What the directory of a node holds. The node must not run.
 ///

@@ -14,7 +14,7 @@ use crate::base::pipe::CHUNK_BYTES;
 use crate::base::requirements::GROUP;
 use crate::base::status::MemberStatus;
 use crate::directory::fences::why_fenced;
-use crate::disk::database::StateOpener;
+use crate::state::disk::database::StateOpener;
 
 /// How many entries are read at once, and how many bytes of them.
 const READ_ENTRIES: u64 = 1 << 16;

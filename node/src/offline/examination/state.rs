@@ -7,11 +7,11 @@ use openraft_storage_sled::{StateOwner, StatePlace};
 
 use super::group::{GroupExamination, LogFault, StateExamination};
 use crate::base::any_types::{AnyTypes, Store};
-use crate::disk::checkpoint;
-use crate::disk::database::StateOpener;
-use crate::disk::error::StateError;
-use crate::disk::offline::{OF_ANOTHER_HISTORY, StoredState, why_lost};
-use crate::disk::verdict::{Kind, Surroundings, Verdict};
+use crate::state::disk::checkpoint;
+use crate::state::disk::database::StateOpener;
+use crate::state::disk::error::StateError;
+use crate::state::disk::offline::{OF_ANOTHER_HISTORY, StoredState, why_lost};
+use crate::state::disk::verdict::{Kind, Surroundings, Verdict};
 
 /// The state of `group` that counts, if there is one.
 pub(crate) fn stored_state(

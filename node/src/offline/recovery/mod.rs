@@ -31,9 +31,9 @@ use crate::base::any_types::Store;
 use crate::base::check;
 use crate::base::requirements::GROUP;
 use crate::base::status::{MemberStatus, NodeStatus};
-use crate::disk::database::StateOpener;
 use crate::peers::forward::Forwarder;
 use crate::peers::whois::{self, Found};
+use crate::state::disk::database::StateOpener;
 
 /// The directory of a node whose cluster has permanently lost its majority.
 ///

@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 use super::plan::{GroupPlan, RecoveryPlan, SnapshotStep};
 use crate::base::any_types::Store;
 use crate::base::pipe;
-use crate::disk::checkpoint;
-use crate::disk::database::StateOpener;
-use crate::disk::error::StateError;
 use crate::offline::examination::Examination;
 use crate::offline::examination::state::stored_state;
+use crate::state::disk::checkpoint;
+use crate::state::disk::database::StateOpener;
+use crate::state::disk::error::StateError;
 
 /// Gives each state that is kept to the new cluster, and moves the others aside. A state that was examined gets a
 /// checkpoint, so that the store knows how far it is.

@@ -12,10 +12,10 @@ use openraft_engine::{LogId, StoreId, Timestamp};
 use openraft_multi::{GroupError, ReplicaCheck};
 use parking_lot::Mutex;
 
+use crate::cluster::census::Census;
+use crate::cluster::holdings::{Checked, HOLDINGS_PATH, HeldReplica, Readable};
 use crate::host::Phase;
 use crate::host::replica::Replica;
-use crate::members::census::Census;
-use crate::members::holdings::{Checked, HOLDINGS_PATH, HeldReplica, Readable};
 use crate::peers::whois::Found;
 
 /// How long a node waits for its reads before it answers, and how often it looks at them meanwhile.

@@ -9,10 +9,10 @@ use super::ranking::{self, Candidate};
 use super::removed;
 use super::steps::{Choice, ahead_of_heir, choice, reported_by};
 use crate::base::sets::named;
-use crate::members::census::{Census, FoundGroup};
-use crate::members::holdings::{Checked, HeldReplica, Holdings};
-use crate::members::misfit::Unfit;
-use crate::observe::role::ReplicaRole;
+use crate::cluster::census::{Census, FoundGroup};
+use crate::cluster::holdings::{Checked, HeldReplica, Holdings};
+use crate::host::misfit::Unfit;
+use crate::host::role::ReplicaRole;
 use crate::plan::rows::{Claim, GroupRow, Recovering, Seat, Stage};
 use crate::plan::view::View;
 

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::findings::Findings;
 use super::removed;
+use crate::cluster::census::{CENSUS_WITHIN, Census};
+use crate::cluster::holdings::{HOLDINGS_PATH, Holdings};
 use crate::host::replica::Replica;
-use crate::members::census::{CENSUS_WITHIN, Census};
-use crate::members::holdings::{HOLDINGS_PATH, Holdings};
 use crate::peers::whois::Found;
 use crate::plan::view::{View, submit};
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_engine::StoreId;
 
-use crate::members::census::Census;
-use crate::members::holdings::{HeldReplica, Holdings};
+use crate::cluster::census::Census;
+use crate::cluster::holdings::{HeldReplica, Holdings};
 use crate::plan::rows::GroupRow;
 use crate::plan::view::View;
 

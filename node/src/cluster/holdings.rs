@@ -1,0 +1,307 @@
+//! `Holdings`: the store and the replicas of one node, as it tells them to another member.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_client::api::GROUPS_PATH;
+use openraft_engine::{ClusterId, LogId, StoreId};
+use serde::{Deserialize, Serialize};
+
+use crate::erased::groups::AnyGroupStatus;
+use crate::host::group_info::{self, GroupInfo};
+use crate::host::misfit::Unfit;
+use crate::host::replica::Replica;
+use crate::host::role::ReplicaRole;
+use crate::peers::forward::Forwarder;
+use crate::peers::whois::Found;
+use crate::safeguards::comparison::advice::Differences;
+use crate::safeguards::room::shortages::Shortages;
+
+/// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
+pub(crate) const HOLDINGS_PATH: &str = "/node/v1/holdings";
+
+/// What a node has.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Holdings {
+    pub(crate) id: u64,
+    pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) store_id: StoreId,
+    /// Whether its core has ended.
+    pub(crate) stopped: bool,
+    /// Why it takes no part in the group 0.
+    pub(crate) unfit: Option<Unfit>,
+    /// Whether it can move its files aside and join again by itself.
+    pub(crate) can_rejoin: bool,
+    pub(crate) groups: Vec<HeldReplica>,
+    /// The leaders that it cannot dial, and the members that it finds in a second cluster, in sentences.
+    #[serde(default)]
+    pub(crate) lost_leaders: Vec<String>,
+    /// The groups in which its state differs from another.
+    #[serde(default)]
+    pub(crate) differences: Differences,
+    #[serde(default)]
+    pub(crate) shortages: Shortages,
+    /// Whether its replicas have [`received_bytes`](HeldReplica::received_bytes). Those of release 0.3.0 do not.
+    #[serde(default)]
+    pub(crate) tells_transfers: bool,
+    /// Whether it runs release 0.1.0 or 0.2.0.
+    #[serde(skip)]
+    pub(crate) of_an_earlier_release: bool,
+}
+
+/// A node's replica of a group. Of a replica that has failed, or is on a node of release 0.2.0, only `info`
+/// is known. One that is halted has its ids too.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct HeldReplica {
+    pub(crate) info: GroupInfo,
+    pub(crate) group_id: Option<ClusterId>,
+    pub(crate) store_id: Option<StoreId>,
+    /// The entry that states its members. Release 0.3.0 does not tell it.
+    #[serde(default)]
+    pub(crate) membership: Option<LogId<u64>>,
+    /// The store of each member.
+    pub(crate) stores: BTreeMap<u64, StoreId>,
+    /// The address of each member that the cluster does not have at this address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) elsewhere: BTreeMap<u64, String>,
+    pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    /// Whether its own log says that a plan has made the group.
+    #[serde(default)]
+    pub(crate) is_planned: bool,
+    /// How many groups that plan had.
+    #[serde(default)]
+    pub(crate) plan_size: Option<u16>,
+    #[serde(default)]
+    pub(crate) last_log: Option<LogId<u64>>,
+    pub(crate) unfit: Option<Unfit>,
+    /// How many bytes of a snapshot it has received so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) received_bytes: Option<u64>,
+    /// Only a recovery asks for this.
+    #[serde(skip)]
+    pub(crate) checked: Checked,
+}
+
+/// What a node says when it is asked to read a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Checked {
+    /// It was not asked, or the replica neither runs nor is halted.
+    #[default]
+    Unknown,
+    /// It runs release 0.3.0 or an earlier one, which does not read a replica.
+    EarlierRelease,
+    NotYet,
+    /// The read has failed, and the store does not call that damage.
+    Failed(String),
+    Read(Readable),
+}
+
+/// A [`ReplicaCheck`](openraft_multi::ReplicaCheck), which explains the fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Readable {
+    pub(crate) store_id: StoreId,
+    pub(crate) last: Option<LogId<u64>>,
+    pub(crate) damage: Option<String>,
+    pub(crate) is_member: bool,
+    pub(crate) is_unsaved: bool,
+}
+
+impl HeldReplica {
+    /// From now on, the replica counts up to where it can be read.
+    pub(crate) fn note(&mut self, checked: Checked) {
+        self.checked = match checked {
+            Checked::Read(read) if Some(read.store_id) != self.store_id => Checked::NotYet,
+            // The answer was lost on its way: an earlier release does not tell this entry.
+            Checked::EarlierRelease if self.membership.is_some() => Checked::NotYet,
+            // It ran when it was counted.
+            Checked::Unknown if self.store_id.is_some() => Checked::NotYet,
+            checked => checked,
+        };
+        if let Checked::Read(read) = &self.checked {
+            self.last_log = read.last;
+        }
+    }
+
+    pub(crate) fn readable(&self) -> Option<&Readable> {
+        if let Checked::Read(read) = &self.checked { Some(read) } else { None }
+    }
+
+    fn of(group: u64, status: AnyGroupStatus) -> Self {
+        let mut held = Self::default();
+        if let AnyGroupStatus::Running(replica) = &status {
+            let metrics = replica.raft.metrics();
+            let membership = &metrics.membership.membership;
+            held.group_id = replica.group_id;
+            held.store_id = Some(replica.raft.replica().store_id);
+            held.membership = metrics.membership.log_id;
+            held.elsewhere =
+                membership.nodes().iter().map(|(id, member)| (*id, member.node.addr.clone())).collect();
+            held.stores = membership.nodes().iter().map(|(id, member)| (*id, member.store_id)).collect();
+            held.voter_sets = membership.voters().to_vec();
+            held.last_log = metrics.last_log;
+            held.unfit = Unfit::of(&metrics);
+        } else if let AnyGroupStatus::Halted { replica, .. } = &status {
+            (held.group_id, held.store_id) = (Some(replica.group_id), Some(replica.store_id));
+            held.last_log = replica.last_log_id;
+        }
+        Self { info: group_info::info(group, status), ..held }
+    }
+
+    pub(crate) fn role(&self) -> ReplicaRole {
+        ReplicaRole::named(&self.info.role)
+    }
+
+    /// Whether it runs as a member of its group.
+    pub(crate) fn takes_part(&self) -> bool {
+        self.unfit.is_none() && self.role().is_member()
+    }
+
+    /// Whether it has applied its whole log, and that does not say that a plan has let the group take data.
+    pub(crate) fn was_never_open(&self) -> bool {
+        let has_applied_all = self.last_log.is_some_and(|last| self.info.applied_index >= Some(last.index));
+        self.takes_part() && has_applied_all && !self.is_planned
+    }
+
+    /// Whether it may have data of its group.
+    pub(crate) fn has_data(&self) -> bool {
+        self.role().may_have_data()
+    }
+}
+
+impl Holdings {
+    /// Asks the node at `address`. `None` if none answers there, or it has not started yet.
+    pub(crate) async fn at(forwarder: &Forwarder, address: &str) -> Option<Self> {
+        match forwarder.ask(address, HOLDINGS_PATH).await {
+            Found::Node(holdings) => Some(*holdings),
+            Found::Other => Self::of_an_earlier_release(forwarder, address).await,
+            Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => None,
+        }
+    }
+
+    async fn of_an_earlier_release(forwarder: &Forwarder, address: &str) -> Option<Self> {
+        let Found::Node(status) = forwarder.whois(address).await else { return None };
+        let role = ReplicaRole::named(&status.role);
+        let groups: Vec<GroupInfo> = match forwarder.ask(address, GROUPS_PATH).await {
+            _ if role == ReplicaRole::Starting => return None,
+            Found::Node(groups) => *groups,
+            // Release 0.1.0 has no groups.
+            Found::Other => Vec::new(),
+            Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => return None,
+        };
+        let number = |hex: &str| u128::from_str_radix(hex, 16).ok();
+        Some(Self {
+            id: status.id,
+            cluster_id: status.cluster_id.as_deref().and_then(number).map(ClusterId),
+            store_id: StoreId(number(&status.store_id)?),
+            stopped: role == ReplicaRole::Stopped,
+            groups: groups.into_iter().map(|info| HeldReplica { info, ..HeldReplica::default() }).collect(),
+            of_an_earlier_release: true,
+            ..Self::default()
+        })
+    }
+
+    /// Whether the node runs, and so does each of its replicas, and none is a misfit or has another state than the majority.
+    pub(crate) fn is_whole(&self) -> bool {
+        let has_failed =
+            |held: &HeldReplica| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped);
+        let is_outvoted = self.differences.values().any(|difference| difference.is_outvoted());
+        !self.stopped
+            && !is_outvoted
+            && self.misfits().next().is_none()
+            && !self.groups.iter().any(has_failed)
+    }
+
+    /// If a leader has contradicted the node in some group: why it must stay as it is.
+    pub(crate) fn why_to_keep(&self) -> Option<String> {
+        let (group, unfit) = self.misfits().find(|(_, unfit)| *unfit == Unfit::Contradicted)?;
+        Some(unfit.advice(self.id, &format!("the group {group}"), false))
+    }
+
+    /// The groups in which the node takes no part, each with the reason. The group 0 is among them.
+    fn misfits(&self) -> impl Iterator<Item = (u64, Unfit)> {
+        let groups = self.groups.iter().filter_map(|held| Some((held.info.group, held.unfit?)));
+        self.unfit.map(|unfit| (0, unfit)).into_iter().chain(groups)
+    }
+}
+
+impl Replica {
+    pub(crate) fn holdings(&self) -> Holdings {
+        let groups = self.host.group_statuses().into_iter();
+        let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
+        let incoming = self.host.transfers.list().into_iter().filter(|transfer| !transfer.sends);
+        let received: BTreeMap<u64, u64> =
+            incoming.map(|transfer| (transfer.group, transfer.bytes)).collect();
+        let held = |(group, status)| {
+            // In this order, the plan's table has at least the entries that are reported as applied.
+            let held = HeldReplica::of(group, status);
+            let plan_size = self.host.planning.as_ref().and_then(|planning| planning.size_known_by(group));
+            let received_bytes = received.get(&group).copied();
+            HeldReplica { is_planned: is_planned(group), plan_size, received_bytes, ..held }
+        };
+        let mut groups: Vec<HeldReplica> = groups.map(held).collect();
+        let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());
+        let metrics = self.raft.metrics();
+        let members = metrics.membership.membership.nodes();
+        for held in &mut groups {
+            held.elsewhere
+                .retain(|id, address| members.get(id).is_none_or(|member| member.node.addr != *address));
+        }
+        Holdings {
+            id: replica.node_id,
+            cluster_id,
+            store_id: replica.store_id,
+            stopped: metrics.fatal.is_some(),
+            unfit: Unfit::of(&metrics),
+            can_rejoin: self.host.rejoining.is_possible(),
+            groups,
+            lost_leaders: self.host.dials.lock().faults(),
+            differences: self.differences(),
+            shortages: self.shortages(),
+            tells_transfers: true,
+            of_an_earlier_release: false,
+        }
+    }
+}
+
+#[cfg(all(test, feature = "routes"))]
+mod tests {
+    use axum::routing::get;
+    use axum::{Json, Router};
+    use openraft_adapters::Env;
+    use openraft_network_http::Dialer;
+
+    use super::*;
+    use crate::NodeStatus;
+    use crate::api::STATUS_PATH;
+    use crate::peers::whois::WITHIN;
+
+    /// What is found at a node that has only a status with this `role`, and `groups` if its release has them.
+    async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<Holdings> {
+        let (role, store_id) = (role.to_owned(), StoreId(0xab).to_string());
+        let status = Json(NodeStatus { id: 2, role, store_id, ..NodeStatus::default() });
+        let mut node = Router::new().route(STATUS_PATH, get(move || async { status }));
+        if let Some(groups) = groups {
+            node = node.route(GROUPS_PATH, get(move || async { Json(groups) }));
+        }
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(
+            axum::serve(listener, node.fallback(crate::http::admin::error::unknown_route)).into_future(),
+        );
+        Holdings::at(
+            &Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None, Default::default()),
+            &address,
+        )
+        .await
+    }
+
+    #[tokio::test]
+    async fn a_node_of_an_earlier_release_is_asked_for_its_status_and_its_groups() {
+        let seven = GroupInfo { group: 7, ..GroupInfo::default() };
+        let node = found("follower", Some(vec![seven.clone()])).await.unwrap();
+        assert_eq!((node.id, node.store_id, node.can_rejoin), (2, StoreId(0xab), false));
+        assert_eq!(node.groups[0].info, seven);
+        assert!(found("follower", None).await.unwrap().groups.is_empty());
+        assert!(found("starting", None).await.is_none(), "its groups are not known yet");
+    }
+}

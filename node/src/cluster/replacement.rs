@@ -1,0 +1,435 @@
+//! Replaces the store of another node: the one way back for a node that was set back, has lost its vote, or
+//! has lost its disk.
+//!
+//! 1. The cluster commits the removal of the node.
+//! 2. The node is told to join again (`rejoin`). It stops its replicas before it answers.
+//! 3. Each group removes the old replica. This comes last, because a replica that learns of its removal
+//!    deletes its data.
+//!
+//! Nothing is remembered between two calls. Each call finds out from a census which steps are left.
+//!
+//! The first step belongs to its caller, and is not begun once that has given up. If there is nothing to remove,
+//! the leader confirms the census instead. The other steps go on without the caller.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
+use openraft_client::shared::values;
+use openraft_client::{Consistency, WriteError};
+use openraft_engine::{ClusterId, MembershipChange, StoreId};
+use serde::{Deserialize, Serialize};
+
+use super::census::{CENSUS_WITHIN, Census, FoundGroup};
+use super::holdings::{HeldReplica, Holdings};
+use super::rejoin::{REJOIN_PATH, RejoinOrder, ReplacedNode};
+use super::removal::in_doubt_if;
+use crate::base::check;
+use crate::base::message::{Address, Changed, Order, Outcome, VoterCheck, removal};
+use crate::base::sets::{is_quorum, named};
+use crate::host::replica::Replica;
+use crate::peers::whois::Found;
+
+/// How many groups remove the old replica at the same time.
+const AT_ONCE: usize = 64;
+/// The pause before the groups that have not done so are asked again.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The result of [`RaftNode::replace_member`](crate::RaftNode::replace_member).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Replacement {
+    /// What the node does now.
+    pub node: ReplacedNode,
+    /// The groups that have removed an old replica of the node. The program must let the node join them
+    /// again. Those of a plan are not among them: it gives them back by itself.
+    pub groups: Vec<u64>,
+}
+
+/// The steps that are left.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ReplacementPlan {
+    /// The node is a sound member.
+    takes_part: bool,
+    remove: bool,
+    /// The store that is told to join again.
+    tell: Option<StoreId>,
+    replicas: Vec<OldReplica>,
+}
+
+/// What the leader has confirmed by the first step.
+struct Confirmed {
+    census: Census,
+    plan: ReplacementPlan,
+    /// That of the node.
+    address: Option<String>,
+}
+
+/// A replica that its group must remove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct OldReplica {
+    group: u64,
+    group_id: ClusterId,
+    store_id: StoreId,
+}
+
+/// The replica that knows the members of `group` best, of those on other nodes than `id`.
+fn witness<'a>(group: &FoundGroup<'a>, id: u64) -> Option<&'a HeldReplica> {
+    group.newest(|on, held| on != id && !held.stores.is_empty())
+}
+
+/// The store that `group` names for the node `id`, as the other nodes know it.
+fn named_store(group: &FoundGroup<'_>, id: u64) -> Option<StoreId> {
+    witness(group, id)?.stores.get(&id).copied()
+}
+
+/// Decides what is left to do for the node `id`. An error is the reason to do nothing.
+fn plan(census: &Census, id: u64) -> Result<ReplacementPlan, String> {
+    let is_sound = |node: &Holdings| {
+        let is_member = census.members.get(&node.id).is_some_and(|(store_id, _)| *store_id == node.store_id);
+        is_member && !node.stopped && node.unfit.is_none()
+    };
+    let found = census.answers.get(&id);
+    if let Some(reason) = found.and_then(Holdings::why_to_keep) {
+        return Err(reason);
+    }
+    let member = census.members.get(&id).map(|(store_id, _)| *store_id);
+    let takes_part = found.is_some_and(|node| is_sound(node) && node.is_whole());
+    if !takes_part {
+        if !is_quorum(&census.voter_sets, |voter| {
+            voter != id && census.answers.get(&voter).is_some_and(is_sound)
+        }) {
+            return Err(format!(
+                "without node {id}, the voters that answer and take part are no majority. Start the others. If they are lost, \
+                 keep all directories, and see `raftctl recover`"
+            ));
+        }
+        let endangered = census.endangered_by(&BTreeSet::from([id]));
+        if !endangered.is_empty() {
+            return Err(format!(
+                "without node {id}, {} would have no copy, or no majority of voters that answer. Start the other voters. If they \
+                 are lost, or the group has fewer than three, keep all directories, and see `raftctl recover`",
+                named("group", &endangered)
+            ));
+        }
+        if found.is_some_and(|node| {
+            !node.can_rejoin && (member == Some(node.store_id) || !node.groups.is_empty())
+        }) {
+            return Err(format!(
+                "node {id} cannot move its files aside, because its program has stores of its own or is of an earlier release. \
+                 Stop it, move its stores and its state aside, repeat this, and let it join"
+            ));
+        }
+    }
+    Ok(ReplacementPlan {
+        takes_part,
+        remove: member.is_some() && !takes_part,
+        tell: found.filter(|node| node.can_rejoin && !takes_part).map(|node| node.store_id),
+        replicas: old_replicas(census, id, takes_part)?,
+    })
+}
+
+/// The replicas that groups name for the node `id`. If it `takes_part`, only those that it no longer has.
+fn old_replicas(census: &Census, id: u64, takes_part: bool) -> Result<Vec<OldReplica>, String> {
+    let (mut old, mut unnamed) = (Vec::new(), BTreeSet::new());
+    // The leaders of planned groups remove void replicas by themselves.
+    for group in census
+        .groups()
+        .iter()
+        .filter(|group| group.has_member(id) && !census.planned.contains_key(&group.number))
+    {
+        let store_id = named_store(group, id);
+        // A destroyed replica has neither store nor data. The group goes on, so that one was of a twin.
+        let held = group.replicas.get(&id).filter(|held| held.store_id.is_some() || held.has_data());
+        let still_has = held.is_some_and(|held| match (held.store_id, store_id) {
+            (Some(held), Some(named)) => held == named,
+            _ => true,
+        });
+        match (group.id, store_id) {
+            _ if takes_part && still_has => {}
+            (Some(group_id), Some(store_id)) => {
+                old.push(OldReplica { group: group.number, group_id, store_id })
+            }
+            _ => _ = unnamed.insert(group.number),
+        }
+    }
+    match unnamed.is_empty() {
+        true => Ok(old),
+        false => Err(format!(
+            "the other replicas of {} are all on nodes of an earlier release: run this release on one of them first",
+            named("group", &unnamed)
+        )),
+    }
+}
+
+fn unfinished(reason: String) -> WriteError {
+    WriteError::OutcomeUnknown { reason: format!("the replacement is not finished: {reason}") }
+}
+
+impl Replica {
+    /// See [`RaftNode::replace_member`](crate::RaftNode::replace_member).
+    pub(crate) async fn replace_member(
+        self: &Arc<Self>,
+        id: u64,
+        address: Option<&str>,
+    ) -> Result<Replacement, WriteError> {
+        if id == self.raft.replica().node_id {
+            return Err(WriteError::NotWritten {
+                reason: format!("this is node {id} itself: ask another member"),
+            });
+        }
+        if let Some(Err(error)) = address.map(|address| check::reachable("the node", address)) {
+            return Err(WriteError::Refused { reason: error.to_string() });
+        }
+        let confirmed = self.remove_unless_sound(id, address.map(str::to_owned)).await?;
+        let node = self.clone();
+        let finishing = async move { node.finish_replacement(id, confirmed).await };
+        let replaced = self.host.detached("replacement", finishing).await;
+        replaced.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
+    }
+
+    /// Takes the first step.
+    fn remove_unless_sound(
+        &self,
+        id: u64,
+        mut address: Option<String>,
+    ) -> BoxFuture<'_, Result<Confirmed, WriteError>> {
+        Box::pin(async move {
+            let _turn = self.host.removing.lock().await;
+            let up_to_date = self.confirmed(Consistency::Linearizable).await;
+            let deciding = async {
+                let mut is_repeated = false;
+                loop {
+                    let also = address.as_deref().map(|address| (id, address));
+                    let census = self.census(also, CENSUS_WITHIN).await;
+                    if let Some(reason) = self.why_no_member() {
+                        return Err(WriteError::NoMember { reason });
+                    }
+                    let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
+                    up_to_date
+                        .as_ref()
+                        .map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
+                    address = census.members.get(&id).map(|(_, known)| known.clone()).or(address.take());
+                    let is_confirmed = match plan.remove {
+                        true => self.remove_as_found(&census, id).await,
+                        false => self.is_final(&census).await,
+                    };
+                    if is_confirmed.map_err(|error| in_doubt_if(is_repeated, error))? {
+                        return Ok(Confirmed { census, plan, address: address.take() });
+                    }
+                    is_repeated |= plan.remove;
+                }
+            };
+            self.while_a_census_holds(deciding).await
+        })
+    }
+
+    /// Returns `false` if the members are no longer those of `census`.
+    async fn remove_as_found(&self, census: &Census, id: u64) -> Result<bool, WriteError> {
+        let is_done =
+            self.change_as_found(census, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
+        if is_done {
+            tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
+        }
+        Ok(is_done)
+    }
+
+    /// Whether the membership of `census` is the leader's, is committed and is not joint. It asks by a change that
+    /// changes nothing. The leader takes that only when no other change is under way, also none that still waits
+    /// for its voters, and answers when a majority has confirmed that it leads.
+    async fn is_final(&self, census: &Census) -> Result<bool, WriteError> {
+        let unchanged =
+            self.change_as_found(census, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
+        Ok(unchanged == Changed::Done(census.membership.map(|stated| stated.index)))
+    }
+
+    async fn finish_replacement(&self, id: u64, confirmed: Confirmed) -> Result<Replacement, WriteError> {
+        let Confirmed { census, plan, address } = confirmed;
+        let node = match plan.tell.zip(address) {
+            Some((store_id, address)) => self.tell_to_rejoin(&census, id, store_id, &address).await?,
+            None if plan.takes_part => ReplacedNode::TakesPart,
+            None => ReplacedNode::Removed,
+        };
+        let groups = plan.replicas.iter().map(|replica| replica.group).collect();
+        self.remove_replicas(census, id, plan.replicas).await?;
+        Ok(Replacement { node, groups })
+    }
+
+    async fn tell_to_rejoin(
+        &self,
+        census: &Census,
+        id: u64,
+        store_id: StoreId,
+        address: &str,
+    ) -> Result<ReplacedNode, WriteError> {
+        // The node asks this one to confirm its removal, and it may have been the leader. Without a new one, its answer says so.
+        let _ = self.confirmed(Consistency::Linearizable).await;
+        let others = census.members.iter().filter(|(member, _)| **member != id);
+        let order = RejoinOrder {
+            store_id,
+            cluster_id: self.cluster_id().unwrap_or_default(),
+            sender: self.raft.replica().node_id,
+            members: others.map(|(member, (_, address))| (*member, address.clone())).collect(),
+        };
+        let within = Duration::from_millis(self.host.config.write_timeout_ms) + CENSUS_WITHIN;
+        let answer: Found<Result<ReplacedNode, String>> =
+            self.host.forwarder.tell(address, REJOIN_PATH, &order, within).await;
+        let answer = match answer {
+            Found::Node(answer) => *answer,
+            _ => Err("it gave no answer".to_owned()),
+        };
+        answer.map_err(|reason| {
+            unfinished(format!("node {id} at {address} is removed, and does not join again: {reason}"))
+        })
+    }
+
+    /// Orders the leader of each group to remove the old replica. Gives up when none has done so for the time
+    /// of a write.
+    async fn remove_replicas(
+        &self,
+        mut census: Census,
+        id: u64,
+        mut left: Vec<OldReplica>,
+    ) -> Result<(), WriteError> {
+        let (env, patience) = (&self.host.env, Duration::from_millis(self.host.config.write_timeout_ms));
+        let mut end = env.now() + patience;
+        while !left.is_empty() {
+            let before = left.len();
+            left = self.ask_leaders(&census, id, left).await;
+            if left.len() < before {
+                end = env.now() + patience;
+            } else if env.now() >= end {
+                let groups = named("group", &left.iter().map(|replica| replica.group).collect());
+                return Err(unfinished(format!(
+                    "no leader has removed the old replica of node {id} from {groups}"
+                )));
+            }
+            if !left.is_empty() {
+                env.sleep(PAUSE).await;
+                census = self.census(None, CENSUS_WITHIN).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Orders the removal once for each replica that its group still names. Returns those that are left.
+    async fn ask_leaders(&self, census: &Census, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
+        let groups = census.groups();
+        let mut asked = Vec::new();
+        for replica in old {
+            let place = groups.binary_search_by_key(&(replica.group, Some(replica.group_id)), |group| {
+                (group.number, group.id)
+            });
+            let group = place.ok().map(|place| &groups[place]);
+            // The node may have a new replica there by now, which must stay.
+            if group.and_then(|group| named_store(group, id)).is_some_and(|named| named != replica.store_id) {
+                continue;
+            }
+            let leader =
+                group.and_then(FoundGroup::leader).and_then(|to| Some((to, &census.members.get(&to)?.1)));
+            // A removal names only the node, and the census may be old when it arrives.
+            let knows_conditions = leader.is_some_and(|(to, _)| {
+                census.answers.get(&to).is_some_and(|node| !node.of_an_earlier_release)
+            });
+            let only_of = group.and_then(|group| witness(group, id)?.membership).filter(|_| knows_conditions);
+            let ask = async move {
+                let Some((to, target)) = leader else { return Some(replica) };
+                let order: Order = match only_of {
+                    Some(membership) => Order::ChangeIf { change: removal(id), force: false, membership },
+                    None => Order::Change(removal(id)),
+                };
+                let order = postcard::to_stdvec(&order).unwrap_or_default();
+                let address = Address {
+                    to,
+                    cluster_id: replica.group_id,
+                    within_ms: self.host.config.write_timeout_ms,
+                };
+                let outcome = self.host.forwarder.send(target, Some(replica.group), address, &order).await;
+                let is_removed = matches!(outcome, Outcome::Done(answer)
+                    if only_of.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_))));
+                (!is_removed).then_some(replica)
+            };
+            asked.push(ask.boxed());
+        }
+        let left: Vec<_> = stream::iter(asked).buffer_unordered(AT_ONCE).boxed().collect().await;
+        left.into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::census::tests::{cluster, store};
+    use crate::host::misfit::Unfit;
+
+    fn sound() -> Census {
+        cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3])
+    }
+
+    fn set_back(node: &mut Holdings) {
+        node.unfit = Some(Unfit::SetBack);
+    }
+
+    fn wiped(node: &mut Holdings) {
+        (node.store_id, node.groups) = (store(99), Vec::new());
+    }
+
+    #[test]
+    fn each_call_takes_the_steps_that_are_left() {
+        let old = || vec![OldReplica { group: 7, group_id: ClusterId(1), store_id: store(3) }];
+        let steps = |remove, tell: Option<u64>| ReplacementPlan {
+            takes_part: false,
+            remove,
+            tell: tell.map(store),
+            replicas: old(),
+        };
+        let mut removed = sound().changed(3, set_back);
+        removed.members.remove(&3);
+        removed.voter_sets[0].remove(&3);
+        let mut back = sound().changed(3, wiped);
+        back.members.get_mut(&3).unwrap().0 = store(99);
+        for (census, expected) in [
+            (sound(), ReplacementPlan { takes_part: true, ..ReplacementPlan::default() }),
+            (sound().changed(3, set_back), steps(true, Some(3))),
+            (sound().changed(3, |node| node.groups[0].unfit = Some(Unfit::LostVote)), steps(true, Some(3))),
+            (sound().changed(3, |node| node.groups[0].info.role = "failed".to_owned()), steps(true, Some(3))),
+            (sound().changed(3, wiped), steps(true, Some(99))),
+            (cluster(3, &[1, 2]).with(7, &[1, 2, 3]), steps(true, None)),
+            (removed, steps(false, Some(3))),
+            (back, ReplacementPlan { takes_part: true, ..steps(false, None) }),
+        ] {
+            assert_eq!(plan(&census, 3), Ok(expected), "{census:?}");
+        }
+    }
+
+    #[test]
+    fn a_destroyed_twin_on_a_node_that_is_back_does_not_pass_for_its_old_replica() {
+        let census = sound().changed(3, |node| {
+            node.groups = vec![Default::default()];
+            (node.groups[0].info.group, node.groups[0].info.role) = (7, "destroyed".to_owned());
+        });
+        let old = OldReplica { group: 7, group_id: ClusterId(1), store_id: store(3) };
+        assert_eq!(plan(&census, 3).unwrap().replicas, [old]);
+    }
+
+    #[test]
+    fn a_node_that_may_be_needed_or_may_be_the_sound_one_is_not_replaced() {
+        let unfit = || sound().changed(3, set_back);
+        for (census, words) in [
+            (sound().changed(3, |node| node.unfit = Some(Unfit::Contradicted)), "only true copy"),
+            (unfit().changed(3, |node| node.groups[0].unfit = Some(Unfit::Contradicted)), "only true copy"),
+            (cluster(3, &[1, 3]).changed(3, set_back), "are no majority"),
+            (unfit().changed(2, set_back), "are no majority"),
+            (unfit().changed(2, wiped), "are no majority"),
+            (unfit().with(8, &[3]), "the group 8 would have no copy"),
+            (unfit().with(9, &[1, 3]), "the group 9 would have no copy, or no majority"),
+            (unfit().changed(3, |node| node.can_rejoin = false), "cannot move its files aside"),
+            (unfit().of_the_earlier_release(), "all on nodes of an earlier release"),
+        ] {
+            let reason = plan(&census, 3).unwrap_err();
+            assert!(reason.contains(words), "{reason}");
+        }
+    }
+}

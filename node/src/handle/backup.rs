@@ -1,0 +1,59 @@
+//! The calls of `Node` for a backup in a format of the application's own.
+
+use std::time::Duration;
+
+use openraft_adapters::UNKNOWN_LENGTH;
+use openraft_adapters::system::unix_seconds;
+use openraft_client::Consistency;
+
+use super::node::Node;
+use crate::base::requirements::GROUP;
+use crate::offline::backup::BackupError;
+use crate::offline::backup::format::Head;
+use crate::state::disk::app::DiskApp;
+use crate::state::disk::held::HeldView;
+use crate::state::disk::records::Stored;
+
+use crate::offline::backup::origin::BackupOrigin;
+
+impl<A: DiskApp<View: Send + Sync>> Node<A> {
+    /// Like [`hold_view`](Self::hold_view) without a total time, for a backup of the group 0 in a format of your own. The view
+    /// has every write that was acknowledged before the call. Client sessions and a plan of groups are not part of such a backup.
+    ///
+    /// # Errors
+    /// Like [`hold_view`](Self::hold_view).
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn hold_backup(&self, idle: Duration) -> Result<(HeldView<A>, BackupOrigin), BackupError> {
+        let taken_at = unix_seconds();
+        let held = self.hold_view(Consistency::Linearizable, idle, None).await?;
+        let position = held.look(|view| Ok(Stored::decode(A::records(view)?)?.map(|it| it.position))).await?;
+        let Some((last_log_id, stored)) = position.and_then(|it| Some((it.applied?, it.membership))) else {
+            return Err(BackupError::NoSnapshot { reason: "nothing was written yet".to_owned() });
+        };
+        let host = &self.raft_node().replica.host;
+        let head = Head {
+            cluster: host.cluster_name.clone(),
+            cluster_ids: host.cluster_ids(),
+            group: GROUP,
+            cluster_version: stored.membership.version().0,
+            requires_token: stored.membership.requires_token(),
+            app_version: stored.membership.app_version(),
+            taken_at: Some(taken_at),
+            is_stale: false,
+            last_log_id,
+            bytes: UNKNOWN_LENGTH,
+        };
+        Ok((held, BackupOrigin(head)))
+    }
+
+    /// Says that a backup from [`hold_backup`](Self::hold_backup) was sent whole. This sets the metric
+    /// `raft_backup_timestamp_seconds`.
+    pub fn note_backup_sent(&self, origin: &BackupOrigin) {
+        let host = &self.raft_node().replica.host;
+        if let Some(taken_at) = origin.0.taken_at {
+            crate::backup::gather::note_sent(&host.counters, &host.env, taken_at);
+        }
+    }
+}

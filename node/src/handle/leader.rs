@@ -1,0 +1,195 @@
+//! `Leader`: one term in which this node leads a group, and the job that runs during it.
+
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending};
+use openraft_adapters::{Env, TaskHandle, panic_text};
+use openraft_client::{Protocol, ReadError, WriteError};
+use openraft_core::{LeadershipChange, Raft, ReadIndexError, ReadPolicy};
+use openraft_engine::ClusterId;
+use tokio::sync::watch;
+
+use crate::base::message::Outcome;
+use crate::base::types::NodeTypes;
+use crate::erased::raft::not_written;
+use crate::plan::Planning;
+use crate::safeguards::app_version::AppVersion;
+use crate::state::SharedState;
+use crate::state::groups::GroupStates;
+
+/// What a [job](crate::NodeBuilder::while_leader) gets: its group, for the one term in which this node leads it.
+/// The handle is cheap to clone. Do not keep it beyond the job: it keeps the replica from ending when the node's
+/// handles are dropped.
+pub struct Leader<A: Protocol> {
+    raft: Raft<NodeTypes<A>>,
+    state: SharedState<A>,
+    app_version: Arc<AppVersion>,
+    group: u64,
+    term: u64,
+}
+
+impl<A: Protocol> Clone for Leader<A> {
+    fn clone(&self) -> Self {
+        Self {
+            raft: self.raft.clone(),
+            state: self.state.clone(),
+            app_version: self.app_version.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<A: Protocol> fmt::Debug for Leader<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Leader(group {} in term {})", self.group, self.term)
+    }
+}
+
+impl<A: Protocol> Leader<A> {
+    /// The number of the group.
+    pub fn group(&self) -> u64 {
+        self.group
+    }
+
+    /// The fencing token: the term. No other job of this group has it, and each later one has a greater one.
+    ///
+    /// A leader that is cut off or paused does not know yet that another one leads. So send the token with each
+    /// request to another system, and let that refuse one that is smaller than one it has seen.
+    ///
+    /// After a restore or a recovery, the term goes on from the wall clock in microseconds, or from the data if that
+    /// is further. So it rises then too, unless that clock is behind the one of an earlier restore or recovery. It
+    /// needs 53 bits.
+    pub fn token(&self) -> u64 {
+        self.term
+    }
+
+    /// Writes a command in this term, or never. It is not passed on to a later leader, and the
+    /// [limit](crate::NodeBuilder::state_limit) on the state does not hold for it.
+    ///
+    /// # Errors
+    /// See [`WriteError`]. It is `NotWritten` if the term is over.
+    ///
+    /// # Cancellation
+    /// If the future is dropped, the write may still take effect, but not after a write of a later term.
+    pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
+        let failed = |outcome: Outcome| outcome.into_result().expect_err("a failure has no reply");
+        if let needed @ 1.. = self.app_version.needed_by(&command) {
+            self.app_version.admit(&self.raft, needed).await.map_err(failed)?;
+        }
+        let written = self.raft.client_write_in_term(self.term, command).await;
+        written.map(|written| written.reply).map_err(|error| failed(not_written(error)))
+    }
+
+    /// Answers a query, after a quorum has confirmed that this node leads. That wakes a group that rests.
+    ///
+    /// # Errors
+    /// If the term is over, or the state cannot be read.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn read(&self, query: A::Query) -> Result<A::Answer, ReadError> {
+        let unavailable = |reason| Err(ReadError::Unavailable { reason });
+        match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+            Ok(applied) if applied.leader_id.term == self.term => self.state.clone().query(query).await,
+            Ok(_) => unavailable(format!("the term {} is over", self.term)),
+            Err(ReadIndexError::Fatal(fatal)) => Err(fatal.into()),
+            Err(error) => unavailable(error.to_string()),
+        }
+    }
+
+    /// Waits until an entry after `index` is applied, and returns the index of the last one that is. This sends
+    /// no message, so an idle group can rest while its job waits here.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn applied_beyond(&self, index: u64) -> u64 {
+        self.state.gauges().reaches(index.saturating_add(1)).await
+    }
+}
+
+pub(crate) type Job<A> = Arc<dyn Fn(Leader<A>) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// The jobs of a node.
+pub(crate) struct Jobs<A: Protocol> {
+    pub(crate) jobs: Vec<Job<A>>,
+    pub(crate) states: GroupStates<A>,
+    pub(crate) app_version: Arc<AppVersion>,
+    pub(crate) env: Env,
+    pub(crate) planning: Option<Arc<Planning>>,
+}
+
+/// Ends a task when it is dropped.
+struct Supervising(TaskHandle);
+
+impl Drop for Supervising {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl<A: Protocol> Jobs<A> {
+    /// Runs the jobs whenever `raft` leads, until the result is dropped.
+    pub(crate) fn watch(
+        &self,
+        group: u64,
+        group_id: Option<ClusterId>,
+        raft: &Raft<NodeTypes<A>>,
+    ) -> Box<dyn Send + Sync> {
+        let Some(state) = self.states.get(group).filter(|_| !self.jobs.is_empty()) else {
+            return Box::new(());
+        };
+        let (tell, terms) = watch::channel(None);
+        let hook = raft.on_leadership_change(move |change| match change {
+            LeadershipChange::Gained { vote } => drop(tell.send(Some(vote.term))),
+            LeadershipChange::Lost { .. } => drop(tell.send(None)),
+            LeadershipChange::Changed { .. } => {}
+        });
+        let supervise = |job: &Job<A>| {
+            let leader = Leader {
+                raft: raft.unscreened(),
+                state: state.clone(),
+                app_version: self.app_version.clone(),
+                group,
+                term: 0,
+            };
+            let (planning, supervising) =
+                (self.planning.clone(), supervise(job.clone(), leader, terms.clone()));
+            Supervising(self.env.spawn("leader-job", async move {
+                if let Some(planning) = planning {
+                    planning.until_it_serves(group, group_id).await;
+                }
+                supervising.await;
+            }))
+        };
+        Box::new((hook, self.jobs.iter().map(supervise).collect::<Vec<_>>()))
+    }
+}
+
+/// Runs `job` once in each term that `terms` names, and drops it before the next.
+async fn supervise<A: Protocol>(job: Job<A>, leader: Leader<A>, mut terms: watch::Receiver<Option<u64>>) {
+    loop {
+        let term = *terms.borrow_and_update();
+        let running = async {
+            if let Some(term) = term {
+                let work = AssertUnwindSafe(async { job(Leader { term, ..leader.clone() }).await });
+                if let Err(panic) = work.catch_unwind().await {
+                    let (group, panic) = (leader.group, panic_text(&*panic));
+                    tracing::error!(group, term, panic, "the leader's job has panicked: the node hands over");
+                    // If no other node can lead, the job begins again in the next term.
+                    let _ = leader.raft.transfer_leader(None).await;
+                }
+            }
+            pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            changed = terms.changed() => if changed.is_err() {
+                return;
+            },
+            () = running => {}
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! The handles through which a program uses its node. They have the public calls and their documentation, and do no work.
+//!
+//! `node`, `group`, `groups` and `leader` are those of an application, with `on_disk` and `backup` for a state on disk.
+//! `raft_node` is the handle below them, for any state machine.
+
+#[cfg(feature = "sled")]
+mod backup;
+pub(crate) mod group;
+pub(crate) mod groups;
+pub(crate) mod leader;
+pub(crate) mod node;
+#[cfg(feature = "sled")]
+mod on_disk;
+pub(crate) mod raft_node;

@@ -1,0 +1,84 @@
+//! The status of a node's replica of another group than the group 0.
+
+use openraft_multi::Standing;
+use serde::{Deserialize, Serialize};
+
+use super::misfit;
+use super::reasons::waits_for_state;
+use super::role::ReplicaRole;
+use crate::erased::groups::{AnyGroupReplica, AnyGroupStatus};
+use crate::host::replica::Replica;
+
+/// The status of a node's replica of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupInfo {
+    /// The number of the group.
+    pub group: u64,
+    /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or
+    /// has stopped by itself, `changing` while the node starts, halts or removes it, and `destroyed` if the group
+    /// has ended.
+    pub role: String,
+    /// The term of the replica's current vote.
+    pub term: u64,
+    /// The node that leads, as far as this replica knows.
+    pub leader: Option<u64>,
+    /// The nodes with a vote.
+    pub voters: Vec<u64>,
+    /// The nodes without a vote.
+    pub learners: Vec<u64>,
+    /// The last entry that this replica has applied.
+    pub applied_index: Option<u64>,
+    /// What the replica waits for, or why it does not run.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub waiting_for: String,
+}
+
+impl Replica {
+    /// See [`RaftNode::group_list`](crate::RaftNode::group_list).
+    pub(crate) fn group_list(&self) -> Vec<GroupInfo> {
+        self.host.group_statuses().into_iter().map(|(group, status)| info(group, status)).collect()
+    }
+}
+
+pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
+    let of_role = |role: ReplicaRole, waiting_for: String| GroupInfo {
+        group,
+        role: role.name().to_owned(),
+        waiting_for,
+        ..GroupInfo::default()
+    };
+    let replica = match status {
+        AnyGroupStatus::Running(replica) => replica,
+        AnyGroupStatus::Changing => return of_role(ReplicaRole::Changing, String::new()),
+        AnyGroupStatus::Failed { reason } | AnyGroupStatus::Halted { reason, .. } => {
+            return of_role(ReplicaRole::Failed, reason);
+        }
+        AnyGroupStatus::Destroyed => return of_role(ReplicaRole::Destroyed, String::new()),
+    };
+    let AnyGroupReplica { raft, standing, waiting, failure, .. } = replica;
+    let standing = standing.borrow().clone();
+    match standing {
+        _ if failure.is_some() => {}
+        Standing::Arriving => return of_role(ReplicaRole::Joining, waiting.borrow().clone()),
+        Standing::Excluded(reason) => return of_role(ReplicaRole::Excluded, reason),
+        Standing::Member => {}
+    }
+    let metrics = raft.metrics();
+    let membership = &metrics.membership.membership;
+    let voters = membership.voter_ids();
+    let (role, waiting_for) = match failure {
+        Some(cause) => (ReplicaRole::Failed, cause.to_string()),
+        None => {
+            let awaited = misfit::advice(&metrics, Some(group)).or_else(|| waits_for_state(&*raft));
+            (ReplicaRole::of(&metrics), awaited.unwrap_or_default())
+        }
+    };
+    GroupInfo {
+        term: metrics.vote.term,
+        leader: metrics.current_leader,
+        learners: membership.nodes().keys().filter(|id| !voters.contains(id)).copied().collect(),
+        voters: voters.into_iter().collect(),
+        applied_index: metrics.applied.map(|log_id| log_id.index),
+        ..of_role(role, waiting_for)
+    }
+}

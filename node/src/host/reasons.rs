@@ -1,0 +1,195 @@
+//! Why a replica cannot serve, in words for an operator. Errors, status and readiness all use them.
+
+use std::collections::BTreeMap;
+
+use openraft_adapters::NetworkError;
+use openraft_multi::Standing;
+
+use super::misfit::{self, Unfit, advice_for_groups};
+use crate::erased::metrics::Metrics;
+use crate::erased::raft::AnyRaft;
+use crate::host::replica::Replica;
+
+/// What a replica waits for while its state is lost or fenced.
+pub(crate) fn waits_for_state(raft: &dyn AnyRaft) -> Option<String> {
+    raft.state_loss().map(|cause| format!("for the state of another member, because {cause}"))
+}
+
+impl Replica {
+    /// Why this node takes no part in its cluster or group, if it does not, and what to do.
+    pub(crate) fn misfit(&self, metrics: &Metrics) -> Option<String> {
+        misfit::advice(metrics, self.group())
+    }
+
+    /// The same for the node's other groups.
+    pub(crate) fn misfits_in_groups(&self) -> Vec<String> {
+        let misfits = self.host.running_groups().filter_map(|(group, raft)| {
+            let metrics = raft.metrics();
+            Some((group, Unfit::of(&metrics)?, metrics.votes_alone()))
+        });
+        advice_for_groups(self.raft.replica().node_id, misfits)
+    }
+
+    /// If this replica knows a leader and has no connection to it: the reason.
+    pub(crate) fn why_cut_off(&self, metrics: &Metrics) -> Option<String> {
+        self.host.dials.lock().why_cut_off(metrics.current_leader?)
+    }
+
+    /// See [`RaftNode::why_no_member`](crate::RaftNode::why_no_member).
+    pub(crate) fn why_no_member(&self) -> Option<String> {
+        self.why_no_member_by(&self.raft.metrics())
+    }
+
+    /// The same, for a caller that has read the metrics already.
+    pub(crate) fn why_no_member_by(&self, metrics: &Metrics) -> Option<String> {
+        if let Standing::Excluded(reason) = &*self.standing.borrow() {
+            return Some(reason.clone());
+        }
+        if let Some(group) = self.group().filter(|_| self.raft.refuses_clients()) {
+            return Some(format!(
+                "a recovery replaces the group {group}, so node {} stops its replica",
+                metrics.id
+            ));
+        }
+        if let Some(group) = self.group().filter(|_| metrics.removed) {
+            return Some(format!(
+                "node {} was removed from the group {group}; it may join again",
+                metrics.id
+            ));
+        }
+        metrics.removed.then(|| {
+            let nodes = metrics.membership.membership.nodes();
+            let others = nodes.iter().filter(|(id, _)| **id != metrics.id);
+            let addresses: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
+            format!(
+                "node {0} was removed from its cluster; ask one of {1}. To use it again, run `raftctl member replace {0}` with its \
+                 address among the endpoints",
+                metrics.id,
+                addresses.join(", ")
+            )
+        })
+    }
+
+    /// See [`RaftNode::why_no_leader`](crate::RaftNode::why_no_leader).
+    pub(crate) fn why_no_leader(&self) -> String {
+        if let Some(misfit) = self.misfit(&self.raft.metrics()) {
+            return misfit;
+        }
+        match &*self.standing.borrow() {
+            Standing::Arriving => self.waiting().sentence(),
+            _ => format!("no leader is known; {}", self.why_no_quorum()),
+        }
+    }
+
+    /// See [`RaftNode::why_no_quorum`](crate::RaftNode::why_no_quorum).
+    pub(crate) fn why_no_quorum(&self) -> String {
+        let metrics = self.raft.metrics();
+        if let Some(too_far) = self.too_far() {
+            return too_far;
+        }
+        let quorum = quorum_sentence(&metrics);
+        match self.missing(&metrics) {
+            missing if missing.is_empty() => quorum,
+            missing => {
+                format!(
+                    "{quorum}; {}. Start those nodes, or repair the network to them. If too many are permanently lost, see \
+                     docs/recovery.md",
+                    missing.join("; ")
+                )
+            }
+        }
+    }
+
+    /// The node whose answers take longer than the election timeouts allow, if there is one.
+    fn too_far(&self) -> Option<String> {
+        let config = &self.host.config;
+        let (min, max) = (config.election_timeout_min_ms, config.election_timeout_max_ms);
+        let round_trips = self.host.troubles.as_ref()?.round_trips();
+        let (id, time) = round_trips.into_iter().max_by_key(|(_, time)| *time)?;
+        let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        (time >= min).then(|| {
+            format!(
+                "an answer from node {id} takes {time} ms, and nobody can be elected with election timeouts of {min} to {max} \
+                 ms: on all nodes, raise the lower one to {} ms or more, and the upper one to twice that",
+                time.saturating_mul(4)
+            )
+        })
+    }
+
+    /// Adds the unreachable members to `reason`, because they are usually the cause.
+    pub(crate) fn with_the_missing(&self, reason: String) -> String {
+        let metrics = self.raft.metrics();
+        match self.missing(&metrics) {
+            missing if missing.is_empty() => reason,
+            missing => format!("{reason}; {}", missing.join("; ")),
+        }
+    }
+
+    /// The peers that this replica cannot reach, or that refuse its messages.
+    fn troubles(&self) -> BTreeMap<u64, NetworkError> {
+        let group = self.group().unwrap_or(0);
+        self.host.troubles.as_ref().map(|troubles| troubles.of_group(group)).unwrap_or_default()
+    }
+
+    /// The members that the network cannot reach or that do not answer the leader, each with the reason if it
+    /// is known.
+    fn missing(&self, metrics: &Metrics) -> Vec<String> {
+        let troubles = self.troubles();
+        let silent = |id: &u64| metrics.followers.get(id).is_some_and(|follower| !follower.reachable);
+        let nodes = metrics.membership.membership.nodes();
+        let others = nodes.keys().filter(|id| **id != metrics.id);
+        let missing = others.filter_map(|id| match troubles.get(id) {
+            Some(error) => Some(error.to_string()),
+            None => silent(id).then(|| format!("no answer comes from node {id}")),
+        });
+        missing.collect()
+    }
+
+    pub(crate) fn waiting_for(&self, metrics: &Metrics, standing: &Standing) -> Vec<String> {
+        match (&metrics.fatal, standing) {
+            (Some(fatal), _) => vec![self.host.why_stopped(fatal.clone()).to_string()],
+            (None, Standing::Excluded(reason)) => vec![reason.clone()],
+            // A node that has lost its whole log tries to form or to join its cluster, which cannot help it.
+            (None, Standing::Arriving) if metrics.misfit.is_some() => {
+                self.misfit(metrics).into_iter().collect()
+            }
+            (None, Standing::Arriving) => match self.waiting().sentences() {
+                sentences if sentences.is_empty() => vec![self.waiting().sentence()],
+                sentences => sentences,
+            },
+            (None, Standing::Member) if metrics.removed => Vec::new(),
+            (None, Standing::Member) if metrics.misfit.is_some() => {
+                self.misfit(metrics).into_iter().collect()
+            }
+            (None, Standing::Member) if metrics.current_leader.is_none() => {
+                vec![format!("for a leader; {}", self.too_far().unwrap_or_else(|| quorum_sentence(metrics)))]
+            }
+            (None, Standing::Member) => {
+                let troubles = self.troubles();
+                let waits = metrics.followers.iter().filter_map(|(id, follower)| match troubles.get(id) {
+                    _ if !follower.reachable => Some(format!("for node {id}, from which no answer comes")),
+                    Some(NetworkError::Refused { reason, .. }) => Some(format!("for node {id}: {reason}")),
+                    _ => None,
+                });
+                let damaged = metrics.damaged.map(|index| {
+                    let remedy = match metrics.membership.membership.nodes().len() {
+                        1 => "no other member has it. Stop the node and run `raftctl recover DIR`, or restore a backup",
+                        _ => "it asks the other members for it",
+                    };
+                    format!("for entry {index} of its log, which is damaged on its disk: {remedy}")
+                });
+                waits.chain(damaged).collect()
+            }
+        }
+    }
+}
+
+fn quorum_sentence(metrics: &Metrics) -> String {
+    let voters = metrics.membership.membership.voter_ids();
+    let names: Vec<String> = voters.iter().map(u64::to_string).collect();
+    format!(
+        "{} of the nodes {} must run, on the directories they were formed with, and reach one another",
+        voters.len() / 2 + 1,
+        names.join(", ")
+    )
+}

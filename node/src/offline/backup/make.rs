@@ -1,0 +1,128 @@
+//! Backups that no cluster has given: of a state from another system, or of another backup's state after a change.
+
+use std::io::{self, BufReader, BufWriter, Read, Write};
+
+use openraft_adapters::{ClientSessions, UNKNOWN_LENGTH};
+use openraft_engine::ClusterVersion;
+use sha2::{Digest, Sha256};
+
+use super::Backup;
+use super::format::{Head, first_lines, framed, last_line};
+use super::origin::BackupOrigin;
+use crate::base::any_types::AnyTypes;
+use crate::base::pipe::CHUNK_BYTES;
+use crate::state::disk::error::StateError;
+
+impl Backup {
+    /// Writes a backup to `out` whose state comes from another system. [Restore](Self::restore) it to begin a cluster with
+    /// that data. `state` writes what your application's `restore` reads. The new cluster's terms are above `term`, which
+    /// matters if clients keep terms as fencing tokens. This call blocks.
+    ///
+    /// # Errors
+    /// Those of `state` and `out`. What was written by then is no whole backup.
+    pub fn write_state(
+        out: &mut dyn Write,
+        cluster: &str,
+        term: u64,
+        state: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        Self::write_state_from(&BackupOrigin::elsewhere(cluster, term, 0), out, state)
+    }
+
+    /// Like [`write_state`](Self::write_state), for a state that was saved at `origin`. A cluster that is restored from it
+    /// replaces the one of `origin`, has its versions, and goes on above its terms.
+    ///
+    /// # Errors
+    /// Like [`write_state`](Self::write_state).
+    pub fn write_state_from(
+        origin: &BackupOrigin,
+        out: &mut dyn Write,
+        state: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        write(out, &origin.0, |content| {
+            content.write_all(
+                &ClientSessions::<AnyTypes>::new().encode(ClusterVersion(origin.0.cluster_version)),
+            )?;
+            state(content)
+        })
+    }
+
+    /// Writes this backup to `out` with another state. `change` reads the old one to its end, in the form of your
+    /// application's snapshots, and writes the new one. This call blocks.
+    ///
+    /// # Errors
+    /// Those of `change` and `out`, if the backup has groups, and if its file has changed since it was opened. What was
+    /// written by then is no whole backup.
+    pub fn rewrite_state(
+        &self,
+        out: &mut dyn Write,
+        change: impl FnOnce(&mut dyn Read, &mut dyn Write) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        let [head] = &self.heads[..] else {
+            return Err(StateError::new("the state of a backup with groups cannot be changed"));
+        };
+        let version = ClusterVersion(head.cluster_version);
+        write(out, &Head { bytes: UNKNOWN_LENGTH, ..head.clone() }, |content| {
+            let (old, mut feed) = io::pipe()?;
+            std::thread::scope(|scope| {
+                let reading =
+                    scope.spawn(move || Self::read(self.file.clone(), &mut |_, piece| feed.write_all(piece)));
+                let (mut old, mut sessions) = (BufReader::new(old), ClientSessions::<AnyTypes>::new());
+                sessions.read(version, &mut old)?;
+                content.write_all(&sessions.encode(version))?;
+                change(&mut old, content)?;
+                if io::copy(&mut old, &mut io::sink())? > 0 {
+                    return Err(StateError::new("a part of the old state was not read"));
+                }
+                match reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))? == *self {
+                    true => Ok(()),
+                    false => Err(StateError::new("another backup has replaced it since it was checked")),
+                }
+            })
+        })
+    }
+}
+
+fn write(
+    out: &mut dyn Write,
+    head: &Head,
+    content: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+) -> Result<(), StateError> {
+    let mut pieces = Pieces { out, hasher: Sha256::new() };
+    pieces.put(first_lines(head).as_bytes())?;
+    let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut pieces);
+    content(&mut buffered)?;
+    buffered.flush()?;
+    drop(buffered);
+    pieces.put(&framed(&[]))?;
+    pieces.out.write_all(last_line(pieces.hasher).as_bytes())?;
+    Ok(pieces.out.flush()?)
+}
+
+/// Writes a content whose length is not known in advance.
+struct Pieces<'a> {
+    out: &'a mut dyn Write,
+    hasher: Sha256,
+}
+
+impl Pieces<'_> {
+    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.hasher.update(bytes);
+        self.out.write_all(bytes)
+    }
+}
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        // An empty piece would end the content.
+        if !piece.is_empty() {
+            self.put(&framed(piece))?;
+        }
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}

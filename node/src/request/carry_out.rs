@@ -1,0 +1,244 @@
+//! Carries out an order on the leader, for its own application or for another node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::FutureExt;
+use openraft_adapters::{ClientSession, Env};
+use openraft_core::ReadPolicy;
+use openraft_engine::{
+    BasicNode, ChangePrecondition, ChangeRefused, HumanTime, InvalidChange, LogId, MembershipChange, Replica,
+    TransferRefused,
+};
+
+use super::require_token;
+use crate::base::deadline::{self, before};
+use crate::base::message::{Changed, Order, Outcome, Proposal, VoterCheck};
+use crate::base::sets::named;
+use crate::erased::changed::changed;
+use crate::erased::error::CallError;
+use crate::erased::raft::AnyRaft;
+use crate::host::Host;
+use crate::safeguards::app_version;
+use crate::safeguards::room::admission::Addition;
+
+/// How long an order waits for a member that does not answer, before it is refused. The leader tries such a member
+/// only about once a second, so one that has just come back may be ready before the leader knows it.
+const SILENCE_GRACE: Duration = Duration::from_millis(1_500);
+const SILENCE_PAUSE: Duration = Duration::from_millis(50);
+
+impl<D> Order<D> {
+    /// Whether it changes members, leader, settings or plan. Such an order is not begun once its caller has given
+    /// up: the caller looks at the cluster next, and acts on what it sees.
+    pub(crate) fn begins_only_in_time(&self) -> bool {
+        !matches!(
+            self,
+            Self::Write(_)
+                | Self::WriteInSession(..)
+                | Self::OpenSession(_)
+                | Self::IsRemoved(_)
+                | Self::Hears(_)
+        )
+    }
+}
+
+/// Carries `order` out here, if this node leads `group`, in about `within`. It has so many `bytes` when it is encoded.
+pub(crate) async fn carry_out(
+    raft: &dyn AnyRaft,
+    host: &Host,
+    group: u64,
+    order: Order<Proposal>,
+    bytes: usize,
+    within: Duration,
+) -> Outcome {
+    let Host { env, versions, .. } = host;
+    if let Some(fatal) = host.wrong_cluster.get().cloned().or_else(|| raft.end_cause()) {
+        // The core has not seen the order, so it is certainly not proposed.
+        return Outcome::NotTaken(fatal.to_string());
+    }
+    let (mut needed, mut within) = (0, within);
+    if order.begins_only_in_time() {
+        within = deadline::left_of(within);
+        if within.is_zero() {
+            return Outcome::NotTaken(deadline::TIME_IS_OVER.to_owned());
+        }
+    }
+    let mut addition = None;
+    if let Order::Write(data) | Order::WriteInSession(_, data) = &order {
+        let session = if let Order::WriteInSession(session, _) = &order { Some(*session) } else { None };
+        let adds_data = host.states.as_ref().is_some_and(|states| states.adds_data(data.as_any()));
+        addition = adds_data.then_some(Addition { raft, host, group, session, bytes });
+        needed = host.app_version.needed_by(data.as_any());
+    }
+    let mut _room = addition.as_ref().and_then(Addition::admit_now);
+    if let Some(addition) = addition.filter(|_| _room.is_none()) {
+        let begun = env.now();
+        match addition.admit(within).boxed().await {
+            Ok(admitted) => (_room, within) = (admitted, within.saturating_sub(env.now().since(begun))),
+            Err(refusal) => return refusal,
+        }
+    }
+    if needed > 0 {
+        let begun = env.now();
+        match env.timeout(within, host.app_version.admit(raft, needed).boxed()).await {
+            Ok(Ok(())) => within = within.saturating_sub(env.now().since(begun)),
+            Ok(Err(refusal)) => return refusal,
+            Err(_) => {
+                return Outcome::NotTaken(
+                    "the group is still raising the version of the application".to_owned(),
+                );
+            }
+        }
+    }
+    match order {
+        Order::Write(data) => write(raft, host, None, data, within).await,
+        Order::OpenSession(client_id) => {
+            let begun = env.now();
+            if let Err(reason) = versions.await_sessions(raft, within).await {
+                return Outcome::NotTaken(reason);
+            }
+            raft.open_client_session(client_id, within.saturating_sub(env.now().since(begun))).await
+        }
+        Order::WriteInSession(session, data) => write(raft, host, Some(session), data, within).await,
+        Order::Change(wanted) => change(raft, env, wanted, VoterCheck::Ask, None, within).await,
+        Order::ForceChange(wanted) => change(raft, env, wanted, VoterCheck::Skip, None, within).await,
+        Order::ChangeIf { change: wanted, force, membership } => {
+            change(raft, env, wanted, VoterCheck::skipped_if(force), Some(membership), within).await
+        }
+        // In a box, so that the future of every write does not grow by this one.
+        Order::SetTokenRequired(required) => {
+            require_token::carry_out(raft, host, required, within).boxed().await
+        }
+        Order::RaiseAppVersion(to) => app_version::raise(raft, host, to, within).boxed().await,
+        Order::ChangePlan(edits) => raft
+            .change_plan(&edits, within)
+            .await
+            .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
+        Order::Hears(store) => Outcome::done(&crate::plan::hears(raft, host, store).boxed().await),
+        Order::Transfer(to) => transfer(raft, env, to, within).boxed().await,
+        Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
+            Ok(Ok(removed)) => Outcome::done(&removed),
+            Ok(Err(reason)) => Outcome::NotTaken(reason),
+            Err(_) => Outcome::NotTaken(format!("no leader has answered within {}", HumanTime(within))),
+        },
+        Order::RaiseVersion(to) => {
+            let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
+            let raising = despite_silence(env, within, || raft.raise_version(to), is_silence).boxed();
+            let raised = before(env, env.now() + within, raising).await;
+            match changed(raised, within) {
+                Ok(_) => Outcome::done(&raft.metrics().membership.membership.version()),
+                Err(outcome) => outcome,
+            }
+        }
+    }
+}
+
+/// Repeats `attempt` for a moment while it is refused only because a member does not answer.
+async fn despite_silence<T, R, F: Future<Output = Result<T, CallError<R>>>>(
+    env: &Env,
+    within: Duration,
+    attempt: impl Fn() -> F,
+    is_silence: impl Fn(&R) -> bool,
+) -> Result<T, CallError<R>> {
+    let end = env.now() + SILENCE_GRACE.min(within / 2);
+    loop {
+        let result = attempt().await;
+        if !matches!(&result, Err(CallError::Refused(refused)) if is_silence(refused)) {
+            return result;
+        }
+        env.sleep(SILENCE_PAUSE.min(end.since(env.now()))).await;
+        if env.now() >= end {
+            return result;
+        }
+    }
+}
+
+async fn write(
+    raft: &dyn AnyRaft,
+    host: &Host,
+    session: Option<ClientSession>,
+    proposal: Proposal,
+    within: Duration,
+) -> Outcome {
+    let begun = host.env.now();
+    let outcome = raft.write(session, proposal, within).await;
+    host.counters.note_write(&outcome, begun, host.env.now());
+    outcome
+}
+
+/// Changes the members; with `only_of`, as [`Order::ChangeIf`] says.
+async fn change(
+    raft: &dyn AnyRaft,
+    env: &Env,
+    wanted: MembershipChange<u64, BasicNode>,
+    check: VoterCheck,
+    only_of: Option<LogId<u64>>,
+    within: Duration,
+) -> Outcome {
+    let done = |index: Option<u64>| match only_of {
+        Some(_) => Outcome::done(&Changed::Done(index)),
+        None => Outcome::done(&index),
+    };
+    let conditions = only_of.map(ChangePrecondition::Membership).into_iter().collect();
+    let removal = matches!(wanted, MembershipChange::RemoveNodes(_));
+    match before(env, env.now() + within, raft.change_membership(wanted, conditions, check)).await {
+        // It is no member: removed already, perhaps by an earlier attempt.
+        Ok(Err(CallError::Refused(ChangeRefused::Invalid(InvalidChange::UnknownNode { .. })))) if removal => {
+            done(None)
+        }
+        Ok(Err(CallError::Refused(ChangeRefused::Precondition { .. }))) => {
+            Outcome::done(&Changed::OtherMembership)
+        }
+        result => changed(result, within).map_or_else(|outcome| outcome, |log_id| done(Some(log_id.index))),
+    }
+}
+
+/// Whether a committed membership that is at least as new as this call is without `replica`. A joint one does not
+/// count: it still names the node that it removes.
+async fn is_removed(raft: &dyn AnyRaft, replica: Replica<u64>) -> Result<bool, String> {
+    let read = raft.ensure_linearizable(ReadPolicy::Follower).await.map_err(|error| error.to_string())?;
+    // The metrics lag: wait for ones that show the read.
+    let settled = raft
+        .wait_for(|m| {
+            m.applied >= Some(read)
+                && m.membership.log_id <= m.committed
+                && !m.membership.membership.is_joint()
+        })
+        .await;
+    settled.map(|m| !m.membership.membership.knows(&replica)).ok_or_else(|| "the node has ended".to_owned())
+}
+
+/// Why the leader `me` cannot hand over to the node `to`, or to any other one.
+fn why_no_target(voters: BTreeSet<u64>, me: u64, to: Option<u64>) -> String {
+    match to {
+        Some(to) if voters.contains(&to) => format!("node {to} does not answer the leader"),
+        Some(to) => format!("there is no such voter: node {to} is not among {}", named("voter", &voters)),
+        None if voters.iter().all(|id| *id == me) => format!("node {me} is the only voter"),
+        None => "no other voter answers the leader".to_owned(),
+    }
+}
+
+async fn transfer(raft: &dyn AnyRaft, env: &Env, to: Option<u64>, within: Duration) -> Outcome {
+    let me = raft.replica().node_id;
+    if raft.metrics().leads() && to == Some(me) {
+        // Another node may lead without this one knowing it.
+        return match env.timeout(within, raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
+            Ok(Ok(_)) => Outcome::done(&me),
+            Ok(Err(error)) => Outcome::NotTaken(error.to_string()),
+            Err(_) => Outcome::NotTaken(format!("no majority has confirmed that node {me} still leads")),
+        };
+    }
+    let voters = raft.metrics().membership.membership.voter_ids();
+    let has_target = voters.iter().any(|voter| *voter != me && to.is_none_or(|to| to == *voter));
+    let is_silence = |refused: &TransferRefused<u64>| has_target && *refused == TransferRefused::NoTarget;
+    match despite_silence(env, within, || raft.transfer_leader(to), is_silence).await {
+        Ok(()) => Outcome::done(&me),
+        Err(CallError::Refused(TransferRefused::NoTarget)) => {
+            Outcome::Refused(why_no_target(raft.metrics().membership.membership.voter_ids(), me, to))
+        }
+        Err(error @ CallError::NotLeader { .. }) => Outcome::NotTaken(error.to_string()),
+        Err(error @ CallError::Refused(_)) => Outcome::Refused(error.to_string()),
+        // The node has failed, or the error is of a newer kind. The order may still take effect.
+        Err(error) => Outcome::Unknown(error.to_string()),
+    }
+}

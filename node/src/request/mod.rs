@@ -1,0 +1,9 @@
+//! Requests that only a leader carries out, and their way to it.
+//!
+//! A call hands its request to `submit`. If another node leads, the forwarder sends it there, and `receive` takes it. On the
+//! leader, `carry_out` calls Raft.
+
+mod carry_out;
+pub(crate) mod receive;
+pub(crate) mod require_token;
+pub(crate) mod submit;

@@ -1,0 +1,111 @@
+//! Receives an order that another node has forwarded, and checks that it is meant for this replica.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Method, Request, Response};
+use openraft_client::api::POSTCARD;
+use openraft_engine::ClusterId;
+
+use super::carry_out::carry_out;
+use crate::base::answers::{only_for_nodes, unread};
+use crate::base::bodies::BodyError;
+use crate::base::message::{Address, GROUP_QUERY, Order, Outcome};
+use crate::erased::raft::AnyRaft;
+use crate::host::Host;
+use crate::host::replica::Replica;
+use crate::http::access::Caller;
+
+/// Carries out an order that another node has forwarded, because it takes this node for the leader.
+pub(crate) async fn take_order(
+    node: Weak<Replica>,
+    largest: usize,
+    caller: Caller,
+    request: Request<Incoming>,
+) -> Response<Full<Bytes>> {
+    if request.method() != Method::POST {
+        return only_for_nodes("POST");
+    }
+    let group = request.uri().query().and_then(|query| query.strip_prefix(GROUP_QUERY)).map(str::to_owned);
+    let outcome = match node.upgrade() {
+        Some(node) => match node.read_body(request.into_body(), largest as u64).await {
+            Ok(body) => in_group(&node, group, &caller, &body).await,
+            // As an outcome, because followers of all releases understand that.
+            Err(BodyError::Overloaded { reason }) => Outcome::Overloaded(reason),
+            Err(error @ BodyError::TooLarge { .. }) => {
+                let message =
+                    "it accepts nothing so large: split it, or raise max_proposal_bytes on all nodes";
+                return unread(&error, message);
+            }
+            Err(error) => return unread(&error, &error.to_string()),
+        },
+        None => Outcome::NotTaken("the node has ended".to_owned()),
+    };
+    let mut answer = Response::new(postcard::to_stdvec(&outcome).unwrap_or_default().into());
+    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(POSTCARD));
+    answer
+}
+
+/// Passes the order in `body` to the replica of `group`, or of the node's own group.
+async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: &[u8]) -> Outcome {
+    match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
+        None => check_and_carry_out(&node.host, &*node.raft, 0, node.cluster_id(), caller, body).await,
+        Some(Ok(group)) => match node.host.groups().and_then(|groups| groups.replica(group)) {
+            Some(replica) => {
+                check_and_carry_out(&node.host, &*replica.raft, group, replica.group_id, caller, body).await
+            }
+            None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
+        },
+        Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
+    }
+}
+
+/// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`,
+/// whose replica is `raft`.
+async fn check_and_carry_out(
+    host: &Host,
+    raft: &dyn AnyRaft,
+    group: u64,
+    cluster_id: Option<ClusterId>,
+    caller: &Caller,
+    body: &[u8],
+) -> Outcome {
+    let not_understood = |cause: String| Outcome::Refused(raft.foreign_command(&cause));
+    let (address, order) = match Address::split(body) {
+        Ok(taken) => taken,
+        Err(cause) => return not_understood(cause),
+    };
+    let me = raft.replica().node_id;
+    if address.to != me || Some(address.cluster_id) != cluster_id {
+        let found = match address.to == me {
+            true => format!("node {me} of another cluster"),
+            false => format!("node {me} instead of node {}", address.to),
+        };
+        return Outcome::NotTaken(format!(
+            "at {} there is {found}: check the addresses of the members",
+            host.address
+        ));
+    }
+    match raft.decode_order(order) {
+        Ok(order) => {
+            if !matches!(
+                order,
+                Order::Write(_)
+                    | Order::WriteInSession(..)
+                    | Order::OpenSession(_)
+                    | Order::IsRemoved(_)
+                    | Order::ChangePlan(_)
+                    | Order::Hears(_)
+            ) {
+                tracing::info!(id = me, ?order, by = %caller, "another node passes an order on");
+            }
+            let within = Duration::from_millis(address.within_ms);
+            carry_out(raft, host, group, order, body.len(), within).await
+        }
+        Err(cause) => not_understood(cause),
+    }
+}

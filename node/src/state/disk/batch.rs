@@ -1,0 +1,157 @@
+//! `Batch`: the commands of one transaction.
+
+use std::fmt;
+
+use openraft_adapters::{ClientSessions, EntryPayload, EntryRange, HistoryCut, SessionResult};
+use openraft_client::Protocol;
+use openraft_engine::{LogId, StoredMembership};
+
+use super::app::DiskApp;
+use super::error::StateError;
+use super::records::{Meta, Position, Record};
+use crate::base::types::NodeTypes;
+use crate::state::memory::machine::{execute_with, note_cut};
+
+/// The commands that [`DiskApp::apply`] gets. There may be none.
+pub struct Batch<'a, A: Protocol> {
+    content: Content<'a, A>,
+    has_run: &'a mut bool,
+}
+
+enum Content<'a, A: Protocol> {
+    Entries {
+        entries: &'a EntryRange<NodeTypes<A>>,
+        ledger: &'a mut Ledger<A>,
+        results: &'a mut Results<A>,
+        probe: Probe<'a>,
+    },
+    Records(Vec<Record>, Option<HistoryCut>),
+}
+
+/// Is called after each entry. The conformance suite looks at the database then, or lets the batch fail.
+type Probe<'a> = &'a mut (dyn FnMut() -> Result<(), StateError> + 'a);
+
+pub(crate) type Results<A> = Vec<SessionResult<NodeTypes<A>>>;
+
+/// What the records of a database say, while it is applied to.
+pub(crate) struct Ledger<A: Protocol> {
+    pub(crate) position: Position,
+    pub(crate) sessions: ClientSessions<NodeTypes<A>>,
+}
+
+impl<A: Protocol> fmt::Debug for Batch<'_, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.content {
+            Content::Entries { entries, .. } => write!(f, "Batch({entries:?})"),
+            Content::Records(..) => f.write_str("Batch()"),
+        }
+    }
+}
+
+impl<A: Protocol> Batch<'_, A> {
+    /// `Some` if a restore or a recovery has cut the history here. Such a batch has no commands. If the state counts
+    /// something that clients keep, such as the numbers of events, let that go on from [`HistoryCut::resumed_at`] in
+    /// this transaction.
+    ///
+    /// Only the first member gets this batch, before it serves. The others get the result in a snapshot.
+    pub fn history_cut(&self) -> Option<HistoryCut> {
+        match self.content {
+            Content::Records(_, cut) => cut,
+            Content::Entries { .. } => None,
+        }
+    }
+
+    /// Calls `execute` for each command, in order, with the id of its entry. A command that a client has repeated
+    /// is left out. Returns the records that must be stored in the same transaction: each has a key, and a value
+    /// or `None` if it must be deleted.
+    ///
+    /// # Errors
+    /// The first one of `execute`. Do not commit then.
+    #[allow(clippy::type_complexity)]
+    pub fn run(
+        self,
+        mut execute: impl FnMut(LogId<u64>, &A::Command) -> Result<A::Reply, StateError>,
+    ) -> Result<Vec<(Vec<u8>, Option<Vec<u8>>)>, StateError> {
+        let records = match self.content {
+            Content::Records(records, _) => records,
+            Content::Entries { entries, ledger: Ledger { position, sessions }, results, probe } => {
+                let stated = position.membership.log_id;
+                for entry in entries.iter() {
+                    let log_id = entry.log_id;
+                    let execute = |command: &_| execute_with("DiskApp", log_id, command, &mut execute);
+                    results.extend(sessions.try_apply(entry, execute)?);
+                    if let EntryPayload::Membership(membership) = &entry.payload {
+                        position.membership = StoredMembership::new(log_id, (**membership).clone());
+                    }
+                    position.applied = Some(log_id);
+                    probe()?;
+                }
+                position.records(sessions, position.membership.log_id != stated)
+            }
+        };
+        *self.has_run = true;
+        Ok(records)
+    }
+}
+
+impl<A: DiskApp> Ledger<A> {
+    /// Applies `entries` to `app`. After an error, this value must not be used again.
+    pub(crate) fn apply(
+        &mut self,
+        app: &A,
+        entries: &EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StateError> {
+        self.apply_with(app, entries, &mut || Ok(()))
+    }
+
+    pub(crate) fn apply_with(
+        &mut self,
+        app: &A,
+        entries: &EntryRange<NodeTypes<A>>,
+        probe: Probe<'_>,
+    ) -> Result<Results<A>, StateError> {
+        let mut results = Vec::with_capacity(entries.len());
+        self.apply_into(app, entries, probe, &mut results).map(|()| results)
+    }
+
+    /// Like [`apply_with`](Self::apply_with). If the database fails in its commit, `results` are complete anyway.
+    pub(super) fn apply_into(
+        &mut self,
+        app: &A,
+        entries: &EntryRange<NodeTypes<A>>,
+        probe: Probe<'_>,
+        results: &mut Results<A>,
+    ) -> Result<(), StateError> {
+        let probe = &mut || probe();
+        let (content, mut has_run) = (Content::Entries { entries, ledger: self, results, probe }, false);
+        app.apply(Batch { content, has_run: &mut has_run })?;
+        check_has_run(has_run)
+    }
+
+    /// Moves `app` over `cut`, to the position of `meta`. After an error, this value must not be used again.
+    pub(super) fn pass_cut(&mut self, app: &A, cut: HistoryCut, meta: &Meta) -> Result<(), StateError> {
+        note_cut(&mut self.sessions, cut, meta);
+        self.position.applied = meta.last_log_id;
+        store_at(app, self.position.records(&mut self.sessions, false), Some(cut))
+    }
+}
+
+/// Stores records without any command.
+pub(crate) fn store<A: DiskApp>(app: &A, records: Vec<Record>) -> Result<(), StateError> {
+    store_at(app, records, None)
+}
+
+fn store_at<A: DiskApp>(app: &A, records: Vec<Record>, cut: Option<HistoryCut>) -> Result<(), StateError> {
+    let mut has_run = false;
+    app.apply(Batch { content: Content::Records(records, cut), has_run: &mut has_run })?;
+    check_has_run(has_run)
+}
+
+fn check_has_run(has_run: bool) -> Result<(), StateError> {
+    match has_run {
+        true => Ok(()),
+        false => Err(StateError::new(
+            "DiskApp::apply has returned no error, although Batch::run has not succeeded",
+        )),
+    }
+}

@@ -1,0 +1,446 @@
+//! `DiskMachine`: the state machine for a [`DiskApp`].
+//!
+//! A batch is one transaction, which also writes the records. So after a crash the database says how far it is,
+//! and the core applies the rest again. The log is purged only up to a checkpoint, which follows a sync.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, ready, select};
+use openraft_adapters::system::timed;
+use openraft_adapters::{
+    ClientSession, DurableState, EntryRange, HistoryCut, LogIdOf, RaftStateMachine, SessionResult, Snapshot,
+    SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StateFence, StorageError,
+    StoredMembershipOf,
+};
+use openraft_engine::{Backoff, LogIdOptionExt, Replica};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::app::DiskApp;
+use super::batch::{Ledger, Results};
+use super::database::StateOpener;
+use super::error::StateError;
+use super::incoming::Sink;
+use super::outgoing;
+use super::reader::DiskReader;
+use super::records::{Meta, Position, Stored};
+use super::reporter::NodePool;
+use super::room::{self, Failure};
+use super::site::{Opened, Part};
+use super::state::DiskState;
+use super::syncing::{CheckpointBuilder, Unsynced};
+use crate::base::disk_probe::Purpose;
+use crate::base::threads::{CHANGES, LOOKS};
+use crate::base::types::NodeTypes;
+use crate::state::{Context, SharedState, StateKind, downcast};
+
+/// The states of a node are the databases of `A`.
+pub(crate) struct OnDisk<A>(pub(crate) StateOpener, pub(crate) PhantomData<fn() -> A>);
+
+impl<A: DiskApp> StateKind<A> for OnDisk<A> {
+    fn new_state(&self) -> SharedState<A> {
+        Arc::new(DiskReader::<A>::new())
+    }
+
+    fn measures_itself(&self) -> bool {
+        true
+    }
+
+    fn machine(
+        &self,
+        context: &Arc<Context<A>>,
+        group: u64,
+        state: SharedState<A>,
+        snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    ) -> Box<dyn RaftStateMachine<NodeTypes<A>>> {
+        let reader: Arc<DiskReader<A>> = downcast(state);
+        context.settings.table_memory.inspect(|bytes| _ = self.0.pool.budget_bytes.set(*bytes));
+        Box::new(DiskMachine {
+            state: reader.state.clone(),
+            _reader: reader,
+            context: context.clone(),
+            opener: self.0.on(context.disk.clone()),
+            group,
+            snapshots,
+            ledger: None,
+            number: 0,
+            checkpoint: None,
+            unsynced: Unsynced::default(),
+            syncing: Arc::default(),
+            pauses: None,
+        })
+    }
+}
+
+pub(super) struct DiskMachine<A: DiskApp> {
+    pub(super) state: Arc<DiskState>,
+    /// The handles of a group find it as long as this exists.
+    _reader: Arc<DiskReader<A>>,
+    pub(super) context: Arc<Context<A>>,
+    pub(super) opener: StateOpener,
+    pub(super) group: u64,
+    pub(super) snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    /// `None` while there is no state that can be used.
+    pub(super) ledger: Option<Ledger<A>>,
+    /// The number of the state that was last in service.
+    pub(super) number: u64,
+    /// What the start tells the core of the last checkpoint.
+    pub(super) checkpoint: Option<Meta>,
+    pub(super) unsynced: Unsynced,
+    /// A sync that runs beside the batches has a clone.
+    pub(super) syncing: Arc<()>,
+    /// Set when the database has failed by itself for lack of room, until the next batch.
+    pub(super) pauses: Option<Backoff>,
+}
+
+impl<A: DiskApp> Drop for DiskMachine<A> {
+    fn drop(&mut self) {
+        self.state.shut();
+    }
+}
+
+impl<A: DiskApp> DiskMachine<A> {
+    pub(super) fn position(&self) -> Option<&Position> {
+        self.ledger.as_ref().map(|ledger| &ledger.position)
+    }
+
+    /// Does `work` with the database. After an error, that is not used again.
+    pub(super) async fn change<T: Send + 'static>(
+        &mut self,
+        action: &'static str,
+        work: impl FnOnce(&Opened) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (opened, state) = (self.state.current()?, self.state.clone());
+        let working = move || {
+            let done = opened.reporter.check().and_then(|()| work(&opened));
+            (done.map_err(|error| state.change_failed(&opened.site, action, &error)), opened)
+        };
+        let (done, opened) = CHANGES.run(false, working).await;
+        if let Err(Failure::NoRoom(_)) = done {
+            self.ledger = None;
+            opened.close().await;
+        }
+        done
+    }
+
+    /// Applies `entries` as soon as there is room.
+    async fn apply_batch(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Results<A>, StorageError> {
+        let applied = self.apply_patiently(&entries).await;
+        self.end_waiting();
+        applied
+    }
+
+    async fn apply_patiently(
+        &mut self,
+        entries: &EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StorageError> {
+        let mut pauses = room::PAUSES;
+        loop {
+            self.state.current()?;
+            let purpose = Purpose::Change(self.room_for(entries));
+            self.state.await_room("applying entries to", purpose).await?;
+            let results = Arc::default();
+            let applied = self.try_to_apply(entries.clone(), Arc::clone(&results)).await;
+            let results = std::mem::take(&mut *results.lock());
+            let Err(Failure::NoRoom(cause)) = applied else { return Ok(applied.map(|()| results)?) };
+            self.reopen(cause.clone()).await?;
+            if self.position().is_some_and(|position| position.applied == entries.last_log_id()) {
+                // The commit has reached the device in spite of its error.
+                return Ok(results);
+            }
+            self.state.pause(cause, &mut pauses).await?;
+        }
+    }
+
+    /// Leaves `results` also if the commit fails.
+    async fn try_to_apply(
+        &mut self,
+        entries: EntryRange<NodeTypes<A>>,
+        results: Arc<Mutex<Results<A>>>,
+    ) -> Result<(), Failure> {
+        self.sync_if_due().await?;
+        let opened = self.state.current()?;
+        if let Some(ready) = opened.database().ready() {
+            self.state.unless_stuck(&opened, ready).await?;
+        }
+        let reporter = opened.reporter.clone();
+        drop(opened);
+        self.state.current()?;
+        let mut ledger = self.ledger.take().expect("a state without a fault has its ledger");
+        let (weight, end) = (entries.weight(), entries.last_log_id().next_index());
+        let is_limited = self.context.settings.limit.is_some();
+        let applying = self.change("applying entries to", move |opened| {
+            let (app, mut own) = (opened.database().typed(), Vec::with_capacity(entries.len()));
+            let (applied, time) = timed(|| ledger.apply_into(app, &entries, &mut || Ok(()), &mut own));
+            *results.lock() = own;
+            applied?;
+            let (sizes_before, _) = opened.reporter.sizes();
+            // Readers have seen the batch, so it must not be taken back for lack of room.
+            let size = match is_limited.then(|| opened.size()).transpose() {
+                Err(error) if opened.site.lacks_room(&error) => None,
+                size => size?,
+            };
+            Ok((ledger, time, size, sizes_before))
+        });
+        let (ledger, time, size, sizes_before) = applying.await?;
+        self.unsynced.add(time, weight);
+        self.state.gauges.note_plan(ledger.sessions.plan());
+        (self.ledger, self.pauses) = (Some(ledger), None);
+        self.state.gauges.note(end, size);
+        // The size of the batch must not replace one that the database has told since.
+        if let (sizes, size) = reporter.sizes()
+            && sizes != sizes_before
+        {
+            self.state.gauges.note_size(size);
+        }
+        if size.zip(self.context.settings.limit).is_some_and(|(size, limit)| size >= limit) {
+            // A database may count what was deleted until its next sync.
+            self.sync_beside();
+        }
+        Ok(())
+    }
+
+    /// Tells the tools that log and checkpoint describe the state. If this fails, they only refuse more.
+    pub(super) async fn note_checkpoint(&mut self) {
+        if let Ok(site) = self.state.site() {
+            drop(CHANGES.run(false, move || site.place.note_checkpoint()).await);
+        }
+    }
+
+    /// Uses `opened` from now on. Returns whether another state was open.
+    pub(super) async fn adopt(&mut self, opened: Opened, stored: &Stored) -> Result<bool, StorageError> {
+        let sessions = stored.sessions().map_err(|error| opened.site.failed("opening", error))?;
+        Ok(self
+            .put_in_service(Arc::new(opened), Ledger { position: stored.position.clone(), sessions })
+            .await)
+    }
+
+    /// The same for a state that is as far as `ledger` says.
+    pub(super) async fn put_in_service(&mut self, opened: Arc<Opened>, ledger: Ledger<A>) -> bool {
+        // A state that cannot say its size says so again with the next sync.
+        let (size, opened) = CHANGES.run(false, move || (opened.size().ok(), opened)).await;
+        // Tables must know it before their first view. Another database may tell readers, who must find it then.
+        let (app, is_told_first) = (opened.database().typed::<A>(), A::AFTER_ENTERING_SERVICE.is_some());
+        is_told_first.then(|| app.enter_service());
+        let had_one = self.state.replace(opened.clone());
+        opened.reporter.enter_service(&self.state, &opened);
+        (!is_told_first).then(|| app.enter_service());
+        self.keep_time();
+        self.state.gauges.note_plan(ledger.sessions.plan());
+        self.state.gauges.note_cuts(ledger.sessions.cuts());
+        let end = ledger.position.applied.next_index();
+        (self.ledger, self.number, self.unsynced) = (Some(ledger), opened.number, Unsynced::default());
+        if let Some(call) = A::AFTER_ENTERING_SERVICE {
+            let calling =
+                move || call(opened.database().typed()).unwrap_or_else(|error| opened.reporter.failed(error));
+            CHANGES.run(false, calling).await;
+        }
+        self.state.gauges.note(end, size);
+        had_one
+    }
+
+    /// Starts the task that lets time pass for the tables of the node, if it has any.
+    fn keep_time(&self) {
+        let (NodePool { made, is_ticking, .. }, env) = (&*self.opener.pool, self.context.env.clone());
+        let Some(pool) = made.get().filter(|_| is_ticking.set(()).is_ok()).cloned() else { return };
+        let node = Arc::downgrade(&self.context);
+        self.context.env.spawn("tables", async move {
+            while node.upgrade().is_some_and(|node| node.store.strong_count() > 0) {
+                pool.tick();
+                env.sleep(Duration::from_secs(1)).await;
+            }
+        });
+    }
+
+    /// Puts `part` in the place of the state, if there is room for its checkpoint. After any other error the replica
+    /// stops, because either may count at the next start.
+    pub(super) async fn install(&mut self, part: Part) -> Result<(), StorageError> {
+        let site = self.state.site()?;
+        let room = site.check_room("replacing", Purpose::Checkpoint);
+        room.inspect_err(|cause| self.state.note_shortage(Some(cause.clone())))?;
+        let installed = async {
+            let (opened, stored) = self.complete(part).await?;
+            let number = opened.number;
+            if !self.adopt(opened, &stored).await? {
+                CHANGES.run(false, move || site.set_others_aside(number)).await;
+            }
+            Ok(())
+        };
+        let installed = installed.await;
+        self.end_waiting();
+        if let Err(Failure::Fault(cause)) = &installed {
+            self.state.report(StateFault::Failed(cause.clone()));
+        }
+        Ok(installed?)
+    }
+
+    pub(super) async fn install_received(&mut self, meta: &Meta) -> Result<(), StorageError> {
+        let part = self.state.take_received(meta)?;
+        self.install(part).await
+    }
+}
+
+#[async_trait]
+impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
+    async fn last_applied(&mut self) -> Result<Option<LogIdOf<NodeTypes<A>>>, StorageError> {
+        self.start().await
+    }
+
+    async fn apply(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Vec<A::Reply>, StorageError> {
+        let reply =
+            |result: SessionResult<NodeTypes<A>>| result.expect("only a write in a session is refused").1;
+        Ok(self.apply_batch(entries).await?.into_iter().map(reply).collect())
+    }
+
+    fn known_app_version(&self) -> u16 {
+        self.context.known_app_version
+    }
+
+    fn keeps_sessions(&self) -> bool {
+        true
+    }
+
+    fn would_execute(&self, write: ClientSession) -> Option<bool> {
+        Some(self.ledger.as_ref()?.sessions.would_execute(&write))
+    }
+
+    fn entries_with_room(&self, entries: &EntryRange<NodeTypes<A>>) -> usize {
+        self.part_that_fits(entries).len()
+    }
+
+    fn keeps_plan(&self) -> bool {
+        true
+    }
+
+    fn passes_cuts(&self) -> bool {
+        self.context.settings.passes_cuts
+    }
+
+    async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
+        self.state.current()?;
+        self.state.await_room("noting a cut of the history in", Purpose::Checkpoint).await?;
+        let (mut ledger, meta) =
+            (self.ledger.take().expect("a state without a fault has its ledger"), meta.clone());
+        let passing = self.change("noting a cut of the history in", move |opened| {
+            // Otherwise a start after a crash would take the log for an older copy.
+            opened.site.place.note_lack_of_checkpoint()?;
+            ledger.pass_cut(opened.database().typed(), cut, &meta).map(|()| ledger)
+        });
+        let ledger = passing.await?;
+        self.state.gauges.note_cuts(ledger.sessions.cuts());
+        self.ledger = Some(ledger);
+        self.make_checkpoint().await?;
+        self.note_checkpoint().await;
+        Ok(())
+    }
+
+    async fn apply_in_sessions(
+        &mut self,
+        entries: EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StorageError> {
+        self.apply_batch(entries).await
+    }
+
+    async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
+        let (state, (tell, has_view)) = (self.state.clone(), oneshot::channel());
+        // A view is used on the thread that has opened it.
+        let hashing = LOOKS.run(false, move || {
+            let opened = state.current().ok()?;
+            let hashed = opened.database().view().and_then(|view| {
+                // The caller may have given up.
+                let _ = tell.send(());
+                view.hash()
+            });
+            let failed = |error: &StateError| {
+                tracing::warn!(error = %state.read_failed(&opened, error), "the state was not hashed");
+            };
+            hashed.inspect_err(failed).ok()?
+        });
+        match select(hashing.boxed(), has_view).await {
+            Either::Left((hash, _)) => ready(hash).boxed(),
+            Either::Right((_, hashing)) => hashing,
+        }
+    }
+
+    fn fence(&mut self, replica: Replica<u64>) -> Option<Arc<StateFence<u64>>> {
+        self.state.gauges.make_fence(&self.context.comparisons, self.group, replica.store_id)
+    }
+
+    async fn snapshot_builder(
+        &mut self,
+        _: StoredMembershipOf<NodeTypes<A>>,
+    ) -> Result<Box<dyn SnapshotBuilder<NodeTypes<A>>>, StorageError> {
+        if let Some(builder) = self.begin_checkpoint_beside()? {
+            return Ok(Box::new(builder));
+        }
+        self.sync().await?;
+        let meta = self.position().expect("it was just synced").meta();
+        Ok(Box::new(CheckpointBuilder {
+            syncing: None,
+            state: self.state.clone(),
+            snapshots: self.snapshots.clone(),
+            meta,
+        }))
+    }
+
+    fn snapshot_access(&self) -> Option<Arc<dyn SnapshotAccess<NodeTypes<A>>>> {
+        Some(Arc::new(Access::<A>(self.state.clone(), PhantomData)))
+    }
+
+    fn durable_state(&self) -> Option<Arc<dyn DurableState>> {
+        Some(self.state.clone())
+    }
+
+    /// Only the start calls this, for the description.
+    async fn current_snapshot(&mut self) -> Result<Option<Snapshot<NodeTypes<A>>>, StorageError> {
+        let stored = self.checkpoint.clone().zip(self.snapshots.current());
+        Ok(stored.map(|(meta, stored)| Snapshot { meta, ..stored }))
+    }
+
+    async fn snapshot_sink(&mut self, meta: &Meta) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        Ok(Sink::open(&self.state, meta)?)
+    }
+
+    async fn install_snapshot(&mut self, meta: &Meta) -> Result<(), StorageError> {
+        let fence = self.state.gauges.raised_fence();
+        self.install_received(meta).await?;
+        fence.inspect(|fence| fence.lift());
+        // The state is the new one already, and the next start writes its checkpoint.
+        if let Err(error) = self.store_checkpoint(meta).await {
+            if self.state.may_wait() || !self.state.has_lacked_room() {
+                self.state.report(StateFault::Failed(error.clone()));
+            }
+            return Err(error);
+        }
+        self.note_checkpoint().await;
+        Ok(())
+    }
+}
+
+struct Access<A>(Arc<DiskState>, PhantomData<fn() -> A>);
+
+#[async_trait]
+impl<A: DiskApp> SnapshotAccess<NodeTypes<A>> for Access<A> {
+    async fn current_snapshot(&self) -> Result<Option<Snapshot<NodeTypes<A>>>, StorageError> {
+        outgoing::snapshot(&self.0).await
+    }
+
+    async fn snapshot_sink(&self, meta: &Meta) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        Ok(Sink::open(&self.0, meta)?)
+    }
+
+    async fn apply_to_received(
+        &self,
+        meta: &Meta,
+        entries: EntryRange<NodeTypes<A>>,
+    ) -> Result<Meta, StorageError> {
+        let (site, part) = (self.0.site()?, self.0.take_received(meta)?);
+        let (applied, part) = CHANGES.run(false, move || (part.apply::<A>(&entries), part)).await;
+        let meta = applied.map_err(|error| site.failed("applying entries to the replacement of", error))?;
+        self.0.keep_received(meta.clone(), part).map(|()| meta)
+    }
+}

@@ -1,0 +1,144 @@
+//! `DiskReader`: answers queries from read views, beside the writes.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{BoxStream, try_unfold};
+use openraft_adapters::{DurableState, SnapshotSource, StorageError, UNKNOWN_LENGTH};
+use openraft_client::ReadError;
+use tokio::sync::Semaphore;
+
+use super::app::DiskApp;
+use super::error::StateError;
+use super::held::HELD_AT_ONCE;
+use super::outgoing::{self, Patience};
+use super::sharing::SharedReads;
+use super::site::Opened;
+use super::state::DiskState;
+use crate::base::threads::{LOOKS, QUERIES_AT_ONCE};
+use crate::state::{AnyState, Gauges};
+
+/// How many streams of one group may be open. Each has a thread, a view and 1 MiB.
+const STREAMS_AT_ONCE: usize = 16;
+const FOR_STREAMS: Patience =
+    Patience { idle: Duration::from_secs(30), total: Some(Duration::from_secs(600)) };
+
+pub(crate) struct DiskReader<A: DiskApp> {
+    pub(super) state: Arc<DiskState>,
+    pub(super) queries: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+    pub(super) held: Arc<Semaphore>,
+    pub(super) shared: SharedReads<A>,
+}
+
+impl<A: DiskApp> DiskReader<A> {
+    pub(super) fn new() -> Self {
+        let (queries, streams) = (Semaphore::new(QUERIES_AT_ONCE as usize), Semaphore::new(STREAMS_AT_ONCE));
+        Self {
+            state: Arc::new(DiskState::new()),
+            queries: queries.into(),
+            streams: streams.into(),
+            held: Semaphore::new(HELD_AT_ONCE).into(),
+            shared: SharedReads::new(),
+        }
+    }
+}
+
+pub(super) fn unavailable(cause: StorageError) -> ReadError {
+    ReadError::Unavailable { reason: cause.to_string() }
+}
+
+#[async_trait]
+impl<A: DiskApp> AnyState<A> for DiskReader<A> {
+    fn gauges(&self) -> &Gauges {
+        &self.state.gauges
+    }
+
+    fn check(&self) -> Result<(), ReadError> {
+        self.state.gauges.check_fence()?;
+        self.state.loss().map_or(Ok(()), |cause| Err(unavailable(cause)))
+    }
+
+    async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
+        self.look(|view| A::query(view, query)).await
+    }
+}
+
+impl<A: DiskApp> DiskReader<A> {
+    /// Does `work` on a thread for queries, unless the state is fenced.
+    pub(super) async fn in_turn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&DiskState) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let turn = self.queries.clone().acquire_owned().await;
+        self.state.gauges.check_fence()?;
+        let state = self.state.clone();
+        let work = move || {
+            // The work holds the turn, because it goes on if the caller gives up.
+            let _turn = turn;
+            work(&state)
+        };
+        LOOKS.run(false, work).await.map_err(unavailable)
+    }
+
+    /// See [`Group::stream`](crate::Group::stream).
+    pub(crate) async fn stream(
+        &self,
+        write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
+        let busy =
+            |_| ReadError::Unavailable { reason: format!("{STREAMS_AT_ONCE} streams are open already") };
+        let place = self.streams.clone().try_acquire_owned().map_err(busy)?;
+        self.check_room_for_views()?;
+        let opening = outgoing::stream(&self.state, FOR_STREAMS, move |opened, producer| {
+            let (_place, view, mut write) = (place, opened.database().typed::<A>().view()?, Some(write));
+            producer.serve((), UNKNOWN_LENGTH, &mut |out| {
+                let written = write.take().expect("no read goes back")(&view, out);
+                opened.reporter.check().and(written)
+            })
+        });
+        let ((), source) = opening.await.map_err(unavailable)?;
+        let next = async |(source, offset): (outgoing::Source, u64)| {
+            let chunk = source.read_at(offset, usize::MAX).await.map_err(unavailable)?;
+            let end = offset + chunk.len() as u64;
+            Ok((end > offset).then_some((chunk, (source, end))))
+        };
+        Ok(try_unfold((source, 0), next).boxed())
+    }
+
+    /// See [`Group::shrink_state`](crate::Group::shrink_state).
+    pub(crate) async fn shrink(self: Arc<Self>) -> Result<(), StorageError> {
+        let opened = self.state.current()?;
+        let (shrinking, dir) = (opened.database().typed::<A>().shrink(), opened.site.place.dir());
+        drop((opened, self));
+        let failed =
+            |cause| StorageError::message(format!("shrinking the state in {}", dir.display()), cause);
+        let shrinking = shrinking.ok_or_else(|| failed("its database cannot do that".to_owned()))?;
+        shrinking.await.map_err(|error| failed(error.to_string()))
+    }
+
+    pub(super) fn check_room_for_views(&self) -> Result<(), ReadError> {
+        let site = self.state.site().map_err(unavailable)?;
+        if site.opener.pool.made.get().is_some_and(|pool| !pool.has_room_for_views()) {
+            let reason =
+                "streams and snapshots under way keep half of the memory for tables; try again later";
+            return Err(ReadError::Unavailable { reason: reason.to_owned() });
+        }
+        Ok(())
+    }
+}
+
+impl DiskState {
+    /// The outcome of a read of `opened`. Damage is reported, also if the application has ignored the error.
+    pub(super) fn checked<T>(
+        &self,
+        opened: &Arc<Opened>,
+        answer: Result<T, StateError>,
+    ) -> Result<T, StorageError> {
+        opened.reporter.check().and(answer).map_err(|error| self.read_failed(opened, &error))
+    }
+}

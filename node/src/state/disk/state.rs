@@ -1,0 +1,251 @@
+//! `DiskState`: what the state machine of a [`DiskApp`](crate::DiskApp) shares with its readers, with the tasks
+//! that exchange snapshots, and with the core.
+
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use openraft_adapters::{DurableState, StateFault, StorageError};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::error::StateError;
+use super::records::Meta;
+use super::site::{Fate, Opened, Part, Site};
+use crate::state::Gauges;
+
+/// Handles of the node keep this after its end. It has no file open then.
+pub(super) struct DiskState {
+    pub(super) gauges: Gauges,
+    inner: Mutex<Inner>,
+    /// The [`Site`] has its receiver.
+    in_use: watch::Sender<()>,
+    is_closing: watch::Sender<bool>,
+    /// Whether the core runs.
+    may_wait: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// `None` before the start and after the end.
+    site: Option<Arc<Site>>,
+    current: Option<Arc<Opened>>,
+    /// A snapshot that was received completely, and is not installed yet.
+    received: Option<(Meta, Part)>,
+    fault: Option<StateFault>,
+    /// The last call that has failed for lack of room, since the start was last tried.
+    shortage: Option<StorageError>,
+    tell: Option<Arc<dyn Fn() + Send + Sync>>,
+}
+
+impl Inner {
+    fn is_current(&self, opened: &Weak<Opened>) -> bool {
+        self.current.as_ref().is_some_and(|current| std::ptr::eq(&**current, opened.as_ptr()))
+    }
+}
+
+/// A leader keeps entries for a transfer only while the disk has this many times the room that a snapshot needs.
+const ROOM_FACTOR: u64 = 4;
+
+fn closed() -> StorageError {
+    StorageError::message("using the state", "its replica does not run")
+}
+
+impl DiskState {
+    pub(super) fn new() -> Self {
+        Self {
+            gauges: Gauges::default(),
+            inner: Mutex::default(),
+            in_use: watch::Sender::new(()),
+            is_closing: watch::Sender::new(false),
+            may_wait: watch::Sender::new(false),
+        }
+    }
+
+    /// Begins to use the files. `site` must keep the receiver that it gets.
+    pub(super) fn settle(&self, site: impl FnOnce(watch::Receiver<()>) -> Site) -> Arc<Site> {
+        self.inner.lock().site.insert(Arc::new(site(self.in_use.subscribe()))).clone()
+    }
+
+    pub(super) fn site(&self) -> Result<Arc<Site>, StorageError> {
+        self.inner.lock().site.clone().ok_or_else(closed)
+    }
+
+    /// The database, unless it has a fault.
+    pub(super) fn current(&self) -> Result<Arc<Opened>, StorageError> {
+        let inner = self.inner.lock();
+        match &inner.fault {
+            Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
+            _ => inner.current.clone().ok_or_else(|| inner.shortage.clone().unwrap_or_else(closed)),
+        }
+    }
+
+    /// Whether `opened` is the database that is in service.
+    pub(super) fn is_current(&self, opened: &Weak<Opened>) -> bool {
+        self.inner.lock().is_current(opened)
+    }
+
+    pub(super) fn check_fault(&self) -> Result<(), StorageError> {
+        match &self.inner.lock().fault {
+            Some(StateFault::Lost(cause) | StateFault::Failed(cause)) => Err(cause.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn note_shortage(&self, cause: Option<StorageError>) {
+        self.inner.lock().shortage = cause;
+    }
+
+    /// A change of the database has failed for lack of room. From now on, reads fail with `cause`.
+    pub(super) fn withdraw(&self, cause: &StorageError) {
+        let mut inner = self.inner.lock();
+        inner.shortage = Some(cause.clone());
+        let withdrawn = inner.current.take();
+        drop(inner);
+        drop(withdrawn);
+    }
+
+    pub(super) fn may_wait(&self) -> bool {
+        *self.may_wait.borrow()
+    }
+
+    /// Completes when no call may wait any more.
+    pub(super) async fn end_of_waiting(&self) {
+        // This value has the sender.
+        drop(self.may_wait.subscribe().wait_for(|may_wait| !may_wait).await);
+    }
+
+    /// Uses `new` from now on. The state before it is removed when its last view has ended, or moved aside if it
+    /// was lost or is fenced. Returns whether one was open.
+    pub(super) fn replace(&self, new: Arc<Opened>) -> bool {
+        let mut inner = self.inner.lock();
+        let was_lost = inner.fault.take_if(|fault| matches!(fault, StateFault::Lost(_))).is_some();
+        let was_lost = was_lost || self.gauges.raised_fence().is_some();
+        let old = inner.current.replace(new);
+        drop(inner);
+        old.map(|old| *old.fate.lock() = if was_lost { Fate::IsSetAside } else { Fate::IsRemoved }).is_some()
+    }
+
+    pub(super) fn keep_received(&self, meta: Meta, part: Part) -> Result<(), StorageError> {
+        let mut inner = self.inner.lock();
+        let before = inner.site.is_some().then(|| inner.received.replace((meta, part)));
+        drop(inner);
+        before.map(drop).ok_or_else(closed)
+    }
+
+    pub(super) fn take_received(&self, meta: &Meta) -> Result<Part, StorageError> {
+        let missing = || {
+            StorageError::message(
+                format!("using snapshot {:?}", meta.snapshot_id),
+                "it has not been received",
+            )
+        };
+        let received = self.inner.lock().received.take_if(|(received, _)| received == meta);
+        received.map(|(_, part)| part).ok_or_else(missing)
+    }
+
+    /// Lets the core ask whether the state [needs a checkpoint](DurableState::needs_checkpoint).
+    pub(super) fn wake_core(&self) {
+        let tell = self.inner.lock().tell.clone();
+        tell.inspect(|tell| tell());
+    }
+
+    /// Notes a fault, and tells the core. A failure replaces a loss, and nothing replaces a failure.
+    pub(super) fn report(&self, fault: StateFault) {
+        self.report_if(fault, |_| true);
+    }
+
+    fn report_if(&self, fault: StateFault, applies: impl FnOnce(&Inner) -> bool) {
+        let mut inner = self.inner.lock();
+        let is_worse =
+            matches!((&inner.fault, &fault), (None, _) | (Some(StateFault::Lost(_)), StateFault::Failed(_)));
+        if is_worse && applies(&inner) {
+            inner.fault = Some(fault);
+            let tell = inner.tell.clone();
+            drop(inner);
+            tell.inspect(|tell| tell());
+        }
+    }
+
+    /// A change of the database has failed, so it must not be used again.
+    pub(super) fn write_failed(&self, site: &Site, action: &str, error: &StateError) -> StorageError {
+        let cause = site.failed(action, error);
+        self.report(if error.is_damage() {
+            StateFault::Lost(cause.clone())
+        } else {
+            StateFault::Failed(cause.clone())
+        });
+        cause
+    }
+
+    /// A read of `opened` has failed. If it has met damage, the state is lost, unless it was replaced since.
+    pub(super) fn read_failed(&self, opened: &Arc<Opened>, error: &StateError) -> StorageError {
+        let cause = opened.site.failed("reading", error);
+        if error.is_damage() {
+            self.report_of(&Arc::downgrade(opened), StateFault::Lost(cause.clone()));
+        }
+        cause
+    }
+
+    /// Notes a fault of `opened`, unless that was replaced.
+    pub(super) fn report_of(&self, opened: &Weak<Opened>, fault: StateFault) {
+        self.report_if(fault, |inner| inner.is_current(opened));
+    }
+
+    /// Completes when the replica ends.
+    pub(super) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_closing = self.is_closing.subscribe();
+        // An error means that this value was dropped.
+        async move { drop(is_closing.wait_for(|is_closing| *is_closing).await) }
+    }
+
+    /// Begins to close all files.
+    pub(super) fn shut(&self) {
+        self.is_closing.send_replace(true);
+        let mut inner = self.inner.lock();
+        let files = (inner.site.take(), inner.current.take(), inner.received.take(), inner.tell.take());
+        drop(inner);
+        // A handle may keep the gauges.
+        self.gauges.note_waiting(false);
+        self.gauges.note_database_waiting(false);
+        self.gauges.note_reusable(0);
+        drop(files);
+    }
+}
+
+#[async_trait]
+impl DurableState for DiskState {
+    fn fault(&self) -> Option<StateFault> {
+        self.inner.lock().fault.clone()
+    }
+
+    fn on_fault(&self, tell: Box<dyn Fn() + Send + Sync>) {
+        self.inner.lock().tell = Some(tell.into());
+    }
+
+    fn has_room(&self, bytes: u64) -> bool {
+        let disk = self.site().ok().and_then(|site| site.disk.status());
+        disk.is_some_and(|disk| disk.free_bytes.saturating_sub(bytes) / ROOM_FACTOR >= disk.needed_bytes)
+    }
+
+    fn has_lacked_room(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.shortage.is_some() && !matches!(inner.fault, Some(StateFault::Failed(_)))
+    }
+
+    fn needs_checkpoint(&self) -> bool {
+        // Only the lane that applies can open the database again.
+        self.may_wait() && self.current().is_ok_and(|opened| opened.lack_of_room().is_some())
+    }
+
+    fn allow_waiting(&self, may_wait: bool) {
+        self.may_wait.send_replace(may_wait);
+        if self.needs_checkpoint() {
+            self.wake_core();
+        }
+    }
+
+    async fn close(&self) {
+        self.shut();
+        self.in_use.closed().await;
+    }
+}

@@ -1,0 +1,76 @@
+//! `GroupStates`: the states of all groups of a node.
+
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use litemap::LiteMap;
+use openraft_adapters::{PlanKey, PlanTable};
+use openraft_client::Protocol;
+use openraft_multi::StateMachines;
+use parking_lot::Mutex;
+
+use super::{AnyState, Context, SharedState, StateKind};
+use crate::base::types::NodeTypes;
+use crate::plan::Tables;
+
+/// The states of all groups, as long as their replicas run.
+pub(crate) struct GroupStates<A: Protocol>(Arc<Mutex<WeakStates<A>>>);
+
+type WeakStates<A> = LiteMap<u64, Weak<dyn AnyState<A>>>;
+
+impl<A: Protocol> Clone for GroupStates<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<A: Protocol> GroupStates<A> {
+    pub(crate) fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    pub(crate) fn insert(&self, group: u64, state: &SharedState<A>) {
+        let mut all = self.0.lock();
+        // Clean up only now and then, because there may be thousands of groups.
+        if all.len().is_power_of_two() {
+            all.retain(|_, state| state.strong_count() > 0);
+        }
+        all.insert(group, Arc::downgrade(state));
+    }
+
+    pub(crate) fn get(&self, group: u64) -> Option<SharedState<A>> {
+        self.0.lock().get(&group)?.upgrade()
+    }
+
+    pub(crate) fn all(&self) -> Vec<(u64, SharedState<A>)> {
+        self.0.lock().iter().filter_map(|(group, state)| Some((*group, state.upgrade()?))).collect()
+    }
+
+    /// Makes the state machine of each other group, and keeps its state here.
+    pub(crate) fn machines(
+        &self,
+        kind: Arc<dyn StateKind<A>>,
+        context: Arc<Context<A>>,
+    ) -> StateMachines<NodeTypes<A>> {
+        let states = self.clone();
+        Box::new(move |group, snapshots| {
+            let state = kind.new_state();
+            states.insert(group, &state);
+            kind.machine(&context, group, state, snapshots)
+        })
+    }
+}
+
+#[async_trait]
+impl<A: Protocol> Tables for GroupStates<A> {
+    fn table(&self, group: u64) -> PlanTable {
+        self.get(group).map(|state| state.gauges().plan()).unwrap_or_default()
+    }
+
+    async fn until_row(&self, group: u64, key: PlanKey) {
+        match self.get(group) {
+            Some(state) => state.gauges().until_row(key).await,
+            None => std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The sizes of a node's states, and the limit on them.
+//!
+//! The leader judges a write before it appends it, by the size of its own state. Sizes differ between nodes, so
+//! `apply` must not depend on them. Writes that are under way can take the state beyond the limit.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use openraft_client::Protocol;
+use openraft_core::{Objection, Raft};
+
+use super::StateSettings;
+use super::groups::GroupStates;
+use crate::base::types::NodeTypes;
+use crate::safeguards::app_version::AppVersion;
+
+/// The states of a node, without the application's types.
+pub(crate) trait StateSizes: Send + Sync {
+    /// The size of each state that knows it, in bytes.
+    fn sizes(&self) -> Vec<u64>;
+
+    fn limit(&self) -> Option<u64>;
+
+    /// False unless the application says so.
+    fn adds_data(&self, command: &dyn Any) -> bool;
+
+    /// Fails with the reason if the state of `group` has reached the limit.
+    fn check_limit(&self, group: u64) -> Result<(), String>;
+
+    /// The groups whose states apply nothing until the disk has room.
+    fn waiting(&self) -> BTreeSet<u64>;
+
+    /// How many bytes of new data the states can take without larger files.
+    fn reusable_bytes(&self) -> u64;
+}
+
+/// Lets the limit and the version of the application hold for writes through [`Node::raft`](crate::Node::raft) too.
+pub(crate) fn screen_writes<A: Protocol>(
+    raft: &Raft<NodeTypes<A>>,
+    group: u64,
+    sizes: &Arc<dyn StateSizes>,
+    version: &Arc<AppVersion>,
+) {
+    if sizes.limit().is_some() || version.has_rule() {
+        let (sizes, version) = (sizes.clone(), version.clone());
+        raft.screen_writes(Box::new(move |command, stated| {
+            version.screen(command, stated).map_err(Objection::ToAppending)?;
+            if sizes.adds_data(command) {
+                sizes.check_limit(group).map_err(Objection::ToExecuting)
+            } else {
+                Ok(())
+            }
+        }));
+    }
+}
+
+pub(crate) struct Sizes<A: Protocol> {
+    states: GroupStates<A>,
+    limit: Option<u64>,
+    adds_data: Option<fn(&A::Command) -> bool>,
+}
+
+impl<A: Protocol> Sizes<A> {
+    pub(crate) fn of(states: GroupStates<A>, settings: &StateSettings<A>) -> Arc<dyn StateSizes> {
+        Arc::new(Self { states, limit: settings.limit, adds_data: settings.adds_data })
+    }
+}
+
+impl<A: Protocol> StateSizes for Sizes<A> {
+    fn sizes(&self) -> Vec<u64> {
+        self.states.all().iter().filter_map(|(_, state)| state.gauges().size()).collect()
+    }
+
+    fn limit(&self) -> Option<u64> {
+        self.limit
+    }
+
+    fn adds_data(&self, command: &dyn Any) -> bool {
+        let command = || command.downcast_ref().expect("a node has one type of commands");
+        self.adds_data.is_some_and(|adds_data| adds_data(command()))
+    }
+
+    fn check_limit(&self, group: u64) -> Result<(), String> {
+        let Some(limit) = self.limit else { return Ok(()) };
+        let size = self.states.get(group).and_then(|state| state.gauges().size());
+        match size.filter(|size| *size >= limit) {
+            None => Ok(()),
+            Some(size) => Err(format!(
+                "the state has {size} bytes, and its limit is {limit}: delete data, or raise the limit on all nodes"
+            )),
+        }
+    }
+
+    fn waiting(&self) -> BTreeSet<u64> {
+        let all = self.states.all().into_iter();
+        all.filter(|(_, state)| state.gauges().waits_for_room()).map(|(group, _)| group).collect()
+    }
+
+    fn reusable_bytes(&self) -> u64 {
+        self.states.all().iter().map(|(_, state)| state.gauges().reusable_bytes()).sum()
+    }
+}

@@ -1,0 +1,170 @@
+//! `SharedApp`: the application's state, as its state machine shares it with those who read it.
+//!
+//! The threads of the runtime send the heartbeats of all groups. So the application's code runs on other
+//! threads, unless it says that it is quick, and whoever has to wait for it holds no thread meanwhile.
+
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use openraft_adapters::system::adopt;
+use openraft_client::{App, ReadError};
+use parking_lot::{RwLock, RwLockReadGuard};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::base::threads::{CHANGES, LOOKS, QUERIES_AT_ONCE};
+use crate::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
+
+/// How long [`SharedApp::read_soon`] waits.
+const SOON: Duration = Duration::from_millis(20);
+
+pub(crate) struct SharedApp<A>(Arc<LockedState<A>>);
+
+struct LockedState<A> {
+    state: RwLock<A>,
+    /// Tasks wait here for their turn, so that they find `state` free.
+    turns: Arc<tokio::sync::RwLock<()>>,
+    /// The runtime that applies commands.
+    runtime: OnceLock<Handle>,
+    gauges: Gauges,
+}
+
+impl<A> Clone for SharedApp<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+#[async_trait]
+impl<A: App> AnyState<A> for LockedState<A> {
+    fn gauges(&self) -> &Gauges {
+        &self.gauges
+    }
+
+    fn check(&self) -> Result<(), ReadError> {
+        self.gauges.check_fence()
+    }
+
+    async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
+        self.gauges.check_fence()?;
+        Ok(SharedApp(self).look(A::QUERY_IS_QUICK, |state| state.query(query)).await)
+    }
+}
+
+/// Like [`SharedApp::read`].
+pub(crate) fn read<A: App>(state: &SharedState<A>) -> RwLockReadGuard<'_, A> {
+    let state: &dyn Any = &**state;
+    state.downcast_ref::<LockedState<A>>().expect(OTHER_KIND).state.read()
+}
+
+impl<A: App> SharedApp<A> {
+    const IS_QUICK: bool = A::APPLY_IS_QUICK && A::QUERY_IS_QUICK;
+
+    pub(crate) fn new() -> Self {
+        let turns = Arc::new(tokio::sync::RwLock::with_max_readers((), QUERIES_AT_ONCE));
+        Self(Arc::new(LockedState {
+            state: RwLock::default(),
+            turns,
+            runtime: OnceLock::new(),
+            gauges: Gauges::default(),
+        }))
+    }
+
+    pub(crate) fn of(state: SharedState<A>) -> Self {
+        Self(downcast(state))
+    }
+
+    pub(crate) fn erased(self) -> SharedState<A> {
+        self.0
+    }
+
+    pub(crate) fn gauges(&self) -> &Gauges {
+        &self.0.gauges
+    }
+
+    /// Locks the state for reading, and blocks this thread while commands are applied.
+    ///
+    /// It does so even if `apply` has panicked and left the state half changed. Such a panic stops the
+    /// replica, and a stopped replica serves no linearizable reads.
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, A> {
+        self.0.state.read()
+    }
+
+    /// Like [`read`](Self::read), for the node's own calls that cannot be asynchronous. Gives up after about
+    /// 20 ms.
+    pub(crate) fn read_soon(&self) -> Option<RwLockReadGuard<'_, A>> {
+        if A::APPLY_IS_QUICK {
+            return Some(self.read());
+        }
+        self.0.state.try_read_for(SOON)
+    }
+
+    /// A clone of the state, for a snapshot.
+    pub(crate) async fn view(&self) -> A {
+        self.look(Self::IS_QUICK, A::clone).await
+    }
+
+    async fn look<T: Send + 'static>(
+        &self,
+        is_quick: bool,
+        look: impl FnOnce(&A) -> T + Send + 'static,
+    ) -> T {
+        if Self::IS_QUICK {
+            return look(&self.read());
+        }
+        let (shared, turns) = (self.clone(), self.0.turns.clone());
+        // The work holds the turn, because it goes on if the caller gives up.
+        let work = move |_turn| look(&shared.read());
+        if let Ok(turn) = turns.clone().try_read_owned() {
+            return LOOKS.run(is_quick, move || work(Some(turn))).await;
+        }
+        // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could
+        // be applied.
+        let Some(runtime) = self.0.runtime.get() else {
+            return LOOKS.run(is_quick, move || work(None)).await;
+        };
+        let (mut tell, told) = oneshot::channel();
+        let waiting = async move {
+            let turn = tokio::select! {
+                biased;
+                () = tell.closed() => return,
+                turn = turns.read_owned() => turn,
+            };
+            let done = LOOKS.run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
+            drop(tell.send(done));
+        };
+        runtime.spawn(adopt(waiting.boxed()));
+        match told.await {
+            Ok(done) => done.unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Applies commands with `apply`.
+    pub(crate) async fn change<T: Send + 'static>(
+        &self,
+        apply: impl FnOnce(&mut A) -> T + Send + 'static,
+    ) -> T {
+        if let (None, Ok(runtime)) = (self.0.runtime.get(), Handle::try_current()) {
+            self.0.runtime.get_or_init(|| runtime);
+        }
+        let turn = if Self::IS_QUICK { None } else { Some(self.0.turns.clone().write_owned().await) };
+        let shared = self.clone();
+        let work = move || {
+            let _turn = turn;
+            apply(&mut shared.0.state.write())
+        };
+        CHANGES.run(A::APPLY_IS_QUICK, work).await
+    }
+
+    /// Puts `new` in the place of the state. Dropping a large state takes long, so that happens outside the
+    /// lock.
+    pub(crate) async fn replace(&self, new: A) {
+        let old = self.change(|state| std::mem::replace(state, new)).await;
+        CHANGES.run(false, move || drop(old)).await;
+    }
+}

@@ -1,0 +1,258 @@
+//! The state of an application, in `memory` or on `disk`. This file has what handles and builder need of both kinds.
+//!
+//! `groups` has the states of all groups, `limit` their sizes, and `watching` waits until one has applied an entry.
+
+#[cfg(feature = "sled")]
+pub(crate) mod disk;
+pub(crate) mod groups;
+pub(crate) mod limit;
+pub(crate) mod memory;
+pub(crate) mod watching;
+
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use openraft_adapters::{
+    Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SnapshotStore, StateFence,
+};
+use openraft_client::{Protocol, ReadError};
+use openraft_engine::StoreId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::base::types::NodeTypes;
+use crate::safeguards::comparison::Comparisons;
+
+/// The state of one replica, as its readers see it.
+#[async_trait]
+pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
+    fn gauges(&self) -> &Gauges;
+
+    /// Fails if a query would, so that a read need not wait for its confirmation.
+    fn check(&self) -> Result<(), ReadError>;
+
+    async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError>;
+}
+
+pub(crate) type SharedState<A> = Arc<dyn AnyState<A>>;
+
+/// Gives a state its type back.
+pub(crate) fn downcast<A: Protocol, T: AnyState<A>>(state: SharedState<A>) -> Arc<T> {
+    let state: Arc<dyn Any + Send + Sync> = state;
+    state.downcast().unwrap_or_else(|_| panic!("{OTHER_KIND}"))
+}
+
+/// Only a type that implements both traits can meet this.
+pub(crate) const OTHER_KIND: &str =
+    "a call for an App was made on a node of a DiskApp, or the other way round";
+
+/// Fails while `fence` is raised.
+pub(crate) fn check_fence(fence: Option<&Arc<StateFence<u64>>>) -> Result<(), ReadError> {
+    fence.and_then(|fence| fence.fenced()).map_or(Ok(()), |fenced| Err(refusal(&fenced)))
+}
+
+fn refusal(fenced: &Fenced<u64>) -> ReadError {
+    ReadError::Unavailable { reason: fenced.cause.to_string() }
+}
+
+/// How far a state is, and how large. Its state machine notes both when readers can see the change.
+#[derive(Default)]
+pub(crate) struct Gauges {
+    /// The index after the last applied entry.
+    applied_end: AtomicU64,
+    /// The size in bytes, plus one. 0 if it is not known.
+    size: AtomicU64,
+    /// Whether the state applies nothing until its disk has room.
+    is_waiting: AtomicBool,
+    /// Whether its database waits for room on a thread of its own.
+    is_database_waiting: AtomicBool,
+    /// How many bytes of new data its database can take without a larger file.
+    reusable_bytes: AtomicU64,
+    changed: Notify,
+    plan: Mutex<PlanTable>,
+    /// Is told when `plan` changes.
+    plan_changed: Notify,
+    cuts: Mutex<Box<[HistoryCut]>>,
+    /// Unset if the node fences nothing.
+    fence: OnceLock<Arc<StateFence<u64>>>,
+}
+
+impl Gauges {
+    /// Gives the state its fence, when its replica starts.
+    pub(crate) fn make_fence(
+        &self,
+        comparisons: &Comparisons,
+        group: u64,
+        store_id: StoreId,
+    ) -> Option<Arc<StateFence<u64>>> {
+        let fence = comparisons.fences.make(group, store_id)?;
+        Some(self.fence.get_or_init(|| fence).clone())
+    }
+
+    /// The fence, while it is raised.
+    pub(crate) fn raised_fence(&self) -> Option<Arc<StateFence<u64>>> {
+        self.fence.get().filter(|fence| fence.is_raised()).cloned()
+    }
+
+    /// Fails while the state is fenced.
+    pub(crate) fn check_fence(&self) -> Result<(), ReadError> {
+        check_fence(self.fence.get())
+    }
+
+    /// Waits until the state is fenced.
+    pub(crate) async fn until_fenced(&self) -> ReadError {
+        match self.fence.get() {
+            Some(fence) => refusal(&fence.until_raised().await),
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) fn note_size(&self, bytes: u64) {
+        self.size.store(bytes.saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// With `None`, the last size stays.
+    pub(crate) fn note(&self, applied_end: u64, size: Option<u64>) {
+        size.inspect(|size| self.note_size(*size));
+        self.applied_end.store(applied_end, Ordering::SeqCst);
+        self.changed.notify_waiters();
+    }
+
+    /// Call this before [`note`](Self::note). A table never loses its last row.
+    pub(crate) fn note_plan(&self, plan: &PlanTable) {
+        if !plan.rows().is_empty()
+            && !std::mem::replace(&mut *self.plan.lock(), plan.clone()).is_same_as(plan)
+        {
+            self.plan_changed.notify_waiters();
+        }
+    }
+
+    /// Call this before [`note`](Self::note).
+    pub(crate) fn note_cuts(&self, cuts: Vec<HistoryCut>) {
+        *self.cuts.lock() = cuts.into();
+    }
+
+    pub(crate) fn cuts(&self) -> Vec<HistoryCut> {
+        self.cuts.lock().to_vec()
+    }
+
+    pub(crate) fn plan(&self) -> PlanTable {
+        self.plan.lock().clone()
+    }
+
+    /// Waits until the table of the plan has this row.
+    pub(crate) async fn until_row(&self, key: PlanKey) {
+        loop {
+            let changed = self.plan_changed.notified();
+            if self.plan().get(key).is_some() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Notes whether the state waits for room. Returns whether it did before.
+    #[cfg(feature = "sled")]
+    pub(crate) fn note_waiting(&self, is_waiting: bool) -> bool {
+        self.is_waiting.swap(is_waiting, Ordering::Relaxed)
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn note_database_waiting(&self, is_waiting: bool) {
+        self.is_database_waiting.store(is_waiting, Ordering::Relaxed);
+    }
+
+    #[cfg(feature = "sled")]
+    pub(crate) fn note_reusable(&self, bytes: u64) {
+        self.reusable_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn reusable_bytes(&self) -> u64 {
+        self.reusable_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn waits_for_room(&self) -> bool {
+        self.is_waiting.load(Ordering::Relaxed) || self.is_database_waiting.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn size(&self) -> Option<u64> {
+        self.size.load(Ordering::Relaxed).checked_sub(1)
+    }
+
+    pub(crate) fn applied(&self) -> Option<u64> {
+        self.applied_end.load(Ordering::SeqCst).checked_sub(1)
+    }
+
+    /// Waits until the entry at `index` is applied, and returns the last one that is.
+    pub(crate) async fn reaches(&self, index: u64) -> u64 {
+        loop {
+            let changed = self.changed.notified();
+            match self.applied() {
+                Some(applied) if applied >= index => return applied,
+                _ => changed.await,
+            }
+        }
+    }
+}
+
+/// Makes the states of a node, and their state machines.
+pub(crate) trait StateKind<A: Protocol>: Send + Sync {
+    fn new_state(&self) -> SharedState<A>;
+
+    /// Whether such a state knows its size and its hash without [`StateSettings`].
+    fn measures_itself(&self) -> bool;
+
+    /// `state` must come from [`new_state`](Self::new_state).
+    fn machine(
+        &self,
+        context: &Arc<Context<A>>,
+        group: u64,
+        state: SharedState<A>,
+        snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
+    ) -> Box<dyn RaftStateMachine<NodeTypes<A>>>;
+}
+
+/// What the state machines of a node share.
+pub(crate) struct Context<A: Protocol> {
+    pub(crate) settings: StateSettings<A>,
+    pub(crate) comparisons: Arc<Comparisons>,
+    pub(crate) known_app_version: u16,
+    #[cfg(feature = "sled")]
+    pub(crate) env: openraft_adapters::Env,
+    #[cfg(feature = "sled")]
+    pub(crate) disk: crate::base::disk_probe::AnyDisk,
+    /// It leads nowhere if the node has stores of its own.
+    #[cfg(feature = "sled")]
+    pub(crate) store: std::sync::Weak<openraft_storage_sled::SledStore<NodeTypes<A>>>,
+}
+
+/// The methods of [`NodeBuilder`](crate::NodeBuilder) explain the fields.
+#[allow(clippy::type_complexity)]
+pub(crate) struct StateSettings<A: Protocol> {
+    pub(crate) attach: Option<Box<dyn Fn(&mut A, u64) + Send + Sync>>,
+    pub(crate) size: Option<fn(&A) -> u64>,
+    pub(crate) hash: Option<fn(&A) -> u64>,
+    pub(crate) limit: Option<u64>,
+    #[cfg(feature = "sled")]
+    pub(crate) table_memory: Option<u64>,
+    pub(crate) adds_data: Option<fn(&A::Command) -> bool>,
+    /// False only in tests that stand for an earlier release.
+    pub(crate) passes_cuts: bool,
+}
+
+impl<A: Protocol> Default for StateSettings<A> {
+    fn default() -> Self {
+        Self {
+            attach: None,
+            size: None,
+            hash: None,
+            limit: None,
+            #[cfg(feature = "sled")]
+            table_memory: None,
+            adds_data: None,
+            passes_cuts: true,
+        }
+    }
+}
