@@ -15,12 +15,15 @@ use openraft_client::{Consistency, ReadError};
 use openraft_engine::ClusterId;
 use parking_lot::Mutex;
 
+use super::take::backup_up_to;
 use crate::base::sets::{is_quorum, named};
-use crate::cluster::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
+use crate::cluster::census::{self, CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
 use crate::host::counters::Counters;
 use crate::host::replica::Replica;
 use crate::offline::backup::BackupError;
 use crate::offline::backup::bundle::{self, EMPTY_LINE, Pieces};
+use crate::plan::guards::serving_replica;
+use crate::plan::own_groups::may_have_own_groups;
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.
 const MISSING_FOR: Duration = Duration::from_secs(10);
@@ -113,160 +116,158 @@ pub(crate) fn note_sent(counters: &Counters, env: &Env, taken_at: u64) {
     counters.history.note(env.now(), "this node has sent a backup");
 }
 
-impl Replica {
-    /// See [`RaftNode::backup`](crate::RaftNode::backup).
-    pub(crate) fn backup(&self, consistency: Consistency) -> BoxFuture<'_, Result<Pieces, BackupError>> {
-        Box::pin(async move {
-            let taken_at = unix_seconds();
-            // This comes first, so that the census knows the members and the plan.
-            let confirmed = self.confirmed(consistency).await?;
-            let sources = self.find_sources(consistency).await?;
-            let own = self.backup_up_to(confirmed, taken_at).await?;
-            let counts_from = confirmed.map(|_| taken_at);
-            if sources.is_empty() {
-                return Ok(self.noting_its_end(own, counts_from));
-            }
-            let (node, parts) = (self.borrowed(), 1 + sources.len());
-            let failed = FailedNodes::default();
-            let others = stream::iter(sources)
-                .flat_map(move |(group, source)| {
-                    node.borrowed().part(group, source, consistency, failed.clone())
-                })
-                .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
-            Ok(self.noting_its_end(bundle::encoded(parts, own.chain(others).boxed()), counts_from))
-        })
-    }
-
-    /// When all `pieces` are read without an error, they count as this node's last backup. A stale one has no `taken_at`.
-    fn noting_its_end(&self, pieces: Pieces, taken_at: Option<u64>) -> Pieces {
-        let Some(taken_at) = taken_at else { return pieces };
-        let noting = (pieces, self.host.counters.clone(), self.host.env.clone());
-        let next = move |(mut pieces, counters, env): (Pieces, Arc<Counters>, Env)| async move {
-            let piece = pieces.try_next().await?;
-            if piece.is_none() {
-                note_sent(&counters, &env, taken_at);
-            }
-            Ok(piece.map(|piece| (piece, (pieces, counters, env))))
-        };
-        stream::try_unfold(noting, next).boxed()
-    }
-
-    /// Asks the members until each group has a source, for as long as one may be missing.
-    async fn find_sources(&self, consistency: Consistency) -> Result<BTreeMap<u64, Source>, BackupError> {
-        let needs_majority = consistency != Consistency::Stale && self.host.groups().is_some();
-        let (end, mut has_own_groups) = (self.host.env.now() + MISSING_FOR, false);
-        loop {
-            let census = self.census(None, CENSUS_WITHIN).await;
-            // A group that an earlier census has found counts too: its nodes may have fallen silent.
-            has_own_groups |= census.has_own_groups();
-            let sources = census.sources(consistency, has_own_groups || self.may_have_own_groups());
-            let error = match (sources, census.check_majority()) {
-                (Err(reason), _) => BackupError::HasGroups { reason },
-                (Ok(_), Err(reason)) if needs_majority => {
-                    BackupError::Read(ReadError::Unavailable { reason })
-                }
-                (Ok(sources), _) => return Ok(sources),
-            };
-            if self.host.env.now() >= end {
-                return Err(error);
-            }
-            self.host.env.sleep(PAUSE).await;
-        }
-    }
-
-    /// The part of a bundle for `group`, and the empty lines before it.
-    fn part(self, group: u64, source: Source, consistency: Consistency, nodes: FailedNodes) -> Pieces {
-        let env = self.host.env.clone();
-        let opening = async move { self.open_anywhere(group, source, consistency, &nodes).await }.boxed();
-        let waiting = stream::unfold(Some(opening), move |opening| {
-            let env = env.clone();
-            async move {
-                let mut opening = opening?;
-                let one = |piece| stream::iter([piece]).boxed();
-                Some(match env.timeout(SIGN_EVERY, &mut opening).await {
-                    Ok(Ok(pieces)) => (pieces, None),
-                    Ok(Err(reason)) => (one(Err(failed(group, reason))), None),
-                    Err(_) => (one(Ok(EMPTY_LINE)), Some(opening)),
-                })
-            }
-        });
-        waiting.flatten().boxed()
-    }
-
-    /// The group may have moved since `source` was found.
-    async fn open_anywhere(
-        &self,
-        group: u64,
-        source: Source,
-        consistency: Consistency,
-        failed: &FailedNodes,
-    ) -> Result<Pieces, String> {
-        let (env, Source { group_id, mut nodes }) = (&self.host.env, source);
-        nodes.sort_by_key(|(id, _)| failed.lock().contains(id));
-        let (mut nodes, mut end, mut reason) = (VecDeque::from(nodes), None, String::new());
-        loop {
-            while let Some((id, address)) = nodes.pop_front() {
-                let opened = match id == self.raft.replica().node_id {
-                    true => {
-                        self.backup_of_group(group, group_id, consistency).await.map_err(|it| it.to_string())
-                    }
-                    false => self.open_at(&address, group, group_id, consistency).await,
-                };
-                match opened {
-                    Ok(pieces) => return Ok(pieces),
-                    Err(cause) => reason = format!("node {id}: {cause}"),
-                }
-                failed.lock().insert(id);
-            }
-            if env.now() >= *end.get_or_insert(env.now() + MISSING_FOR) {
-                return Err(reason);
-            }
-            env.sleep(PAUSE).await;
-            let census = self.census(None, CENSUS_WITHIN).await;
-            let found = census.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
-            nodes.extend(
-                found.and_then(|found| census.source(&found, true)).into_iter().flat_map(|it| it.nodes),
-            );
-        }
-    }
-
-    /// The backup of this node's replica of the group with this number and id.
-    pub(crate) async fn backup_of_group(
-        &self,
-        group: u64,
-        group_id: ClusterId,
-        consistency: Consistency,
-    ) -> Result<Pieces, BackupError> {
-        let replica = Replica::of_group(&self.host, group).filter(|it| it.cluster_id() == Some(group_id));
-        let reason = format!("no replica of the group {group} serves here");
-        let replica = replica.ok_or(BackupError::NoSnapshot { reason })?;
+/// See [`RaftNode::backup`](crate::RaftNode::backup).
+pub(crate) fn backup(
+    replica: &Replica,
+    consistency: Consistency,
+) -> BoxFuture<'_, Result<Pieces, BackupError>> {
+    Box::pin(async move {
         let taken_at = unix_seconds();
-        replica.backup_up_to(replica.confirmed(consistency).await?, taken_at).await
-    }
-
-    async fn open_at(
-        &self,
-        address: &str,
-        group: u64,
-        group_id: ClusterId,
-        consistency: Consistency,
-    ) -> Result<Pieces, String> {
-        let stale = consistency == Consistency::Stale;
-        let path = format!("{BACKUP_PATH}?group={group}&group_id={group_id}&stale={stale}");
-        let (head, body) =
-            self.host.forwarder.download(address, path).await.map_err(|it| it.to_string())?.into_parts();
-        if head.status.is_success() && head.headers.get(GROUP_HEADER) == Some(&group.into()) {
-            let address = address.to_owned();
-            let broken = move |error| failed(group, format!("{address} has stopped sending: {error}"));
-            return Ok(body.into_data_stream().map_err(broken).boxed());
+        // This comes first, so that the census knows the members and the plan.
+        let confirmed = replica.confirmed(consistency).await?;
+        let sources = find_sources(replica, consistency).await?;
+        let own = backup_up_to(replica, confirmed, taken_at).await?;
+        let counts_from = confirmed.map(|_| taken_at);
+        if sources.is_empty() {
+            return Ok(noting_its_end(replica, own, counts_from));
         }
-        let body = http_body_util::Limited::new(body, MAX_ERROR_BYTES).collect().await;
-        let error = body.ok().and_then(|body| ErrorBody::of(&body.to_bytes()));
-        Err(error.map_or_else(
-            || format!("it has answered {} without a backup", head.status),
-            |error| error.message,
-        ))
+        let (node, parts) = (replica.borrowed(), 1 + sources.len());
+        let failed = FailedNodes::default();
+        let others = stream::iter(sources)
+            .flat_map(move |(group, source)| {
+                part(node.borrowed(), group, source, consistency, failed.clone())
+            })
+            .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
+        Ok(noting_its_end(replica, bundle::encoded(parts, own.chain(others).boxed()), counts_from))
+    })
+}
+
+/// When all `pieces` are read without an error, they count as this node's last backup. A stale one has no `taken_at`.
+fn noting_its_end(node: &Replica, pieces: Pieces, taken_at: Option<u64>) -> Pieces {
+    let Some(taken_at) = taken_at else { return pieces };
+    let noting = (pieces, node.host.counters.clone(), node.host.env.clone());
+    let next = move |(mut pieces, counters, env): (Pieces, Arc<Counters>, Env)| async move {
+        let piece = pieces.try_next().await?;
+        if piece.is_none() {
+            note_sent(&counters, &env, taken_at);
+        }
+        Ok(piece.map(|piece| (piece, (pieces, counters, env))))
+    };
+    stream::try_unfold(noting, next).boxed()
+}
+
+/// Asks the members until each group has a source, for as long as one may be missing.
+async fn find_sources(
+    node: &Replica,
+    consistency: Consistency,
+) -> Result<BTreeMap<u64, Source>, BackupError> {
+    let needs_majority = consistency != Consistency::Stale && node.host.groups().is_some();
+    let (end, mut has_own_groups) = (node.host.env.now() + MISSING_FOR, false);
+    loop {
+        let census = census::take(node, None, CENSUS_WITHIN).await;
+        // A group that an earlier census has found counts too: its nodes may have fallen silent.
+        has_own_groups |= census.has_own_groups();
+        let sources = census.sources(consistency, has_own_groups || may_have_own_groups(node));
+        let error = match (sources, census.check_majority()) {
+            (Err(reason), _) => BackupError::HasGroups { reason },
+            (Ok(_), Err(reason)) if needs_majority => BackupError::Read(ReadError::Unavailable { reason }),
+            (Ok(sources), _) => return Ok(sources),
+        };
+        if node.host.env.now() >= end {
+            return Err(error);
+        }
+        node.host.env.sleep(PAUSE).await;
     }
+}
+
+/// The part of a bundle for `group`, and the empty lines before it.
+fn part(node: Replica, group: u64, source: Source, consistency: Consistency, nodes: FailedNodes) -> Pieces {
+    let env = node.host.env.clone();
+    let opening = async move { open_anywhere(&node, group, source, consistency, &nodes).await }.boxed();
+    let waiting = stream::unfold(Some(opening), move |opening| {
+        let env = env.clone();
+        async move {
+            let mut opening = opening?;
+            let one = |piece| stream::iter([piece]).boxed();
+            Some(match env.timeout(SIGN_EVERY, &mut opening).await {
+                Ok(Ok(pieces)) => (pieces, None),
+                Ok(Err(reason)) => (one(Err(failed(group, reason))), None),
+                Err(_) => (one(Ok(EMPTY_LINE)), Some(opening)),
+            })
+        }
+    });
+    waiting.flatten().boxed()
+}
+
+/// The group may have moved since `source` was found.
+async fn open_anywhere(
+    node: &Replica,
+    group: u64,
+    source: Source,
+    consistency: Consistency,
+    failed: &FailedNodes,
+) -> Result<Pieces, String> {
+    let (env, Source { group_id, mut nodes }) = (&node.host.env, source);
+    nodes.sort_by_key(|(id, _)| failed.lock().contains(id));
+    let (mut nodes, mut end, mut reason) = (VecDeque::from(nodes), None, String::new());
+    loop {
+        while let Some((id, address)) = nodes.pop_front() {
+            let opened = match id == node.raft.replica().node_id {
+                true => {
+                    backup_of_group(node, group, group_id, consistency).await.map_err(|it| it.to_string())
+                }
+                false => open_at(node, &address, group, group_id, consistency).await,
+            };
+            match opened {
+                Ok(pieces) => return Ok(pieces),
+                Err(cause) => reason = format!("node {id}: {cause}"),
+            }
+            failed.lock().insert(id);
+        }
+        if env.now() >= *end.get_or_insert(env.now() + MISSING_FOR) {
+            return Err(reason);
+        }
+        env.sleep(PAUSE).await;
+        let census = census::take(node, None, CENSUS_WITHIN).await;
+        let found = census.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
+        nodes.extend(found.and_then(|found| census.source(&found, true)).into_iter().flat_map(|it| it.nodes));
+    }
+}
+
+/// The backup of this node's replica of the group with this number and id.
+pub(crate) async fn backup_of_group(
+    node: &Replica,
+    group: u64,
+    group_id: ClusterId,
+    consistency: Consistency,
+) -> Result<Pieces, BackupError> {
+    let replica = serving_replica(&node.host, group).filter(|it| it.cluster_id() == Some(group_id));
+    let reason = format!("no replica of the group {group} serves here");
+    let replica = replica.ok_or(BackupError::NoSnapshot { reason })?;
+    let taken_at = unix_seconds();
+    backup_up_to(&replica, replica.confirmed(consistency).await?, taken_at).await
+}
+
+async fn open_at(
+    node: &Replica,
+    address: &str,
+    group: u64,
+    group_id: ClusterId,
+    consistency: Consistency,
+) -> Result<Pieces, String> {
+    let stale = consistency == Consistency::Stale;
+    let path = format!("{BACKUP_PATH}?group={group}&group_id={group_id}&stale={stale}");
+    let (head, body) =
+        node.host.forwarder.download(address, path).await.map_err(|it| it.to_string())?.into_parts();
+    if head.status.is_success() && head.headers.get(GROUP_HEADER) == Some(&group.into()) {
+        let address = address.to_owned();
+        let broken = move |error| failed(group, format!("{address} has stopped sending: {error}"));
+        return Ok(body.into_data_stream().map_err(broken).boxed());
+    }
+    let body = http_body_util::Limited::new(body, MAX_ERROR_BYTES).collect().await;
+    let error = body.ok().and_then(|body| ErrorBody::of(&body.to_bytes()));
+    Err(error
+        .map_or_else(|| format!("it has answered {} without a backup", head.status), |error| error.message))
 }
 
 fn failed(group: u64, reason: String) -> StorageError {

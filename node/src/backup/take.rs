@@ -17,75 +17,73 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How often a snapshot is ordered before its failure is reported: the first may have been begun too early.
 const TRIES: u32 = 3;
 
-impl Replica {
-    /// The backup of this replica, with all entries up to `confirmed`. Without that, it has what is applied now.
-    /// `taken_at` is a time before the confirmation.
-    pub(super) fn backup_up_to(
-        &self,
-        confirmed: Option<LogId<u64>>,
-        taken_at: u64,
-    ) -> BoxFuture<'_, Result<Pieces, BackupError>> {
-        Box::pin(async move {
-            let end = match confirmed {
-                Some(confirmed) => confirmed.index + 1,
-                // Its snapshots are made when they are asked for.
-                None if self.raft.has_state_on_disk() => 0,
-                None => self.end_of_stale_backup().await?,
-            };
-            let snapshot = self.snapshot_up_to(end).await?;
-            let Some((snapshot, last_log_id)) =
-                snapshot.and_then(|found| found.meta.last_log_id.map(|last| (found, last)))
-            else {
-                return Err(BackupError::NoSnapshot { reason: "nothing was written yet".to_owned() });
-            };
-            let head = Head {
-                cluster: self.host.cluster_name.clone(),
-                cluster_ids: if self.group().is_none() { self.host.cluster_ids() } else { Vec::new() },
-                group: self.group().unwrap_or(GROUP),
-                // The content has the form of this version.
-                cluster_version: snapshot.meta.membership.membership.version().0,
-                requires_token: snapshot.meta.membership.membership.requires_token(),
-                app_version: snapshot.meta.membership.membership.app_version(),
-                taken_at: Some(taken_at),
-                is_stale: confirmed.is_none(),
-                last_log_id,
-                bytes: snapshot.source.len(),
-            };
-            Ok(encoded(&head, snapshot.source.into()))
-        })
-    }
+/// The backup of this replica, with all entries up to `confirmed`. Without that, it has what is applied now.
+/// `taken_at` is a time before the confirmation.
+pub(super) fn backup_up_to(
+    node: &Replica,
+    confirmed: Option<LogId<u64>>,
+    taken_at: u64,
+) -> BoxFuture<'_, Result<Pieces, BackupError>> {
+    Box::pin(async move {
+        let end = match confirmed {
+            Some(confirmed) => confirmed.index + 1,
+            // Its snapshots are made when they are asked for.
+            None if node.raft.has_state_on_disk() => 0,
+            None => end_of_stale_backup(node).await?,
+        };
+        let snapshot = snapshot_up_to(node, end).await?;
+        let Some((snapshot, last_log_id)) =
+            snapshot.and_then(|found| found.meta.last_log_id.map(|last| (found, last)))
+        else {
+            return Err(BackupError::NoSnapshot { reason: "nothing was written yet".to_owned() });
+        };
+        let head = Head {
+            cluster: node.host.cluster_name.clone(),
+            cluster_ids: if node.group().is_none() { node.host.cluster_ids() } else { Vec::new() },
+            group: node.group().unwrap_or(GROUP),
+            // The content has the form of this version.
+            cluster_version: snapshot.meta.membership.membership.version().0,
+            requires_token: snapshot.meta.membership.membership.requires_token(),
+            app_version: snapshot.meta.membership.membership.app_version(),
+            taken_at: Some(taken_at),
+            is_stale: confirmed.is_none(),
+            last_log_id,
+            bytes: snapshot.source.len(),
+        };
+        Ok(encoded(&head, snapshot.source.into()))
+    })
+}
 
-    /// The index before which a stale backup has every entry. Orders a snapshot of what is applied now.
-    async fn end_of_stale_backup(&self) -> Result<u64, BackupError> {
-        let raft = &*self.raft;
-        let before = end_of(raft.current_snapshot().await?.as_ref());
-        let ordered = raft.trigger_snapshot().await?;
-        // The order is refused while an earlier snapshot is built. The metrics may lag, but are a lower bound
-        // then.
-        let shown = raft.metrics().applied.next_index();
-        Ok(shown.max(before + u64::from(ordered)))
-    }
+/// The index before which a stale backup has every entry. Orders a snapshot of what is applied now.
+async fn end_of_stale_backup(node: &Replica) -> Result<u64, BackupError> {
+    let raft = &*node.raft;
+    let before = end_of(raft.current_snapshot().await?.as_ref());
+    let ordered = raft.trigger_snapshot().await?;
+    // The order is refused while an earlier snapshot is built. The metrics may lag, but are a lower bound
+    // then.
+    let shown = raft.metrics().applied.next_index();
+    Ok(shown.max(before + u64::from(ordered)))
+}
 
-    /// Waits for a snapshot that covers the entries before `end`, which are applied.
-    async fn snapshot_up_to(&self, end: u64) -> Result<Option<AnySnapshot>, BackupError> {
-        let raft = &*self.raft;
-        let mut tries = 0;
-        loop {
-            let snapshot = raft.current_snapshot().await?;
-            if end_of(snapshot.as_ref()) >= end {
-                return Ok(snapshot);
-            }
-            drop(snapshot);
-            tries += u32::from(raft.trigger_snapshot().await?);
-            if tries > TRIES {
-                let reason = "it could not write one; its log says why".to_owned();
-                return Err(BackupError::NoSnapshot { reason });
-            }
-            // New metrics only shorten the pause. If the node has ended, the next order reports it.
-            let shown = raft.metrics().snapshot;
-            let changed = raft.wait_for(|metrics| metrics.snapshot != shown);
-            let _ = self.host.env.timeout(PAUSE, changed).await;
+/// Waits for a snapshot that covers the entries before `end`, which are applied.
+async fn snapshot_up_to(node: &Replica, end: u64) -> Result<Option<AnySnapshot>, BackupError> {
+    let raft = &*node.raft;
+    let mut tries = 0;
+    loop {
+        let snapshot = raft.current_snapshot().await?;
+        if end_of(snapshot.as_ref()) >= end {
+            return Ok(snapshot);
         }
+        drop(snapshot);
+        tries += u32::from(raft.trigger_snapshot().await?);
+        if tries > TRIES {
+            let reason = "it could not write one; its log says why".to_owned();
+            return Err(BackupError::NoSnapshot { reason });
+        }
+        // New metrics only shorten the pause. If the node has ended, the next order reports it.
+        let shown = raft.metrics().snapshot;
+        let changed = raft.wait_for(|metrics| metrics.snapshot != shown);
+        let _ = node.host.env.timeout(PAUSE, changed).await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! The types in which a node reports its status.
 
+use std::fmt;
 use std::sync::Arc;
 
 use openraft_network_http::SnapshotTransfer;
@@ -192,6 +193,30 @@ pub struct MemberStatus {
     /// send it messages know this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer_us: Option<u64>,
+}
+
+/// How a cluster is, in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Every group has a leader and all its replicas.
+    Healthy,
+    /// Every group has a leader, but one has too few replicas, a node takes no part in one or takes no more data,
+    /// or states differ.
+    Degraded,
+    /// A group has no leader. The others may serve.
+    Down,
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Down => "down",
+        })
+    }
 }
 
 #[cfg(test)]

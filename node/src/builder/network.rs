@@ -12,7 +12,7 @@ use openraft_network_http::{Dialer, HttpNetwork, RaftSlot, SnapshotTransfers, To
 use super::settings::Settings;
 use crate::arrival::alone::Call;
 use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
-use crate::safeguards::token::requirement::TokenNetwork;
+use crate::erased::bootstrap::TokenNetwork;
 
 pub(super) struct Network<C: NodeTypeConfig> {
     /// Carries the messages of the group 0, and those to form and to join a cluster.

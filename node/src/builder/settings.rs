@@ -21,7 +21,7 @@ use crate::observe::status::MemberNames;
 use crate::plan::{PlanSettings, Planning};
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, USUAL_PAUSE};
-use crate::state::limit::StateSizes;
+use crate::safeguards::room::StateSizes;
 
 /// Decides whether a node may join, by its id and address. An error is the reason for refusing it.
 pub(super) type Condition = Box<dyn Fn(&u64, &BasicNode) -> Result<(), String> + Send + Sync>;

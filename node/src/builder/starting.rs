@@ -33,23 +33,34 @@ use crate::base::error::StartError;
 use crate::base::message::largest_order;
 use crate::base::status::NodeStatus;
 use crate::base::{bodies, check};
+use crate::cluster::placement::Placement;
+use crate::cluster::removal::Removing;
 use crate::erased::bootstrap::AnyBootstrap;
 use crate::erased::groups::AnyGroups;
 use crate::erased::raft::AnyRaft;
 use crate::host::counters::Counters;
+use crate::host::features::Features;
 use crate::host::replica::{OwnGroup, Replica, WhichGroup};
 use crate::host::{Host, OpenParts, Phase, ServerTask};
 use crate::http::access::Gate;
 use crate::http::access::origins::Origins;
+#[cfg(feature = "routes")]
+use crate::http::clients::cluster_id::ClusterHeader;
 use crate::http::service::NodeService;
+use crate::observe::metrics::Certificates;
+use crate::observe::verdicts::Verdicts;
 use crate::peers::budget::OrderBudget;
 use crate::peers::forward::Forwarder;
+use crate::plan::start_planning;
 use crate::safeguards::app_version::stop_when_too_old;
+use crate::safeguards::comparison::round::start_comparing;
 use crate::safeguards::dials::knowledge::Dials;
-use crate::safeguards::succession;
+use crate::safeguards::dials::round::start_dialling;
+use crate::safeguards::room::Capacity;
 use crate::safeguards::token::enforcement::{self, DemandToken};
 use crate::safeguards::token::joining::ToJoin;
 use crate::safeguards::token::requirement::TokenRequirement;
+use crate::safeguards::{succession, twins};
 
 /// A node whose ports are bound and whose store is open.
 pub(super) struct Starting {
@@ -215,32 +226,19 @@ impl Starting {
             config: self.settings.config.clone(),
             address: self.addresses.advertised.clone(),
             cluster_name: self.cluster_name.clone(),
-            #[cfg(feature = "routes")]
-            cluster_header: Default::default(),
             started: self.env.now(),
             troubles: network.troubles,
             traffic: network.traffic,
             counters,
-            tls: self.settings.tls.clone(),
-            server_tls: self.settings.server_tls.clone(),
             transfers: network.transfers,
             disk,
-            app_version: self.settings.app_version.clone(),
-            states: self.settings.states.clone(),
-            rooms: Mutex::default(),
-            asking_for_room: tokio::sync::Mutex::new(()),
-            planning: self.settings.planning.clone(),
             forwarder,
-            dials: self.dials.clone(),
-            verdicts: Default::default(),
-            comparisons: self.settings.comparisons.clone(),
-            gate: self.gate.clone(),
             room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
             versions,
             rejoining: self.rejoining.clone(),
             wrong_cluster: self.wrong_cluster.clone(),
-            removing: tokio::sync::Mutex::new(()),
-            token,
+            stopped_for: OnceLock::new(),
+            features: self.features(token),
             phase: watch::Sender::new(Phase::Running),
             open: Mutex::new(Some(open)),
         });
@@ -250,15 +248,33 @@ impl Starting {
         let node = Arc::new(Replica { host, raft, standing, arrival: waiting, of: WhichGroup::Own(own) });
         // On a network of the program's own, an address need not be one that this node can dial.
         if network.is_http {
-            node.start_dialling();
-            node.start_looking_for_twins();
-            node.start_looking_for_successor(self.resumed_beside);
+            start_dialling(&node);
+            twins::start(&node);
+            succession::start(&node, self.resumed_beside);
         }
         if let Some(pause) = self.settings.pause_between_comparisons() {
-            node.start_comparing(pause, network.is_http);
+            start_comparing(&node, pause, network.is_http);
         }
-        node.start_planning();
+        start_planning(&node);
         node
+    }
+
+    /// The state of each feature.
+    fn features(&self, token: Arc<TokenRequirement>) -> Features {
+        let Settings { app_version, states, planning, comparisons, tls, server_tls, .. } = &self.settings;
+        let features = Features::default().with(app_version.clone()).with(Capacity::new(states.clone()));
+        #[cfg(feature = "routes")]
+        let features = features.with(ClusterHeader::default());
+        features
+            .with(planning.clone())
+            .with(planning.clone().map(|planning| planning as Arc<dyn Placement>))
+            .with(self.dials.clone())
+            .with(comparisons.clone())
+            .with(token)
+            .with(self.gate.clone())
+            .with(Removing::default())
+            .with(Verdicts::default())
+            .with(Certificates { of_node: tls.clone(), of_server: server_tls.clone() })
     }
 
     /// Call this before the server starts, because the answers to forming peers depend on it.

@@ -6,9 +6,11 @@ use openraft_engine::BasicNode;
 use openraft_multi::GroupError;
 use openraft_storage_sled::SledOptions;
 
+use super::holdings;
 use crate::directory::discarding::ReplicaCopy;
 use crate::host::DISCARDS_ITSELF;
 use crate::host::replica::Replica;
+use crate::safeguards::comparison::Comparisons;
 
 /// The order to drop a node's replica of a group. For [`RaftNode::discard`](crate::RaftNode::discard).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,35 +30,33 @@ impl Discard {
     }
 }
 
-impl Replica {
-    /// See [`RaftNode::discard`](crate::RaftNode::discard).
-    pub(crate) async fn discard(&self, how: Discard) -> Result<PathBuf, GroupError> {
-        let group = how.group;
-        let groups = self.host.groups().ok_or(GroupError::Stopped)?;
-        let Some(mut copy) = self.copy_for(how) else {
-            let reason = DISCARDS_ITSELF.to_owned();
-            return Err(GroupError::Refused { group, reason });
-        };
-        let held = self.holdings().groups.into_iter().find(|held| held.info.group == group);
-        let fence =
-            self.host.comparisons.fences.of_fenced(&copy.dir, group, held.and_then(|held| held.store_id));
-        copy.fence = fence.map_err(|reason| GroupError::Refused { group, reason })?;
-        let place = groups.discard(copy).await?;
-        tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
-        Ok(place)
-    }
+/// See [`RaftNode::discard`](crate::RaftNode::discard).
+pub(crate) async fn drop_replica(node: &Replica, how: Discard) -> Result<PathBuf, GroupError> {
+    let group = how.group;
+    let groups = node.host.groups().ok_or(GroupError::Stopped)?;
+    let Some(mut copy) = copy_for(node, how) else {
+        let reason = DISCARDS_ITSELF.to_owned();
+        return Err(GroupError::Refused { group, reason });
+    };
+    let held = holdings::of(node).groups.into_iter().find(|held| held.info.group == group);
+    let fence =
+        Comparisons::on(&node.host).fences.of_fenced(&copy.dir, group, held.and_then(|held| held.store_id));
+    copy.fence = fence.map_err(|reason| GroupError::Refused { group, reason })?;
+    let place = groups.discard(copy).await?;
+    tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
+    Ok(place)
+}
 
-    /// `None` if the node has stores of its own.
-    pub(crate) fn copy_for(&self, Discard { group, force }: Discard) -> Option<ReplicaCopy> {
-        let options = SledOptions::new(self.raft.replica().node_id, self.host.cluster_name.clone());
-        let node = BasicNode::new(&self.host.address);
-        Some(ReplicaCopy {
-            group,
-            dir: self.host.rejoining.dir.path()?.to_owned(),
-            options,
-            node,
-            force,
-            fence: None,
-        })
-    }
+/// `None` if the node has stores of its own.
+pub(crate) fn copy_for(replica: &Replica, Discard { group, force }: Discard) -> Option<ReplicaCopy> {
+    let options = SledOptions::new(replica.raft.replica().node_id, replica.host.cluster_name.clone());
+    let node = BasicNode::new(&replica.host.address);
+    Some(ReplicaCopy {
+        group,
+        dir: replica.host.rejoining.dir.path()?.to_owned(),
+        options,
+        node,
+        force,
+        fence: None,
+    })
 }

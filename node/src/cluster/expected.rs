@@ -14,6 +14,7 @@ use openraft_engine::BasicNode;
 use crate::base::message::{Order, VoterCheck, removal};
 use crate::base::requirements::NodeTypeConfig;
 use crate::host::replica::Replica;
+use crate::request::submit;
 
 /// Says whether the node with this id may join.
 pub(crate) type IsExpected =
@@ -65,7 +66,8 @@ async fn objection(
         Err(error) => return Some(JoinReply::NotNow { reason: error.to_string() }),
     }
     if node.raft.metrics().membership.membership.knows(&asker)
-        && let Err(error) = node.order::<Option<u64>>(Order::change(removal(id), VoterCheck::Ask)).await
+        && let Err(error) =
+            submit::request::<Option<u64>>(node, Order::change(removal(id), VoterCheck::Ask)).await
     {
         return Some(JoinReply::NotNow { reason: format!("node {id} is being removed: {error}") });
     }

@@ -6,6 +6,7 @@ use openraft_client::api::GROUPS_PATH;
 use openraft_engine::{ClusterId, LogId, StoreId};
 use serde::{Deserialize, Serialize};
 
+use super::placement;
 use crate::erased::groups::AnyGroupStatus;
 use crate::host::group_info::{self, GroupInfo};
 use crate::host::misfit::Unfit;
@@ -13,8 +14,9 @@ use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
 use crate::peers::forward::Forwarder;
 use crate::peers::whois::Found;
-use crate::safeguards::comparison::advice::Differences;
-use crate::safeguards::room::shortages::Shortages;
+use crate::safeguards::comparison::advice::{Differences, differences};
+use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::room::shortages::{self, Shortages};
 
 /// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
 pub(crate) const HOLDINGS_PATH: &str = "/node/v1/holdings";
@@ -224,46 +226,45 @@ impl Holdings {
     }
 }
 
-impl Replica {
-    pub(crate) fn holdings(&self) -> Holdings {
-        let groups = self.host.group_statuses().into_iter();
-        let is_planned = |group| self.host.planning.as_ref().is_some_and(|planning| planning.is_open(group));
-        let incoming = self.host.transfers.list().into_iter().filter(|transfer| !transfer.sends);
-        let received: BTreeMap<u64, u64> =
-            incoming.map(|transfer| (transfer.group, transfer.bytes)).collect();
-        let held = |(group, status)| {
-            // In this order, the plan's table has at least the entries that are reported as applied.
-            let held = HeldReplica::of(group, status);
-            let plan_size = self.host.planning.as_ref().and_then(|planning| planning.size_known_by(group));
-            let received_bytes = received.get(&group).copied();
-            HeldReplica { is_planned: is_planned(group), plan_size, received_bytes, ..held }
-        };
-        let mut groups: Vec<HeldReplica> = groups.map(held).collect();
-        let (replica, cluster_id) = (self.raft.replica(), self.cluster_id());
-        let metrics = self.raft.metrics();
-        let members = metrics.membership.membership.nodes();
-        for held in &mut groups {
-            held.elsewhere
-                .retain(|id, address| members.get(id).is_none_or(|member| member.node.addr != *address));
-        }
-        Holdings {
-            id: replica.node_id,
-            cluster_id,
-            store_id: replica.store_id,
-            stopped: metrics.fatal.is_some(),
-            unfit: Unfit::of(&metrics),
-            can_rejoin: self.host.rejoining.is_possible(),
-            groups,
-            lost_leaders: self.host.dials.lock().faults(),
-            differences: self.differences(),
-            shortages: self.shortages(),
-            tells_transfers: true,
-            of_an_earlier_release: false,
-        }
+pub(crate) fn of(node: &Replica) -> Holdings {
+    let groups = node.host.group_statuses().into_iter();
+    let plan = placement::on(&node.host);
+    let is_planned = |group| plan.is_some_and(|plan| plan.is_open(group));
+    let incoming = node.host.transfers.list().into_iter().filter(|transfer| !transfer.sends);
+    let received: BTreeMap<u64, u64> = incoming.map(|transfer| (transfer.group, transfer.bytes)).collect();
+    let held = |(group, status)| {
+        // In this order, the plan's table has at least the entries that are reported as applied.
+        let held = HeldReplica::of(group, status);
+        let plan_size = plan.and_then(|plan| plan.size_known_by(group));
+        let received_bytes = received.get(&group).copied();
+        HeldReplica { is_planned: is_planned(group), plan_size, received_bytes, ..held }
+    };
+    let mut groups: Vec<HeldReplica> = groups.map(held).collect();
+    let (replica, cluster_id) = (node.raft.replica(), node.cluster_id());
+    let metrics = node.raft.metrics();
+    let members = metrics.membership.membership.nodes();
+    for held in &mut groups {
+        held.elsewhere
+            .retain(|id, address| members.get(id).is_none_or(|member| member.node.addr != *address));
+    }
+    Holdings {
+        id: replica.node_id,
+        cluster_id,
+        store_id: replica.store_id,
+        stopped: metrics.fatal.is_some(),
+        unfit: Unfit::of(&metrics),
+        can_rejoin: node.host.rejoining.is_possible(),
+        groups,
+        lost_leaders: Dials::on(&node.host).lock().faults(),
+        differences: differences(node),
+        shortages: shortages::of(node),
+        tells_transfers: true,
+        of_an_earlier_release: false,
     }
 }
 
-#[cfg(all(test, feature = "routes"))]
+#[cfg(feature = "routes")]
+#[cfg(test)]
 mod tests {
     use axum::routing::get;
     use axum::{Json, Router};

@@ -8,6 +8,7 @@ use openraft_client::shared::values;
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
+use super::holdings;
 use crate::arrival::rejoining::RejoinNote;
 use crate::base::message::{Address, Order};
 use crate::host::replica::Replica;
@@ -43,84 +44,81 @@ pub enum ReplacedNode {
     Removed,
 }
 
-impl Replica {
-    /// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it
-    /// is.
-    pub(crate) async fn take_rejoin_order(
-        self: &Arc<Self>,
-        order: RejoinOrder,
-    ) -> Result<ReplacedNode, String> {
-        let node = self.clone();
-        let taken = self.host.detached("rejoining", async move { node.rejoin(order).await });
-        taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
-    }
+/// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it
+/// is.
+pub(crate) async fn take_rejoin_order(
+    replica: &Arc<Replica>,
+    order: RejoinOrder,
+) -> Result<ReplacedNode, String> {
+    let node = replica.clone();
+    let taken = replica.host.detached("rejoining", async move { rejoin(&node, order).await });
+    taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
+}
 
-    async fn rejoin(&self, order: RejoinOrder) -> Result<ReplacedNode, String> {
-        let (rejoining, own) = (&self.host.rejoining, self.holdings());
-        if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
-            return Err("it runs on another store, or in another cluster, than the order names".to_owned());
-        }
-        if rejoining.has_stopped_the_node() {
-            return Ok(ReplacedNode::Restarts);
-        }
-        if let Some(reason) = own.why_to_keep() {
-            return Err(reason);
-        }
-        let is_sound = own.is_whole();
-        match self.is_removed(&order).await? {
-            true => {}
-            // It has joined by itself meanwhile.
-            false if is_sound => return Ok(ReplacedNode::TakesPart),
-            false => return Err("the leader still has it as a member".to_owned()),
-        }
-        let is_new = is_sound && !self.raft.is_initialized();
-        let note = RejoinNote {
-            old_store: (!is_new).then_some(own.store_id),
-            members: order.members.into_values().collect(),
-            promote: self.is_meant_to_vote(),
-            cluster_id: Some(order.cluster_id),
-            waits: false,
-        };
-        rejoining.remember(note.clone()).await?;
-        if is_new {
-            rejoining.told.send_replace(Some(note));
-            return Ok(ReplacedNode::Joins);
-        }
-        tracing::warn!(
-            id = own.id,
-            "the cluster has removed this node: it stops, and its next start moves its files aside and joins"
-        );
-        // The groups stop first: the program may start the node again as soon as the core has ended.
-        if let Some(groups) = self.host.groups() {
-            groups.shutdown().await;
-        }
-        rejoining.stopped.store(true, Ordering::Release);
-        // It may have ended already.
-        let _ = self.raft.shutdown().await;
-        Ok(ReplacedNode::Restarts)
+async fn rejoin(node: &Replica, order: RejoinOrder) -> Result<ReplacedNode, String> {
+    let (rejoining, own) = (&node.host.rejoining, holdings::of(node));
+    if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
+        return Err("it runs on another store, or in another cluster, than the order names".to_owned());
     }
+    if rejoining.has_stopped_the_node() {
+        return Ok(ReplacedNode::Restarts);
+    }
+    if let Some(reason) = own.why_to_keep() {
+        return Err(reason);
+    }
+    let is_sound = own.is_whole();
+    match is_removed(node, &order).await? {
+        true => {}
+        // It has joined by itself meanwhile.
+        false if is_sound => return Ok(ReplacedNode::TakesPart),
+        false => return Err("the leader still has it as a member".to_owned()),
+    }
+    let is_new = is_sound && !node.raft.is_initialized();
+    let note = RejoinNote {
+        old_store: (!is_new).then_some(own.store_id),
+        members: order.members.into_values().collect(),
+        promote: is_meant_to_vote(node),
+        cluster_id: Some(order.cluster_id),
+        waits: false,
+    };
+    rejoining.remember(note.clone()).await?;
+    if is_new {
+        rejoining.told.send_replace(Some(note));
+        return Ok(ReplacedNode::Joins);
+    }
+    tracing::warn!(
+        id = own.id,
+        "the cluster has removed this node: it stops, and its next start moves its files aside and joins"
+    );
+    // The groups stop first: the program may start the node again as soon as the core has ended.
+    if let Some(groups) = node.host.groups() {
+        groups.shutdown().await;
+    }
+    rejoining.stopped.store(true, Ordering::Release);
+    // It may have ended already.
+    let _ = node.raft.shutdown().await;
+    Ok(ReplacedNode::Restarts)
+}
 
-    /// Asks whether a committed membership, confirmed by the leader, is without this store. This node may
-    /// know no leader, and the leader may run an earlier release, so the sender of the order gets that
-    /// confirmation.
-    async fn is_removed(&self, order: &RejoinOrder) -> Result<bool, String> {
-        let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
-        let question = postcard::to_stdvec(&Order::<()>::IsRemoved(self.raft.replica())).unwrap_or_default();
-        let address = Address {
-            to: order.sender,
-            cluster_id: order.cluster_id,
-            within_ms: self.host.config.read_timeout_ms,
-        };
-        let answer = self.host.forwarder.send(target, None, address, &question).await.into_result();
-        values::decode(&answer.map_err(|error| format!("no leader has confirmed its removal: {error}"))?)
-    }
+/// Asks whether a committed membership, confirmed by the leader, is without this store. This node may
+/// know no leader, and the leader may run an earlier release, so the sender of the order gets that
+/// confirmation.
+async fn is_removed(node: &Replica, order: &RejoinOrder) -> Result<bool, String> {
+    let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
+    let question = postcard::to_stdvec(&Order::<()>::IsRemoved(node.raft.replica())).unwrap_or_default();
+    let address = Address {
+        to: order.sender,
+        cluster_id: order.cluster_id,
+        within_ms: node.host.config.read_timeout_ms,
+    };
+    let answer = node.host.forwarder.send(target, None, address, &question).await.into_result();
+    values::decode(&answer.map_err(|error| format!("no leader has confirmed its removal: {error}"))?)
+}
 
-    /// What it was in its cluster, if it still knows; otherwise what it was started as.
-    fn is_meant_to_vote(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let membership = &metrics.membership.membership;
-        let member = membership.nodes().get(&metrics.id);
-        member
-            .map_or(self.host.rejoining.promote, |member| member.promote || membership.is_voter(&metrics.id))
-    }
+/// What it was in its cluster, if it still knows; otherwise what it was started as.
+fn is_meant_to_vote(node: &Replica) -> bool {
+    let metrics = node.raft.metrics();
+    let membership = &metrics.membership.membership;
+    let member = membership.nodes().get(&metrics.id);
+    member.map_or(node.host.rejoining.promote, |member| member.promote || membership.is_voter(&metrics.id))
 }

@@ -8,12 +8,15 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{BasicNode, MembershipChange};
 use tokio::sync::MutexGuard;
 
-use super::census::{CENSUS_WITHIN, Census};
+use super::census::{self, CENSUS_WITHIN, Census};
+use super::placement;
 use crate::base::deadline::{self, InTime};
 use crate::base::message::{Changed, Order, VoterCheck, removal};
 use crate::base::sets::named;
 use crate::erased::metrics::Metrics;
+use crate::host::Host;
 use crate::host::replica::Replica;
+use crate::request::submit;
 
 /// The removal of a node from its cluster, and which checks it skips. For
 /// [`RaftNode::remove`](crate::RaftNode::remove).
@@ -37,6 +40,16 @@ impl Removal {
     }
 }
 
+/// Held from the look at the groups until a removal is done, so that two removals do not each count on the other's node.
+#[derive(Default)]
+pub(crate) struct Removing(pub(super) tokio::sync::Mutex<()>);
+
+impl Removing {
+    pub(crate) fn on(host: &Host) -> &Self {
+        host.features.get()
+    }
+}
+
 /// Takes the nodes that `change` removes out of `members`, and adds those that it adds.
 fn apply(change: &MembershipChange<u64, BasicNode>, members: &mut BTreeSet<u64>) {
     match change {
@@ -57,97 +70,99 @@ fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
     }
 }
 
-impl Replica {
-    /// See [`RaftNode::remove`](crate::RaftNode::remove).
-    pub(crate) async fn remove(&self, how: Removal) -> Result<Option<u64>, WriteError> {
-        let check = VoterCheck::skipped_if(how.force);
-        match how.despite_groups {
-            true => self.order(Order::change(removal(how.id), check)).await,
-            false => self.change_unless_needed(removal(how.id), check).await,
-        }
+/// See [`RaftNode::remove`](crate::RaftNode::remove).
+pub(crate) async fn remove(node: &Replica, how: Removal) -> Result<Option<u64>, WriteError> {
+    let check = VoterCheck::skipped_if(how.force);
+    match how.despite_groups {
+        true => submit::request(node, Order::change(removal(how.id), check)).await,
+        false => change_unless_needed(node, removal(how.id), check).await,
     }
+}
 
-    /// Changes the members, unless that removes a node of the cluster which a group needs.
-    pub(crate) fn change_unless_needed(
-        &self,
-        change: MembershipChange<u64, BasicNode>,
-        check: VoterCheck,
-    ) -> BoxFuture<'_, Result<Option<u64>, WriteError>> {
-        Box::pin(async move {
-            if !may_remove(&change) || self.group().is_some() {
-                return self.order(Order::change(change, check)).await;
-            }
-            let _turn = self.turn_to_remove().await;
-            let changing = async {
-                let mut is_repeated = false;
-                loop {
-                    let census = self.census(None, CENSUS_WITHIN).await;
-                    let leaving = leaving(&census, &change);
-                    self.check_drained(&census, &leaving).map_err(|reason| WriteError::Refused { reason })?;
-                    check_groups(&census, &leaving)?;
-                    let changed = self.change_as_found(&census, change.clone(), check).await;
-                    if let Changed::Done(index) = changed.map_err(|error| in_doubt_if(is_repeated, error))? {
-                        return Ok(index);
-                    }
-                    is_repeated = true;
+/// Changes the members, unless that removes a node of the cluster which a group needs.
+pub(crate) fn change_unless_needed(
+    node: &Replica,
+    change: MembershipChange<u64, BasicNode>,
+    check: VoterCheck,
+) -> BoxFuture<'_, Result<Option<u64>, WriteError>> {
+    Box::pin(async move {
+        if !may_remove(&change) || node.group().is_some() {
+            return submit::request(node, Order::change(change, check)).await;
+        }
+        let _turn = turn_to_remove(node).await;
+        let changing = async {
+            let mut is_repeated = false;
+            loop {
+                let census = census::take(node, None, CENSUS_WITHIN).await;
+                let leaving = leaving(&census, &change);
+                if let Some(plan) = placement::on(&node.host) {
+                    plan.check_drained(node, &census, &leaving)
+                        .map_err(|reason| WriteError::Refused { reason })?;
                 }
-            };
-            self.while_a_census_holds(changing).await
-        })
-    }
-
-    /// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the
-    /// membership.
-    async fn turn_to_remove(&self) -> MutexGuard<'_, ()> {
-        if let Ok(turn) = self.host.removing.try_lock() {
-            return turn;
-        }
-        let turn = self.host.removing.lock().await;
-        // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
-        let _ = self.confirmed(Consistency::Linearizable).await;
-        turn
-    }
-
-    /// Gives `work` the time for a census and a write. So no change begins by a census that is older, also if this
-    /// process is paused in between.
-    pub(crate) fn while_a_census_holds<F: Future>(&self, work: F) -> InTime<F> {
-        let limit = CENSUS_WITHIN + Duration::from_millis(self.host.config.write_timeout_ms);
-        deadline::at_most(&self.host.env, limit, work)
-    }
-
-    /// Changes the members if they are still those of `census`: another node may have removed one since. If
-    /// they are not, waits until this node knows that the other change is finished, or until the deadline.
-    pub(crate) async fn change_as_found(
-        &self,
-        census: &Census,
-        change: MembershipChange<u64, BasicNode>,
-        check: VoterCheck,
-    ) -> Result<Changed, WriteError> {
-        let is_understood = !census.answers.values().any(|node| node.of_an_earlier_release);
-        let Some(membership) = census.membership.filter(|_| is_understood) else {
-            return self.order(Order::change(change, check)).await.map(Changed::Done);
+                check_groups(&census, &leaving)?;
+                let changed = change_as_found(node, &census, change.clone(), check).await;
+                if let Changed::Done(index) = changed.map_err(|error| in_doubt_if(is_repeated, error))? {
+                    return Ok(index);
+                }
+                is_repeated = true;
+            }
         };
-        let changed =
-            self.order(Order::ChangeIf { change, force: check == VoterCheck::Skip, membership }).await?;
-        if changed != Changed::OtherMembership {
-            return Ok(changed);
-        }
-        let env = &self.host.env;
-        let has_changed = |metrics: &Metrics| {
-            let stored = &metrics.membership;
-            stored.log_id != Some(membership)
-                && stored.log_id <= metrics.committed
-                && !stored.membership.is_joint()
-        };
-        let knows_others = async { self.raft.wait_for(has_changed).await.is_some() };
-        let end = env.now() + deadline::time_for(self.host.config.write_timeout_ms);
-        if !deadline::before(env, end, knows_others).await.unwrap_or(false) {
-            // An earlier attempt of this order, whose answer was lost, may have made that change.
-            let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
-            return Err(WriteError::OutcomeUnknown { reason });
-        }
-        Ok(changed)
+        while_a_census_holds(node, changing).await
+    })
+}
+
+/// Lets one removal of this node go on at a time. A leader of an earlier release does not compare the
+/// membership.
+async fn turn_to_remove(node: &Replica) -> MutexGuard<'_, ()> {
+    if let Ok(turn) = Removing::on(&node.host).0.try_lock() {
+        return turn;
     }
+    let turn = Removing::on(&node.host).0.lock().await;
+    // A follower may not have the earlier removal yet. Without a leader, the change fails anyway.
+    let _ = node.confirmed(Consistency::Linearizable).await;
+    turn
+}
+
+/// Gives `work` the time for a census and a write. So no change begins by a census that is older, also if this
+/// process is paused in between.
+pub(crate) fn while_a_census_holds<F: Future>(node: &Replica, work: F) -> InTime<F> {
+    let limit = CENSUS_WITHIN + Duration::from_millis(node.host.config.write_timeout_ms);
+    deadline::at_most(&node.host.env, limit, work)
+}
+
+/// Changes the members if they are still those of `census`: another node may have removed one since. If
+/// they are not, waits until this node knows that the other change is finished, or until the deadline.
+pub(crate) async fn change_as_found(
+    replica: &Replica,
+    census: &Census,
+    change: MembershipChange<u64, BasicNode>,
+    check: VoterCheck,
+) -> Result<Changed, WriteError> {
+    let is_understood = !census.answers.values().any(|node| node.of_an_earlier_release);
+    let Some(membership) = census.membership.filter(|_| is_understood) else {
+        return submit::request(replica, Order::change(change, check)).await.map(Changed::Done);
+    };
+    let changed =
+        submit::request(replica, Order::ChangeIf { change, force: check == VoterCheck::Skip, membership })
+            .await?;
+    if changed != Changed::OtherMembership {
+        return Ok(changed);
+    }
+    let env = &replica.host.env;
+    let has_changed = |metrics: &Metrics| {
+        let stored = &metrics.membership;
+        stored.log_id != Some(membership)
+            && stored.log_id <= metrics.committed
+            && !stored.membership.is_joint()
+    };
+    let knows_others = async { replica.raft.wait_for(has_changed).await.is_some() };
+    let end = env.now() + deadline::time_for(replica.host.config.write_timeout_ms);
+    if !deadline::before(env, end, knows_others).await.unwrap_or(false) {
+        // An earlier attempt of this order, whose answer was lost, may have made that change.
+        let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
+        return Err(WriteError::OutcomeUnknown { reason });
+    }
+    Ok(changed)
 }
 
 /// An order `is_repeated` if the members have changed since its census. An attempt of its own, whose answer was lost,

@@ -22,10 +22,10 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{ClusterId, MembershipChange, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::census::{CENSUS_WITHIN, Census, FoundGroup};
+use super::census::{self, CENSUS_WITHIN, Census, FoundGroup};
 use super::holdings::{HeldReplica, Holdings};
 use super::rejoin::{REJOIN_PATH, RejoinOrder, ReplacedNode};
-use super::removal::in_doubt_if;
+use super::removal::{Removing, change_as_found, in_doubt_if, while_a_census_holds};
 use crate::base::check;
 use crate::base::message::{Address, Changed, Order, Outcome, VoterCheck, removal};
 use crate::base::sets::{is_quorum, named};
@@ -168,194 +168,185 @@ fn unfinished(reason: String) -> WriteError {
     WriteError::OutcomeUnknown { reason: format!("the replacement is not finished: {reason}") }
 }
 
-impl Replica {
-    /// See [`RaftNode::replace_member`](crate::RaftNode::replace_member).
-    pub(crate) async fn replace_member(
-        self: &Arc<Self>,
-        id: u64,
-        address: Option<&str>,
-    ) -> Result<Replacement, WriteError> {
-        if id == self.raft.replica().node_id {
-            return Err(WriteError::NotWritten {
-                reason: format!("this is node {id} itself: ask another member"),
-            });
-        }
-        if let Some(Err(error)) = address.map(|address| check::reachable("the node", address)) {
-            return Err(WriteError::Refused { reason: error.to_string() });
-        }
-        let confirmed = self.remove_unless_sound(id, address.map(str::to_owned)).await?;
-        let node = self.clone();
-        let finishing = async move { node.finish_replacement(id, confirmed).await };
-        let replaced = self.host.detached("replacement", finishing).await;
-        replaced.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
+/// See [`RaftNode::replace_member`](crate::RaftNode::replace_member).
+pub(crate) async fn replace_member(
+    replica: &Arc<Replica>,
+    id: u64,
+    address: Option<&str>,
+) -> Result<Replacement, WriteError> {
+    if id == replica.raft.replica().node_id {
+        return Err(WriteError::NotWritten {
+            reason: format!("this is node {id} itself: ask another member"),
+        });
     }
+    if let Some(Err(error)) = address.map(|address| check::reachable("the node", address)) {
+        return Err(WriteError::Refused { reason: error.to_string() });
+    }
+    let confirmed = remove_unless_sound(replica, id, address.map(str::to_owned)).await?;
+    let node = replica.clone();
+    let finishing = async move { finish_replacement(&node, id, confirmed).await };
+    let replaced = replica.host.detached("replacement", finishing).await;
+    replaced.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
+}
 
-    /// Takes the first step.
-    fn remove_unless_sound(
-        &self,
-        id: u64,
-        mut address: Option<String>,
-    ) -> BoxFuture<'_, Result<Confirmed, WriteError>> {
-        Box::pin(async move {
-            let _turn = self.host.removing.lock().await;
-            let up_to_date = self.confirmed(Consistency::Linearizable).await;
-            let deciding = async {
-                let mut is_repeated = false;
-                loop {
-                    let also = address.as_deref().map(|address| (id, address));
-                    let census = self.census(also, CENSUS_WITHIN).await;
-                    if let Some(reason) = self.why_no_member() {
-                        return Err(WriteError::NoMember { reason });
-                    }
-                    let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
-                    up_to_date
-                        .as_ref()
-                        .map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
-                    address = census.members.get(&id).map(|(_, known)| known.clone()).or(address.take());
-                    let is_confirmed = match plan.remove {
-                        true => self.remove_as_found(&census, id).await,
-                        false => self.is_final(&census).await,
-                    };
-                    if is_confirmed.map_err(|error| in_doubt_if(is_repeated, error))? {
-                        return Ok(Confirmed { census, plan, address: address.take() });
-                    }
-                    is_repeated |= plan.remove;
+/// Takes the first step.
+fn remove_unless_sound(
+    node: &Replica,
+    id: u64,
+    mut address: Option<String>,
+) -> BoxFuture<'_, Result<Confirmed, WriteError>> {
+    Box::pin(async move {
+        let _turn = Removing::on(&node.host).0.lock().await;
+        let up_to_date = node.confirmed(Consistency::Linearizable).await;
+        let deciding = async {
+            let mut is_repeated = false;
+            loop {
+                let also = address.as_deref().map(|address| (id, address));
+                let census = census::take(node, also, CENSUS_WITHIN).await;
+                if let Some(reason) = node.why_no_member() {
+                    return Err(WriteError::NoMember { reason });
                 }
-            };
-            self.while_a_census_holds(deciding).await
-        })
-    }
-
-    /// Returns `false` if the members are no longer those of `census`.
-    async fn remove_as_found(&self, census: &Census, id: u64) -> Result<bool, WriteError> {
-        let is_done =
-            self.change_as_found(census, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
-        if is_done {
-            tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
-        }
-        Ok(is_done)
-    }
-
-    /// Whether the membership of `census` is the leader's, is committed and is not joint. It asks by a change that
-    /// changes nothing. The leader takes that only when no other change is under way, also none that still waits
-    /// for its voters, and answers when a majority has confirmed that it leads.
-    async fn is_final(&self, census: &Census) -> Result<bool, WriteError> {
-        let unchanged =
-            self.change_as_found(census, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
-        Ok(unchanged == Changed::Done(census.membership.map(|stated| stated.index)))
-    }
-
-    async fn finish_replacement(&self, id: u64, confirmed: Confirmed) -> Result<Replacement, WriteError> {
-        let Confirmed { census, plan, address } = confirmed;
-        let node = match plan.tell.zip(address) {
-            Some((store_id, address)) => self.tell_to_rejoin(&census, id, store_id, &address).await?,
-            None if plan.takes_part => ReplacedNode::TakesPart,
-            None => ReplacedNode::Removed,
-        };
-        let groups = plan.replicas.iter().map(|replica| replica.group).collect();
-        self.remove_replicas(census, id, plan.replicas).await?;
-        Ok(Replacement { node, groups })
-    }
-
-    async fn tell_to_rejoin(
-        &self,
-        census: &Census,
-        id: u64,
-        store_id: StoreId,
-        address: &str,
-    ) -> Result<ReplacedNode, WriteError> {
-        // The node asks this one to confirm its removal, and it may have been the leader. Without a new one, its answer says so.
-        let _ = self.confirmed(Consistency::Linearizable).await;
-        let others = census.members.iter().filter(|(member, _)| **member != id);
-        let order = RejoinOrder {
-            store_id,
-            cluster_id: self.cluster_id().unwrap_or_default(),
-            sender: self.raft.replica().node_id,
-            members: others.map(|(member, (_, address))| (*member, address.clone())).collect(),
-        };
-        let within = Duration::from_millis(self.host.config.write_timeout_ms) + CENSUS_WITHIN;
-        let answer: Found<Result<ReplacedNode, String>> =
-            self.host.forwarder.tell(address, REJOIN_PATH, &order, within).await;
-        let answer = match answer {
-            Found::Node(answer) => *answer,
-            _ => Err("it gave no answer".to_owned()),
-        };
-        answer.map_err(|reason| {
-            unfinished(format!("node {id} at {address} is removed, and does not join again: {reason}"))
-        })
-    }
-
-    /// Orders the leader of each group to remove the old replica. Gives up when none has done so for the time
-    /// of a write.
-    async fn remove_replicas(
-        &self,
-        mut census: Census,
-        id: u64,
-        mut left: Vec<OldReplica>,
-    ) -> Result<(), WriteError> {
-        let (env, patience) = (&self.host.env, Duration::from_millis(self.host.config.write_timeout_ms));
-        let mut end = env.now() + patience;
-        while !left.is_empty() {
-            let before = left.len();
-            left = self.ask_leaders(&census, id, left).await;
-            if left.len() < before {
-                end = env.now() + patience;
-            } else if env.now() >= end {
-                let groups = named("group", &left.iter().map(|replica| replica.group).collect());
-                return Err(unfinished(format!(
-                    "no leader has removed the old replica of node {id} from {groups}"
-                )));
-            }
-            if !left.is_empty() {
-                env.sleep(PAUSE).await;
-                census = self.census(None, CENSUS_WITHIN).await;
-            }
-        }
-        Ok(())
-    }
-
-    /// Orders the removal once for each replica that its group still names. Returns those that are left.
-    async fn ask_leaders(&self, census: &Census, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
-        let groups = census.groups();
-        let mut asked = Vec::new();
-        for replica in old {
-            let place = groups.binary_search_by_key(&(replica.group, Some(replica.group_id)), |group| {
-                (group.number, group.id)
-            });
-            let group = place.ok().map(|place| &groups[place]);
-            // The node may have a new replica there by now, which must stay.
-            if group.and_then(|group| named_store(group, id)).is_some_and(|named| named != replica.store_id) {
-                continue;
-            }
-            let leader =
-                group.and_then(FoundGroup::leader).and_then(|to| Some((to, &census.members.get(&to)?.1)));
-            // A removal names only the node, and the census may be old when it arrives.
-            let knows_conditions = leader.is_some_and(|(to, _)| {
-                census.answers.get(&to).is_some_and(|node| !node.of_an_earlier_release)
-            });
-            let only_of = group.and_then(|group| witness(group, id)?.membership).filter(|_| knows_conditions);
-            let ask = async move {
-                let Some((to, target)) = leader else { return Some(replica) };
-                let order: Order = match only_of {
-                    Some(membership) => Order::ChangeIf { change: removal(id), force: false, membership },
-                    None => Order::Change(removal(id)),
+                let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
+                up_to_date.as_ref().map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
+                address = census.members.get(&id).map(|(_, known)| known.clone()).or(address.take());
+                let is_confirmed = match plan.remove {
+                    true => remove_as_found(node, &census, id).await,
+                    false => is_final(node, &census).await,
                 };
-                let order = postcard::to_stdvec(&order).unwrap_or_default();
-                let address = Address {
-                    to,
-                    cluster_id: replica.group_id,
-                    within_ms: self.host.config.write_timeout_ms,
-                };
-                let outcome = self.host.forwarder.send(target, Some(replica.group), address, &order).await;
-                let is_removed = matches!(outcome, Outcome::Done(answer)
-                    if only_of.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_))));
-                (!is_removed).then_some(replica)
-            };
-            asked.push(ask.boxed());
-        }
-        let left: Vec<_> = stream::iter(asked).buffer_unordered(AT_ONCE).boxed().collect().await;
-        left.into_iter().flatten().collect()
+                if is_confirmed.map_err(|error| in_doubt_if(is_repeated, error))? {
+                    return Ok(Confirmed { census, plan, address: address.take() });
+                }
+                is_repeated |= plan.remove;
+            }
+        };
+        while_a_census_holds(node, deciding).await
+    })
+}
+
+/// Returns `false` if the members are no longer those of `census`.
+async fn remove_as_found(replica: &Replica, census: &Census, id: u64) -> Result<bool, WriteError> {
+    let is_done =
+        change_as_found(replica, census, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
+    if is_done {
+        tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
     }
+    Ok(is_done)
+}
+
+/// Whether the membership of `census` is the leader's, is committed and is not joint. It asks by a change that
+/// changes nothing. The leader takes that only when no other change is under way, also none that still waits
+/// for its voters, and answers when a majority has confirmed that it leads.
+async fn is_final(node: &Replica, census: &Census) -> Result<bool, WriteError> {
+    let unchanged =
+        change_as_found(node, census, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
+    Ok(unchanged == Changed::Done(census.membership.map(|stated| stated.index)))
+}
+
+async fn finish_replacement(own: &Replica, id: u64, confirmed: Confirmed) -> Result<Replacement, WriteError> {
+    let Confirmed { census, plan, address } = confirmed;
+    let node = match plan.tell.zip(address) {
+        Some((store_id, address)) => tell_to_rejoin(own, &census, id, store_id, &address).await?,
+        None if plan.takes_part => ReplacedNode::TakesPart,
+        None => ReplacedNode::Removed,
+    };
+    let groups = plan.replicas.iter().map(|replica| replica.group).collect();
+    remove_replicas(own, census, id, plan.replicas).await?;
+    Ok(Replacement { node, groups })
+}
+
+async fn tell_to_rejoin(
+    node: &Replica,
+    census: &Census,
+    id: u64,
+    store_id: StoreId,
+    address: &str,
+) -> Result<ReplacedNode, WriteError> {
+    // The node asks this one to confirm its removal, and it may have been the leader. Without a new one, its answer says so.
+    let _ = node.confirmed(Consistency::Linearizable).await;
+    let others = census.members.iter().filter(|(member, _)| **member != id);
+    let order = RejoinOrder {
+        store_id,
+        cluster_id: node.cluster_id().unwrap_or_default(),
+        sender: node.raft.replica().node_id,
+        members: others.map(|(member, (_, address))| (*member, address.clone())).collect(),
+    };
+    let within = Duration::from_millis(node.host.config.write_timeout_ms) + CENSUS_WITHIN;
+    let answer: Found<Result<ReplacedNode, String>> =
+        node.host.forwarder.tell(address, REJOIN_PATH, &order, within).await;
+    let answer = match answer {
+        Found::Node(answer) => *answer,
+        _ => Err("it gave no answer".to_owned()),
+    };
+    answer.map_err(|reason| {
+        unfinished(format!("node {id} at {address} is removed, and does not join again: {reason}"))
+    })
+}
+
+/// Orders the leader of each group to remove the old replica. Gives up when none has done so for the time
+/// of a write.
+async fn remove_replicas(
+    node: &Replica,
+    mut census: Census,
+    id: u64,
+    mut left: Vec<OldReplica>,
+) -> Result<(), WriteError> {
+    let (env, patience) = (&node.host.env, Duration::from_millis(node.host.config.write_timeout_ms));
+    let mut end = env.now() + patience;
+    while !left.is_empty() {
+        let before = left.len();
+        left = ask_leaders(node, &census, id, left).await;
+        if left.len() < before {
+            end = env.now() + patience;
+        } else if env.now() >= end {
+            let groups = named("group", &left.iter().map(|replica| replica.group).collect());
+            return Err(unfinished(format!(
+                "no leader has removed the old replica of node {id} from {groups}"
+            )));
+        }
+        if !left.is_empty() {
+            env.sleep(PAUSE).await;
+            census = census::take(node, None, CENSUS_WITHIN).await;
+        }
+    }
+    Ok(())
+}
+
+/// Orders the removal once for each replica that its group still names. Returns those that are left.
+async fn ask_leaders(own: &Replica, census: &Census, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
+    let groups = census.groups();
+    let mut asked = Vec::new();
+    for replica in old {
+        let place = groups
+            .binary_search_by_key(&(replica.group, Some(replica.group_id)), |group| (group.number, group.id));
+        let group = place.ok().map(|place| &groups[place]);
+        // The node may have a new replica there by now, which must stay.
+        if group.and_then(|group| named_store(group, id)).is_some_and(|named| named != replica.store_id) {
+            continue;
+        }
+        let leader =
+            group.and_then(FoundGroup::leader).and_then(|to| Some((to, &census.members.get(&to)?.1)));
+        // A removal names only the node, and the census may be old when it arrives.
+        let knows_conditions = leader
+            .is_some_and(|(to, _)| census.answers.get(&to).is_some_and(|node| !node.of_an_earlier_release));
+        let only_of = group.and_then(|group| witness(group, id)?.membership).filter(|_| knows_conditions);
+        let ask = async move {
+            let Some((to, target)) = leader else { return Some(replica) };
+            let order: Order = match only_of {
+                Some(membership) => Order::ChangeIf { change: removal(id), force: false, membership },
+                None => Order::Change(removal(id)),
+            };
+            let order = postcard::to_stdvec(&order).unwrap_or_default();
+            let address =
+                Address { to, cluster_id: replica.group_id, within_ms: own.host.config.write_timeout_ms };
+            let outcome = own.host.forwarder.send(target, Some(replica.group), address, &order).await;
+            let is_removed = matches!(outcome, Outcome::Done(answer)
+                if only_of.is_none() || matches!(values::decode(&answer), Ok(Changed::Done(_))));
+            (!is_removed).then_some(replica)
+        };
+        asked.push(ask.boxed());
+    }
+    let left: Vec<_> = stream::iter(asked).buffer_unordered(AT_ONCE).boxed().collect().await;
+    left.into_iter().flatten().collect()
 }
 
 #[cfg(test)]

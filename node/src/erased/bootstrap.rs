@@ -212,3 +212,6 @@ impl<C: NodeTypeConfig> AnyTokenNetwork for HttpNetwork<C> {
         HttpNetwork::compare_token(self, target, node).await
     }
 }
+
+/// The network that sends this node's token to its peers, or why there is none.
+pub(crate) type TokenNetwork = Result<Arc<dyn AnyTokenNetwork>, &'static str>;

@@ -13,6 +13,7 @@ use crate::base::status::NodeStatus;
 use crate::base::types::NodeTypes;
 use crate::state::SharedState;
 use crate::state::memory::shared;
+use crate::state::watching::await_applied;
 
 /// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being
 /// removed.
@@ -135,7 +136,7 @@ impl<A: Protocol> Group<A> {
     /// The future may be dropped at any time.
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
         self.state.check()?;
-        self.node.replica.await_applied(self.state.gauges(), index.saturating_add(1)).await
+        await_applied(&self.node.replica, self.state.gauges(), index.saturating_add(1)).await
     }
 
     /// Where restores and recoveries have cut the history of this group, the oldest first, as far as this replica has

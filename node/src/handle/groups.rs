@@ -12,6 +12,8 @@ use super::raft_node::RaftNode;
 use crate::base::check;
 use crate::base::types::NodeTypes;
 use crate::host::group_info::GroupInfo;
+use crate::plan::guards::{check_may_create, check_not_planned};
+use crate::plan::own_groups::record_own_groups;
 use crate::state::groups::GroupStates;
 
 /// The groups of a node, besides the one that every node has. A group has the same application, with a state
@@ -60,11 +62,11 @@ impl<A: Protocol> Groups<A> {
     }
 
     fn check_may_have(&self, group: u64) -> Result<(), GroupError> {
-        if self.get(group).is_some() { Ok(()) } else { self.node.replica.check_may_create(group) }
+        if self.get(group).is_some() { Ok(()) } else { check_may_create(&self.node.replica, group) }
     }
 
     async fn obtained(&self, group: u64) -> Result<Group<A>, GroupError> {
-        self.node.replica.record_own_groups().await;
+        record_own_groups(&self.node.replica).await;
         self.found(group)
     }
 
@@ -129,7 +131,7 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the node leaves anyway.
     pub async fn leave(&self, group: u64) -> Result<(), GroupError> {
-        self.node.replica.check_not_planned(group)?;
+        check_not_planned(&self.node.replica, group)?;
         self.multi()?.leave(group).await
     }
 
@@ -141,7 +143,7 @@ impl<A: Protocol> Groups<A> {
     /// # Cancellation
     /// If the future is dropped, the group may still be destroyed.
     pub async fn destroy(&self, group: u64) -> Result<(), GroupError> {
-        self.node.replica.check_not_planned(group)?;
+        check_not_planned(&self.node.replica, group)?;
         self.multi()?.destroy(group).await
     }
 

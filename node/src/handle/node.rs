@@ -11,6 +11,7 @@ use crate::base::error::ReadyError;
 use crate::base::message::Order;
 use crate::base::status::NodeStatus;
 use crate::base::types::NodeTypes;
+use crate::request::submit;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
 
@@ -207,7 +208,7 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// If the future is dropped, the version may still be raised.
     pub async fn raise_app_version(&self, to: Option<u16>) -> Result<u16, WriteError> {
-        self.raft_node().replica.order(Order::RaiseAppVersion(to)).await
+        submit::request(&self.raft_node().replica, Order::RaiseAppVersion(to)).await
     }
 
     /// The state of this node, and of its cluster as far as this node knows.

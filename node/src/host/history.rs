@@ -9,13 +9,16 @@ use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::census::health::{GroupsHealth, Verdict};
+use crate::base::status::Verdict;
 
 const KEPT_SECONDS: u64 = 600;
 const KEPT_EVENTS: usize = 200;
 
 /// Since the start: writes that were done, their microseconds, and writes that have failed.
 pub(crate) type Totals = [u64; 3];
+
+/// A verdict, with the failures that the cluster bears, and its silent nodes.
+pub(crate) type Finding = (Verdict, usize, Vec<u64>);
 
 pub(crate) struct History {
     started: Timestamp,
@@ -32,8 +35,7 @@ struct Past {
     /// Their beginnings and ends, in milliseconds from the start. The last one may not have ended.
     outages: VecDeque<(u64, Option<u64>)>,
     lacks_leader: bool,
-    /// The last verdict, with the failures that the cluster bore then, and its silent nodes.
-    verdict: Option<(Verdict, usize, Vec<u64>)>,
+    verdict: Option<Finding>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -111,13 +113,10 @@ impl History {
     }
 
     /// The node has a verdict only when somebody asks for one: the page, the metrics, or `health`.
-    pub(crate) fn note_verdict(&self, now: Timestamp, health: &GroupsHealth) {
-        let (mut past, found) = (
-            self.past.lock(),
-            health.verdict.map(|verdict| (verdict, health.bears_failures, health.silent.clone())),
-        );
+    pub(crate) fn note_verdict(&self, now: Timestamp, found: Option<Finding>, text: impl FnOnce() -> String) {
+        let mut past = self.past.lock();
         if std::mem::replace(&mut past.verdict, found.clone()) != found {
-            past.tell(self.millis(now), health.verdict != Some(Verdict::Healthy), health.brief());
+            past.tell(self.millis(now), !matches!(found, Some((Verdict::Healthy, ..))), text());
         }
     }
 
@@ -167,7 +166,7 @@ mod tests {
     fn an_outage_lasts_while_there_is_no_leader_or_the_verdict_is_down() {
         let history = History::new(at(0));
         let judge = |second, verdict| {
-            history.note_verdict(at(second), &GroupsHealth { verdict, ..GroupsHealth::default() })
+            history.note_verdict(at(second), Option::map(verdict, |it| (it, 0, Vec::new())), String::new)
         };
         for (second, leader) in [(1, None), (2, Some((1, 1))), (5, None), (6, None)] {
             history.note_leader(at(second), leader);

@@ -1,11 +1,13 @@
-//! `Host`: what the replicas of one process share: its settings, its clock, its connections, its server and
-//! its groups.
+//! `Host`: what the replicas of one process share: its settings, its clock, its connections, its groups and its phase.
 //!
-//! A `replica` is a node's part in one group. The calls of [`RaftNode`](crate::RaftNode) are its methods,
-//! each in the file of its subject.
+//! A `replica` is a node's part in one group. It has only the methods that all features need: `reads`, and the `reasons` why it
+//! cannot serve. A feature on a higher floor has functions that take a replica, and keeps its own state in `features`.
+//!
+//! `role`, `misfit` and `group_info` say how a replica is. `counters` and `history` say what the node has done.
 
 mod cluster_ids;
 pub(crate) mod counters;
+pub(crate) mod features;
 pub(crate) mod group_info;
 pub(crate) mod history;
 pub(crate) mod misfit;
@@ -19,28 +21,20 @@ use std::sync::{Arc, OnceLock};
 use openraft_adapters::{Env, TaskHandle};
 use openraft_core::{Config, Fatal};
 use openraft_engine::Timestamp;
-use openraft_network_http::{ServerTls, SnapshotTransfers, Tls, Traffic, Troubles};
+use openraft_network_http::{SnapshotTransfers, Traffic, Troubles};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
 use self::counters::Counters;
+use self::features::Features;
 use crate::arrival::rejoining::Rejoining;
 use crate::arrival::versions::Versions;
 use crate::base::bodies::room::BodyMemory;
 use crate::base::disk_probe::AnyDisk;
-use crate::erased::bootstrap::AnyBootstrap;
+use crate::erased::bootstrap::{AnyBootstrap, TokenNetwork};
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};
 use crate::erased::raft::AnyRaft;
-use crate::http::access::Gate;
-use crate::observe::verdicts::Verdicts;
 use crate::peers::forward::Forwarder;
-use crate::plan::Planning;
-use crate::safeguards::app_version::AppVersion;
-use crate::safeguards::comparison::Comparisons;
-use crate::safeguards::dials::knowledge::Dials;
-use crate::safeguards::room::known::Rooms;
-use crate::safeguards::token::requirement::{TokenNetwork, TokenRequirement};
-use crate::state::limit::StateSizes;
 
 /// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the
 /// group 0 does.
@@ -50,9 +44,6 @@ pub(crate) struct Host {
     /// The address at which the other nodes reach this one.
     pub(crate) address: String,
     pub(crate) cluster_name: String,
-    /// The id of the cluster for the answers to clients, once one has needed it.
-    #[cfg(feature = "routes")]
-    pub(crate) cluster_header: OnceLock<hyper::header::HeaderValue>,
     pub(crate) started: Timestamp,
     /// The peers that cannot be reached or refuse messages. `None` if the network does not report them.
     pub(crate) troubles: Option<Troubles<u64>>,
@@ -60,28 +51,10 @@ pub(crate) struct Host {
     pub(crate) traffic: Traffic<u64>,
     /// What this node counts for its metrics.
     pub(crate) counters: Arc<Counters>,
-    /// Its certificates, whose ends the metrics show.
-    pub(crate) tls: Option<Tls>,
-    /// Those of a further port of the application, likewise.
-    pub(crate) server_tls: Option<ServerTls>,
     /// The snapshots that this node exchanges with others.
     pub(crate) transfers: SnapshotTransfers,
     pub(crate) disk: AnyDisk,
-    /// `None` if the state machine is the program's own.
-    pub(crate) states: Option<Arc<dyn StateSizes>>,
-    pub(crate) rooms: Mutex<Rooms>,
-    /// Held while a write asks the voters for their room.
-    pub(crate) asking_for_room: tokio::sync::Mutex<()>,
-    pub(crate) app_version: Arc<AppVersion>,
-    /// `None` if the state machine is the program's own, or the node can have only its own group.
-    pub(crate) planning: Option<Arc<Planning>>,
     pub(crate) forwarder: Forwarder,
-    /// Who could connect to whom.
-    pub(crate) dials: Dials,
-    pub(crate) verdicts: Verdicts,
-    pub(crate) comparisons: Arc<Comparisons>,
-    /// Who may do what.
-    pub(crate) gate: Arc<Gate>,
     /// The memory for the bodies of requests that are arriving.
     pub(crate) room_for_bodies: BodyMemory,
     pub(crate) rejoining: Arc<Rejoining>,
@@ -89,11 +62,9 @@ pub(crate) struct Host {
     /// this, and serve nobody from then on.
     pub(crate) wrong_cluster: Arc<OnceLock<Fatal>>,
     pub(crate) versions: Arc<Versions>,
-    /// Held from the look at the groups until the removal is done, so that two removals do not each count on
-    /// the other's node.
-    pub(crate) removing: tokio::sync::Mutex<()>,
-    /// Whether the cluster requires the token.
-    pub(crate) token: Arc<TokenRequirement>,
+    /// Why a feature has shut the node down, if one has.
+    pub(crate) stopped_for: OnceLock<Fatal>,
+    pub(crate) features: Features,
     pub(crate) phase: watch::Sender<Phase>,
     /// `None` after [`close`](Self::close).
     pub(crate) open: Mutex<Option<OpenParts>>,
@@ -209,8 +180,7 @@ impl Host {
     pub(crate) fn own_cause(&self) -> Option<Fatal> {
         let replaced = self.rejoining.has_stopped_the_node().then_some(Fatal::Replaced);
         let replaced = replaced.or_else(|| self.wrong_cluster.get().cloned());
-        let stopped = replaced.or_else(|| self.token.has_stopped_the_node().then_some(Fatal::NoToken));
-        stopped.or_else(|| self.app_version.cause_of_stop())
+        replaced.or_else(|| self.stopped_for.get().cloned())
     }
 }
 

@@ -30,11 +30,6 @@ impl Replica {
         advice_for_groups(self.raft.replica().node_id, misfits)
     }
 
-    /// If this replica knows a leader and has no connection to it: the reason.
-    pub(crate) fn why_cut_off(&self, metrics: &Metrics) -> Option<String> {
-        self.host.dials.lock().why_cut_off(metrics.current_leader?)
-    }
-
     /// See [`RaftNode::why_no_member`](crate::RaftNode::why_no_member).
     pub(crate) fn why_no_member(&self) -> Option<String> {
         self.why_no_member_by(&self.raft.metrics())

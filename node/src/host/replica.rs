@@ -14,7 +14,6 @@ use super::{Host, Phase};
 use crate::arrival::waiting::Waiting;
 use crate::base::bodies::{self, BodyError};
 use crate::base::status::Details;
-use crate::erased::groups::AnyGroupReplica;
 use crate::erased::raft::AnyRaft;
 
 pub(crate) struct Replica {
@@ -53,16 +52,6 @@ impl Drop for Replica {
 }
 
 impl Replica {
-    /// The replica of `group` on `host`, if one runs and the application may use it.
-    pub(crate) fn of_group(host: &Arc<Host>, group: u64) -> Option<Self> {
-        let AnyGroupReplica { raft, standing, waiting, named_group, .. } = host.groups()?.replica(group)?;
-        if host.planning.as_ref().is_some_and(|planning| !planning.lets_serve(group, named_group)) {
-            return None;
-        }
-        let (arrival, of) = (Waiting::Joining(waiting), WhichGroup::Other(group));
-        Some(Self { host: host.clone(), raft, standing, arrival, of })
-    }
-
     /// The replica of the group 0 once more. Dropping it does not end the node.
     pub(crate) fn borrowed(&self) -> Self {
         let (standing, arrival) = (self.standing.clone(), self.arrival.clone());
@@ -82,6 +71,11 @@ impl Replica {
                 () = work => {}
             }
         });
+    }
+
+    /// See [`RaftNode::closing`](crate::RaftNode::closing).
+    pub(crate) async fn closing(&self) {
+        self.host.reached(Phase::Closing).await;
     }
 
     /// `None` for another group than the group 0.

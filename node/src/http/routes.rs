@@ -9,6 +9,8 @@ use axum::routing::any;
 use openraft_client::api;
 use openraft_network_http::Role;
 
+use super::access::Gate;
+use super::admin::admin_routes;
 use super::admin::error::{method_not_allowed, unknown_route};
 use super::guards::{for_clients, needing};
 use crate::host::replica::Replica;
@@ -30,7 +32,7 @@ impl Routes {
     /// All of them, and the admin routes, which do not keep the node alive. `has_monitors` says whether a
     /// caller may have less than the role client.
     pub(crate) fn router(self, node: &Arc<Replica>, has_monitors: bool) -> Router {
-        let (made, gate) = (|make: Option<Make>| make.map(|make| make(node)), &node.host.gate);
+        let (made, gate) = (|make: Option<Make>| make.map(|make| make(node)), Gate::on(&node.host));
         let mut application = made(self.application).unwrap_or_default();
         if has_monitors {
             application = application.layer(from_fn_with_state(gate.clone(), for_clients));
@@ -38,7 +40,7 @@ impl Routes {
         for (role, make) in self.by_role {
             application = application.merge(needing(role, gate, make(node)));
         }
-        let admin = node.admin_routes().nest("/app", made(self.clients).unwrap_or_default());
+        let admin = admin_routes(node).nest("/app", made(self.clients).unwrap_or_default());
         let admin = admin.method_not_allowed_fallback(method_not_allowed);
         let own = Router::new().nest(api::PREFIX, admin).route("/node/{*unknown}", any(unknown_route));
         application.merge(own)

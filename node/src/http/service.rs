@@ -21,15 +21,18 @@ use crate::base::answers::{json, only_for_nodes, refusal, unread};
 use crate::base::at_address::{AtAddress, at_address};
 use crate::base::deadline::{Deadline, InTime, in_time};
 use crate::base::message::{MAX_CHANGE_BYTES, ORDER_PATH};
-use crate::cluster::holdings::HOLDINGS_PATH;
-use crate::cluster::rejoin::REJOIN_PATH;
+use crate::cluster::holdings::{self, HOLDINGS_PATH};
+use crate::cluster::rejoin::{REJOIN_PATH, take_rejoin_order};
 use crate::host::replica::Replica;
+use crate::observe::readiness::check_ready;
 use crate::peers::report::DIALS_PATH;
-use crate::plan::recovery::checks::groups_to_check;
-use crate::plan::recovery::replaced::REPLACED_PATH;
+use crate::plan::recovery::checks::{check_replicas, groups_to_check};
+use crate::plan::recovery::replaced::{REPLACED_PATH, replaced_ids};
 use crate::request::receive::take_order;
-use crate::safeguards::comparison::HASHES_PATH;
-use crate::safeguards::twins::CLAIM_PATH;
+use crate::safeguards::app_version::AppVersion;
+use crate::safeguards::comparison::{Comparisons, HASHES_PATH};
+use crate::safeguards::dials::report::dial_report;
+use crate::safeguards::twins::{CLAIM_PATH, take_claim};
 
 /// The paths that only other nodes use. They need the role node.
 const FOR_NODES: &[&str] =
@@ -46,7 +49,7 @@ pub(crate) struct NodeService {
 
 impl NodeService {
     pub(crate) fn new(node: &Arc<Replica>, rest: ClientRoutes) -> Self {
-        Self { node: Arc::downgrade(node), gate: node.host.gate.clone(), rest }
+        Self { node: Arc::downgrade(node), gate: Gate::on(&node.host).clone(), rest }
     }
 
     fn refuse(
@@ -140,7 +143,7 @@ impl Service<Request<Incoming>> for NodeService {
 /// Answers a probe that has no credentials.
 async fn answer_probe(node: Weak<Replica>, probe: Probe) -> Response<Full<Bytes>> {
     match node.upgrade() {
-        Some(node) if probe == Probe::Ready => probe.answer(node.check_ready().await.is_ok()),
+        Some(node) if probe == Probe::Ready => probe.answer(check_ready(&node).await.is_ok()),
         _ => probe.answer(false),
     }
 }
@@ -157,28 +160,30 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     }
     let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has ended") };
     if request.uri().path() == DIALS_PATH {
-        return json(&node.dial_report());
+        return json(&dial_report(&node));
     }
     if request.uri().path() == REPLACED_PATH {
-        return json(&*node.replaced_ids());
+        return json(&*replaced_ids(&node));
     }
     if let Some(groups) = groups_to_check(request.uri().query()).filter(|_| !is_order) {
-        return json(&node.check_replicas(&groups).await);
+        return json(&check_replicas(&node, &groups).await);
     }
     if !is_order {
-        return json(&node.holdings());
+        return json(&holdings::of(&node));
     }
     match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
         Ok(body) if is_for_hashes => match serde_json::from_slice::<Vec<u64>>(&body) {
-            Ok(groups) => json(&node.host.comparisons.tell(&groups, node.host.app_version.known())),
+            Ok(groups) => {
+                json(&Comparisons::on(&node.host).tell(&groups, AppVersion::on(&node.host).known()))
+            }
             Err(_) => refusal(Code::BadQuery, "this is no list of groups"),
         },
         Ok(body) if is_claim => match serde_json::from_slice(&body) {
-            Ok(claim) => json(&node.take_claim(claim).await),
+            Ok(claim) => json(&take_claim(&node, claim).await),
             Err(_) => refusal(Code::BadQuery, "this is no claim of a leader"),
         },
         Ok(body) => match serde_json::from_slice(&body) {
-            Ok(order) => json(&node.take_rejoin_order(order).await),
+            Ok(order) => json(&take_rejoin_order(&node, order).await),
             Err(_) => refusal(Code::BadQuery, "this is no order to join again"),
         },
         Err(error) => unread(&error, &error.to_string()),

@@ -14,6 +14,7 @@ use tower_service::Service;
 
 use crate::base::answers::json;
 use crate::host::replica::Replica;
+use crate::observe::status;
 
 /// Serves only the status, in a build without routes for clients. Other nodes read it to identify the node at
 /// an address.
@@ -39,7 +40,7 @@ impl Service<Request<Incoming>> for StatusOnly {
         let mut answer = Response::new(Full::default());
         let asked = request.method() == Method::GET && request.uri().path() == api::STATUS_PATH;
         match self.0.upgrade().filter(|_| asked) {
-            Some(node) => answer = json(&node.status()),
+            Some(node) => answer = json(&status::of(&node)),
             None => *answer.status_mut() = StatusCode::NOT_FOUND,
         }
         future::ready(Ok(answer))

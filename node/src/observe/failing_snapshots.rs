@@ -15,22 +15,20 @@ fn failure_of(raft: &dyn AnyRaft) -> Option<SnapshotFailure> {
     raft.snapshot_failure().filter(|failure| failure.in_a_row >= AGAIN_AND_AGAIN)
 }
 
-impl Replica {
-    /// By group. The replica of the group 0 speaks for the whole node, any other one for itself.
-    pub(crate) fn failing_snapshots(&self) -> BTreeMap<u64, SnapshotFailure> {
-        let groups = self.own().into_iter().flat_map(|_| self.host.running_groups());
-        let others = groups.filter_map(|(group, raft)| Some((group, failure_of(&*raft)?)));
-        let own = failure_of(&*self.raft).map(|failure| (self.group().unwrap_or(0), failure));
-        others.chain(own).collect()
-    }
+/// By group. The replica of the group 0 speaks for the whole node, any other one for itself.
+pub(crate) fn failing_snapshots(node: &Replica) -> BTreeMap<u64, SnapshotFailure> {
+    let groups = node.own().into_iter().flat_map(|_| node.host.running_groups());
+    let others = groups.filter_map(|(group, raft)| Some((group, failure_of(&*raft)?)));
+    let own = failure_of(&*node.raft).map(|failure| (node.group().unwrap_or(0), failure));
+    others.chain(own).collect()
+}
 
-    /// A sentence for [`NodeStatus::waiting_for`](crate::NodeStatus::waiting_for).
-    pub(crate) fn waits_for_snapshots(&self) -> Option<String> {
-        let failing = self.failing_snapshots();
-        let (first, SnapshotFailure { in_a_row, cause, .. }) = failing.first_key_value()?;
-        let groups = named("group", &failing.keys().copied().collect());
-        Some(format!(
-            "for a snapshot of {groups}, without which the log is not purged; {in_a_row} in a row have failed in the group {first}: {cause}"
-        ))
-    }
+/// A sentence for [`NodeStatus::waiting_for`](crate::NodeStatus::waiting_for).
+pub(crate) fn waits_for_snapshots(node: &Replica) -> Option<String> {
+    let failing = failing_snapshots(node);
+    let (first, SnapshotFailure { in_a_row, cause, .. }) = failing.first_key_value()?;
+    let groups = named("group", &failing.keys().copied().collect());
+    Some(format!(
+        "for a snapshot of {groups}, without which the log is not purged; {in_a_row} in a row have failed in the group {first}: {cause}"
+    ))
 }

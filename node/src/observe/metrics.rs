@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_core::TimeCounts;
-use openraft_network_http::{LaneTraffic, PeerTraffic};
+use openraft_network_http::{LaneTraffic, PeerTraffic, ServerTls, Tls};
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
@@ -14,13 +14,27 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::cluster::census::health::Verdict;
+use super::failing_snapshots::failing_snapshots;
+use super::readiness::why_not_ready;
+use super::status;
+use super::verdicts::last_verdict;
+use crate::base::status::Verdict;
 use crate::erased::metrics::Follower;
 use crate::host::counters::{Label, label};
 use crate::host::replica::Replica;
+use crate::safeguards::comparison::advice::{self, replaced_states};
+use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::room::Capacity;
 
 /// The form of [`RaftNode::prometheus`](crate::RaftNode::prometheus), for the header `content-type`.
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
+
+/// The certificates whose ends the metrics show.
+pub(crate) struct Certificates {
+    pub(crate) of_node: Option<Tls>,
+    /// Those of a further port of the application.
+    pub(crate) of_server: Option<ServerTls>,
+}
 
 /// A histogram of times that were counted elsewhere.
 #[derive(Debug)]
@@ -93,226 +107,206 @@ impl Exposition {
     }
 }
 
-impl Replica {
-    /// See [`RaftNode::prometheus`](crate::RaftNode::prometheus).
-    pub(crate) fn prometheus(&self) -> String {
-        let (status, metrics) = (self.status(), self.raft.metrics());
-        let mut shown = Exposition(Registry::with_prefix("raft"));
-        let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
-        let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
-        shown.gauges("role", "1 for the role that the node has now", roles.iter().map(role));
-        shown.gauge("term", "The term of the vote in force", status.term);
-        shown.gauge("leader", "The id of the leader that the node knows, or 0", status.leader.unwrap_or(0));
-        // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
-        let serves = self.why_not_ready().is_none()
-            && metrics.damaged.is_none()
-            && self.misfits_in_groups().is_empty();
-        shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
-        let help = "The nodes that lead groups of this one, and to which it cannot connect";
-        shown.gauge("leaders_undialled", help, self.host.dials.lock().lost_leaders().len());
-        let help = "Members at whose addresses this node finds a second cluster, which was formed again, restored or recovered.";
-        shown.gauge("members_in_second_cluster", help, self.host.dials.lock().members_in_second_cluster());
-        let counters = &self.host.counters;
-        let changes = counters.leader_changes.clone();
-        shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);
+/// See [`RaftNode::prometheus`](crate::RaftNode::prometheus).
+pub(crate) fn prometheus(node: &Replica) -> String {
+    let (status, metrics) = (status::of(node), node.raft.metrics());
+    let mut shown = Exposition(Registry::with_prefix("raft"));
+    let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
+    let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
+    shown.gauges("role", "1 for the role that the node has now", roles.iter().map(role));
+    shown.gauge("term", "The term of the vote in force", status.term);
+    shown.gauge("leader", "The id of the leader that the node knows, or 0", status.leader.unwrap_or(0));
+    // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
+    let serves =
+        why_not_ready(node).is_none() && metrics.damaged.is_none() && node.misfits_in_groups().is_empty();
+    shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
+    let help = "The nodes that lead groups of this one, and to which it cannot connect";
+    shown.gauge("leaders_undialled", help, Dials::on(&node.host).lock().lost_leaders().len());
+    let help = "Members at whose addresses this node finds a second cluster, which was formed again, restored or recovered.";
+    shown.gauge("members_in_second_cluster", help, Dials::on(&node.host).lock().members_in_second_cluster());
+    let counters = &node.host.counters;
+    let changes = counters.leader_changes.clone();
+    shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);
 
-        shown.index("log_last_index", "The last entry of the log, durable or not", metrics.last_log.index());
-        shown.index(
-            "log_flushed_index",
-            "The last entry that is durable on this node",
-            metrics.flushed.index(),
-        );
-        shown.index("log_committed_index", "The last entry known to be committed", metrics.committed.index());
-        shown.index("log_applied_index", "The last entry applied on this node", metrics.applied.index());
-        shown.index(
-            "log_snapshot_index",
-            "The last entry that the snapshot covers",
-            metrics.snapshot.index(),
-        );
-        shown.index("log_purged_index", "The last entry removed from the log", metrics.purged.index());
+    shown.index("log_last_index", "The last entry of the log, durable or not", metrics.last_log.index());
+    shown.index("log_flushed_index", "The last entry that is durable on this node", metrics.flushed.index());
+    shown.index("log_committed_index", "The last entry known to be committed", metrics.committed.index());
+    shown.index("log_applied_index", "The last entry applied on this node", metrics.applied.index());
+    shown.index("log_snapshot_index", "The last entry that the snapshot covers", metrics.snapshot.index());
+    shown.index("log_purged_index", "The last entry removed from the log", metrics.purged.index());
 
-        let membership = &metrics.membership.membership;
-        let voters = membership.voter_ids().len();
-        let learners = membership.nodes().len() - voters;
-        let members = [(label("kind", "voter"), voters), (label("kind", "learner"), learners)];
-        shown.gauges("members", "The nodes of the cluster", members);
-        let end = metrics.last_log.next_index();
-        let lag = |(id, follower): (&u64, &Follower)| {
-            (label("follower", id), end.saturating_sub(follower.matched.next_index()))
-        };
-        let help = "On the leader: how many entries a follower does not have yet";
-        shown.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
-        let answers =
-            |(id, follower): (&u64, &Follower)| (label("follower", id), i64::from(follower.reachable));
-        let help = "On the leader: 1 for a follower that answers";
-        shown.gauges("follower_answers", help, metrics.followers.iter().map(answers));
+    let membership = &metrics.membership.membership;
+    let voters = membership.voter_ids().len();
+    let learners = membership.nodes().len() - voters;
+    let members = [(label("kind", "voter"), voters), (label("kind", "learner"), learners)];
+    shown.gauges("members", "The nodes of the cluster", members);
+    let end = metrics.last_log.next_index();
+    let lag = |(id, follower): (&u64, &Follower)| {
+        (label("follower", id), end.saturating_sub(follower.matched.next_index()))
+    };
+    let help = "On the leader: how many entries a follower does not have yet";
+    shown.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
+    let answers = |(id, follower): (&u64, &Follower)| (label("follower", id), i64::from(follower.reachable));
+    let help = "On the leader: 1 for a follower that answers";
+    shown.gauges("follower_answers", help, metrics.followers.iter().map(answers));
 
-        let help = "Proposals that this node took as the leader, by outcome";
-        shown.0.register("writes", help, counters.by_outcome.clone());
-        let help = "The time from a proposal to its answer, on the leader";
-        shown.0.register_with_unit("write_duration", help, Unit::Seconds, counters.duration.clone());
-        let times = self.raft.write_times();
-        let help = "The time from a proposal until the leader knew that a quorum had it";
-        shown.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
-        let help = "The time from the commit of a proposal until the leader had applied it";
-        shown.0.register_with_unit("write_apply", help, Unit::Seconds, Times(times.apply));
-        shown.gauge("memory_held_bytes", "Bytes of entries in the memory budget", metrics.held_bytes);
-        shown.gauge("memory_limit_bytes", "The limit of that", metrics.held_bytes_limit);
-        shown.gauge(
-            "uncommitted_bytes",
-            "Bytes of entries that are not committed",
-            metrics.uncommitted_bytes,
-        );
-        if let Some(disk) = &status.disk {
-            shown.counter("disk_syncs", "How often the node has synced its log", disk.syncs);
-            shown.counter("disk_written_bytes", "Bytes that the node wrote to its log files", disk.bytes);
-            shown.gauge("disk_free_bytes", "Bytes that are left on the disk of the node", disk.free_bytes);
-            shown.gauge(
-                "disk_needed_bytes",
-                "With less left, the node writes no snapshot",
-                disk.needed_bytes,
-            );
-            let help = "1 if the log or the database takes no more writes until a restart";
-            shown.gauge("store_failed", help, i64::from(self.host.disk.failure().is_some()));
-            let longest = Gauge::<f64, AtomicU64>::default();
-            longest.set(disk.longest_sync_us as f64 / 1e6);
-            let help = "The longest sync of the log";
-            shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
-        }
-        self.show_traffic(&mut shown);
-        self.show_service(&mut shown);
-        let help = "Bytes of committed entries that are not applied";
-        shown.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
-        let transfers = |sends| status.snapshot_transfers.iter().filter(|t| t.sends == sends).count();
-        let both =
-            [(label("direction", "out"), transfers(true)), (label("direction", "in"), transfers(false))];
-        shown.gauges("snapshot_transfers", "Snapshots on their way to or from other nodes", both);
-        let help = "The groups in which the last snapshots of this node have failed";
-        shown.gauge("snapshots_failing", help, self.failing_snapshots().len());
-        let differences = self.differences();
-        let outvoted = differences.values().filter(|difference| difference.is_outvoted()).count();
-        let help = "1 while a state of this node differs from that of a majority of the voters";
-        shown.gauge("state_differs", help, i64::from(outvoted > 0));
-        let help = "The groups in which its state differs from another, and no majority decides";
-        shown.gauge("states_disputed", help, differences.len() - outvoted);
-        let help = "The replicas whose state has differed once, and was replaced by that of the majority";
-        shown.gauge("states_replaced", help, self.replaced_states());
-        let help = "Damaged entries of the log that were replaced by those of other nodes";
-        shown.counter("repaired_entries", help, metrics.repaired_entries);
-        self.show_states(&mut shown);
-        let groups = self.group_list();
-        shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
-        let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
-        shown.gauge("groups_without_leader", "Those of them in which it knows no leader", leaderless.count());
-        let failed = groups.iter().filter(|group| group.role == "failed");
-        shown.gauge(
-            "groups_failed",
-            "Those of them whose replica could not start, or has stopped",
-            failed.count(),
-        );
-        self.show_verdict(&mut shown);
-        if self.host.tls.is_some() || self.host.server_tls.is_some() {
-            let own = self.host.tls.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("", end));
-            let of_server = self.host.server_tls.iter().flat_map(|tls| tls.certificate_ends());
-            let ends = own.chain(of_server.map(|end| ("server-", end))).map(|(whose, end)| {
-                (label("certificate", format!("{whose}{}", end.link.name())), end.unix_seconds)
-            });
-            let help = "When a certificate in the node's chain ends, since 1970";
-            shown.gauges("certificate_expiry_timestamp_seconds", help, ends);
-        }
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            let tasks = runtime.metrics().num_alive_tasks();
-            shown.gauge("runtime_tasks", "The tasks that are alive on the node's runtime", tasks);
-        }
-        shown.gauge("uptime_seconds", "How long the node has run", status.uptime_s);
-
-        let mut text = String::new();
-        prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
-        text
+    let help = "Proposals that this node took as the leader, by outcome";
+    shown.0.register("writes", help, counters.by_outcome.clone());
+    let help = "The time from a proposal to its answer, on the leader";
+    shown.0.register_with_unit("write_duration", help, Unit::Seconds, counters.duration.clone());
+    let times = node.raft.write_times();
+    let help = "The time from a proposal until the leader knew that a quorum had it";
+    shown.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
+    let help = "The time from the commit of a proposal until the leader had applied it";
+    shown.0.register_with_unit("write_apply", help, Unit::Seconds, Times(times.apply));
+    shown.gauge("memory_held_bytes", "Bytes of entries in the memory budget", metrics.held_bytes);
+    shown.gauge("memory_limit_bytes", "The limit of that", metrics.held_bytes_limit);
+    shown.gauge("uncommitted_bytes", "Bytes of entries that are not committed", metrics.uncommitted_bytes);
+    if let Some(disk) = &status.disk {
+        shown.counter("disk_syncs", "How often the node has synced its log", disk.syncs);
+        shown.counter("disk_written_bytes", "Bytes that the node wrote to its log files", disk.bytes);
+        shown.gauge("disk_free_bytes", "Bytes that are left on the disk of the node", disk.free_bytes);
+        shown.gauge("disk_needed_bytes", "With less left, the node writes no snapshot", disk.needed_bytes);
+        let help = "1 if the log or the database takes no more writes until a restart";
+        shown.gauge("store_failed", help, i64::from(node.host.disk.failure().is_some()));
+        let longest = Gauge::<f64, AtomicU64>::default();
+        longest.set(disk.longest_sync_us as f64 / 1e6);
+        let help = "The longest sync of the log";
+        shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
     }
-
-    fn show_traffic(&self, shown: &mut Exposition) {
-        let traffic = self.host.traffic.list();
-        let by_peer = |count: &dyn Fn(&PeerTraffic) -> u64| {
-            traffic.iter().map(|(id, sent)| (label("peer", id), count(sent))).collect()
-        };
-        let lanes = |count: fn(&LaneTraffic) -> u64| {
-            by_peer(&|sent| [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum())
-        };
-        shown.counters("peer_connections", "Connections opened to a node", lanes(|lane| lane.connections));
-        let help = "Connections to a node that broke, or could not be opened";
-        shown.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
-        shown.counters("peer_sent_bytes", "Bytes sent to a node", lanes(|lane| lane.bytes));
-        shown.counters("peer_sent_messages", "Messages sent to a node", lanes(|lane| lane.batches.sum()));
-        shown.counters(
-            "peer_sent_batches",
-            "The writes to its connections that had them",
-            lanes(|lane| lane.batches.count()),
-        );
-        shown.seconds("peer_send_wait", "How long those writes have waited", lanes(|lane| lane.waits.sum()));
-        shown.counters("peer_answers", "Answers of a node", lanes(|lane| lane.answers.count()));
-        shown.seconds("peer_answer", "How long the node took for them", lanes(|lane| lane.answers.sum()));
-        let help = "How often a node has refused this one or a message";
-        shown.counters("peer_refusals", help, by_peer(&|sent| sent.refusals.values().sum()));
+    show_traffic(node, &mut shown);
+    show_service(node, &mut shown);
+    let help = "Bytes of committed entries that are not applied";
+    shown.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
+    let transfers = |sends| status.snapshot_transfers.iter().filter(|t| t.sends == sends).count();
+    let both = [(label("direction", "out"), transfers(true)), (label("direction", "in"), transfers(false))];
+    shown.gauges("snapshot_transfers", "Snapshots on their way to or from other nodes", both);
+    let help = "The groups in which the last snapshots of this node have failed";
+    shown.gauge("snapshots_failing", help, failing_snapshots(node).len());
+    let differences = advice::differences(node);
+    let outvoted = differences.values().filter(|difference| difference.is_outvoted()).count();
+    let help = "1 while a state of this node differs from that of a majority of the voters";
+    shown.gauge("state_differs", help, i64::from(outvoted > 0));
+    let help = "The groups in which its state differs from another, and no majority decides";
+    shown.gauge("states_disputed", help, differences.len() - outvoted);
+    let help = "The replicas whose state has differed once, and was replaced by that of the majority";
+    shown.gauge("states_replaced", help, replaced_states(node));
+    let help = "Damaged entries of the log that were replaced by those of other nodes";
+    shown.counter("repaired_entries", help, metrics.repaired_entries);
+    show_states(node, &mut shown);
+    let groups = node.group_list();
+    shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
+    let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
+    shown.gauge("groups_without_leader", "Those of them in which it knows no leader", leaderless.count());
+    let failed = groups.iter().filter(|group| group.role == "failed");
+    shown.gauge(
+        "groups_failed",
+        "Those of them whose replica could not start, or has stopped",
+        failed.count(),
+    );
+    show_verdict(node, &mut shown);
+    let Certificates { of_node, of_server } = node.host.features.get();
+    if of_node.is_some() || of_server.is_some() {
+        let own = of_node.iter().flat_map(|tls| tls.certificate_ends()).map(|end| ("", end));
+        let of_server = of_server.iter().flat_map(|tls| tls.certificate_ends());
+        let ends = own.chain(of_server.map(|end| ("server-", end))).map(|(whose, end)| {
+            (label("certificate", format!("{whose}{}", end.link.name())), end.unix_seconds)
+        });
+        let help = "When a certificate in the node's chain ends, since 1970";
+        shown.gauges("certificate_expiry_timestamp_seconds", help, ends);
     }
-
-    /// The process, and its reads, snapshots and backups.
-    fn show_service(&self, shown: &mut Exposition) {
-        let (counters, release) = (&self.host.counters, label("release", env!("CARGO_PKG_VERSION")));
-        shown.gauges("build_info", "1, with the release of the library", [(release, 1)]);
-        if let Some(bytes) = crate::base::process::resident_bytes() {
-            shown.gauge("resident_bytes", "The memory of the whole process that is in RAM", bytes);
-        }
-        let help = "The time until a read that is not stale could be answered";
-        shown.0.register_with_unit("read_confirm", help, Unit::Seconds, counters.read_duration.clone());
-        shown.0.register("reads_failed", "Such reads that were not confirmed", counters.failed_reads.clone());
-        let replicas = self.host.running_groups().map(|(_, raft)| raft).chain([self.raft.clone()]);
-        let builds: Vec<_> = replicas.map(|raft| raft.snapshot_builds()).collect();
-        shown.counter(
-            "snapshots_built",
-            "Snapshots that the present replicas have built",
-            builds.iter().map(|it| it.count).sum(),
-        );
-        let time = Counter::<f64, AtomicU64>::default();
-        time.inc_by(builds.iter().map(|it| it.time).sum::<Duration>().as_secs_f64());
-        shown.0.register_with_unit("snapshot_build", "How long that took", Unit::Seconds, time);
-        let help = "When the last backup began that this node has sent whole, since 1970, or 0";
-        shown.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        let tasks = runtime.metrics().num_alive_tasks();
+        shown.gauge("runtime_tasks", "The tasks that are alive on the node's runtime", tasks);
     }
+    shown.gauge("uptime_seconds", "How long the node has run", status.uptime_s);
 
-    fn show_verdict(&self, shown: &mut Exposition) {
-        let Some((age, health)) = self.last_verdict() else { return };
-        let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
-        let verdicts = verdicts.map(|it| (label("verdict", it), i64::from(health.verdict == Some(it))));
-        shown.gauges("cluster_verdict", "1 for the verdict on the whole cluster", verdicts);
-        shown.gauge("cluster_verdict_age_seconds", "How long ago the members were asked", age.as_secs());
-        let help = "How many more nodes may fail before a group loses its majority";
-        shown.gauge("cluster_bears_failures", help, health.bears_failures);
-        let groups = [
-            ("all", health.groups),
-            ("without_leader", health.leaderless.len()),
-            ("too_few_replicas", health.too_few_replicas.len()),
-            ("moving", health.moving.len()),
-        ];
-        let groups = groups.map(|(state, count)| (label("state", state), count));
-        shown.gauges("cluster_groups", "The groups of the whole cluster", groups);
-    }
+    let mut text = String::new();
+    prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
+    text
+}
 
-    fn show_states(&self, shown: &mut Exposition) {
-        let may_be_lost = self.raft.has_state_on_disk() || self.raft.state_fence().is_some();
-        let groups = may_be_lost.then(|| self.host.running_groups().map(|(_, raft)| raft));
-        let replicas = groups.into_iter().flatten().chain([self.raft.clone()]);
-        let lost = replicas.filter(|raft| raft.state_loss().is_some()).count();
-        shown.gauge("states_lost", "The replicas that wait for the state of another member", lost);
-        let states = self.host.states.as_ref();
-        let sizes = states.map(|states| states.sizes()).unwrap_or_default();
-        shown.gauge("state_bytes", "The size of the states of all groups, or 0", sizes.iter().sum::<u64>());
-        shown.gauge(
-            "state_largest_bytes",
-            "The size of the largest one, or 0",
-            sizes.into_iter().max().unwrap_or(0),
-        );
-        let limit = states.and_then(|states| states.limit()).unwrap_or(0);
-        shown.gauge("state_limit_bytes", "A state of this size takes no more data; 0 without a limit", limit);
+fn show_traffic(node: &Replica, shown: &mut Exposition) {
+    let traffic = node.host.traffic.list();
+    let by_peer = |count: &dyn Fn(&PeerTraffic) -> u64| {
+        traffic.iter().map(|(id, sent)| (label("peer", id), count(sent))).collect()
+    };
+    let lanes = |count: fn(&LaneTraffic) -> u64| {
+        by_peer(&|sent| [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum())
+    };
+    shown.counters("peer_connections", "Connections opened to a node", lanes(|lane| lane.connections));
+    let help = "Connections to a node that broke, or could not be opened";
+    shown.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
+    shown.counters("peer_sent_bytes", "Bytes sent to a node", lanes(|lane| lane.bytes));
+    shown.counters("peer_sent_messages", "Messages sent to a node", lanes(|lane| lane.batches.sum()));
+    shown.counters(
+        "peer_sent_batches",
+        "The writes to its connections that had them",
+        lanes(|lane| lane.batches.count()),
+    );
+    shown.seconds("peer_send_wait", "How long those writes have waited", lanes(|lane| lane.waits.sum()));
+    shown.counters("peer_answers", "Answers of a node", lanes(|lane| lane.answers.count()));
+    shown.seconds("peer_answer", "How long the node took for them", lanes(|lane| lane.answers.sum()));
+    let help = "How often a node has refused this one or a message";
+    shown.counters("peer_refusals", help, by_peer(&|sent| sent.refusals.values().sum()));
+}
+
+/// The process, and its reads, snapshots and backups.
+fn show_service(node: &Replica, shown: &mut Exposition) {
+    let (counters, release) = (&node.host.counters, label("release", env!("CARGO_PKG_VERSION")));
+    shown.gauges("build_info", "1, with the release of the library", [(release, 1)]);
+    if let Some(bytes) = crate::base::process::resident_bytes() {
+        shown.gauge("resident_bytes", "The memory of the whole process that is in RAM", bytes);
     }
+    let help = "The time until a read that is not stale could be answered";
+    shown.0.register_with_unit("read_confirm", help, Unit::Seconds, counters.read_duration.clone());
+    shown.0.register("reads_failed", "Such reads that were not confirmed", counters.failed_reads.clone());
+    let replicas = node.host.running_groups().map(|(_, raft)| raft).chain([node.raft.clone()]);
+    let builds: Vec<_> = replicas.map(|raft| raft.snapshot_builds()).collect();
+    shown.counter(
+        "snapshots_built",
+        "Snapshots that the present replicas have built",
+        builds.iter().map(|it| it.count).sum(),
+    );
+    let time = Counter::<f64, AtomicU64>::default();
+    time.inc_by(builds.iter().map(|it| it.time).sum::<Duration>().as_secs_f64());
+    shown.0.register_with_unit("snapshot_build", "How long that took", Unit::Seconds, time);
+    let help = "When the last backup began that this node has sent whole, since 1970, or 0";
+    shown.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
+}
+
+fn show_verdict(node: &Replica, shown: &mut Exposition) {
+    let Some((age, health)) = last_verdict(node) else { return };
+    let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
+    let verdicts = verdicts.map(|it| (label("verdict", it), i64::from(health.verdict == Some(it))));
+    shown.gauges("cluster_verdict", "1 for the verdict on the whole cluster", verdicts);
+    shown.gauge("cluster_verdict_age_seconds", "How long ago the members were asked", age.as_secs());
+    let help = "How many more nodes may fail before a group loses its majority";
+    shown.gauge("cluster_bears_failures", help, health.bears_failures);
+    let groups = [
+        ("all", health.groups),
+        ("without_leader", health.leaderless.len()),
+        ("too_few_replicas", health.too_few_replicas.len()),
+        ("moving", health.moving.len()),
+    ];
+    let groups = groups.map(|(state, count)| (label("state", state), count));
+    shown.gauges("cluster_groups", "The groups of the whole cluster", groups);
+}
+
+fn show_states(node: &Replica, shown: &mut Exposition) {
+    let may_be_lost = node.raft.has_state_on_disk() || node.raft.state_fence().is_some();
+    let groups = may_be_lost.then(|| node.host.running_groups().map(|(_, raft)| raft));
+    let replicas = groups.into_iter().flatten().chain([node.raft.clone()]);
+    let lost = replicas.filter(|raft| raft.state_loss().is_some()).count();
+    shown.gauge("states_lost", "The replicas that wait for the state of another member", lost);
+    let states = Capacity::on(&node.host).states.as_ref();
+    let sizes = states.map(|states| states.sizes()).unwrap_or_default();
+    shown.gauge("state_bytes", "The size of the states of all groups, or 0", sizes.iter().sum::<u64>());
+    shown.gauge(
+        "state_largest_bytes",
+        "The size of the largest one, or 0",
+        sizes.into_iter().max().unwrap_or(0),
+    );
+    let limit = states.and_then(|states| states.limit()).unwrap_or(0);
+    shown.gauge("state_limit_bytes", "A state of this size takes no more data; 0 without a limit", limit);
 }

@@ -2,7 +2,7 @@
 
 mod failing_snapshots;
 pub(crate) mod metrics;
-mod readiness;
+pub(crate) mod readiness;
 #[cfg(feature = "routes")]
 pub(crate) mod recent;
 pub(crate) mod status;

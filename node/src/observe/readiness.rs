@@ -13,6 +13,7 @@ use crate::erased::metrics::Metrics;
 use crate::host::Phase;
 use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
+use crate::safeguards::dials::report::why_cut_off;
 
 /// How many committed entries may wait to be applied on a node that calls itself ready.
 const READY_LAG_ENTRIES: u64 = 1_000;
@@ -21,88 +22,85 @@ const READY_LAG_ENTRIES: u64 = 1_000;
 /// entries.
 const READY_WITHIN: Duration = Duration::from_secs(1);
 
-impl Replica {
-    /// See [`RaftNode::ready`](crate::RaftNode::ready).
-    pub(crate) async fn ready(&self) -> Result<(), ReadyError> {
-        let mut standing = self.standing.clone();
-        let is_decided = |metrics: &Metrics| {
-            metrics.fatal.is_some() || metrics.removed || metrics.current_leader.is_some()
-        };
-        loop {
-            standing.borrow_and_update();
-            let metrics = self.raft.metrics();
-            if let Some(fatal) = &metrics.fatal {
-                return Err(ReadyError::Stopped(self.host.why_stopped(fatal.clone())));
-            }
-            if let Some(reason) = self.why_no_member_by(&metrics) {
-                return Err(ReadyError::NoMember { reason });
-            }
-            if metrics.current_leader.is_some() {
-                return Ok(());
-            }
-            tokio::select! {
-                biased;
-                decided = self.raft.wait_for(is_decided) => if decided.is_none() {
-                    return Err(ReadyError::Stopped(self.stopped().await));
-                },
-                // If the sender was dropped, this branch is disabled, and the last value stays valid.
-                Ok(()) = standing.changed() => {}
-            }
-        }
-    }
-
-    /// See [`RaftNode::stopped`](crate::RaftNode::stopped).
-    pub(crate) async fn stopped(&self) -> Fatal {
-        let ended = self.raft.wait_for_event(|_| false).await;
-        self.host.why_stopped(ended.err().unwrap_or(Fatal::Stopped))
-    }
-
-    /// See [`RaftNode::why_not_ready`](crate::RaftNode::why_not_ready).
-    pub(crate) fn why_not_ready(&self) -> Option<String> {
-        let metrics = self.raft.metrics();
+/// See [`RaftNode::ready`](crate::RaftNode::ready).
+pub(crate) async fn ready(node: &Replica) -> Result<(), ReadyError> {
+    let mut standing = node.standing.clone();
+    let is_decided =
+        |metrics: &Metrics| metrics.fatal.is_some() || metrics.removed || metrics.current_leader.is_some();
+    loop {
+        standing.borrow_and_update();
+        let metrics = node.raft.metrics();
         if let Some(fatal) = &metrics.fatal {
-            return Some(self.host.why_stopped(fatal.clone()).to_string());
+            return Err(ReadyError::Stopped(node.host.why_stopped(fatal.clone())));
         }
-        if *self.host.phase.borrow() >= Phase::Closing {
-            return Some("the node is shutting down".to_owned());
+        if let Some(reason) = node.why_no_member_by(&metrics) {
+            return Err(ReadyError::NoMember { reason });
         }
-        if let Some(reason) = self.why_no_member().or_else(|| self.misfit(&metrics)) {
-            return Some(reason);
+        if metrics.current_leader.is_some() {
+            return Ok(());
         }
-        if let Some(awaited) = waits_for_state(&*self.raft) {
-            return Some(format!("the node waits {awaited}"));
+        tokio::select! {
+            biased;
+            decided = node.raft.wait_for(is_decided) => if decided.is_none() {
+                return Err(ReadyError::Stopped(stopped(node).await));
+            },
+            // If the sender was dropped, this branch is disabled, and the last value stays valid.
+            Ok(()) = standing.changed() => {}
         }
-        if metrics.current_leader.is_none() {
-            return Some(self.why_no_leader());
-        }
-        if let Some(reason) = self.why_cut_off(&metrics) {
-            return Some(reason);
-        }
-        let (committed, applied) = (metrics.committed.next_index(), metrics.applied.next_index());
-        (committed > applied + READY_LAG_ENTRIES).then(|| {
-            format!("the node has {} committed entries to apply before it is up to date", committed - applied)
-        })
     }
+}
 
-    /// See [`RaftNode::check_ready`](crate::RaftNode::check_ready).
-    pub(crate) fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move {
-            if let Some(reason) = self.why_not_ready() {
-                return Err(reason);
-            }
-            let read = self.raft.ensure_linearizable(ReadPolicy::Follower);
-            match self.host.env.timeout(READY_WITHIN, read).await {
-                // An overloaded node counts as ready: it tells its clients to wait.
-                Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => Ok(()),
-                Ok(Err(error)) => Err(self.with_the_missing(format!("the leader is not reached: {error}"))),
-                Err(_) => Err(self.why_not_ready().unwrap_or_else(|| {
-                    let disk = self.host.disk.status();
-                    let metrics = self.raft.metrics();
-                    why_behind(disk.as_ref(), metrics.flushed < metrics.last_log)
-                })),
-            }
-        })
+/// See [`RaftNode::stopped`](crate::RaftNode::stopped).
+pub(crate) async fn stopped(node: &Replica) -> Fatal {
+    let ended = node.raft.wait_for_event(|_| false).await;
+    node.host.why_stopped(ended.err().unwrap_or(Fatal::Stopped))
+}
+
+/// See [`RaftNode::why_not_ready`](crate::RaftNode::why_not_ready).
+pub(crate) fn why_not_ready(node: &Replica) -> Option<String> {
+    let metrics = node.raft.metrics();
+    if let Some(fatal) = &metrics.fatal {
+        return Some(node.host.why_stopped(fatal.clone()).to_string());
     }
+    if *node.host.phase.borrow() >= Phase::Closing {
+        return Some("the node is shutting down".to_owned());
+    }
+    if let Some(reason) = node.why_no_member().or_else(|| node.misfit(&metrics)) {
+        return Some(reason);
+    }
+    if let Some(awaited) = waits_for_state(&*node.raft) {
+        return Some(format!("the node waits {awaited}"));
+    }
+    if metrics.current_leader.is_none() {
+        return Some(node.why_no_leader());
+    }
+    if let Some(reason) = why_cut_off(node, &metrics) {
+        return Some(reason);
+    }
+    let (committed, applied) = (metrics.committed.next_index(), metrics.applied.next_index());
+    (committed > applied + READY_LAG_ENTRIES).then(|| {
+        format!("the node has {} committed entries to apply before it is up to date", committed - applied)
+    })
+}
+
+/// See [`RaftNode::check_ready`](crate::RaftNode::check_ready).
+pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
+    Box::pin(async move {
+        if let Some(reason) = why_not_ready(node) {
+            return Err(reason);
+        }
+        let read = node.raft.ensure_linearizable(ReadPolicy::Follower);
+        match node.host.env.timeout(READY_WITHIN, read).await {
+            // An overloaded node counts as ready: it tells its clients to wait.
+            Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => Ok(()),
+            Ok(Err(error)) => Err(node.with_the_missing(format!("the leader is not reached: {error}"))),
+            Err(_) => Err(why_not_ready(node).unwrap_or_else(|| {
+                let disk = node.host.disk.status();
+                let metrics = node.raft.metrics();
+                why_behind(disk.as_ref(), metrics.flushed < metrics.last_log)
+            })),
+        }
+    })
 }
 
 /// Why a node with a leader has not caught up in time. `is_writing` says whether some of its entries are not

@@ -9,6 +9,7 @@ use openraft_adapters::engine::LogIdOptionExt;
 use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
+use super::failing_snapshots::waits_for_snapshots;
 use crate::arrival::waiting::Waiting;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{Details, DiskStatus, FoundNode, MemberStatus, NodeStatus};
@@ -16,7 +17,13 @@ use crate::erased::metrics::Metrics;
 use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
-use crate::safeguards::comparison::advice::advice;
+use crate::plan::status::waits_for_plan;
+use crate::safeguards::app_version::AppVersion;
+use crate::safeguards::comparison::advice::{advice, differences};
+use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::dials::report::why_cut_off;
+use crate::safeguards::room::shortages::waits_for_room;
+use crate::safeguards::token::requirement::requires_token;
 
 /// How long a member may take to send its status.
 pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(1);
@@ -37,132 +44,124 @@ pub(crate) fn with_names(details: Details, names: Option<MemberNames>) -> Detail
     })
 }
 
-impl Replica {
-    /// See [`RaftNode::cluster_status`](crate::RaftNode::cluster_status).
-    pub(crate) fn cluster_status(&self) -> BoxFuture<'_, Vec<FoundNode>> {
-        Box::pin(async move {
-            let own = self.status();
-            let myself = FoundNode {
-                id: own.id,
-                address: own.address.clone(),
-                status: Some(own.clone()),
-                error: None,
-            };
-            let asked = own.members.iter().map(async |member| {
-                let (id, address) = (member.id, member.address.clone());
-                if id == own.id {
-                    return myself.clone();
-                }
-                let found = self.host.env.timeout(ASKED_WITHIN, self.host.forwarder.whois(&address)).await;
-                let error = match found.unwrap_or(Found::Silent) {
-                    Found::Node(status) if status.id == id => {
-                        return FoundNode { id, address, status: Some(*status), error: None };
-                    }
-                    Found::Node(status) => format!("node {} is at its address", status.id),
-                    Found::Nobody => "nobody listens at its address".to_owned(),
-                    Found::Silent => {
-                        "it accepts connections and says nothing, or cannot be reached".to_owned()
-                    }
-                    Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
-                    Found::Unavailable(reason) => reason,
-                    Found::Other => "something else is at its address".to_owned(),
-                };
-                FoundNode { id, address, status: None, error: Some(error) }
-            });
-            let mut found = join_all(asked.map(FutureExt::boxed)).await;
-            if found.iter().all(|node| node.id != own.id) {
-                found.push(myself);
+/// See [`RaftNode::cluster_status`](crate::RaftNode::cluster_status).
+pub(crate) fn cluster_status(replica: &Replica) -> BoxFuture<'_, Vec<FoundNode>> {
+    Box::pin(async move {
+        let own = of(replica);
+        let myself =
+            FoundNode { id: own.id, address: own.address.clone(), status: Some(own.clone()), error: None };
+        let asked = own.members.iter().map(async |member| {
+            let (id, address) = (member.id, member.address.clone());
+            if id == own.id {
+                return myself.clone();
             }
-            found
-        })
-    }
+            let found = replica.host.env.timeout(ASKED_WITHIN, replica.host.forwarder.whois(&address)).await;
+            let error = match found.unwrap_or(Found::Silent) {
+                Found::Node(status) if status.id == id => {
+                    return FoundNode { id, address, status: Some(*status), error: None };
+                }
+                Found::Node(status) => format!("node {} is at its address", status.id),
+                Found::Nobody => "nobody listens at its address".to_owned(),
+                Found::Silent => "it accepts connections and says nothing, or cannot be reached".to_owned(),
+                Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
+                Found::Unavailable(reason) => reason,
+                Found::Other => "something else is at its address".to_owned(),
+            };
+            FoundNode { id, address, status: None, error: Some(error) }
+        });
+        let mut found = join_all(asked.map(FutureExt::boxed)).await;
+        if found.iter().all(|node| node.id != own.id) {
+            found.push(myself);
+        }
+        found
+    })
+}
 
-    /// See [`RaftNode::status`](crate::RaftNode::status).
-    pub(crate) fn status(&self) -> NodeStatus {
-        let host = &self.host;
-        let metrics = self.raft.metrics();
-        let standing = self.standing.borrow().clone();
-        let mut status = NodeStatus {
-            id: metrics.id,
-            pid: openraft_adapters::system::process_id(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            known_version: Some(ClusterVersion::NEWEST.0),
-            address: host.address.clone(),
-            role: role(&metrics, &standing, &self.waiting()).to_owned(),
-            cluster: host.cluster_name.clone(),
-            cluster_id: self.cluster_id().map(|id| id.to_string()),
-            store_id: self.raft.replica().store_id.to_string(),
-            memory_budget_bytes: host.config.memory_budget_bytes,
-            memory_held_bytes: metrics.held_bytes,
-            snapshot_transfers: host.transfers.list().into_iter().map(Into::into).collect(),
-            uptime_s: host.env.now().since(host.started).as_secs(),
-            writes: host.counters.writes(),
-            write_time_us: host.counters.write_time_us(),
-            stepped_down: metrics.stepped_down.map(|why| format!("{why:?}")),
-            disk: host.disk.status(),
-            waiting_for: self.waiting_for(&metrics, &standing),
-            details: self.own().map(|own| (own.details)()).unwrap_or_default(),
-            ..NodeStatus::default()
-        };
-        host.app_version.add_to_status(&mut status.details);
-        if let replaced @ [_, ..] = &*host.replaced_clusters() {
-            status.details.insert("replaces".to_owned(), replaced.iter().map(ToString::to_string).collect());
-        }
-        status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
-        // A replica that has stopped names the cause itself.
-        if let Some(cause) = host.disk.failure().filter(|_| metrics.fatal.is_none()) {
-            status.waiting_for.push(format!(
-                "for a restart, because its log or its database takes no more writes: {cause}"
-            ));
-        }
-        status.waiting_for.extend(self.waits_for_room());
-        status.waiting_for.extend(self.waits_for_snapshots());
-        status.waiting_for.extend(waits_for_state(&*self.raft));
-        status.waiting_for.extend(self.waits_for_plan());
-        if self.requires_token() {
-            status.details.insert(openraft_client::api::REQUIRES_TOKEN.to_owned(), true.into());
-        }
-        match self.own() {
-            Some(_) => status.waiting_for.extend(host.dials.lock().waiting_for()),
-            None => status.waiting_for.extend(self.why_cut_off(&metrics)),
-        }
-        if metrics.misfit.is_none() && self.own().is_some() {
-            status.waiting_for.extend(self.misfits_in_groups());
-        }
-        if self.own().is_some() {
-            status.waiting_for.extend(advice([(metrics.id, &self.differences())]));
-        }
-        if standing != Standing::Member {
-            let listed = self.own().into_iter().flat_map(|own| &own.listed);
-            let listed = listed.map(|(id, node)| (*id, node.addr.clone()));
-            let listed =
-                listed.map(|(id, address)| MemberStatus { id, address, voter: true, ..Default::default() });
-            status.members = listed.collect();
-            return status;
-        }
-        status.cluster_version = Some(metrics.membership.membership.version().0);
-        status.term = metrics.vote.term;
-        status.leader = metrics.current_leader;
-        status.leader_address = metrics.leader_address().map(str::to_owned);
-        status.last_log_index = metrics.last_log.index();
-        status.flushed_index = metrics.flushed.index();
-        status.committed_index = metrics.committed.index();
-        status.applied_index = metrics.applied.index();
-        status.snapshot_index = metrics.snapshot.index();
-        status.purged_index = metrics.purged.index();
-        status.members = members(&metrics);
-        let traffic = host.traffic.list();
-        for member in &mut status.members {
-            member.answer_us = traffic.get(&member.id).and_then(|sent| sent.append.answers.quantile(0.5));
-        }
+/// See [`RaftNode::status`](crate::RaftNode::status).
+pub(crate) fn of(replica: &Replica) -> NodeStatus {
+    let host = &replica.host;
+    let metrics = replica.raft.metrics();
+    let standing = replica.standing.borrow().clone();
+    let mut status = NodeStatus {
+        id: metrics.id,
+        pid: openraft_adapters::system::process_id(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        known_version: Some(ClusterVersion::NEWEST.0),
+        address: host.address.clone(),
+        role: role(&metrics, &standing, &replica.waiting()).to_owned(),
+        cluster: host.cluster_name.clone(),
+        cluster_id: replica.cluster_id().map(|id| id.to_string()),
+        store_id: replica.raft.replica().store_id.to_string(),
+        memory_budget_bytes: host.config.memory_budget_bytes,
+        memory_held_bytes: metrics.held_bytes,
+        snapshot_transfers: host.transfers.list().into_iter().map(Into::into).collect(),
+        uptime_s: host.env.now().since(host.started).as_secs(),
+        writes: host.counters.writes(),
+        write_time_us: host.counters.write_time_us(),
+        stepped_down: metrics.stepped_down.map(|why| format!("{why:?}")),
+        disk: host.disk.status(),
+        waiting_for: replica.waiting_for(&metrics, &standing),
+        details: replica.own().map(|own| (own.details)()).unwrap_or_default(),
+        ..NodeStatus::default()
+    };
+    AppVersion::on(host).add_to_status(&mut status.details);
+    if let replaced @ [_, ..] = &*host.replaced_clusters() {
+        status.details.insert("replaces".to_owned(), replaced.iter().map(ToString::to_string).collect());
+    }
+    status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
+    // A replica that has stopped names the cause itself.
+    if let Some(cause) = host.disk.failure().filter(|_| metrics.fatal.is_none()) {
         status
+            .waiting_for
+            .push(format!("for a restart, because its log or its database takes no more writes: {cause}"));
     }
+    status.waiting_for.extend(waits_for_room(replica));
+    status.waiting_for.extend(waits_for_snapshots(replica));
+    status.waiting_for.extend(waits_for_state(&*replica.raft));
+    status.waiting_for.extend(waits_for_plan(replica));
+    if requires_token(replica) {
+        status.details.insert(openraft_client::api::REQUIRES_TOKEN.to_owned(), true.into());
+    }
+    match replica.own() {
+        Some(_) => status.waiting_for.extend(Dials::on(host).lock().waiting_for()),
+        None => status.waiting_for.extend(why_cut_off(replica, &metrics)),
+    }
+    if metrics.misfit.is_none() && replica.own().is_some() {
+        status.waiting_for.extend(replica.misfits_in_groups());
+    }
+    if replica.own().is_some() {
+        status.waiting_for.extend(advice([(metrics.id, &differences(replica))]));
+    }
+    if standing != Standing::Member {
+        let listed = replica.own().into_iter().flat_map(|own| &own.listed);
+        let listed = listed.map(|(id, node)| (*id, node.addr.clone()));
+        let listed =
+            listed.map(|(id, address)| MemberStatus { id, address, voter: true, ..Default::default() });
+        status.members = listed.collect();
+        return status;
+    }
+    status.cluster_version = Some(metrics.membership.membership.version().0);
+    status.term = metrics.vote.term;
+    status.leader = metrics.current_leader;
+    status.leader_address = metrics.leader_address().map(str::to_owned);
+    status.last_log_index = metrics.last_log.index();
+    status.flushed_index = metrics.flushed.index();
+    status.committed_index = metrics.committed.index();
+    status.applied_index = metrics.applied.index();
+    status.snapshot_index = metrics.snapshot.index();
+    status.purged_index = metrics.purged.index();
+    status.members = members(&metrics);
+    let traffic = host.traffic.list();
+    for member in &mut status.members {
+        member.answer_us = traffic.get(&member.id).and_then(|sent| sent.append.answers.quantile(0.5));
+    }
+    status
+}
 
-    /// See [`RaftNode::leader_elsewhere`](crate::RaftNode::leader_elsewhere).
-    pub(crate) fn leader_elsewhere(&self) -> Option<String> {
-        let metrics = self.raft.metrics();
-        metrics.leader_address().filter(|_| metrics.follows() && may_name_peers()).map(str::to_owned)
-    }
+/// See [`RaftNode::leader_elsewhere`](crate::RaftNode::leader_elsewhere).
+pub(crate) fn leader_elsewhere(node: &Replica) -> Option<String> {
+    let metrics = node.raft.metrics();
+    metrics.leader_address().filter(|_| metrics.follows() && may_name_peers()).map(str::to_owned)
 }
 
 /// The members with what the leader knows of them.

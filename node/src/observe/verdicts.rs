@@ -7,9 +7,10 @@ use openraft_engine::Timestamp;
 use tokio::sync::watch;
 
 use crate::cluster::census::CENSUS_WITHIN;
-use crate::cluster::census::health::GroupsHealth;
-use crate::host::Phase;
+use crate::cluster::census::health::{GroupsHealth, groups_health};
 use crate::host::replica::Replica;
+use crate::host::{Host, Phase};
+use crate::plan::guards::has_plan;
 
 /// A verdict of this age is shown without a new census.
 const FRESH_FOR: Duration = Duration::from_secs(1);
@@ -24,40 +25,44 @@ pub(crate) struct LastVerdict {
     is_asked: bool,
 }
 
+impl LastVerdict {
+    pub(crate) fn on(host: &Host) -> &Verdicts {
+        host.features.get()
+    }
+}
+
 pub(crate) type Verdicts = watch::Sender<LastVerdict>;
 
-impl Replica {
-    /// The last verdict and its age. Begins a census if that is old. `None` on a node that knows of no groups.
-    pub(super) fn last_verdict(&self) -> Option<(Duration, GroupsHealth)> {
-        let (host, now) = (&self.host, self.host.env.now());
-        if !self.has_plan() && host.group_statuses().is_empty() {
-            return None;
-        }
-        let begins = host.verdicts.send_if_modified(|last| {
-            let is_fresh = last.found.as_ref().is_some_and(|(at, _)| now.since(*at) < FRESH_FOR);
-            !is_fresh && !std::mem::replace(&mut last.is_asked, true)
+/// The last verdict and its age. Begins a census if that is old. `None` on a node that knows of no groups.
+pub(super) fn last_verdict(replica: &Replica) -> Option<(Duration, GroupsHealth)> {
+    let (host, now) = (&replica.host, replica.host.env.now());
+    if !has_plan(replica) && host.group_statuses().is_empty() {
+        return None;
+    }
+    let begins = LastVerdict::on(host).send_if_modified(|last| {
+        let is_fresh = last.found.as_ref().is_some_and(|(at, _)| now.since(*at) < FRESH_FOR);
+        !is_fresh && !std::mem::replace(&mut last.is_asked, true)
+    });
+    if begins {
+        let (node, closing) = (replica.borrowed(), host.reached(Phase::Closing));
+        host.env.spawn("verdict", async move {
+            let found = tokio::select! {
+                biased;
+                () = closing => None,
+                health = groups_health(&node, CENSUS_WITHIN) => Some((node.host.env.now(), health)),
+            };
+            LastVerdict::on(&node.host).send_replace(LastVerdict { found, is_asked: false });
         });
-        if begins {
-            let (node, closing) = (self.borrowed(), host.reached(Phase::Closing));
-            host.env.spawn("verdict", async move {
-                let found = tokio::select! {
-                    biased;
-                    () = closing => None,
-                    health = node.groups_health(CENSUS_WITHIN) => Some((node.host.env.now(), health)),
-                };
-                node.host.verdicts.send_replace(LastVerdict { found, is_asked: false });
-            });
-        }
-        host.verdicts.borrow().found.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
     }
+    LastVerdict::on(host).borrow().found.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
+}
 
-    /// Gives a new census a short time to end.
-    #[cfg(feature = "routes")]
-    pub(crate) async fn refresh_verdict(&self) {
-        self.last_verdict();
-        let mut last = self.host.verdicts.subscribe();
-        let ended = async { drop(last.wait_for(|last| !last.is_asked).await) };
-        // After that time, the metrics show the one before.
-        let _ = self.host.env.timeout(AWAITED_FOR, ended).await;
-    }
+/// Gives a new census a short time to end.
+#[cfg(feature = "routes")]
+pub(crate) async fn refresh_verdict(node: &Replica) {
+    last_verdict(node);
+    let mut last = LastVerdict::on(&node.host).subscribe();
+    let ended = async { drop(last.wait_for(|last| !last.is_asked).await) };
+    // After that time, the metrics show the one before.
+    let _ = node.host.env.timeout(AWAITED_FOR, ended).await;
 }

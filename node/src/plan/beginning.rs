@@ -10,7 +10,7 @@ use super::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Layout, Seat, Stage};
 use super::view::submit;
 use super::{Planning, Size};
 use crate::base::sets::named;
-use crate::cluster::census::{CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
+use crate::cluster::census::{self, CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
 use crate::host::replica::Replica;
 
 /// What becomes of groups with the plan's numbers that the program has created.
@@ -26,67 +26,65 @@ impl Planning {
     }
 }
 
-impl Replica {
-    /// See [`RaftNode::begin_plan`](crate::RaftNode::begin_plan).
-    pub(crate) async fn begin_plan(&self, size: Size, existing: Existing) -> Result<(), WriteError> {
-        let refused = |reason: String| WriteError::Refused { reason };
-        let planning = self.host.planning.as_ref().filter(|planning| planning.settings.wish.is_some());
-        let planning = planning.ok_or_else(|| refused("the node was built without a plan".to_owned()))?;
-        size.check().map_err(refused)?;
-        let begun = async {
-            let unconfirmed = |error: &dyn ToString| WriteError::NotWritten { reason: error.to_string() };
-            self.confirmed(Consistency::Linearizable).await.map_err(|error| unconfirmed(&error))?;
-            if planning.present_view(self).is_none() {
-                submit(
-                    self,
-                    self.first_edits(&planning.tables.table(0), size, existing).await.map_err(refused)?,
-                )
-                .await?;
-                tracing::info!(size.groups, size.replicas, "the cluster has a plan of groups");
-            }
-            match planning.confirmed_view(self).await {
-                Ok(Some(_)) => Ok(()),
-                Ok(None) => Err(unconfirmed(&"another node has tried to begin the plan at the same time")),
-                Err(reason) => Err(WriteError::OutcomeUnknown { reason }),
-            }
-        };
-        let begun = begun.await;
-        *planning.obstacle.lock() = begun.clone().err().map(WriteError::into_reason);
-        begun
-    }
+/// See [`RaftNode::begin_plan`](crate::RaftNode::begin_plan).
+pub(crate) async fn begin_plan(node: &Replica, size: Size, existing: Existing) -> Result<(), WriteError> {
+    let refused = |reason: String| WriteError::Refused { reason };
+    let planning = Planning::on(&node.host).filter(|planning| planning.settings.wish.is_some());
+    let planning = planning.ok_or_else(|| refused("the node was built without a plan".to_owned()))?;
+    size.check().map_err(refused)?;
+    let begun = async {
+        let unconfirmed = |error: &dyn ToString| WriteError::NotWritten { reason: error.to_string() };
+        node.confirmed(Consistency::Linearizable).await.map_err(|error| unconfirmed(&error))?;
+        if planning.present_view(node).is_none() {
+            submit(
+                node,
+                first_edits(node, &planning.tables.table(0), size, existing).await.map_err(refused)?,
+            )
+            .await?;
+            tracing::info!(size.groups, size.replicas, "the cluster has a plan of groups");
+        }
+        match planning.confirmed_view(node).await {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) => Err(unconfirmed(&"another node has tried to begin the plan at the same time")),
+            Err(reason) => Err(WriteError::OutcomeUnknown { reason }),
+        }
+    };
+    let begun = begun.await;
+    *planning.obstacle.lock() = begun.clone().err().map(WriteError::into_reason);
+    begun
+}
 
-    /// Fails with the reason if the plan cannot begin.
-    async fn first_edits(
-        &self,
-        table: &PlanTable,
-        size: Size,
-        existing: Existing,
-    ) -> Result<Vec<PlanEdit>, String> {
-        if self.raft.metrics().membership.membership.version() < ClusterVersion::PLAN {
-            return Err(format!(
-                "it needs the version {} of the cluster: upgrade all nodes, then run `raftctl raise-version`",
-                ClusterVersion::PLAN
-            ));
-        }
-        let census = self.census(None, CENSUS_WITHIN).await;
-        let silent = census.unheard();
-        if !silent.is_empty() {
-            return Err(format!("{} must answer first", named("node", &silent)));
-        }
-        let cluster = self.cluster_id().ok_or("the node has ended")?;
-        let (slots, is_adopted) = (SlotMap::even(size.groups), existing == Existing::Adopted);
-        let mut layout = Layout { slots, replicas: size.replicas, begun_by: None, is_adopted };
-        let mut edits = Vec::new();
-        if is_adopted {
-            for (group, row) in adopted(&census, &layout)? {
-                edits.push(rows::write(table, (GROUP, group), &row).relying_on(table, LAYOUT));
-            }
-        } else {
-            layout.begun_by = creator(&census, &layout, cluster)?;
-        }
-        edits.push(rows::write(table, LAYOUT, &layout));
-        Ok(edits)
+/// Fails with the reason if the plan cannot begin.
+async fn first_edits(
+    node: &Replica,
+    table: &PlanTable,
+    size: Size,
+    existing: Existing,
+) -> Result<Vec<PlanEdit>, String> {
+    if node.raft.metrics().membership.membership.version() < ClusterVersion::PLAN {
+        return Err(format!(
+            "it needs the version {} of the cluster: upgrade all nodes, then run `raftctl raise-version`",
+            ClusterVersion::PLAN
+        ));
     }
+    let census = census::take(node, None, CENSUS_WITHIN).await;
+    let silent = census.unheard();
+    if !silent.is_empty() {
+        return Err(format!("{} must answer first", named("node", &silent)));
+    }
+    let cluster = node.cluster_id().ok_or("the node has ended")?;
+    let (slots, is_adopted) = (SlotMap::even(size.groups), existing == Existing::Adopted);
+    let mut layout = Layout { slots, replicas: size.replicas, begun_by: None, is_adopted };
+    let mut edits = Vec::new();
+    if is_adopted {
+        for (group, row) in adopted(&census, &layout)? {
+            edits.push(rows::write(table, (GROUP, group), &row).relying_on(table, LAYOUT));
+        }
+    } else {
+        layout.begun_by = creator(&census, &layout, cluster)?;
+    }
+    edits.push(rows::write(table, LAYOUT, &layout));
+    Ok(edits)
 }
 
 /// The cluster that may create the groups of a plan that adopts none.

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use openraft_client::WriteError;
 use serde::{Deserialize, Serialize};
 
+use super::Planning;
 use super::rows::{NODE, NodeRow, NodeState};
 use super::view::{View, submit};
 use crate::base::sets::named;
-use crate::cluster::census::{CENSUS_WITHIN, Census};
+use crate::cluster::census::{self, CENSUS_WITHIN, Census};
 use crate::host::replica::Replica;
+use crate::request::hears::hears;
 
 /// How often the row is written. An attempt fails if the row of any node has changed meanwhile.
 const ATTEMPTS: u32 = 5;
@@ -34,52 +36,54 @@ fn refused(reason: String) -> WriteError {
     WriteError::Refused { reason }
 }
 
-impl Replica {
-    /// See [`RaftNode::drain`](crate::RaftNode::drain). With `false`, the node gets its share again. With `None`, this
-    /// only looks.
-    pub(crate) async fn set_draining(&self, node: u64, drains: Option<bool>) -> Result<Drain, WriteError> {
-        let no_plan = || match self.host.planning.as_ref().and_then(|planning| planning.settings.wish) {
-            Some(_) => {
-                refused("the plan of groups has not begun yet: the status of the leader says why".to_owned())
-            }
-            None => refused("the cluster has no plan of groups, so its program must move them".to_owned()),
-        };
-        let planning = self.host.planning.as_ref().ok_or_else(no_plan)?;
-        for attempt in 0..=ATTEMPTS {
-            let unconfirmed = |reason| match attempt {
-                0 => WriteError::NotWritten { reason },
-                _ => WriteError::OutcomeUnknown { reason },
-            };
-            let view = planning.confirmed_view(self).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
-            let store = view.store_of(node).ok_or_else(|| refused(format!("node {node} is no member")))?;
-            let row = view.node(node).unwrap_or(NodeRow {
-                store,
-                address: view.address_of(node).unwrap_or_default().to_owned(),
-                zone: None,
-                may_vote: false,
-                state: NodeState::Up,
-            });
-            let Some(drains) = drains.filter(|drains| *drains != (row.state != NodeState::Up)) else {
-                let answers = super::hears(
-                    &*self.raft,
-                    &self.host,
-                    openraft_engine::Replica { node_id: node, store_id: store },
-                );
-                return Ok(progress(&view, node, row.state, answers.await));
-            };
-            if drains {
-                check(&view, &self.census(None, CENSUS_WITHIN).await, node).map_err(refused)?;
-            }
-            let state = if drains { NodeState::Draining } else { NodeState::Up };
-            // Two drains must not each count on the other's node.
-            let edit = view.set_node(node, &NodeRow { state, ..row });
-            let edit = view.node_ids().fold(edit, |edit, other| edit.relying_on(&view.table, (NODE, other)));
-            if attempt < ATTEMPTS {
-                submit(self, vec![edit]).await?;
-            }
+/// See [`RaftNode::drain`](crate::RaftNode::drain). With `false`, the node gets its share again. With `None`, this
+/// only looks.
+pub(crate) async fn set_draining(
+    replica: &Replica,
+    node: u64,
+    drains: Option<bool>,
+) -> Result<Drain, WriteError> {
+    let no_plan = || match Planning::on(&replica.host).and_then(|planning| planning.settings.wish) {
+        Some(_) => {
+            refused("the plan of groups has not begun yet: the status of the leader says why".to_owned())
         }
-        Err(WriteError::OutcomeUnknown { reason: "the nodes in the plan change all the time".to_owned() })
+        None => refused("the cluster has no plan of groups, so its program must move them".to_owned()),
+    };
+    let planning = Planning::on(&replica.host).ok_or_else(no_plan)?;
+    for attempt in 0..=ATTEMPTS {
+        let unconfirmed = |reason| match attempt {
+            0 => WriteError::NotWritten { reason },
+            _ => WriteError::OutcomeUnknown { reason },
+        };
+        let view = planning.confirmed_view(replica).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
+        let store = view.store_of(node).ok_or_else(|| refused(format!("node {node} is no member")))?;
+        let row = view.node(node).unwrap_or(NodeRow {
+            store,
+            address: view.address_of(node).unwrap_or_default().to_owned(),
+            zone: None,
+            may_vote: false,
+            state: NodeState::Up,
+        });
+        let Some(drains) = drains.filter(|drains| *drains != (row.state != NodeState::Up)) else {
+            let answers = hears(
+                &*replica.raft,
+                &replica.host,
+                openraft_engine::Replica { node_id: node, store_id: store },
+            );
+            return Ok(progress(&view, node, row.state, answers.await));
+        };
+        if drains {
+            check(&view, &census::take(replica, None, CENSUS_WITHIN).await, node).map_err(refused)?;
+        }
+        let state = if drains { NodeState::Draining } else { NodeState::Up };
+        // Two drains must not each count on the other's node.
+        let edit = view.set_node(node, &NodeRow { state, ..row });
+        let edit = view.node_ids().fold(edit, |edit, other| edit.relying_on(&view.table, (NODE, other)));
+        if attempt < ATTEMPTS {
+            submit(replica, vec![edit]).await?;
+        }
     }
+    Err(WriteError::OutcomeUnknown { reason: "the nodes in the plan change all the time".to_owned() })
 }
 
 fn progress(view: &View, node: u64, state: NodeState, answers: bool) -> Drain {

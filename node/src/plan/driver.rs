@@ -8,7 +8,7 @@ use openraft_adapters::PlanEdit;
 use openraft_client::Consistency;
 use openraft_engine::{ChangePrecondition, LogId, MembershipChange};
 
-use super::beginning::Existing;
+use super::beginning::{Existing, begin_plan};
 use super::hindrances::{Hindrances, Watch};
 use super::pace::pause_of_a_round;
 use super::rows::NODE;
@@ -61,7 +61,7 @@ async fn lead(node: &Replica, planning: &Planning) {
 async fn begin(node: &Replica, planning: &Planning) -> Option<(Option<LogId<u64>>, View)> {
     match (planning.present_view(node), planning.settings.size()) {
         // The status shows why this fails.
-        (None, Some(size)) => node.begin_plan(size, Existing::Refused).await.ok()?,
+        (None, Some(size)) => begin_plan(node, size, Existing::Refused).await.ok()?,
         (None, None) => planning.until_begun().await,
         (Some(_), _) => {}
     }

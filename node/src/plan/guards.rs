@@ -1,6 +1,7 @@
 //! What the plan forbids to replicas, to the program and to operators.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use openraft_engine::{ClusterId, Replica as Store};
 use openraft_multi::GroupError;
@@ -8,20 +9,19 @@ use openraft_multi::GroupError;
 use super::Planning;
 use super::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
 use super::view::View;
+use crate::arrival::waiting::Waiting;
 use crate::base::sets::named;
 use crate::cluster::census::{Census, Planned};
+use crate::cluster::placement::Placement;
+use crate::erased::groups::AnyGroupReplica;
 use crate::erased::metrics::Metrics;
-use crate::host::replica::Replica;
+use crate::host::Host;
+use crate::host::replica::{Replica, WhichGroup};
 
 impl Planning {
     /// Whether this node's replica of `group` has applied that the group may take data.
     pub(crate) fn is_open(&self, group: u64) -> bool {
         self.tables.table(group).get(OPEN).is_some()
-    }
-
-    /// How many groups the plan had that has made `group`.
-    pub(crate) fn size_known_by(&self, group: u64) -> Option<u16> {
-        rows::read(&self.tables.table(group), OPEN)
     }
 
     /// Whether the application may use this node's replica of `group`, which has this id. A planned group may be
@@ -68,43 +68,75 @@ impl Planning {
     }
 }
 
-impl Replica {
-    fn present_plan(&self) -> Option<View> {
-        self.host.planning.as_ref()?.present_view(self)
+fn present_plan(node: &Replica) -> Option<View> {
+    Planning::on(&node.host)?.present_view(node)
+}
+
+pub(crate) fn has_plan(node: &Replica) -> bool {
+    present_plan(node).is_some()
+}
+
+/// Refuses a call of the program that would create, join, leave or destroy a group of the plan.
+pub(crate) fn check_not_planned(node: &Replica, group: u64) -> Result<(), GroupError> {
+    let Some(planning) = Planning::on(&node.host) else { return Ok(()) };
+    let wished = planning.settings.size().map(|size| size.groups);
+    match present_plan(node).map(|view| view.layout.slots.groups).or(wished) {
+        Some(last) if (1..=last.into()).contains(&group) => Err(GroupError::Refused {
+            group,
+            reason: format!(
+                "the plan places the groups 1 to {last} by itself: give your own ones greater numbers"
+            ),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a call of the program that would create a replica of `group` here.
+pub(crate) fn check_may_create(node: &Replica, group: u64) -> Result<(), GroupError> {
+    check_not_planned(node, group)?;
+    let state = present_plan(node).and_then(|view| view.state_of(node.raft.replica().node_id));
+    match state.is_none_or(|state| state == NodeState::Up) {
+        true => Ok(()),
+        false => Err(GroupError::Refused { group, reason: "this node is being drained".to_owned() }),
+    }
+}
+
+/// The replica of `group` on `host`, if one runs and the application may use it.
+pub(crate) fn serving_replica(host: &Arc<Host>, group: u64) -> Option<Replica> {
+    let AnyGroupReplica { raft, standing, waiting, named_group, .. } = host.groups()?.replica(group)?;
+    if Planning::on(host).is_some_and(|planning| !planning.lets_serve(group, named_group)) {
+        return None;
+    }
+    let (arrival, of) = (Waiting::Joining(waiting), WhichGroup::Other(group));
+    Some(Replica { host: host.clone(), raft, standing, arrival, of })
+}
+
+impl Placement for Planning {
+    fn is_open(&self, group: u64) -> bool {
+        Planning::is_open(self, group)
     }
 
-    pub(crate) fn has_plan(&self) -> bool {
-        self.present_plan().is_some()
+    fn size_known_by(&self, group: u64) -> Option<u16> {
+        rows::read(&self.tables.table(group), OPEN)
     }
 
-    /// Refuses a call of the program that would create, join, leave or destroy a group of the plan.
-    pub(crate) fn check_not_planned(&self, group: u64) -> Result<(), GroupError> {
-        let Some(planning) = &self.host.planning else { return Ok(()) };
-        let wished = planning.settings.size().map(|size| size.groups);
-        match self.present_plan().map(|view| view.layout.slots.groups).or(wished) {
-            Some(last) if (1..=last.into()).contains(&group) => Err(GroupError::Refused {
-                group,
-                reason: format!(
-                    "the plan places the groups 1 to {last} by itself: give your own ones greater numbers"
-                ),
-            }),
-            _ => Ok(()),
-        }
+    fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned> {
+        let Some(view) = self.present_view(own) else { return BTreeMap::new() };
+        let replicas = view.node_ids().count().min(view.layout.replicas.into());
+        let planned = |group| {
+            let row = view.group(group).filter(|row| row.is_complete())?;
+            Some(Planned {
+                id: row.id(),
+                holders: view.holders(&row),
+                replicas,
+                is_settled: view.is_settled(&row),
+            })
+        };
+        view.layout.groups().map(|group| (group, planned(group).unwrap_or_default())).collect()
     }
 
-    /// Refuses a call of the program that would create a replica of `group` here.
-    pub(crate) fn check_may_create(&self, group: u64) -> Result<(), GroupError> {
-        self.check_not_planned(group)?;
-        let state = self.present_plan().and_then(|view| view.state_of(self.raft.replica().node_id));
-        match state.is_none_or(|state| state == NodeState::Up) {
-            true => Ok(()),
-            false => Err(GroupError::Refused { group, reason: "this node is being drained".to_owned() }),
-        }
-    }
-
-    /// Refuses to remove nodes that run and may still have replicas of the plan.
-    pub(crate) fn check_drained(&self, census: &Census, leaving: &BTreeSet<u64>) -> Result<(), String> {
-        let Some(view) = self.present_plan() else { return Ok(()) };
+    fn check_drained(&self, own: &Replica, census: &Census, leaving: &BTreeSet<u64>) -> Result<(), String> {
+        let Some(view) = self.present_view(own) else { return Ok(()) };
         let is_in_use = |node: &u64| {
             let runs = census.answers_with(*node, view.store_of(*node));
             runs && view.state_of(*node).is_some_and(|state| state != NodeState::Drained)
@@ -118,21 +150,5 @@ impl Replica {
                 named("node", &in_use)
             )),
         }
-    }
-
-    /// The groups that the plan has.
-    pub(crate) fn planned_groups(&self) -> BTreeMap<u64, Planned> {
-        let Some(view) = self.present_plan() else { return BTreeMap::new() };
-        let replicas = view.node_ids().count().min(view.layout.replicas.into());
-        let planned = |group| {
-            let row = view.group(group).filter(|row| row.is_complete())?;
-            Some(Planned {
-                id: row.id(),
-                holders: view.holders(&row),
-                replicas,
-                is_settled: view.is_settled(&row),
-            })
-        };
-        view.layout.groups().map(|group| (group, planned(group).unwrap_or_default())).collect()
     }
 }

@@ -10,8 +10,10 @@ use openraft_engine::{ClusterId, Timestamp};
 
 use super::silence::Presences;
 use super::view::View;
-use crate::cluster::holdings::{HeldReplica, Holdings};
+use crate::cluster::holdings::{self, HeldReplica, Holdings};
 use crate::host::replica::Replica;
+use crate::safeguards::dials::report::dial_report;
+use crate::safeguards::room::shortages::report_of;
 
 /// How often the nodes are asked for their room, and how long each may take.
 const ROOM_EVERY: Duration = Duration::from_secs(5);
@@ -121,8 +123,8 @@ impl Watch {
         let me = node.raft.replica().node_id;
         let ask = async |id: u64| {
             let report = match id == me {
-                true => node.dial_report(),
-                false => node.host.report_of(id, view.address_of(id)?, TOLD_WITHIN).await?,
+                true => dial_report(node),
+                false => report_of(&node.host, id, view.address_of(id)?, TOLD_WITHIN).await?,
             };
             Some((id, report.spare_bytes? > 0 && !report.is_disk_full))
         };
@@ -152,7 +154,7 @@ impl Watch {
             }
         }
         let ask = async |id: u64| match id == me {
-            true => Some(node.holdings()),
+            true => Some(holdings::of(node)),
             false => env
                 .timeout(TOLD_WITHIN, Holdings::at(&node.host.forwarder, view.address_of(id)?))
                 .await

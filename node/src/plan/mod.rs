@@ -16,16 +16,16 @@ pub(crate) mod beginning;
 pub(crate) mod drain;
 mod driver;
 mod earlier_history;
-mod guards;
+pub(crate) mod guards;
 mod hindrances;
 mod keeper;
-mod own_groups;
+pub(crate) mod own_groups;
 mod pace;
 mod placing;
 pub(crate) mod recovery;
 mod retirement;
 #[cfg(feature = "routes")]
-mod routes;
+pub(crate) mod routes;
 mod rows;
 mod silence;
 pub(crate) mod status;
@@ -48,7 +48,8 @@ use parking_lot::Mutex;
 pub use self::rows::NodeState;
 #[cfg(any(feature = "sled", feature = "routes"))]
 pub(crate) use self::rows::generation;
-pub(crate) use self::silence::hears;
+
+use crate::host::Host;
 use crate::host::replica::Replica;
 
 /// The most replicas of one group. More would only make writes slower.
@@ -149,6 +150,11 @@ pub(crate) struct Planning {
 }
 
 impl Planning {
+    /// `None` if the state machine is the program's own, or the node can have only its own group.
+    pub(crate) fn on(host: &Host) -> Option<&Arc<Self>> {
+        host.features.get::<Option<Arc<Self>>>().as_ref()
+    }
+
     pub(crate) fn new(tables: impl Tables + 'static, settings: PlanSettings) -> Arc<Self> {
         Arc::new(Self {
             tables: Box::new(tables),
@@ -162,22 +168,16 @@ impl Planning {
     }
 }
 
-impl Replica {
-    /// Starts the tasks, which end when the node begins to close. Driver and keeper cost nothing without a plan.
-    pub(crate) fn start_planning(&self) {
-        let Some(planning) = self.host.planning.clone() else { return };
-        let recording = planning.clone();
-        self.run_until_closing("own-groups", |node| async move { own_groups::run(&node, &recording).await });
-        self.run_until_closing("plan", |node| async move {
-            if planning.settings.wish.is_none() {
-                planning.until_begun().await;
-            }
-            let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
-            futures::join!(
-                driver.boxed(),
-                keeper.boxed(),
-                recovery::replaced::watch(&node, &planning).boxed()
-            );
-        });
-    }
+/// Starts the tasks, which end when the node begins to close. Driver and keeper cost nothing without a plan.
+pub(crate) fn start_planning(replica: &Replica) {
+    let Some(planning) = Planning::on(&replica.host).cloned() else { return };
+    let recording = planning.clone();
+    replica.run_until_closing("own-groups", |node| async move { own_groups::run(&node, &recording).await });
+    replica.run_until_closing("plan", |node| async move {
+        if planning.settings.wish.is_none() {
+            planning.until_begun().await;
+        }
+        let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
+        futures::join!(driver.boxed(), keeper.boxed(), recovery::replaced::watch(&node, &planning).boxed());
+    });
 }

@@ -119,38 +119,36 @@ fn has_own_groups(node: &Replica, table: &PlanTable) -> bool {
     })
 }
 
-impl Replica {
-    /// Call this before a call of the program returns a replica.
-    pub(crate) async fn record_own_groups(&self) {
-        let Some(planning) = &self.host.planning else { return };
-        let (env, is_late) = (&self.host.env, &planning.own_groups.is_late);
-        if is_late.load(Ordering::Relaxed) {
-            return;
-        }
-        let mut reason = "no leader has answered".to_owned();
-        let attempts = async {
-            // A cluster that has just formed gets its version a moment later.
-            while let Err(failure) = ensure_row(self, planning).await {
-                reason = failure;
-                env.sleep(PAUSE).await;
-            }
-        };
-        let is_recorded = env.timeout(RECORDED_WITHIN, Box::pin(attempts)).await.is_ok();
-        if !is_recorded && !is_late.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                id = self.raft.replica().node_id,
-                reason,
-                "the group 0 has not recorded yet that this node has groups. Until it has, a backup that does not hear \
-                 from this node may lack them"
-            );
-        }
+/// Call this before a call of the program returns a replica.
+pub(crate) async fn record_own_groups(node: &Replica) {
+    let Some(planning) = Planning::on(&node.host) else { return };
+    let (env, is_late) = (&node.host.env, &planning.own_groups.is_late);
+    if is_late.load(Ordering::Relaxed) {
+        return;
     }
+    let mut reason = "no leader has answered".to_owned();
+    let attempts = async {
+        // A cluster that has just formed gets its version a moment later.
+        while let Err(failure) = ensure_row(node, planning).await {
+            reason = failure;
+            env.sleep(PAUSE).await;
+        }
+    };
+    let is_recorded = env.timeout(RECORDED_WITHIN, Box::pin(attempts)).await.is_ok();
+    if !is_recorded && !is_late.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            id = node.raft.replica().node_id,
+            reason,
+            "the group 0 has not recorded yet that this node has groups. Until it has, a backup that does not hear \
+             from this node may lack them"
+        );
+    }
+}
 
-    /// Whether a member may have groups that only their members know, as far as this node has applied the group 0.
-    pub(crate) fn may_have_own_groups(&self) -> bool {
-        // A state machine of the program's own keeps no table.
-        let Some(planning) = &self.host.planning else { return self.host.groups().is_some() };
-        let (table, members) = (planning.tables.table(0), self.raft.metrics().membership);
-        members.membership.nodes().iter().any(|(id, member)| says_so(&table, *id, member.store_id))
-    }
+/// Whether a member may have groups that only their members know, as far as this node has applied the group 0.
+pub(crate) fn may_have_own_groups(node: &Replica) -> bool {
+    // A state machine of the program's own keeps no table.
+    let Some(planning) = Planning::on(&node.host) else { return node.host.groups().is_some() };
+    let (table, members) = (planning.tables.table(0), node.raft.metrics().membership);
+    members.membership.nodes().iter().any(|(id, member)| says_so(&table, *id, member.store_id))
 }

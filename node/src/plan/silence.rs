@@ -11,11 +11,9 @@ use openraft_engine::{Replica as Store, Timestamp};
 use super::view::View;
 use crate::base::message::{Address, Order};
 use crate::base::sets::is_quorum;
-use crate::erased::raft::AnyRaft;
-use crate::host::Host;
+
 use crate::host::replica::Replica;
-use crate::host::role::ReplicaRole;
-use crate::peers::whois::{self, Found};
+use crate::peers::whois;
 
 /// How long the groups of a removed node wait for it. `member replace` brings it back with a new store.
 const RETURNS_WITHIN: Duration = Duration::from_secs(30);
@@ -163,14 +161,4 @@ pub(super) async fn is_unheard(node: &Replica, view: &View, silent: u64) -> bool
     let asked: Vec<_> = others.map(|voter| agrees(voter).boxed()).collect();
     let agreeing: BTreeSet<u64> = join_all(asked).await.into_iter().flatten().chain([me]).collect();
     is_quorum(membership.voters(), |voter| agreeing.contains(&voter))
-}
-
-/// Answers [`Order::Hears`]. An empty process with the id of the node is not that store.
-pub(crate) async fn hears(raft: &dyn AnyRaft, host: &Host, store: Store<u64>) -> bool {
-    let members = raft.metrics().membership;
-    let Some(member) = members.membership.nodes().get(&store.node_id) else { return false };
-    let found = host.env.timeout(whois::WITHIN, host.forwarder.whois(&member.node.addr)).await;
-    matches!(found, Ok(Found::Node(status))
-        if status.id == store.node_id && status.store_id == store.store_id.to_string()
-            && ReplicaRole::named(&status.role) != ReplicaRole::Stopped)
 }

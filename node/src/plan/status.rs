@@ -3,6 +3,7 @@
 use openraft_client::SlotMap;
 use serde::{Deserialize, Serialize};
 
+use super::Planning;
 use super::rows::{GroupRow, NodeState};
 use super::view::View;
 use crate::host::replica::Replica;
@@ -68,30 +69,28 @@ impl View {
     }
 }
 
-impl Replica {
-    /// See [`RaftNode::plan`](crate::RaftNode::plan).
-    pub(crate) fn plan_status(&self) -> Option<PlanStatus> {
-        Some(self.host.planning.as_ref()?.present_view(self)?.status())
-    }
+/// See [`RaftNode::plan`](crate::RaftNode::plan).
+pub(crate) fn plan_status(node: &Replica) -> Option<PlanStatus> {
+    Some(Planning::on(&node.host)?.present_view(node)?.status())
+}
 
-    /// For the status: why the cluster does not have the plan that this program asks for.
-    pub(crate) fn waits_for_plan(&self) -> Option<String> {
-        let planning = self.host.planning.as_ref().filter(|_| self.group().is_none())?;
-        let Some(View { layout, .. }) = planning.present_view(self) else {
-            return planning
-                .obstacle
-                .lock()
-                .as_ref()
-                .map(|reason| format!("to begin the plan of groups: {reason}"));
-        };
-        let wish = planning.settings.size()?;
-        let (groups, replicas) = (layout.slots.groups, layout.replicas);
-        ((groups, replicas) != (wish.groups, wish.replicas)).then(|| {
-            format!(
-                "for a program that asks for the plan that the cluster has and keeps: {groups} groups of {replicas} replicas, and \
-                 not {} of {}",
-                wish.groups, wish.replicas
-            )
-        })
-    }
+/// For the status: why the cluster does not have the plan that this program asks for.
+pub(crate) fn waits_for_plan(node: &Replica) -> Option<String> {
+    let planning = Planning::on(&node.host).filter(|_| node.group().is_none())?;
+    let Some(View { layout, .. }) = planning.present_view(node) else {
+        return planning
+            .obstacle
+            .lock()
+            .as_ref()
+            .map(|reason| format!("to begin the plan of groups: {reason}"));
+    };
+    let wish = planning.settings.size()?;
+    let (groups, replicas) = (layout.slots.groups, layout.replicas);
+    ((groups, replicas) != (wish.groups, wish.replicas)).then(|| {
+        format!(
+            "for a program that asks for the plan that the cluster has and keeps: {groups} groups of {replicas} replicas, and \
+             not {} of {}",
+            wish.groups, wish.replicas
+        )
+    })
 }

@@ -12,6 +12,7 @@ use super::rows::{self, GROUP, GroupRow, LAYOUT, Layout, Members, NODE, NodeRow,
 use crate::base::message::Order;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
+use crate::request::submit;
 
 /// The size of the edits in one entry. An order of this size is read by every node.
 const ENTRY_BYTES: u64 = 32 << 10;
@@ -148,7 +149,7 @@ pub(super) async fn submit(node: &Replica, edits: Vec<PlanEdit>) -> Result<(), W
             bytes += next.encoded_size();
             some.push(next);
         }
-        let _: LogId<u64> = node.order(Order::ChangePlan(some)).await?;
+        let _: LogId<u64> = submit::request(node, Order::ChangePlan(some)).await?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use openraft_engine::{
     TransferRefused,
 };
 
+use super::hears::hears;
 use super::require_token;
 use crate::base::deadline::{self, before};
 use crate::base::message::{Changed, Order, Outcome, Proposal, VoterCheck};
@@ -19,7 +20,8 @@ use crate::erased::changed::changed;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
-use crate::safeguards::app_version;
+use crate::safeguards::app_version::{self, AppVersion};
+use crate::safeguards::room::Capacity;
 use crate::safeguards::room::admission::Addition;
 
 /// How long an order waits for a member that does not answer, before it is refused. The leader tries such a member
@@ -66,9 +68,10 @@ pub(crate) async fn carry_out(
     let mut addition = None;
     if let Order::Write(data) | Order::WriteInSession(_, data) = &order {
         let session = if let Order::WriteInSession(session, _) = &order { Some(*session) } else { None };
-        let adds_data = host.states.as_ref().is_some_and(|states| states.adds_data(data.as_any()));
+        let adds_data =
+            Capacity::on(host).states.as_ref().is_some_and(|states| states.adds_data(data.as_any()));
         addition = adds_data.then_some(Addition { raft, host, group, session, bytes });
-        needed = host.app_version.needed_by(data.as_any());
+        needed = AppVersion::on(host).needed_by(data.as_any());
     }
     let mut _room = addition.as_ref().and_then(Addition::admit_now);
     if let Some(addition) = addition.filter(|_| _room.is_none()) {
@@ -80,7 +83,7 @@ pub(crate) async fn carry_out(
     }
     if needed > 0 {
         let begun = env.now();
-        match env.timeout(within, host.app_version.admit(raft, needed).boxed()).await {
+        match env.timeout(within, AppVersion::on(host).admit(raft, needed).boxed()).await {
             Ok(Ok(())) => within = within.saturating_sub(env.now().since(begun)),
             Ok(Err(refusal)) => return refusal,
             Err(_) => {
@@ -114,7 +117,7 @@ pub(crate) async fn carry_out(
             .change_plan(&edits, within)
             .await
             .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
-        Order::Hears(store) => Outcome::done(&crate::plan::hears(raft, host, store).boxed().await),
+        Order::Hears(store) => Outcome::done(&hears(raft, host, store).boxed().await),
         Order::Transfer(to) => transfer(raft, env, to, within).boxed().await,
         Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),

@@ -4,6 +4,7 @@
 //! leader, `carry_out` calls Raft.
 
 mod carry_out;
+pub(crate) mod hears;
 pub(crate) mod receive;
 pub(crate) mod require_token;
 pub(crate) mod submit;

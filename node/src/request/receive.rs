@@ -1,5 +1,6 @@
 //! Receives an order that another node has forwarded, and checks that it is meant for this replica.
 
+use std::fmt::Display;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -18,13 +19,12 @@ use crate::base::message::{Address, GROUP_QUERY, Order, Outcome};
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::http::access::Caller;
 
 /// Carries out an order that another node has forwarded, because it takes this node for the leader.
 pub(crate) async fn take_order(
     node: Weak<Replica>,
     largest: usize,
-    caller: Caller,
+    caller: impl Display + Sync,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     if request.method() != Method::POST {
@@ -51,7 +51,12 @@ pub(crate) async fn take_order(
 }
 
 /// Passes the order in `body` to the replica of `group`, or of the node's own group.
-async fn in_group(node: &Replica, group: Option<String>, caller: &Caller, body: &[u8]) -> Outcome {
+async fn in_group(
+    node: &Replica,
+    group: Option<String>,
+    caller: &(dyn Display + Sync),
+    body: &[u8],
+) -> Outcome {
     match group.map(|group| group.parse::<u64>().map_err(|_| group)) {
         None => check_and_carry_out(&node.host, &*node.raft, 0, node.cluster_id(), caller, body).await,
         Some(Ok(group)) => match node.host.groups().and_then(|groups| groups.replica(group)) {
@@ -71,7 +76,7 @@ async fn check_and_carry_out(
     raft: &dyn AnyRaft,
     group: u64,
     cluster_id: Option<ClusterId>,
-    caller: &Caller,
+    caller: &(dyn Display + Sync),
     body: &[u8],
 ) -> Outcome {
     let not_understood = |cause: String| Outcome::Refused(raft.foreign_command(&cause));

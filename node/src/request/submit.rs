@@ -17,138 +17,135 @@ use crate::base::deadline::{self, PAUSE};
 use crate::base::message::{Address, ORDER_OVERHEAD_BYTES, Order, Outcome, Proposal};
 use crate::base::requirements::NodeTypeConfig;
 use crate::host::replica::Replica;
+use crate::safeguards::app_version::AppVersion;
 
 /// Nearly all orders are answered sooner, so only a few watch who leads.
 const WATCHED_AFTER: Duration = Duration::from_millis(250);
 
-impl Replica {
-    /// Writes `data`, in `session` if there is one. `C` must be the types of this replica.
-    pub(crate) async fn write<C: NodeTypeConfig>(
-        &self,
-        session: Option<ClientSession>,
-        data: C::D,
-    ) -> Result<WriteReply<C>, WriteError> {
-        if let needed @ 1.. = self.host.app_version.needed_by(&data)
-            && let Err(refusal) = Box::pin(self.host.app_version.let_pass(&self.host.env, needed)).await
-        {
-            refusal.into_result()?;
-        }
-        let order = match session {
-            Some(session) => Order::WriteInSession(session, data),
-            None => Order::Write(data),
-        };
-        let encoded = encode(&order)?;
-        check_write::<C>(&encoded, self.host.config.max_proposal_bytes)?;
-        let (log_id, reply) =
-            decode::<(LogId<u64>, C::R), C::R>(&self.submit(order.erased(), &encoded).await?)?;
-        Ok(WriteReply { log_id, reply })
+/// Writes `data`, in `session` if there is one. `C` must be the types of this replica.
+pub(crate) async fn write<C: NodeTypeConfig>(
+    node: &Replica,
+    session: Option<ClientSession>,
+    data: C::D,
+) -> Result<WriteReply<C>, WriteError> {
+    if let needed @ 1.. = AppVersion::on(&node.host).needed_by(&data)
+        && let Err(refusal) = Box::pin(AppVersion::on(&node.host).let_pass(&node.host.env, needed)).await
+    {
+        refusal.into_result()?;
     }
+    let order = match session {
+        Some(session) => Order::WriteInSession(session, data),
+        None => Order::Write(data),
+    };
+    let encoded = encode(&order)?;
+    check_write::<C>(&encoded, node.host.config.max_proposal_bytes)?;
+    let (log_id, reply) = decode::<(LogId<u64>, C::R), C::R>(&submit(node, order.erased(), &encoded).await?)?;
+    Ok(WriteReply { log_id, reply })
+}
 
-    /// See [`RaftNode::open_session`](crate::RaftNode::open_session).
-    pub(crate) async fn open_session(&self) -> Result<ClientSession, WriteError> {
-        let drawn = openraft_adapters::system::random()
-            .map_err(|error| WriteError::Refused { reason: format!("no random number: {error}") })?;
-        let session = ClientSession { client_id: u128::from_le_bytes(drawn), sequence: 0 };
-        let _: LogId<u64> = self.order(Order::OpenSession(session.client_id)).await?;
-        Ok(session)
-    }
+/// See [`RaftNode::open_session`](crate::RaftNode::open_session).
+pub(crate) async fn open_session(node: &Replica) -> Result<ClientSession, WriteError> {
+    let drawn = openraft_adapters::system::random()
+        .map_err(|error| WriteError::Refused { reason: format!("no random number: {error}") })?;
+    let session = ClientSession { client_id: u128::from_le_bytes(drawn), sequence: 0 };
+    let _: LogId<u64> = request(node, Order::OpenSession(session.client_id)).await?;
+    Ok(session)
+}
 
-    /// Lets the leader carry out an order, and returns its answer.
-    pub(crate) async fn order<T: DeserializeOwned>(&self, order: Order) -> Result<T, WriteError> {
-        let encoded = encode(&order)?;
-        decode::<T, T>(&self.submit(order.erased(), &encoded).await?)
-    }
+/// Lets the leader carry out an order, and returns its answer.
+pub(crate) async fn request<T: DeserializeOwned>(node: &Replica, order: Order) -> Result<T, WriteError> {
+    let encoded = encode(&order)?;
+    decode::<T, T>(&submit(node, order.erased(), &encoded).await?)
+}
 
-    /// Repeats an order until it is carried out, is refused, may not be repeated, or its time is over.
-    /// Returns the answer.
-    fn submit<'a>(
-        &'a self,
-        order: Order<Proposal>,
-        encoded: &'a [u8],
-    ) -> BoxFuture<'a, Result<Vec<u8>, WriteError>> {
-        Box::pin(async move {
-            let limit = deadline::time_for(self.host.config.write_timeout_ms);
-            let repeatable = order.is_repeatable();
-            let mut order = Some(order);
-            let env = &self.host.env;
-            let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
-            let mut left = limit;
-            loop {
-                let error = match self
-                    .try_order(&mut order, encoded, left, repeatable)
-                    .await
-                    .and_then(Outcome::into_result)
-                {
-                    Ok(answer) => return Ok(answer),
-                    Err(WriteError::OutcomeUnknown { reason }) if !repeatable => {
-                        WriteError::OutcomeUnknown { reason: self.with_the_missing(reason) }
-                    }
-                    Err(error) => error,
-                };
-                attempts.failed(error, repeatable)?;
-                env.sleep(PAUSE.min(end.since(env.now()))).await;
-                left = end.since(env.now());
-                attempts.check_time(left)?;
-            }
-        })
-    }
-
-    /// Makes one attempt. If this node leads, it carries out the order itself, otherwise it sends it to the
-    /// leader. The first attempt on this node takes `order`; later ones decode it again from `encoded`.
-    async fn try_order(
-        &self,
-        order: &mut Option<Order<Proposal>>,
-        encoded: &[u8],
-        within: Duration,
-        is_repeatable: bool,
-    ) -> Result<Outcome, WriteError> {
-        let metrics = self.raft.metrics();
-        if let Some(fatal) = self.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
-            return Err(WriteError::Stopped(self.host.why_stopped(fatal.clone())));
-        }
-        if let Some(reason) = self.why_no_member_by(&metrics) {
-            return Err(WriteError::NoMember { reason });
-        }
-        if metrics.leads() {
-            let order = match order.take() {
-                Some(order) => order,
-                None => self.raft.decode_order(encoded).map_err(|cause| WriteError::Refused {
-                    reason: format!("it does not decode a second time: {cause}"),
-                })?,
+/// Repeats an order until it is carried out, is refused, may not be repeated, or its time is over.
+/// Returns the answer.
+fn submit<'a>(
+    node: &'a Replica,
+    order: Order<Proposal>,
+    encoded: &'a [u8],
+) -> BoxFuture<'a, Result<Vec<u8>, WriteError>> {
+    Box::pin(async move {
+        let limit = deadline::time_for(node.host.config.write_timeout_ms);
+        let repeatable = order.is_repeatable();
+        let mut order = Some(order);
+        let env = &node.host.env;
+        let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
+        let mut left = limit;
+        loop {
+            let error = match try_order(node, &mut order, encoded, left, repeatable)
+                .await
+                .and_then(Outcome::into_result)
+            {
+                Ok(answer) => return Ok(answer),
+                Err(WriteError::OutcomeUnknown { reason }) if !repeatable => {
+                    WriteError::OutcomeUnknown { reason: node.with_the_missing(reason) }
+                }
+                Err(error) => error,
             };
-            let group = self.group().unwrap_or(0);
-            return Ok(carry_out(&*self.raft, &self.host, group, order, encoded.len(), within).await);
+            attempts.failed(error, repeatable)?;
+            env.sleep(PAUSE.min(end.since(env.now()))).await;
+            left = end.since(env.now());
+            attempts.check_time(left)?;
         }
-        let (Some(to), Some(target), Some(cluster_id)) =
-            (metrics.current_leader, metrics.leader_address(), self.cluster_id())
-        else {
-            return match self.host.rejoining.alone.why_lost(metrics.id) {
-                Some(reason) => Err(WriteError::NoMember { reason }),
-                None => Ok(Outcome::NotTaken(self.why_no_leader())),
-            };
-        };
-        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-        let address = Address { to, cluster_id, within_ms };
-        Ok(tokio::select! {
-            biased;
-            outcome = self.host.forwarder.send(target, self.group(), address, encoded) => outcome,
-            () = self.is_replaced(to), if is_repeatable => {
-                Outcome::Unknown(format!("the leader {target} gave no answer, and another node leads now"))
-            }
-        })
-    }
+    })
+}
 
-    /// Completes when another node than `leader` leads. A paused one would keep an order waiting for seconds more.
-    async fn is_replaced(&self, leader: u64) {
-        self.host.env.sleep(WATCHED_AFTER).await;
-        let replaced =
-            self.raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|now| now != leader));
-        if Box::pin(replaced).await.is_err() {
-            std::future::pending().await
-        }
-        // A leader that has handed over answers in a moment.
-        self.host.env.sleep(WATCHED_AFTER).await;
+/// Makes one attempt. If this node leads, it carries out the order itself, otherwise it sends it to the
+/// leader. The first attempt on this node takes `order`; later ones decode it again from `encoded`.
+async fn try_order(
+    node: &Replica,
+    order: &mut Option<Order<Proposal>>,
+    encoded: &[u8],
+    within: Duration,
+    is_repeatable: bool,
+) -> Result<Outcome, WriteError> {
+    let metrics = node.raft.metrics();
+    if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
+        return Err(WriteError::Stopped(node.host.why_stopped(fatal.clone())));
     }
+    if let Some(reason) = node.why_no_member_by(&metrics) {
+        return Err(WriteError::NoMember { reason });
+    }
+    if metrics.leads() {
+        let order = match order.take() {
+            Some(order) => order,
+            None => node.raft.decode_order(encoded).map_err(|cause| WriteError::Refused {
+                reason: format!("it does not decode a second time: {cause}"),
+            })?,
+        };
+        let group = node.group().unwrap_or(0);
+        return Ok(carry_out(&*node.raft, &node.host, group, order, encoded.len(), within).await);
+    }
+    let (Some(to), Some(target), Some(cluster_id)) =
+        (metrics.current_leader, metrics.leader_address(), node.cluster_id())
+    else {
+        return match node.host.rejoining.alone.why_lost(metrics.id) {
+            Some(reason) => Err(WriteError::NoMember { reason }),
+            None => Ok(Outcome::NotTaken(node.why_no_leader())),
+        };
+    };
+    let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+    let address = Address { to, cluster_id, within_ms };
+    Ok(tokio::select! {
+        biased;
+        outcome = node.host.forwarder.send(target, node.group(), address, encoded) => outcome,
+        () = is_replaced(node, to), if is_repeatable => {
+            Outcome::Unknown(format!("the leader {target} gave no answer, and another node leads now"))
+        }
+    })
+}
+
+/// Completes when another node than `leader` leads. A paused one would keep an order waiting for seconds more.
+async fn is_replaced(node: &Replica, leader: u64) {
+    node.host.env.sleep(WATCHED_AFTER).await;
+    let replaced =
+        node.raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|now| now != leader));
+    if Box::pin(replaced).await.is_err() {
+        std::future::pending().await
+    }
+    // A leader that has handed over answers in a moment.
+    node.host.env.sleep(WATCHED_AFTER).await;
 }
 
 fn encode(order: &impl Serialize) -> Result<Vec<u8>, WriteError> {

@@ -8,7 +8,7 @@
 //! group's own membership before the first command that needs it, and no older program applies beyond that entry.
 
 use std::any::Any;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused};
 use serde_json::{Map, Value};
 
+use super::shutdown;
 use crate::base::deadline::PAUSE;
 use crate::base::message::Outcome;
 use crate::base::requirements::NodeTypeConfig;
@@ -49,10 +50,13 @@ pub(crate) struct AppVersion {
     metrics: OnceLock<MetricsReader>,
     /// The greatest version that was seen to be committed.
     committed: AtomicU16,
-    has_stopped_the_node: AtomicBool,
 }
 
 impl AppVersion {
+    pub(crate) fn on(host: &Host) -> &Arc<Self> {
+        host.features.get()
+    }
+
     pub(crate) fn new<D: 'static>(known: u16, needed_by: fn(&D) -> u16) -> Self {
         let needed_by = move |command: &dyn Any| {
             needed_by(command.downcast_ref().expect("a node has one type of commands"))
@@ -155,18 +159,12 @@ impl AppVersion {
                 .extend([(STATED.to_owned(), self.stated().into()), (KNOWN.to_owned(), self.known.into())]);
         }
     }
-
-    /// Why the node has stopped itself, if it has because of this version.
-    pub(crate) fn cause_of_stop(&self) -> Option<Fatal> {
-        let has_stopped = self.has_stopped_the_node.load(Ordering::Relaxed);
-        has_stopped.then(|| Fatal::NewerApp { cluster: self.stated(), known: self.known })
-    }
 }
 
 /// Stops `node` when it learns of a version that its program does not know. It may have been restarted with an older
 /// program before the entry reached it. The future ends with the node.
 pub(crate) fn stop_when_too_old(node: &Arc<Replica>) -> impl Future<Output = ()> + Send + use<> {
-    let (raft, version, weak) = (node.raft.clone(), node.host.app_version.clone(), Arc::downgrade(node));
+    let (raft, version, weak) = (node.raft.clone(), AppVersion::on(&node.host).clone(), Arc::downgrade(node));
     let closing = node.host.reached(Phase::Closing);
     async move {
         let is_too_old = tokio::select! {
@@ -175,8 +173,10 @@ pub(crate) fn stop_when_too_old(node: &Arc<Replica>) -> impl Future<Output = ()>
             found = raft.wait_for_event(|metrics| version.excess(metrics).is_some()) => found.is_ok(),
         };
         if is_too_old && let Some(node) = weak.upgrade() {
-            version.has_stopped_the_node.store(true, Ordering::Relaxed);
-            if let Err(cause) = node.shutdown().await {
+            node.host
+                .stopped_for
+                .get_or_init(|| Fatal::NewerApp { cluster: version.stated(), known: version.known });
+            if let Err(cause) = shutdown::run(&node).await {
                 tracing::error!(id = raft.replica().node_id, "{cause}");
             }
         }
@@ -197,10 +197,10 @@ async fn known_by(host: &Host, id: u64, node: &BasicNode, within: Duration) -> R
 /// Carries out `Order::RaiseAppVersion` on the leader `raft`, in about `within`.
 pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, within: Duration) -> Outcome {
     let (begun, me, stored) = (host.env.now(), raft.replica().node_id, raft.metrics().membership);
-    let to = to.unwrap_or(host.app_version.known);
+    let to = to.unwrap_or(AppVersion::on(host).known);
     let objection = async |(id, node): (u64, BasicNode)| {
         let known = match id == me {
-            true => Ok(host.app_version.known),
+            true => Ok(AppVersion::on(host).known),
             false => known_by(host, id, &node, whois::WITHIN.min(within / 2)).await,
         };
         known.map_or_else(Some, |known| {
@@ -242,7 +242,7 @@ impl<C: NodeTypeConfig> JoinServer<C> for Doorman<C> {
     async fn join(&self, request: JoinRequest<u64, BasicNode>) -> JoinReply<BasicNode> {
         let host = self.node.upgrade().map(|node| node.host.clone());
         if let Some(host) = host.filter(|host| host.cluster_name == request.cluster_name)
-            && let cluster @ 1.. = host.app_version.stated()
+            && let cluster @ 1.. = AppVersion::on(&host).stated()
         {
             match known_by(&host, request.from.node_id, &request.node, whois::WITHIN).await {
                 Ok(known) if known < cluster => {

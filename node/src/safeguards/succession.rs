@@ -15,6 +15,8 @@ use openraft_core::{Fatal, ReadPolicy};
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
+use super::dials::report::{undialled_nodes, why_cut_off};
+use super::shutdown::stop_all_replicas;
 use crate::directory::notes::{read_note, write_note};
 use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Report};
@@ -72,79 +74,74 @@ pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>
     Ok(Some(note.by))
 }
 
-impl Replica {
-    /// Starts the task. It ends when the node begins to close. The node does not stop for the cluster `ignored`.
-    pub(crate) fn start_looking_for_successor(&self, ignored: Option<ClusterId>) {
-        self.run_until_closing("succession", |node| async move {
-            tokio::select! {
-                biased;
-                _ = node.raft.wait_for_event(|_| false) => {}
-                by = node.until_replaced(ignored).boxed() => node.stop_for(by).boxed().await,
-            }
-        });
-    }
-
-    /// Returns the id of the new cluster.
-    async fn until_replaced(&self, ignored: Option<ClusterId>) -> ClusterId {
-        loop {
-            self.host.env.sleep(PAUSE).await;
-            // A learner does not notice that its leader is silent, but it dials it.
-            let may_lack_leader =
-                self.raft.metrics().current_leader.is_none() || !self.undialled_nodes().is_empty();
-            if may_lack_leader
-                && let Some(by) = self.successor(ignored).await
-                && self.has_no_leader().await
-                // An operator may have seen the mistake meanwhile, and have stopped the new cluster.
-                && self.successor(ignored).await == Some(by)
-            {
-                return by;
-            }
+/// Starts the task. It ends when the node begins to close. The node does not stop for the cluster `ignored`.
+pub(crate) fn start(replica: &Replica, ignored: Option<ClusterId>) {
+    replica.run_until_closing("succession", |node| async move {
+        tokio::select! {
+            biased;
+            _ = node.raft.wait_for_event(|_| false) => {}
+            by = until_replaced(&node, ignored).boxed() => stop_for(&node, by).boxed().await,
         }
-    }
+    });
+}
 
-    /// The cluster at a member's address that lists this one as replaced.
-    async fn successor(&self, ignored: Option<ClusterId>) -> Option<ClusterId> {
-        let (ours, metrics) = (self.cluster_id()?, self.raft.metrics());
-        let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
-        let asked = others
-            .map(|(_, member)| self.host.forwarder.ask::<Report>(&member.node.addr, DIALS_PATH).boxed());
-        join_all(asked.collect::<Vec<_>>()).await.into_iter().find_map(|found| match found {
-            Found::Node(report) if report.replaces.contains(&ours) => {
-                report.cluster_id.filter(|id| Some(*id) != ignored)
-            }
-            _ => None,
-        })
-    }
-
-    /// Whether no leader of the group 0 confirms itself for much longer than an election takes.
-    async fn has_no_leader(&self) -> bool {
-        let (env, election) =
-            (&self.host.env, Duration::from_millis(self.host.config.election_timeout_max_ms));
-        let confirmed = async {
-            while self.raft.ensure_linearizable(ReadPolicy::Follower).await.is_err() {
-                env.sleep(election / 4).await;
-            }
-        };
-        // A read also fails if this node is far behind. It hears from its leader then.
-        let hears_leader = || {
-            let metrics = self.raft.metrics();
-            metrics.follows() && self.why_cut_off(&metrics).is_none()
-        };
-        env.timeout(WITHOUT_LEADER.max(5 * election), confirmed).await.is_err() && !hears_leader()
-    }
-
-    async fn stop_for(&self, by: ClusterId) {
-        let (me, cause) = (self.raft.replica(), Fatal::ClusterReplaced { by });
-        tracing::error!(id = me.node_id, "{cause}");
-        self.host.wrong_cluster.get_or_init(|| cause);
-        let note = StopNote { store_id: me.store_id, by, is_undone: false };
-        if let Err(error) =
-            self.host.rejoining.dir.change_notes(move |dir| write_note(dir, FILE, &note)).await
+/// Returns the id of the new cluster.
+async fn until_replaced(node: &Replica, ignored: Option<ClusterId>) -> ClusterId {
+    loop {
+        node.host.env.sleep(PAUSE).await;
+        // A learner does not notice that its leader is silent, but it dials it.
+        let may_lack_leader =
+            node.raft.metrics().current_leader.is_none() || !undialled_nodes(node).is_empty();
+        if may_lack_leader
+            && let Some(by) = successor(node, ignored).await
+            && has_no_leader(node).await
+            // An operator may have seen the mistake meanwhile, and have stopped the new cluster.
+            && successor(node, ignored).await == Some(by)
         {
-            tracing::warn!(id = me.node_id, %error, "the node cannot note this, so it would serve again after a start");
+            return by;
         }
-        self.stop_all_replicas().await;
     }
+}
+
+/// The cluster at a member's address that lists this one as replaced.
+async fn successor(node: &Replica, ignored: Option<ClusterId>) -> Option<ClusterId> {
+    let (ours, metrics) = (node.cluster_id()?, node.raft.metrics());
+    let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
+    let asked =
+        others.map(|(_, member)| node.host.forwarder.ask::<Report>(&member.node.addr, DIALS_PATH).boxed());
+    join_all(asked.collect::<Vec<_>>()).await.into_iter().find_map(|found| match found {
+        Found::Node(report) if report.replaces.contains(&ours) => {
+            report.cluster_id.filter(|id| Some(*id) != ignored)
+        }
+        _ => None,
+    })
+}
+
+/// Whether no leader of the group 0 confirms itself for much longer than an election takes.
+async fn has_no_leader(node: &Replica) -> bool {
+    let (env, election) = (&node.host.env, Duration::from_millis(node.host.config.election_timeout_max_ms));
+    let confirmed = async {
+        while node.raft.ensure_linearizable(ReadPolicy::Follower).await.is_err() {
+            env.sleep(election / 4).await;
+        }
+    };
+    // A read also fails if this node is far behind. It hears from its leader then.
+    let hears_leader = || {
+        let metrics = node.raft.metrics();
+        metrics.follows() && why_cut_off(node, &metrics).is_none()
+    };
+    env.timeout(WITHOUT_LEADER.max(5 * election), confirmed).await.is_err() && !hears_leader()
+}
+
+async fn stop_for(node: &Replica, by: ClusterId) {
+    let (me, cause) = (node.raft.replica(), Fatal::ClusterReplaced { by });
+    tracing::error!(id = me.node_id, "{cause}");
+    node.host.wrong_cluster.get_or_init(|| cause);
+    let note = StopNote { store_id: me.store_id, by, is_undone: false };
+    if let Err(error) = node.host.rejoining.dir.change_notes(move |dir| write_note(dir, FILE, &note)).await {
+        tracing::warn!(id = me.node_id, %error, "the node cannot note this, so it would serve again after a start");
+    }
+    stop_all_replicas(node).await;
 }
 
 #[cfg(test)]

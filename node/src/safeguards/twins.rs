@@ -13,10 +13,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use openraft_core::{Fatal, ReadPolicy, formation};
-use openraft_engine::{BasicNode, ClusterId};
+use openraft_core::{Fatal, ReadPolicy};
+use openraft_engine::ClusterId;
 use serde::{Deserialize, Serialize};
 
+use super::dials::knowledge::Dials;
+use super::dials::report::place_if_alone;
+use super::shutdown::stop_all_replicas;
 use crate::arrival::alone::FirstStart;
 use crate::arrival::rejoining::RejoinNote;
 use crate::erased::metrics::Metrics;
@@ -38,137 +41,115 @@ pub(crate) struct Claim {
     others: Vec<String>,
 }
 
-/// The part of the leader.
-impl Replica {
-    /// Starts the task. It ends when the node begins to close.
-    pub(crate) fn start_looking_for_twins(&self) {
-        self.run_until_closing("twins", |node| async move { node.look_for_twins().await });
-    }
+// The part of the leader.
 
-    async fn look_for_twins(&self) {
-        let leads_others = |m: &Metrics| m.leads() && m.membership.membership.nodes().len() > 1;
-        while self.raft.wait_for_event(leads_others).await.is_ok() {
-            self.host.env.sleep(PAUSE).await;
-            // A leader at rest sends nothing, and so misses no answer. Its dials go on.
-            let mut suspects = self.host.dials.lock().alone.clone();
-            suspects.extend(
-                self.raft.metrics().followers.iter().filter(|(_, it)| !it.reachable).map(|(id, _)| id),
-            );
-            join_all(suspects.into_iter().map(|id| self.claim_if_twin(id).boxed()).collect::<Vec<_>>()).await;
-        }
-    }
+/// Starts the task. It ends when the node begins to close.
+pub(crate) fn start(replica: &Replica) {
+    replica.run_until_closing("twins", |node| async move { look_for_twins(&node).await });
+}
 
-    async fn claim_if_twin(&self, id: u64) -> Option<()> {
-        let (host, member) = (&self.host, self.place_of(&self.raft.metrics(), id)?);
-        let Found::Node(report) = host.forwarder.ask::<Report>(&member.address, DIALS_PATH).await else {
-            return None;
-        };
-        let found = report.alone.filter(|found| found.is_twin_of(&member))?;
-        let within = Duration::from_millis(host.config.read_timeout_ms);
-        let claim = host.env.timeout(within, self.confirmed_claim(id)).await.ok()??;
-        if found.is_twin_of(&claim.member) {
-            let answer =
-                host.forwarder.tell::<Result<(), String>>(&found.address, CLAIM_PATH, &claim, within).await;
-            match answer {
-                Found::Node(answer) if answer.is_ok() => tracing::warn!(
-                    node = id,
-                    "a member runs on a new directory, and waits: bring its old one back, or run `raftctl member replace {id}`"
-                ),
-                _ => {
-                    tracing::debug!(node = id, "a member on a new directory has not taken the leader's claim")
-                }
-            }
-        }
-        Some(())
-    }
-
-    /// What a committed membership that is at least as new as this call says of the node `id`.
-    async fn confirmed_claim(&self, id: u64) -> Option<Claim> {
-        let read = self.raft.ensure_linearizable(ReadPolicy::Follower).await.ok()?;
-        // The metrics lag: wait for ones that show the read.
-        let settled = |m: &Metrics| m.applied >= Some(read) && m.membership.log_id <= m.committed;
-        let metrics = self.raft.wait_for(settled).await.filter(Metrics::leads)?;
-        let others = metrics.membership.membership.nodes().iter().filter(|(other, _)| **other != id);
-        let others = others.map(|(_, other)| other.node.addr.clone()).collect();
-        Some(Claim { cluster_id: self.cluster_id()?, member: self.place_of(&metrics, id)?, others })
-    }
-
-    fn place_of(&self, metrics: &Metrics, id: u64) -> Option<Place> {
-        let member = metrics.membership.membership.nodes().get(&id)?;
-        let (cluster_name, address) = (self.host.cluster_name.clone(), member.node.addr.clone());
-        Some(Place { cluster_name, id, address, store_id: member.store_id })
+async fn look_for_twins(node: &Replica) {
+    let leads_others = |m: &Metrics| m.leads() && m.membership.membership.nodes().len() > 1;
+    while node.raft.wait_for_event(leads_others).await.is_ok() {
+        node.host.env.sleep(PAUSE).await;
+        // A leader at rest sends nothing, and so misses no answer. Its dials go on.
+        let mut suspects = Dials::on(&node.host).lock().alone.clone();
+        suspects
+            .extend(node.raft.metrics().followers.iter().filter(|(_, it)| !it.reachable).map(|(id, _)| id));
+        join_all(suspects.into_iter().map(|id| claim_if_twin(node, id).boxed()).collect::<Vec<_>>()).await;
     }
 }
 
-/// The part of the twin.
-impl Replica {
-    /// This node, if a claim could stop it or keep it from forming a cluster.
-    pub(crate) fn place_if_alone(&self) -> Option<Place> {
-        let (host, me) = (&self.host, self.raft.replica());
-        let first_start = host.rejoining.alone.first_start.borrow().clone();
-        let is_alone = match first_start {
-            FirstStart::Listens => true,
-            FirstStart::Waits { is_confirmed, .. } => !is_confirmed,
-            FirstStart::Over => {
-                let (metrics, node) = (self.raft.metrics(), BasicNode::new(&host.address));
-                let is_formed_alone = |id| formation::is_formed_alone(id, me, &host.cluster_name, &node);
-                metrics.fatal.is_none()
-                    && metrics.votes_alone()
-                    && self.cluster_id().is_some_and(is_formed_alone)
+async fn claim_if_twin(replica: &Replica, id: u64) -> Option<()> {
+    let (host, member) = (&replica.host, place_of(replica, &replica.raft.metrics(), id)?);
+    let Found::Node(report) = host.forwarder.ask::<Report>(&member.address, DIALS_PATH).await else {
+        return None;
+    };
+    let found = report.alone.filter(|found| found.is_twin_of(&member))?;
+    let within = Duration::from_millis(host.config.read_timeout_ms);
+    let claim = host.env.timeout(within, confirmed_claim(replica, id)).await.ok()??;
+    if found.is_twin_of(&claim.member) {
+        let answer =
+            host.forwarder.tell::<Result<(), String>>(&found.address, CLAIM_PATH, &claim, within).await;
+        match answer {
+            Found::Node(answer) if answer.is_ok() => tracing::warn!(
+                node = id,
+                "a member runs on a new directory, and waits: bring its old one back, or run `raftctl member replace {id}`"
+            ),
+            _ => {
+                tracing::debug!(node = id, "a member on a new directory has not taken the leader's claim")
             }
-        };
-        let (cluster_name, address) = (host.cluster_name.clone(), host.address.clone());
-        is_alone.then_some(Place { cluster_name, id: me.node_id, address, store_id: me.store_id })
+        }
     }
+    Some(())
+}
 
-    /// Acts on the claim, also if its sender hangs up. An error is the reason why the node stays as it is.
-    pub(crate) async fn take_claim(self: &Arc<Self>, claim: Claim) -> Result<(), String> {
-        let node = self.clone();
-        let taken = self.host.detached("claim", async move { node.give_way(claim).await });
-        taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
-    }
+/// What a committed membership that is at least as new as this call says of the node `id`.
+async fn confirmed_claim(node: &Replica, id: u64) -> Option<Claim> {
+    let read = node.raft.ensure_linearizable(ReadPolicy::Follower).await.ok()?;
+    // The metrics lag: wait for ones that show the read.
+    let settled = |m: &Metrics| m.applied >= Some(read) && m.membership.log_id <= m.committed;
+    let metrics = node.raft.wait_for(settled).await.filter(Metrics::leads)?;
+    let others = metrics.membership.membership.nodes().iter().filter(|(other, _)| **other != id);
+    let others = others.map(|(_, other)| other.node.addr.clone()).collect();
+    Some(Claim { cluster_id: node.cluster_id()?, member: place_of(node, &metrics, id)?, others })
+}
 
-    async fn give_way(&self, Claim { cluster_id, member, others }: Claim) -> Result<(), String> {
-        let rejoining = &self.host.rejoining;
-        let is_twin = |me: &Place| me.is_twin_of(&member) && !others.is_empty();
-        let me = self.place_if_alone().filter(is_twin).ok_or("it is no twin of this member")?;
-        let waits = |is_confirmed| {
-            let waits = FirstStart::Waits { cluster_id, is_confirmed };
-            rejoining
-                .alone
-                .first_start
-                .send_if_modified(|now| (*now != FirstStart::Over).then(|| *now = waits).is_some())
-        };
-        let has_formed = !waits(false);
-        // It may have been told to join just now.
-        if has_formed && self.place_if_alone().is_none() {
-            return Err("it no longer waits".to_owned());
-        }
-        if has_formed {
-            self.host.wrong_cluster.get_or_init(|| Fatal::SecondCluster);
-        }
-        let note = RejoinNote {
-            old_store: has_formed.then_some(me.store_id),
-            members: others,
-            promote: rejoining.promote,
-            cluster_id: Some(cluster_id),
-            waits: true,
-        };
-        let remembered = rejoining.remember(note).await;
-        if !has_formed {
-            waits(remembered.is_ok() || !rejoining.is_possible());
-            return remembered;
-        }
-        let id = me.id;
-        tracing::error!(
-            id, %cluster_id,
-            "this node has formed a second cluster on a new directory, and the first one knows it under another store: it stops, and \
-             keeps its files. The writes that it has taken are only in these. Bring its old directory back, or run `raftctl member \
-             replace {id}` in the first cluster"
-        );
-        // Without the note, the next start would serve again. So the program must not start the node by itself.
-        rejoining.stopped.fetch_or(remembered.is_ok(), Ordering::Release);
-        self.stop_all_replicas().await;
-        Ok(())
+fn place_of(node: &Replica, metrics: &Metrics, id: u64) -> Option<Place> {
+    let member = metrics.membership.membership.nodes().get(&id)?;
+    let (cluster_name, address) = (node.host.cluster_name.clone(), member.node.addr.clone());
+    Some(Place { cluster_name, id, address, store_id: member.store_id })
+}
+
+// The part of the twin.
+
+/// Acts on the claim, also if its sender hangs up. An error is the reason why the node stays as it is.
+pub(crate) async fn take_claim(replica: &Arc<Replica>, claim: Claim) -> Result<(), String> {
+    let node = replica.clone();
+    let taken = replica.host.detached("claim", async move { give_way(&node, claim).await });
+    taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
+}
+
+async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -> Result<(), String> {
+    let rejoining = &node.host.rejoining;
+    let is_twin = |me: &Place| me.is_twin_of(&member) && !others.is_empty();
+    let me = place_if_alone(node).filter(is_twin).ok_or("it is no twin of this member")?;
+    let waits = |is_confirmed| {
+        let waits = FirstStart::Waits { cluster_id, is_confirmed };
+        rejoining
+            .alone
+            .first_start
+            .send_if_modified(|now| (*now != FirstStart::Over).then(|| *now = waits).is_some())
+    };
+    let has_formed = !waits(false);
+    // It may have been told to join just now.
+    if has_formed && place_if_alone(node).is_none() {
+        return Err("it no longer waits".to_owned());
     }
+    if has_formed {
+        node.host.wrong_cluster.get_or_init(|| Fatal::SecondCluster);
+    }
+    let note = RejoinNote {
+        old_store: has_formed.then_some(me.store_id),
+        members: others,
+        promote: rejoining.promote,
+        cluster_id: Some(cluster_id),
+        waits: true,
+    };
+    let remembered = rejoining.remember(note).await;
+    if !has_formed {
+        waits(remembered.is_ok() || !rejoining.is_possible());
+        return remembered;
+    }
+    let id = me.id;
+    tracing::error!(
+        id, %cluster_id,
+        "this node has formed a second cluster on a new directory, and the first one knows it under another store: it stops, and \
+         keeps its files. The writes that it has taken are only in these. Bring its old directory back, or run `raftctl member \
+         replace {id}` in the first cluster"
+    );
+    // Without the note, the next start would serve again. So the program must not start the node by itself.
+    rejoining.stopped.fetch_or(remembered.is_ok(), Ordering::Release);
+    stop_all_replicas(node).await;
+    Ok(())
 }

@@ -14,26 +14,7 @@ use super::StateSettings;
 use super::groups::GroupStates;
 use crate::base::types::NodeTypes;
 use crate::safeguards::app_version::AppVersion;
-
-/// The states of a node, without the application's types.
-pub(crate) trait StateSizes: Send + Sync {
-    /// The size of each state that knows it, in bytes.
-    fn sizes(&self) -> Vec<u64>;
-
-    fn limit(&self) -> Option<u64>;
-
-    /// False unless the application says so.
-    fn adds_data(&self, command: &dyn Any) -> bool;
-
-    /// Fails with the reason if the state of `group` has reached the limit.
-    fn check_limit(&self, group: u64) -> Result<(), String>;
-
-    /// The groups whose states apply nothing until the disk has room.
-    fn waiting(&self) -> BTreeSet<u64>;
-
-    /// How many bytes of new data the states can take without larger files.
-    fn reusable_bytes(&self) -> u64;
-}
+use crate::safeguards::room::StateSizes;
 
 /// Lets the limit and the version of the application hold for writes through [`Node::raft`](crate::Node::raft) too.
 pub(crate) fn screen_writes<A: Protocol>(

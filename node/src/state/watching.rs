@@ -5,32 +5,30 @@ use openraft_client::{Consistency, ReadError};
 use super::Gauges;
 use crate::host::replica::Replica;
 
-impl Replica {
-    /// Waits until the state with these gauges has the entry at `index`, and returns the last one that it has.
-    /// Fails if this node should no longer be waited for: another one may have the entry long before. Also fails
-    /// if the entry before `index`, which the caller has seen, is lost.
-    pub(crate) async fn await_applied(&self, gauges: &Gauges, index: u64) -> Result<u64, ReadError> {
-        tokio::select! {
-            biased;
-            error = gauges.until_fenced() => Err(error),
-            applied = gauges.reaches(index) => {
-                let cut = gauges.cuts().into_iter().find(|cut| cut.has_lost(index.saturating_sub(1)));
-                cut.map_or(Ok(applied), |cut| Err(ReadError::HistoryCut(cut)))
-            }
-            () = self.closing() => Err(ReadError::Unavailable { reason: "the node is shutting down".to_owned() }),
-            error = self.until_cut_off() => Err(error),
+/// Waits until the state with these gauges has the entry at `index`, and returns the last one that it has.
+/// Fails if this node should no longer be waited for: another one may have the entry long before. Also fails
+/// if the entry before `index`, which the caller has seen, is lost.
+pub(crate) async fn await_applied(node: &Replica, gauges: &Gauges, index: u64) -> Result<u64, ReadError> {
+    tokio::select! {
+        biased;
+        error = gauges.until_fenced() => Err(error),
+        applied = gauges.reaches(index) => {
+            let cut = gauges.cuts().into_iter().find(|cut| cut.has_lost(index.saturating_sub(1)));
+            cut.map_or(Ok(applied), |cut| Err(ReadError::HistoryCut(cut)))
         }
+        () = node.closing() => Err(ReadError::Unavailable { reason: "the node is shutting down".to_owned() }),
+        error = until_cut_off(node) => Err(error),
     }
+}
 
-    /// Returns when the replica has stopped or was removed, or finds no leader within the time of a read.
-    async fn until_cut_off(&self) -> ReadError {
-        loop {
-            if let Err(fatal) = self.raft.wait_for_event(|metrics| metrics.current_leader.is_none()).await {
-                return self.host.why_stopped(fatal).into();
-            }
-            if let Err(error) = self.confirmed(Consistency::Linearizable).await {
-                return error;
-            }
+/// Returns when the replica has stopped or was removed, or finds no leader within the time of a read.
+async fn until_cut_off(node: &Replica) -> ReadError {
+    loop {
+        if let Err(fatal) = node.raft.wait_for_event(|metrics| metrics.current_leader.is_none()).await {
+            return node.host.why_stopped(fatal).into();
+        }
+        if let Err(error) = node.confirmed(Consistency::Linearizable).await {
+            return error;
         }
     }
 }

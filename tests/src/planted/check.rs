@@ -274,7 +274,7 @@ pub const CHECKS: &[Check] = &[
     Check {
         name: "meta",
         what: "`raft-meta` on virtual time: the hub of its watchers, what requests share, seeds of concurrent clients, then its other simulated tests",
-        runs: &["examples/raft-meta/", "node/src/disk/sharing.rs"],
+        runs: &["examples/raft-meta/", "node/src/state/disk/sharing.rs"],
         programs: &[
             unit(META, &["server::hub", "server::notices"]),
             test(META, "it", &["sharing::", "--skip", "main_thread"]),

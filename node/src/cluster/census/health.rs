@@ -1,7 +1,7 @@
 //! `GroupsHealth`: the verdict on a whole cluster.
 
 use std::collections::BTreeSet;
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,34 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::{Census, FoundGroup};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
+use crate::base::status::Verdict;
+use crate::cluster::census;
 use crate::cluster::holdings::HeldReplica;
 use crate::host::misfit::advice_for_groups;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
-
-/// How a cluster is, in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Verdict {
-    /// Every group has a leader and all its replicas.
-    Healthy,
-    /// Every group has a leader, but one has too few replicas, a node takes no part in one or takes no more data,
-    /// or states differ.
-    Degraded,
-    /// A group has no leader. The others may serve.
-    Down,
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::Down => "down",
-        })
-    }
-}
 
 /// The state of the groups of a cluster, according to the members that answer. The group 0 is among them only where
 /// a field says so.
@@ -266,38 +244,37 @@ impl Census {
     }
 }
 
-impl Replica {
-    /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
-    pub(crate) async fn groups_health(&self, within: Duration) -> GroupsHealth {
-        self.judge(&self.census(None, within).await)
-    }
+/// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
+pub(crate) async fn groups_health(node: &Replica, within: Duration) -> GroupsHealth {
+    judge(node, &census::take(node, None, within).await)
+}
 
-    fn judge(&self, census: &Census) -> GroupsHealth {
-        let health = census.health();
-        self.host.counters.history.note_verdict(self.host.env.now(), &health);
-        health
-    }
+fn judge(node: &Replica, census: &Census) -> GroupsHealth {
+    let health = census.health();
+    let found = health.verdict.map(|verdict| (verdict, health.bears_failures, health.silent.clone()));
+    node.host.counters.history.note_verdict(node.host.env.now(), found, || health.brief());
+    health
+}
 
-    #[cfg(feature = "routes")]
-    pub(crate) async fn group_map(&self) -> GroupMap {
-        let census = self.census(None, super::CENSUS_WITHIN).await;
-        let living = census.living_groups();
-        let found = living.iter().map(|group| {
-            let (voter_sets, working) = group.voters();
-            GroupPlace {
-                group: group.number,
-                leader: group.leader(),
-                voters: voter_sets.into_iter().flatten().collect(),
-                working,
-            }
-        });
-        let unseen = census.unseen(&living).map(|(group, holders)| GroupPlace {
-            group,
-            leader: None,
-            voters: holders.iter().copied().collect(),
-            working: BTreeSet::new(),
-        });
-        let health = self.judge(&census);
-        GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }
-    }
+#[cfg(feature = "routes")]
+pub(crate) async fn group_map(node: &Replica) -> GroupMap {
+    let census = census::take(node, None, super::CENSUS_WITHIN).await;
+    let living = census.living_groups();
+    let found = living.iter().map(|group| {
+        let (voter_sets, working) = group.voters();
+        GroupPlace {
+            group: group.number,
+            leader: group.leader(),
+            voters: voter_sets.into_iter().flatten().collect(),
+            working,
+        }
+    });
+    let unseen = census.unseen(&living).map(|(group, holders)| GroupPlace {
+        group,
+        leader: None,
+        voters: holders.iter().copied().collect(),
+        working: BTreeSet::new(),
+    });
+    let health = judge(node, &census);
+    GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use openraft_engine::{ClusterId, LogId, StoreId};
 
-use super::holdings::{HeldReplica, Holdings};
+use super::holdings::{self, HeldReplica, Holdings};
+use super::placement;
 use crate::base::sets::is_quorum;
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
@@ -226,52 +227,50 @@ impl Census {
     }
 }
 
-impl Replica {
-    /// Asks all members at once. `also` is the id and address of a further node, which is asked if no member
-    /// has this id.
-    pub(crate) fn census<'a>(
-        &'a self,
-        also: Option<(u64, &'a str)>,
-        within: Duration,
-    ) -> BoxFuture<'a, Census> {
-        Box::pin(async move {
-            let own = self.holdings();
-            let (me, cluster_id) = (own.id, own.cluster_id);
-            let members = self.members_now().members.into_iter().map(|(id, (_, address))| (id, address));
-            let also = also.map(|(id, address)| (id, address.to_owned()));
-            let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
-            addresses.extend(members);
-            addresses.remove(&me);
-            let asked = addresses.into_iter().map(|(id, address)| {
-                async move {
-                    let asked = Holdings::at(&self.host.forwarder, &address);
-                    let found = self.host.env.timeout(within, asked).await.ok()??;
-                    // A node that has lost its disk is in no cluster yet.
-                    let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
-                    (found.id == id && is_ours).then_some((id, found))
-                }
-                .boxed()
-            });
-            let answers =
-                join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().chain([(me, own)]).collect();
-            // Read again, so that the membership is not older than an answer.
-            Census { answers, ..self.members_now() }
-        })
-    }
+/// Asks all members at once. `also` is the id and address of a further node, which is asked if no member
+/// has this id.
+pub(crate) fn take<'a>(
+    node: &'a Replica,
+    also: Option<(u64, &'a str)>,
+    within: Duration,
+) -> BoxFuture<'a, Census> {
+    Box::pin(async move {
+        let own = holdings::of(node);
+        let (me, cluster_id) = (own.id, own.cluster_id);
+        let members = members_now(node).members.into_iter().map(|(id, (_, address))| (id, address));
+        let also = also.map(|(id, address)| (id, address.to_owned()));
+        let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
+        addresses.extend(members);
+        addresses.remove(&me);
+        let asked = addresses.into_iter().map(|(id, address)| {
+            async move {
+                let asked = Holdings::at(&node.host.forwarder, &address);
+                let found = node.host.env.timeout(within, asked).await.ok()??;
+                // A node that has lost its disk is in no cluster yet.
+                let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
+                (found.id == id && is_ours).then_some((id, found))
+            }
+            .boxed()
+        });
+        let answers =
+            join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().chain([(me, own)]).collect();
+        // Read again, so that the membership is not older than an answer.
+        Census { answers, ..members_now(node) }
+    })
+}
 
-    /// A census without answers.
-    fn members_now(&self) -> Census {
-        let metrics = self.raft.metrics();
-        let membership = &metrics.membership.membership;
-        let members =
-            membership.nodes().iter().map(|(id, member)| (*id, (member.store_id, member.node.addr.clone())));
-        Census {
-            membership: metrics.membership.log_id,
-            members: members.collect(),
-            voter_sets: membership.voters().to_vec(),
-            has_leader: metrics.current_leader.is_some(),
-            planned: self.planned_groups(),
-            answers: BTreeMap::new(),
-        }
+/// A census without answers.
+fn members_now(node: &Replica) -> Census {
+    let metrics = node.raft.metrics();
+    let membership = &metrics.membership.membership;
+    let members =
+        membership.nodes().iter().map(|(id, member)| (*id, (member.store_id, member.node.addr.clone())));
+    Census {
+        membership: metrics.membership.log_id,
+        members: members.collect(),
+        voter_sets: membership.voters().to_vec(),
+        has_leader: metrics.current_leader.is_some(),
+        planned: placement::on(&node.host).map(|plan| plan.planned_groups(node)).unwrap_or_default(),
+        answers: BTreeMap::new(),
     }
 }

@@ -2,9 +2,9 @@ use maplit::btreeset;
 
 use openraft_client::Consistency;
 
-use super::health::Verdict;
 use super::*;
 use crate::base::sets::named;
+use crate::base::status::Verdict;
 use crate::host::group_info::GroupInfo;
 use crate::host::misfit::Unfit;
 

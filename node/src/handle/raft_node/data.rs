@@ -7,8 +7,10 @@ use openraft_client::{Consistency, ReadError, WriteError};
 use openraft_core::WriteReply;
 
 use super::RaftNode;
+use crate::backup::gather;
 use crate::base::requirements::NodeTypeConfig;
 use crate::offline::backup::BackupError;
+use crate::request::submit;
 use crate::state::check_fence;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
@@ -26,7 +28,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, data: C::D) -> Result<WriteReply<C>, WriteError> {
-        self.replica.write(None, data).await
+        submit::write(&self.replica, None, data).await
     }
 
     /// Opens a client session, in which a write takes effect once even if it is repeated. Every node can do
@@ -53,7 +55,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn open_session(&self) -> Result<ClientSession, WriteError> {
-        self.replica.open_session().await
+        submit::open_session(&self.replica).await
     }
 
     /// Like [`write`](Self::write), in a client session. If the outcome of an attempt is unknown, the node
@@ -72,7 +74,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         session: ClientSession,
         data: C::D,
     ) -> Result<WriteReply<C>, WriteError> {
-        self.replica.write(Some(session), data).await
+        submit::write(&self.replica, Some(session), data).await
     }
 
     /// Makes sure that a read of this node's state is as new as `consistency` requires. When this returns,
@@ -109,6 +111,6 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         &self,
         consistency: Consistency,
     ) -> Result<BoxStream<'static, Result<Bytes, StorageError>>, BackupError> {
-        self.replica.backup(consistency).await
+        gather::backup(&self.replica, consistency).await
     }
 }

@@ -12,9 +12,12 @@ use super::RaftNode;
 use crate::base::message::{Order, VoterCheck, removal};
 use crate::base::requirements::NodeTypeConfig;
 #[cfg(feature = "sled")]
-use crate::cluster::discard::Discard;
-use crate::cluster::removal::Removal;
-use crate::cluster::replacement::Replacement;
+use crate::cluster::discard::{self, Discard};
+use crate::cluster::removal::{self, Removal, change_unless_needed};
+use crate::cluster::replacement::{self, Replacement};
+use crate::cluster::token;
+use crate::request::submit;
+use crate::safeguards::token::requirement;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// Changes the members of the cluster. Returns the index of the committed entry with the new membership,
@@ -33,7 +36,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         &self,
         change: MembershipChange<u64, BasicNode>,
     ) -> Result<Option<u64>, WriteError> {
-        self.replica.change_unless_needed(change, VoterCheck::Ask).await
+        change_unless_needed(&self.replica, change, VoterCheck::Ask).await
     }
 
     /// Like [`change_members`](Self::change_members), but the voters are not asked for an answer before the
@@ -50,7 +53,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         &self,
         change: MembershipChange<u64, BasicNode>,
     ) -> Result<Option<u64>, WriteError> {
-        self.replica.change_unless_needed(change, VoterCheck::Skip).await
+        change_unless_needed(&self.replica, change, VoterCheck::Skip).await
     }
 
     /// Removes the node `id` from the cluster, whether it is a voter or not. It may also be this node or the
@@ -89,7 +92,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the node may still be removed.
     pub async fn remove(&self, how: Removal) -> Result<Option<u64>, WriteError> {
-        self.replica.remove(how).await
+        removal::remove(&self.replica, how).await
     }
 
     /// Lets another node come back with a new store, after its directory was set back, damaged or lost. The
@@ -111,7 +114,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// If the future is dropped, a removal that has begun takes effect. If the leader had confirmed it, the other
     /// steps follow too. Otherwise call this again.
     pub async fn replace_member(&self, id: u64, address: Option<&str>) -> Result<Replacement, WriteError> {
-        self.replica.replace_member(id, address).await
+        replacement::replace_member(&self.replica, id, address).await
     }
 
     /// Drops this node's replica of a group in whatever state it is, without the consent of the group; see
@@ -130,7 +133,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// If the future is dropped, the replica is dropped anyway.
     #[cfg(feature = "sled")]
     pub async fn discard(&self, how: Discard) -> Result<PathBuf, GroupError> {
-        self.replica.discard(how).await
+        discard::drop_replica(&self.replica, how).await
     }
 
     /// Asks the leader to hand its leadership to the voter `to`. With `None`, the target is the reachable
@@ -142,7 +145,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the transfer may still take place.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
-        self.replica.order(Order::Transfer(to)).await
+        submit::request(&self.replica, Order::Transfer(to)).await
     }
 
     /// Raises the version of the cluster, as the last step of an upgrade. With `None`, raises it to the
@@ -156,7 +159,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the version may still be raised.
     pub async fn raise_version(&self, to: Option<ClusterVersion>) -> Result<ClusterVersion, WriteError> {
-        self.replica.order(Order::RaiseVersion(to)).await
+        submit::request(&self.replica, Order::RaiseVersion(to)).await
     }
 
     /// Sets whether nodes demand the [token](crate::NodeBuilder::token) from each other. While they do, a
@@ -170,11 +173,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the setting may still change.
     pub async fn set_token_required(&self, required: bool) -> Result<(), WriteError> {
-        self.replica.set_token_required(required).await
+        token::set_token_required(&self.replica, required).await
     }
 
     /// Whether this node demands the token from other nodes.
     pub fn requires_token(&self) -> bool {
-        self.replica.requires_token()
+        requirement::requires_token(&self.replica)
     }
 }

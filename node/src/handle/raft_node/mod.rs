@@ -26,6 +26,10 @@ use crate::base::error::ReadyError;
 use crate::base::requirements::NodeTypeConfig;
 use crate::erased::bootstrap::Bootstrap;
 use crate::host::replica::Replica;
+use crate::http::admin;
+use crate::observe::readiness;
+use crate::plan::guards::serving_replica;
+use crate::safeguards::shutdown;
 
 /// A handle to a running node with any log store, state machine, network and clock. In addition to
 /// [`Raft`](openraft_core::Raft), such a node forms or joins its cluster, has a server, and sends writes to
@@ -76,7 +80,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// This node's replica of `group`. It does not keep the node running.
     pub(crate) fn of_group(&self, group: u64) -> Option<Self> {
-        Some(Self::of(Arc::new(Replica::of_group(&self.replica.host, group)?)))
+        Some(Self::of(Arc::new(serving_replica(&self.replica.host, group)?)))
     }
 
     /// The configuration with which the node was started.
@@ -146,13 +150,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn ready(&self) -> Result<(), ReadyError> {
-        self.replica.ready().await
+        readiness::ready(&self.replica).await
     }
 
     /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that
     /// the application panicked. After [`Fatal::Replaced`], shut it down and start it again.
     pub async fn stopped(&self) -> Fatal {
-        self.replica.stopped().await
+        readiness::stopped(&self.replica).await
     }
 
     /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose, such as a
@@ -175,7 +179,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the node may be stopped only in part. Call this again, or drop all handles.
     pub async fn shutdown(&self) -> Result<(), Fatal> {
-        self.replica.shutdown().await
+        shutdown::run(&self.replica).await
     }
 
     /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The
@@ -184,7 +188,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// server of your own, they check no credentials. They have no fallbacks, and do not keep the node alive.
     #[cfg(feature = "routes")]
     pub fn admin_routes(&self) -> Router {
-        self.replica.admin_routes()
+        admin::admin_routes(&self.replica)
     }
 }
 

@@ -5,15 +5,15 @@ use openraft_client::WriteError;
 use super::RaftNode;
 use crate::base::requirements::NodeTypeConfig;
 use crate::plan::Size;
-use crate::plan::beginning::Existing;
-use crate::plan::drain::Drain;
-use crate::plan::recovery::order::{GroupRecovery, LostGroup};
-use crate::plan::status::PlanStatus;
+use crate::plan::beginning::{self, Existing};
+use crate::plan::drain::{Drain, set_draining};
+use crate::plan::recovery::order::{self, GroupRecovery, LostGroup};
+use crate::plan::status::{PlanStatus, plan_status};
 
 impl<C: NodeTypeConfig> RaftNode<C> {
     /// The [plan of groups](crate::NodeBuilder::plan), as far as this node has applied it. `None` if there is none.
     pub fn plan(&self) -> Option<PlanStatus> {
-        self.replica.plan_status()
+        plan_status(&self.replica)
     }
 
     /// Begins a [deferred](crate::GroupPlan::deferred) plan with these numbers, as [`GroupPlan::new`](crate::GroupPlan::new)
@@ -26,7 +26,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the plan may still begin.
     pub async fn begin_plan(&self, groups: u16, replicas: u8) -> Result<(), WriteError> {
-        self.replica.begin_plan(Size { groups, replicas }, Existing::Refused).await
+        beginning::begin_plan(&self.replica, Size { groups, replicas }, Existing::Refused).await
     }
 
     /// Like [`begin_plan`](Self::begin_plan), for a program that has created the groups 1 to `groups` itself. The plan
@@ -40,7 +40,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the plan may still begin.
     pub async fn adopt_groups(&self, groups: u16, replicas: u8) -> Result<(), WriteError> {
-        self.replica.begin_plan(Size { groups, replicas }, Existing::Adopted).await
+        beginning::begin_plan(&self.replica, Size { groups, replicas }, Existing::Adopted).await
     }
 
     /// Lets the plan move all replicas of the node `id` to other nodes, and its vote in the group 0. Returns at
@@ -54,7 +54,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the drain may still begin.
     pub async fn drain(&self, id: u64) -> Result<Drain, WriteError> {
-        self.replica.set_draining(id, Some(true)).await
+        set_draining(&self.replica, id, Some(true)).await
     }
 
     /// Takes a [`drain`](Self::drain) back, also one that has ended. The node gets its share again.
@@ -65,7 +65,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, it may still take effect.
     pub async fn cancel_drain(&self, id: u64) -> Result<Drain, WriteError> {
-        self.replica.set_draining(id, Some(false)).await
+        set_draining(&self.replica, id, Some(false)).await
     }
 
     /// Looks at groups of the plan that have lost their majority, and recovers them if the `order` accepts the loss.
@@ -82,6 +82,6 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the recovery may still begin.
     pub async fn recover_groups(&self, order: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
-        self.replica.recover_groups(order).await
+        order::recover_groups(&self.replica, order).await
     }
 }

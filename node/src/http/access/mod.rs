@@ -8,6 +8,7 @@ pub(crate) mod origins;
 pub(crate) mod probes;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use openraft_network_http::{Role, TokenHolder, Visitor};
 use self::origins::{Origins, Server};
 use self::probes::{Probe, ProbePaths};
 use crate::base::answers::refusal;
+use crate::host::Host;
 
 /// How long the rest of a refused request is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
@@ -95,6 +97,10 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
+    pub(crate) fn on(host: &Host) -> &Arc<Self> {
+        host.features.get()
+    }
+
     /// Finds out who sends `request`.
     pub(crate) fn admit<B>(&self, request: &Request<B>) -> Result<Admitted, Denied> {
         let visitor = request.extensions().get::<Visitor>().expect("the server names every visitor");

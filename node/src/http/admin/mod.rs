@@ -14,43 +14,42 @@ use axum::routing::{get, post, put};
 use openraft_network_http::Role;
 
 use self::weak_node::WeakNode;
+use super::access::Gate;
 use super::guards::needing;
 use crate::host::replica::Replica;
 
-impl Replica {
-    /// See [`RaftNode::admin_routes`](crate::RaftNode::admin_routes).
-    pub(crate) fn admin_routes(self: &Arc<Self>) -> Router {
-        let reading = Router::new()
-            .route("/status", get(monitor::status))
-            .route("/members", get(monitor::list))
-            .route("/groups", get(monitor::groups))
-            .route("/members/{id}/drain", get(operator::drain))
-            .route("/plan", get(monitor::plan))
-            .route("/cluster", get(monitor::cluster))
-            .route("/cluster/groups", get(monitor::groups_health))
-            .route("/cluster/map", get(monitor::group_map))
-            .route("/cluster/history", get(monitor::cluster_history))
-            .route("/history", get(monitor::history))
-            .route("/ui", get(monitor::page))
-            .route("/metrics", get(monitor::metrics))
-            .route("/health", get(monitor::health))
-            .route("/ready", get(monitor::ready));
-        let orders = Router::new()
-            .route("/groups/{group}/discard", post(operator::discard))
-            .route("/recover-groups", get(operator::recover_groups).post(operator::recover_groups))
-            .route("/members/{id}", put(operator::add).delete(operator::remove))
-            .route("/members/{id}/promote", post(operator::promote))
-            .route("/members/{id}/drain", post(operator::drain).delete(operator::drain))
-            .route("/members/{id}/replace", post(operator::replace))
-            .route("/transfer-leader", post(operator::transfer))
-            .route("/raise-version", post(operator::raise_version))
-            .route("/raise-app-version", post(operator::raise_app_version))
-            .route("/require-token", post(operator::require_token).delete(operator::require_token))
-            .route("/snapshot", post(operator::snapshot))
-            .route("/backup", get(operator::backup));
-        let guarded = |role, routes: Router<WeakNode>| {
-            needing(role, &self.host.gate, routes.with_state(WeakNode::of(self)))
-        };
-        guarded(Role::Monitor, reading).merge(guarded(Role::Operator, orders)).reset_fallback()
-    }
+/// See [`RaftNode::admin_routes`](crate::RaftNode::admin_routes).
+pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
+    let reading = Router::new()
+        .route("/status", get(monitor::status))
+        .route("/members", get(monitor::list))
+        .route("/groups", get(monitor::groups))
+        .route("/members/{id}/drain", get(operator::drain))
+        .route("/plan", get(monitor::plan))
+        .route("/cluster", get(monitor::cluster))
+        .route("/cluster/groups", get(monitor::groups_health))
+        .route("/cluster/map", get(monitor::group_map))
+        .route("/cluster/history", get(monitor::cluster_history))
+        .route("/history", get(monitor::history))
+        .route("/ui", get(monitor::page))
+        .route("/metrics", get(monitor::metrics))
+        .route("/health", get(monitor::health))
+        .route("/ready", get(monitor::ready));
+    let orders = Router::new()
+        .route("/groups/{group}/discard", post(operator::discard))
+        .route("/recover-groups", get(operator::recover_groups).post(operator::recover_groups))
+        .route("/members/{id}", put(operator::add).delete(operator::remove))
+        .route("/members/{id}/promote", post(operator::promote))
+        .route("/members/{id}/drain", post(operator::drain).delete(operator::drain))
+        .route("/members/{id}/replace", post(operator::replace))
+        .route("/transfer-leader", post(operator::transfer))
+        .route("/raise-version", post(operator::raise_version))
+        .route("/raise-app-version", post(operator::raise_app_version))
+        .route("/require-token", post(operator::require_token).delete(operator::require_token))
+        .route("/snapshot", post(operator::snapshot))
+        .route("/backup", get(operator::backup));
+    let guarded = |role, routes: Router<WeakNode>| {
+        needing(role, Gate::on(&node.host), routes.with_state(WeakNode::of(node)))
+    };
+    guarded(Role::Monitor, reading).merge(guarded(Role::Operator, orders)).reset_fallback()
 }

@@ -15,15 +15,18 @@ use super::weak_node::WeakNode;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{FoundNode, MemberStatus, NodeStatus};
 use crate::cluster::census::CENSUS_WITHIN;
-use crate::cluster::census::health::{GroupMap, GroupsHealth};
+use crate::cluster::census::health::{self, GroupMap, GroupsHealth};
 use crate::host::group_info::GroupInfo;
 use crate::host::history::Recent;
-use crate::observe::metrics::PROMETHEUS;
-use crate::observe::status::members;
-use crate::plan::status::PlanStatus;
+use crate::observe::metrics::{PROMETHEUS, prometheus};
+use crate::observe::readiness::check_ready;
+use crate::observe::recent::{recent, recent_of_all};
+use crate::observe::status::{self, cluster_status, leader_elsewhere, members};
+use crate::observe::verdicts::refresh_verdict;
+use crate::plan::status::{PlanStatus, plan_status};
 
 pub(super) async fn status(State(weak): State<WeakNode>) -> Result<Json<NodeStatus>, AdminError> {
-    let mut status = weak.node()?.status();
+    let mut status = status::of(&*weak.node()?);
     if !may_name_peers() {
         status.leader_address = None;
         status.details.insert(AT_OTHER_ADDRESS.to_owned(), true.into());
@@ -42,12 +45,12 @@ pub(super) async fn groups(State(weak): State<WeakNode>) -> Result<Json<Vec<Grou
 }
 
 pub(super) async fn plan(State(weak): State<WeakNode>) -> Result<Json<Option<PlanStatus>>, AdminError> {
-    Ok(Json(weak.node()?.plan_status()))
+    Ok(Json(plan_status(&*weak.node()?)))
 }
 
 /// The status of every node.
 pub(super) async fn cluster(State(weak): State<WeakNode>) -> Result<Json<Vec<FoundNode>>, AdminError> {
-    Ok(Json(weak.node()?.cluster_status().await))
+    Ok(Json(cluster_status(&*weak.node()?).await))
 }
 
 /// The verdict on the cluster, and the state of the groups of all members.
@@ -57,19 +60,19 @@ pub(super) async fn groups_health(
 ) -> Result<Json<GroupsHealth>, AdminError> {
     let WithinQuery { within_ms } = query(&uri, "?within_ms=MILLISECONDS")?;
     let within = within_ms.map_or(CENSUS_WITHIN, Duration::from_millis).min(CENSUS_WITHIN);
-    Ok(Json(weak.node()?.groups_health(within).await))
+    Ok(Json(health::groups_health(&*weak.node()?, within).await))
 }
 
 pub(super) async fn group_map(State(weak): State<WeakNode>) -> Result<Json<GroupMap>, AdminError> {
-    Ok(Json(weak.node()?.group_map().await))
+    Ok(Json(health::group_map(&*weak.node()?).await))
 }
 
 pub(super) async fn history(State(weak): State<WeakNode>) -> Result<Json<Recent>, AdminError> {
-    Ok(Json(weak.node()?.recent()))
+    Ok(Json(recent(&*weak.node()?)))
 }
 
 pub(super) async fn cluster_history(State(weak): State<WeakNode>) -> Result<Json<Vec<Recent>>, AdminError> {
-    Ok(Json(weak.node()?.recent_of_all().await))
+    Ok(Json(recent_of_all(&*weak.node()?).await))
 }
 
 pub(super) async fn page() -> Response {
@@ -78,8 +81,8 @@ pub(super) async fn page() -> Response {
 
 pub(super) async fn metrics(State(weak): State<WeakNode>) -> Result<Response, AdminError> {
     let node = weak.node()?;
-    node.refresh_verdict().await;
-    let text = node.prometheus();
+    refresh_verdict(&node).await;
+    let text = prometheus(&node);
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response())
 }
 
@@ -91,10 +94,10 @@ pub(super) async fn health() -> Json<HealthAnswer> {
 /// The node can serve reads and writes.
 pub(super) async fn ready(State(weak): State<WeakNode>) -> Result<Json<HealthAnswer>, AdminError> {
     let node = weak.node()?;
-    match node.check_ready().await {
+    match check_ready(&node).await {
         Ok(()) => Ok(Json(HealthAnswer { status: "ready".to_owned() })),
         Err(message) => {
-            Err(AdminError { code: AdminErrorCode::NotReady, message, leader: node.leader_elsewhere() })
+            Err(AdminError { code: AdminErrorCode::NotReady, message, leader: leader_elsewhere(&node) })
         }
     }
 }

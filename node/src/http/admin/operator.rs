@@ -19,33 +19,36 @@ use super::queries::{
     transfer_target,
 };
 use super::weak_node::WeakNode;
+use crate::backup::gather::{self, backup_of_group};
 use crate::base::message::{Order, VoterCheck};
-use crate::cluster::removal::Removal;
-use crate::cluster::replacement::Replacement;
-use crate::host::replica::Replica;
-use crate::offline::backup::BackupError;
-use crate::plan::drain::Drain;
-use crate::plan::recovery::order::LostGroup;
 
-impl Replica {
-    /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
-    fn admin_error(&self, error: WriteError, refused: AdminErrorCode) -> AdminError {
-        let (code, reason) = (error.code(), error.into_reason());
-        let (code, message) = match code {
-            Code::NotProposed | Code::Overloaded => (
-                AdminErrorCode::NotProposed,
-                format!(
-                    "no leader accepted the request in time: {reason}; nothing was changed, it is safe to try again"
-                ),
+use crate::cluster::removal::{self, Removal, change_unless_needed};
+use crate::cluster::replacement::{Replacement, replace_member};
+use crate::cluster::token::set_token_required;
+use crate::host::replica::Replica;
+use crate::observe::status::leader_elsewhere;
+use crate::offline::backup::BackupError;
+use crate::plan::drain::{Drain, set_draining};
+use crate::plan::recovery::order::{self, LostGroup};
+use crate::request::submit;
+
+/// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
+fn admin_error(node: &Replica, error: WriteError, refused: AdminErrorCode) -> AdminError {
+    let (code, reason) = (error.code(), error.into_reason());
+    let (code, message) = match code {
+        Code::NotProposed | Code::Overloaded => (
+            AdminErrorCode::NotProposed,
+            format!(
+                "no leader accepted the request in time: {reason}; nothing was changed, it is safe to try again"
             ),
-            Code::OutcomeUnknown => {
-                (code.into(), format!("{reason}; it is safe to try again; {}", self.why_no_quorum()))
-            }
-            Code::Refused => (refused, reason),
-            code => (code.into(), reason),
-        };
-        AdminError { code, message, leader: self.leader_elsewhere() }
-    }
+        ),
+        Code::OutcomeUnknown => {
+            (code.into(), format!("{reason}; it is safe to try again; {}", node.why_no_quorum()))
+        }
+        Code::Refused => (refused, reason),
+        code => (code.into(), reason),
+    };
+    AdminError { code, message, leader: leader_elsewhere(node) }
 }
 
 /// Adds a node with the given store, or changes the address of a member.
@@ -68,8 +71,8 @@ pub(super) async fn remove(
     let id = id_of(id)?;
     let RemoveQuery { force, despite_groups } = query(&uri, "?force=true, ?despite_groups=true, or both")?;
     let node = weak.node()?;
-    let removed = node.remove(Removal { id, force, despite_groups }).await;
-    let log_index = removed.map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))?;
+    let removed = removal::remove(&node, Removal { id, force, despite_groups }).await;
+    let log_index = removed.map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))?;
     Ok(Json(MembersAnswer { log_index }))
 }
 
@@ -82,8 +85,8 @@ pub(super) async fn replace(
     let id = id_of(id)?;
     let ReplaceQuery { address } = query(&uri, "?address=HOST:PORT")?;
     let node = weak.node()?;
-    let replaced = node.replace_member(id, address.as_deref()).await;
-    replaced.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+    let replaced = replace_member(&node, id, address.as_deref()).await;
+    replaced.map(Json).map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
 }
 
 /// Moves all replicas away from a node, takes that back, or only shows the progress.
@@ -97,8 +100,8 @@ pub(super) async fn drain(
     check_no_query(&uri)?;
     let node = weak.node()?;
     let drains = (!method.is_safe()).then_some(method == Method::POST);
-    let progress = node.set_draining(id, drains).await;
-    progress.map(Json).map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+    let progress = set_draining(&node, id, drains).await;
+    progress.map(Json).map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
 }
 
 /// Recovers groups that have lost their majority. With `GET`, it only looks.
@@ -108,10 +111,10 @@ pub(super) async fn recover_groups(
     uri: Uri,
 ) -> Result<Json<Vec<LostGroup>>, AdminError> {
     let (order, node) = (group_recovery(&uri, !method.is_safe())?, weak.node()?);
-    node.recover_groups(order)
+    order::recover_groups(&node, order)
         .await
         .map(Json)
-        .map_err(|error| node.admin_error(error, AdminErrorCode::ChangeRefused))
+        .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
 }
 
 fn check_no_query(uri: &Uri) -> Result<(), AdminError> {
@@ -128,13 +131,15 @@ pub(super) async fn discard(
 ) -> Result<Json<serde_json::Value>, AdminError> {
     use axum::extract::Path;
 
-    use crate::{Discard, GroupError};
+    use openraft_multi::GroupError;
+
+    use crate::cluster::discard::{self, Discard};
     let Ok(Path(group)) = group else {
         let message = "name the group by its number, as in groups/7/discard";
         return Err(AdminError::new(AdminErrorCode::BadQuery, message));
     };
     let ForceQuery { force } = query(&uri, "?force=true")?;
-    let (code, error) = match weak.node()?.discard(Discard { group, force }).await {
+    let (code, error) = match discard::drop_replica(&*weak.node()?, Discard { group, force }).await {
         Ok(place) => return Ok(Json(serde_json::json!({ "kept_in": place.to_string_lossy() }))),
         Err(error @ GroupError::Stopped) => (AdminErrorCode::Stopped, error),
         Err(error @ GroupError::Failed { .. }) => (AdminErrorCode::OutcomeUnknown, error),
@@ -165,9 +170,9 @@ async fn change(
     check: VoterCheck,
 ) -> Result<Json<MembersAnswer>, AdminError> {
     let node = weak.node()?;
-    match node.change_unless_needed(change, check).await {
+    match change_unless_needed(&node, change, check).await {
         Ok(log_index) => Ok(Json(MembersAnswer { log_index })),
-        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+        Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
     }
 }
 
@@ -177,9 +182,9 @@ pub(super) async fn transfer(
 ) -> Result<Json<TransferAnswer>, AdminError> {
     let to = transfer_target(&uri)?;
     let node = weak.node()?;
-    match node.order(Order::Transfer(to)).await {
+    match submit::request(&node, Order::Transfer(to)).await {
         Ok(from) => Ok(Json(TransferAnswer { from })),
-        Err(error) => Err(node.admin_error(error, AdminErrorCode::TransferFailed)),
+        Err(error) => Err(admin_error(&node, error, AdminErrorCode::TransferFailed)),
     }
 }
 
@@ -189,9 +194,9 @@ pub(super) async fn raise_version(
 ) -> Result<Json<VersionAnswer>, AdminError> {
     let to = to(&uri, "VERSION")?.map(ClusterVersion);
     let node = weak.node()?;
-    match node.order::<ClusterVersion>(Order::RaiseVersion(to)).await {
+    match submit::request::<ClusterVersion>(&node, Order::RaiseVersion(to)).await {
         Ok(version) => Ok(Json(VersionAnswer { cluster_version: version.0 })),
-        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+        Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
     }
 }
 
@@ -200,9 +205,9 @@ pub(super) async fn raise_app_version(
     uri: Uri,
 ) -> Result<Json<serde_json::Value>, AdminError> {
     let (to, node) = (to(&uri, "VERSION")?, weak.node()?);
-    match node.order::<u16>(Order::RaiseAppVersion(to)).await {
+    match submit::request::<u16>(&node, Order::RaiseAppVersion(to)).await {
         Ok(version) => Ok(Json(serde_json::json!({ "app_version": version }))),
-        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+        Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
     }
 }
 
@@ -213,9 +218,9 @@ pub(super) async fn require_token(
 ) -> Result<Json<TokenAnswer>, AdminError> {
     check_no_query(&uri)?;
     let (node, required) = (weak.node()?, method == Method::POST);
-    match node.set_token_required(required).await {
+    match set_token_required(&node, required).await {
         Ok(()) => Ok(Json(TokenAnswer { required })),
-        Err(error) => Err(node.admin_error(error, AdminErrorCode::ChangeRefused)),
+        Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
     }
 }
 
@@ -225,8 +230,8 @@ pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Res
     let node = weak.node()?;
     let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
     let taken = match (group, group_id.map(|id| u128::from_str_radix(&id, 16))) {
-        (None, None) => node.backup(consistency).await,
-        (Some(group), Some(Ok(id))) => node.backup_of_group(group, ClusterId(id), consistency).await,
+        (None, None) => gather::backup(&node, consistency).await,
+        (Some(group), Some(Ok(id))) => backup_of_group(&node, group, ClusterId(id), consistency).await,
         _ => return Err(AdminError::new(AdminErrorCode::BadQuery, "a backup has all groups: name none")),
     };
     match taken {
@@ -255,7 +260,7 @@ pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Res
                 }
                 error => error.to_string(),
             };
-            Err(AdminError { code, message, leader: node.leader_elsewhere() })
+            Err(AdminError { code, message, leader: leader_elsewhere(&node) })
         }
     }
 }

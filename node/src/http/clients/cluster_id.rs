@@ -1,6 +1,8 @@
 //! The id of the cluster in requests and answers. A client that has used one cluster is not served by another one
 //! without its knowledge.
 
+use std::sync::OnceLock;
+
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
@@ -12,11 +14,16 @@ use crate::host::Host;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::http::admin::weak_node::WeakNode;
 
+/// The id of the cluster as a header, once an answer has needed it.
+#[derive(Default)]
+pub(crate) struct ClusterHeader(OnceLock<HeaderValue>);
+
 /// The id of the node's cluster, if it is in one.
 fn header(host: &Host) -> Option<&HeaderValue> {
-    host.cluster_header.get().or_else(|| {
+    let ClusterHeader(known) = host.features.get();
+    known.get().or_else(|| {
         let value = host.cluster_id()?.to_string().parse().ok()?;
-        Some(host.cluster_header.get_or_init(|| value))
+        Some(known.get_or_init(|| value))
     })
 }
 

@@ -7,7 +7,7 @@ use openraft_engine::ClusterId;
 
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
-use crate::plan::generation;
+use crate::plan::{Planning, generation};
 
 /// Generations can be compared only within one cluster, so the header has its id too.
 fn cluster_of(replica: &Replica) -> Option<ClusterId> {
@@ -17,7 +17,7 @@ fn cluster_of(replica: &Replica) -> Option<ClusterId> {
 /// The id of the group of `replica`, if the plan has it.
 pub(super) fn of(replica: &Replica) -> Option<ClusterId> {
     let group = replica.group()?;
-    replica.host.planning.as_ref()?.is_open(group).then(|| replica.cluster_id())?
+    Planning::on(&replica.host)?.is_open(group).then(|| replica.cluster_id())?
 }
 
 pub(super) fn header(replica: &Replica) -> Option<HeaderValue> {

@@ -1,7 +1,7 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
 //! other side, and `docs/clients.md` describes them for other languages.
 
-mod cluster_id;
+pub(crate) mod cluster_id;
 mod group_id;
 mod routing;
 
@@ -31,8 +31,13 @@ use super::admin::weak_node::WeakNode;
 use crate::base::deadline;
 use crate::base::types::NodeTypes;
 use crate::host::replica::Replica;
+use crate::observe::status::leader_elsewhere;
+use crate::plan::guards::serving_replica;
+use crate::plan::routes::slot_map;
+use crate::request::submit;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
+use crate::state::watching::await_applied;
 
 /// The part of these routes that knows the application's types. Both methods take a body, and return that of
 /// the answer.
@@ -87,8 +92,9 @@ where
     ) -> Result<Vec<u8>, AdminError> {
         let command: A::Command = form.decode(&body)?;
         drop(body);
-        let written =
-            node.write::<NodeTypes<A>>(session, command).await.map_err(|error| write_failed(node, error))?;
+        let written = submit::write::<NodeTypes<A>>(node, session, command)
+            .await
+            .map_err(|error| write_failed(node, error))?;
         form.encode(&written.reply).map_err(|cause| {
             let message = format!("the write took effect, but its reply cannot be encoded: {cause}");
             AdminError::new(AdminErrorCode::OutcomeUnknown, message)
@@ -114,7 +120,7 @@ where
 
     async fn applied(&self, node: &Replica, index: u64) -> Result<Result<u64, HistoryCut>, AdminError> {
         let (state, within) = (self.readable(node)?, deadline::time_for(LONG_POLL_MS) / 2);
-        let waiting = node.await_applied(state.gauges(), index.saturating_add(1));
+        let waiting = await_applied(node, state.gauges(), index.saturating_add(1));
         let applied = match node.host.env.timeout(within, waiting).await {
             Ok(applied) => applied,
             // "Nothing new" must not come from a node that is cut off.
@@ -152,7 +158,7 @@ impl<'a> Place<'a> {
             let metrics = replica.raft.metrics();
             !metrics.is_broken() && !metrics.removed && replica.raft.state_loss().is_none()
         };
-        let replica = Replica::of_group(&node.host, group);
+        let replica = serving_replica(&node.host, group);
         replica.iter().try_for_each(|replica| group_id::check_not_replaced(replica, headers))?;
         let replica = match replica {
             Some(replica) if takes_part(&replica) && !replica.raft.refuses_clients() => {
@@ -250,7 +256,7 @@ impl Encoding {
             Self::Postcard => POSTCARD,
         };
         let mut answer = ([(header::CONTENT_TYPE, kind)], encoded).into_response();
-        if let Some(leader) = node.leader_elsewhere().and_then(|leader| leader.parse().ok()) {
+        if let Some(leader) = leader_elsewhere(node).and_then(|leader| leader.parse().ok()) {
             answer.headers_mut().insert(LEADER_HEADER, leader);
         }
         if let Some(group) = node.group() {
@@ -296,7 +302,7 @@ async fn open_session(
         }
     };
     let form = Encoding::of(&headers);
-    let opened = node.open_session().await.map_err(|error| write_failed(&node, error))?;
+    let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error))?;
     let in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
     let encoded = form.encode(&SessionAnswer { session: format!("{:032x}{in_group}", opened.client_id) });
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
@@ -332,7 +338,7 @@ fn session(uri: &Uri) -> Result<(Named, Option<ClientSession>, Option<ClusterId>
 }
 
 fn write_failed(node: &Replica, error: WriteError) -> AdminError {
-    AdminError { code: error.code().into(), message: error.into_reason(), leader: node.leader_elsewhere() }
+    AdminError { code: error.code().into(), message: error.into_reason(), leader: leader_elsewhere(node) }
 }
 
 async fn write(
@@ -384,7 +390,7 @@ fn read_failed(node: &Replica, error: &ReadError) -> AdminError {
         ReadError::Stopped(_) => AdminErrorCode::Stopped,
         _ => AdminErrorCode::NotReady,
     };
-    AdminError { code, message: error.to_string(), leader: node.leader_elsewhere() }
+    AdminError { code, message: error.to_string(), leader: leader_elsewhere(node) }
 }
 
 async fn read(
@@ -445,7 +451,7 @@ async fn slots(
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
     let (node, form) = (weak.node()?, Encoding::of(&headers));
-    let slots = node.slot_map().map_err(|error| AdminError::new(error.code.into(), error.message))?;
+    let slots = slot_map(&node).map_err(|error| AdminError::new(error.code.into(), error.message))?;
     Ok(form
         .answer(&node, form.encode(&slots).map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }

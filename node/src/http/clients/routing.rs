@@ -20,6 +20,7 @@ use crate::base::at_address::may_name_peers;
 use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
+use crate::plan::routes::{holders_of, slot_map};
 
 /// Marks a request that a node has passed on. It has the id of the cluster, because another one may have a node at
 /// that address by now. The request is not passed on again.
@@ -64,7 +65,7 @@ impl Named {
     /// The group, according to the plan on `node`.
     pub(super) fn group(&self, node: &Replica) -> Result<u64, AdminError> {
         let Some(slot) = self.slot else { return Ok(self.group.unwrap_or(0)) };
-        match (self.group, node.slot_map().map(|slots| slots.group_of(slot))) {
+        match (self.group, slot_map(node).map(|slots| slots.group_of(slot))) {
             (Some(named), Ok(planned)) if named != planned => {
                 let message = format!("the slot {slot} belongs to the group {planned}, and not to {named}");
                 Err(AdminError::new(AdminErrorCode::Moved, message))
@@ -101,7 +102,7 @@ pub(super) struct Forwarded<'a> {
 impl Forwarded<'_> {
     /// The addresses of the nodes that have the group. An error if the request cannot be passed on.
     pub(super) fn targets(&self) -> Result<Vec<String>, AdminError> {
-        let targets = self.node.holders_of(self.group);
+        let targets = holders_of(&self.node, self.group);
         match targets.is_empty() || self.headers.contains_key(FORWARDED_HEADER) {
             true => Err(no_replica(self.group)),
             false => Ok(targets),

@@ -13,10 +13,11 @@ use openraft_multi::{GroupError, ReplicaCheck};
 use parking_lot::Mutex;
 
 use crate::cluster::census::Census;
-use crate::cluster::holdings::{Checked, HOLDINGS_PATH, HeldReplica, Readable};
+use crate::cluster::holdings::{self, Checked, HOLDINGS_PATH, HeldReplica, Readable};
 use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
+use crate::plan::Planning;
 
 /// How long a node waits for its reads before it answers, and how often it looks at them meanwhile.
 const ANSWER_WITHIN: Duration = Duration::from_millis(1_500);
@@ -47,116 +48,112 @@ pub(crate) fn groups_to_check(query: Option<&str>) -> Option<BTreeSet<u64>> {
     query?.strip_prefix("check=")?.split(',').map(|group| group.parse().ok()).collect()
 }
 
-impl Replica {
-    /// What can be read of this node's replicas of `groups`.
-    pub(crate) async fn check_replicas(&self, groups: &BTreeSet<u64>) -> BTreeMap<u64, Checked> {
-        let (Some(planning), env) = (self.host.planning.clone(), &self.host.env) else {
-            return BTreeMap::new();
-        };
-        let (mut held, now) = (self.holdings().groups, env.now());
-        held.retain(|held| groups.contains(&held.info.group));
-        let new: Vec<u64> = {
-            let mut checks = planning.checks.0.lock();
-            checks.retain(|_, check| check.done.as_ref().is_none_or(|(_, until)| now < *until));
-            let begins = |held: &HeldReplica| {
-                let (group, of) = (held.info.group, (held.store_id, held.last_log));
-                let is_new = checks.get(&group).is_none_or(|check| check.done.is_some() && check.of != of);
-                is_new.then(|| checks.insert(group, Check { of, done: None })).map(|_| group)
-            };
-            held.iter().filter_map(begins).collect()
-        };
-        if let Some(replicas) = self.host.groups().filter(|_| !new.is_empty()) {
-            let (planning, clock, closing) =
-                (planning.clone(), env.clone(), self.host.reached(Phase::Closing));
-            env.spawn("check-replicas", async move {
-                let check = |group| {
-                    let read = replicas.check(group);
-                    async move { (group, checked(read.await)) }.boxed()
-                };
-                let reads = stream::iter(new.into_iter().map(check).collect::<Vec<_>>());
-                let mut reads = reads.buffer_unordered(AT_ONCE).take_until(closing.boxed());
-                while let Some((group, checked)) = reads.next().await {
-                    planning
-                        .checks
-                        .0
-                        .lock()
-                        .entry(group)
-                        .and_modify(|it| it.done = Some((checked, clock.now() + KEPT_FOR)));
-                }
-            });
-        }
-        let is_reading =
-            || planning.checks.0.lock().iter().any(|(group, it)| it.done.is_none() && groups.contains(group));
-        while is_reading() && env.now().since(now) < ANSWER_WITHIN {
-            env.sleep(PAUSE).await;
-        }
+/// What can be read of this node's replicas of `groups`.
+pub(crate) async fn check_replicas(node: &Replica, groups: &BTreeSet<u64>) -> BTreeMap<u64, Checked> {
+    let (Some(planning), env) = (Planning::on(&node.host).cloned(), &node.host.env) else {
+        return BTreeMap::new();
+    };
+    let (mut held, now) = (holdings::of(node).groups, env.now());
+    held.retain(|held| groups.contains(&held.info.group));
+    let new: Vec<u64> = {
         let mut checks = planning.checks.0.lock();
-        let result = |held: &HeldReplica| {
-            let group = held.info.group;
-            let Some((checked, until)) = checks.get_mut(&group).and_then(|check| check.done.as_mut()) else {
-                return (group, Checked::NotYet);
-            };
-            match checked {
-                Checked::Read(Readable { is_unsaved: false, last: Some(_), .. }) => {}
-                Checked::NotYet => *until = now,
-                _ => *until = (*until).min(now + KEPT_BRIEFLY_FOR),
-            }
-            let checked = checked.clone();
-            (group, checked)
+        checks.retain(|_, check| check.done.as_ref().is_none_or(|(_, until)| now < *until));
+        let begins = |held: &HeldReplica| {
+            let (group, of) = (held.info.group, (held.store_id, held.last_log));
+            let is_new = checks.get(&group).is_none_or(|check| check.done.is_some() && check.of != of);
+            is_new.then(|| checks.insert(group, Check { of, done: None })).map(|_| group)
         };
-        held.iter().map(result).collect()
-    }
-
-    /// Lets all members check their replicas of `groups`, and puts the results into `census`.
-    pub(super) async fn add_checks(&self, census: &mut Census, groups: &BTreeSet<u64>) {
-        let Census { members, answers, .. } = census;
-        let asked = answers.iter_mut().filter_map(|(node, holdings)| {
-            let (node, (_, address)) = (*node, members.get(node)?);
-            let mut held: Vec<_> =
-                holdings.groups.iter_mut().filter(|it| groups.contains(&it.info.group)).collect();
-            let asking = async move {
-                for some in held.chunks_mut(IN_A_QUESTION) {
-                    let numbers = some.iter().map(|held| held.info.group).collect();
-                    let mut results = self.ask_to_check(node, address, numbers).await;
-                    for held in some {
-                        held.note(results.remove(&held.info.group).unwrap_or_default());
-                    }
-                }
+        held.iter().filter_map(begins).collect()
+    };
+    if let Some(replicas) = node.host.groups().filter(|_| !new.is_empty()) {
+        let (planning, clock, closing) = (planning.clone(), env.clone(), node.host.reached(Phase::Closing));
+        env.spawn("check-replicas", async move {
+            let check = |group| {
+                let read = replicas.check(group);
+                async move { (group, checked(read.await)) }.boxed()
             };
-            Some(asking.boxed())
-        });
-        join_all(asked.collect::<Vec<_>>()).await;
-    }
-
-    async fn ask_to_check(
-        &self,
-        node: u64,
-        address: &str,
-        mut open: BTreeSet<u64>,
-    ) -> BTreeMap<u64, Checked> {
-        let (env, mut results) = (&self.host.env, BTreeMap::new());
-        let end = env.now() + ASKED_FOR;
-        loop {
-            let list: Vec<String> = open.iter().map(u64::to_string).collect();
-            let path = format!("{HOLDINGS_PATH}?check={}", list.join(","));
-            let mut answer = match node == self.raft.replica().node_id {
-                true => self.check_replicas(&open).await,
-                false => match self.host.forwarder.ask(address, &path).await {
-                    Found::Node(answer) => *answer,
-                    // An earlier release ignores the query.
-                    Found::Other => open.iter().map(|group| (*group, Checked::EarlierRelease)).collect(),
-                    _ => open.iter().map(|group| (*group, Checked::NotYet)).collect(),
-                },
-            };
-            // The replica has gone since the census.
-            results
-                .extend(open.iter().map(|group| (*group, answer.remove(group).unwrap_or(Checked::NotYet))));
-            open.retain(|group| results[group] == Checked::NotYet);
-            if open.is_empty() || env.now() >= end {
-                return results;
+            let reads = stream::iter(new.into_iter().map(check).collect::<Vec<_>>());
+            let mut reads = reads.buffer_unordered(AT_ONCE).take_until(closing.boxed());
+            while let Some((group, checked)) = reads.next().await {
+                planning
+                    .checks
+                    .0
+                    .lock()
+                    .entry(group)
+                    .and_modify(|it| it.done = Some((checked, clock.now() + KEPT_FOR)));
             }
-            env.sleep(10 * PAUSE).await;
+        });
+    }
+    let is_reading =
+        || planning.checks.0.lock().iter().any(|(group, it)| it.done.is_none() && groups.contains(group));
+    while is_reading() && env.now().since(now) < ANSWER_WITHIN {
+        env.sleep(PAUSE).await;
+    }
+    let mut checks = planning.checks.0.lock();
+    let result = |held: &HeldReplica| {
+        let group = held.info.group;
+        let Some((checked, until)) = checks.get_mut(&group).and_then(|check| check.done.as_mut()) else {
+            return (group, Checked::NotYet);
+        };
+        match checked {
+            Checked::Read(Readable { is_unsaved: false, last: Some(_), .. }) => {}
+            Checked::NotYet => *until = now,
+            _ => *until = (*until).min(now + KEPT_BRIEFLY_FOR),
         }
+        let checked = checked.clone();
+        (group, checked)
+    };
+    held.iter().map(result).collect()
+}
+
+/// Lets all members check their replicas of `groups`, and puts the results into `census`.
+pub(super) async fn add_checks(replica: &Replica, census: &mut Census, groups: &BTreeSet<u64>) {
+    let Census { members, answers, .. } = census;
+    let asked = answers.iter_mut().filter_map(|(node, holdings)| {
+        let (node, (_, address)) = (*node, members.get(node)?);
+        let mut held: Vec<_> =
+            holdings.groups.iter_mut().filter(|it| groups.contains(&it.info.group)).collect();
+        let asking = async move {
+            for some in held.chunks_mut(IN_A_QUESTION) {
+                let numbers = some.iter().map(|held| held.info.group).collect();
+                let mut results = ask_to_check(replica, node, address, numbers).await;
+                for held in some {
+                    held.note(results.remove(&held.info.group).unwrap_or_default());
+                }
+            }
+        };
+        Some(asking.boxed())
+    });
+    join_all(asked.collect::<Vec<_>>()).await;
+}
+
+async fn ask_to_check(
+    replica: &Replica,
+    node: u64,
+    address: &str,
+    mut open: BTreeSet<u64>,
+) -> BTreeMap<u64, Checked> {
+    let (env, mut results) = (&replica.host.env, BTreeMap::new());
+    let end = env.now() + ASKED_FOR;
+    loop {
+        let list: Vec<String> = open.iter().map(u64::to_string).collect();
+        let path = format!("{HOLDINGS_PATH}?check={}", list.join(","));
+        let mut answer = match node == replica.raft.replica().node_id {
+            true => check_replicas(replica, &open).await,
+            false => match replica.host.forwarder.ask(address, &path).await {
+                Found::Node(answer) => *answer,
+                // An earlier release ignores the query.
+                Found::Other => open.iter().map(|group| (*group, Checked::EarlierRelease)).collect(),
+                _ => open.iter().map(|group| (*group, Checked::NotYet)).collect(),
+            },
+        };
+        // The replica has gone since the census.
+        results.extend(open.iter().map(|group| (*group, answer.remove(group).unwrap_or(Checked::NotYet))));
+        open.retain(|group| results[group] == Checked::NotYet);
+        if open.is_empty() || env.now() >= end {
+            return results;
+        }
+        env.sleep(10 * PAUSE).await;
     }
 }
 

@@ -20,6 +20,9 @@ use self::steps::RecoveryStep;
 use super::rows::Heir;
 use super::steps::{Held, Me, Step};
 use super::view::View;
+
+#[cfg(feature = "sled")]
+use crate::cluster::discard::{self, Discard, copy_for};
 use crate::erased::groups::AnyGroups;
 use crate::host::replica::Replica;
 
@@ -69,7 +72,7 @@ async fn refound(
     heir: Heir,
 ) -> Result<(), GroupError> {
     #[cfg(feature = "sled")]
-    if let Some(copy) = node.copy_for(crate::Discard::of(group)) {
+    if let Some(copy) = copy_for(node, Discard::of(group)) {
         return groups.refound_keeping(copy, old, heir.group_id, heir.claim.store).await;
     }
     groups.refound(group, old, heir.group_id, heir.claim.store).await
@@ -95,7 +98,8 @@ async fn hand_over_state(_: &Replica, _: u64, _: StoreId) -> Result<(), String> 
 
 #[cfg(feature = "sled")]
 async fn set_aside(node: &Replica, group: u64) -> Result<(), String> {
-    let kept = node.discard(crate::Discard::of(group)).await.map(drop).map_err(|error| error.to_string());
+    let kept =
+        discard::drop_replica(node, Discard::of(group)).await.map(drop).map_err(|error| error.to_string());
     kept.inspect_err(|error| tracing::warn!(group, error, "a replaced replica cannot be moved aside"))
 }
 

@@ -8,12 +8,14 @@ use openraft_client::WriteError;
 use openraft_engine::LogId;
 use serde::{Deserialize, Serialize};
 
+use super::checks::add_checks;
 use super::findings::Findings;
 use super::removed;
-use crate::cluster::census::{CENSUS_WITHIN, Census};
+use crate::cluster::census::{self, CENSUS_WITHIN, Census};
 use crate::cluster::holdings::{HOLDINGS_PATH, Holdings};
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
+use crate::plan::Planning;
 use crate::plan::view::{View, submit};
 
 /// How often the rows are written. An attempt fails for a row that has changed meanwhile.
@@ -97,86 +99,86 @@ pub enum LostState {
     Refused,
 }
 
-impl Replica {
-    /// See [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
-    pub(crate) async fn recover_groups(
-        &self,
-        mut order: GroupRecovery,
-    ) -> Result<Vec<LostGroup>, WriteError> {
-        let reason =
-            "the cluster has no plan of groups: `raftctl recover` makes a new cluster from what is left";
-        let no_plan = || WriteError::Refused { reason: reason.to_owned() };
-        let (planning, cluster) = self.host.planning.as_ref().zip(self.cluster_id()).ok_or_else(no_plan)?;
-        for attempt in 0..=ATTEMPTS {
-            let unconfirmed = |reason| match attempt {
-                0 => WriteError::NotWritten { reason },
-                _ => WriteError::OutcomeUnknown { reason },
-            };
-            let view = planning.confirmed_view(self).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
-            let (mut census, removed) = self.census_with_removed(&view).await;
-            let groups =
-                if order.groups.is_empty() { view.layout.groups().collect() } else { order.groups.clone() };
-            let judge = |census: &Census| {
-                Findings {
-                    view: &view,
-                    cluster,
-                    census,
-                    removed: &removed,
-                    lost_nodes_are_off: order.lost_nodes_are_off,
-                }
-                .judge_all(&groups, order.may_be_empty)
-            };
-            let mut judged = judge(&census);
-            let is_open = |it: &&LostGroup| !matches!(it.state, LostState::HasMajority | LostState::UnderWay);
-            let open: BTreeSet<u64> =
-                judged.iter().map(|(it, _)| it).filter(is_open).map(|it| it.group).collect();
-            if !open.is_empty() {
-                self.add_checks(&mut census, &open).await;
-                judged = judge(&census);
+/// See [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
+pub(crate) async fn recover_groups(
+    node: &Replica,
+    mut order: GroupRecovery,
+) -> Result<Vec<LostGroup>, WriteError> {
+    let reason = "the cluster has no plan of groups: `raftctl recover` makes a new cluster from what is left";
+    let no_plan = || WriteError::Refused { reason: reason.to_owned() };
+    let (planning, cluster) = Planning::on(&node.host).zip(node.cluster_id()).ok_or_else(no_plan)?;
+    for attempt in 0..=ATTEMPTS {
+        let unconfirmed = |reason| match attempt {
+            0 => WriteError::NotWritten { reason },
+            _ => WriteError::OutcomeUnknown { reason },
+        };
+        let view = planning.confirmed_view(node).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
+        let (mut census, removed) = census_with_removed(node, &view).await;
+        let groups =
+            if order.groups.is_empty() { view.layout.groups().collect() } else { order.groups.clone() };
+        let judge = |census: &Census| {
+            Findings {
+                view: &view,
+                cluster,
+                census,
+                removed: &removed,
+                lost_nodes_are_off: order.lost_nodes_are_off,
             }
-            if order.groups.is_empty() {
-                let all = judged.into_iter().map(|(it, _)| it);
-                return Ok(all.filter(|it| it.state != LostState::HasMajority).collect());
-            }
-            let mut edits = Vec::new();
-            for (lost, row) in &mut judged {
-                if let Some(row) = row.take().filter(|_| order.accepts_loss && order.accepts(lost)) {
-                    edits.push(view.set_group(lost.group, &row));
-                }
-            }
-            let judged = judged.into_iter().map(|(it, _)| it).collect();
-            if edits.is_empty() {
-                return Ok(judged);
-            }
-            if attempt < ATTEMPTS {
-                submit(self, edits).await?;
+            .judge_all(&groups, order.may_be_empty)
+        };
+        let mut judged = judge(&census);
+        let is_open = |it: &&LostGroup| !matches!(it.state, LostState::HasMajority | LostState::UnderWay);
+        let open: BTreeSet<u64> =
+            judged.iter().map(|(it, _)| it).filter(is_open).map(|it| it.group).collect();
+        if !open.is_empty() {
+            add_checks(node, &mut census, &open).await;
+            judged = judge(&census);
+        }
+        if order.groups.is_empty() {
+            let all = judged.into_iter().map(|(it, _)| it);
+            return Ok(all.filter(|it| it.state != LostState::HasMajority).collect());
+        }
+        let mut edits = Vec::new();
+        for (lost, row) in &mut judged {
+            if let Some(row) = row.take().filter(|_| order.accepts_loss && order.accepts(lost)) {
+                edits.push(view.set_group(lost.group, &row));
             }
         }
-        Err(WriteError::OutcomeUnknown { reason: "the groups in the plan change all the time".to_owned() })
+        let judged = judged.into_iter().map(|(it, _)| it).collect();
+        if edits.is_empty() {
+            return Ok(judged);
+        }
+        if attempt < ATTEMPTS {
+            submit(node, edits).await?;
+        }
     }
+    Err(WriteError::OutcomeUnknown { reason: "the groups in the plan change all the time".to_owned() })
+}
 
-    /// Asks the members, and the removed nodes that are still members of groups.
-    async fn census_with_removed(&self, view: &View) -> (Census, BTreeMap<u64, Option<Holdings>>) {
-        let planned = removed::addresses(view, &Census::default());
-        let (census, mut answers) =
-            futures::join!(self.census(None, CENSUS_WITHIN), self.ask_removed(planned.clone()));
-        answers.extend(self.ask_removed(&removed::addresses(view, &census) - &planned).await);
-        (census, removed::merged(answers))
-    }
+/// Asks the members, and the removed nodes that are still members of groups.
+async fn census_with_removed(node: &Replica, view: &View) -> (Census, BTreeMap<u64, Option<Holdings>>) {
+    let planned = removed::addresses(view, &Census::default());
+    let (census, mut answers) =
+        futures::join!(census::take(node, None, CENSUS_WITHIN), ask_removed(node, planned.clone()));
+    answers.extend(ask_removed(node, &removed::addresses(view, &census) - &planned).await);
+    (census, removed::merged(answers))
+}
 
-    async fn ask_removed(&self, removed: BTreeSet<(u64, String)>) -> Vec<Option<(u64, Option<Holdings>)>> {
-        let ask = async |(node, address): (u64, String)| match self
-            .host
-            .forwarder
-            .ask(&address, HOLDINGS_PATH)
-            .await
-        {
-            Found::Node(holdings) => Some((node, Some(*holdings))),
-            // It may hang, or be starting.
-            Found::Silent | Found::Closed | Found::Unavailable(_) => Some((node, None)),
-            Found::Nobody | Found::Other => None,
-        };
-        let asked: Vec<_> = removed.into_iter().map(|node| ask(node).boxed()).collect();
-        join_all(asked).await
-    }
+async fn ask_removed(
+    replica: &Replica,
+    removed: BTreeSet<(u64, String)>,
+) -> Vec<Option<(u64, Option<Holdings>)>> {
+    let ask = async |(node, address): (u64, String)| match replica
+        .host
+        .forwarder
+        .ask(&address, HOLDINGS_PATH)
+        .await
+    {
+        Found::Node(holdings) => Some((node, Some(*holdings))),
+        // It may hang, or be starting.
+        Found::Silent | Found::Closed | Found::Unavailable(_) => Some((node, None)),
+        Found::Nobody | Found::Other => None,
+    };
+    let asked: Vec<_> = removed.into_iter().map(|node| ask(node).boxed()).collect();
+    join_all(asked).await
 }

@@ -57,21 +57,19 @@ impl Heard {
     }
 }
 
-impl Replica {
-    pub(crate) fn replaced_ids(&self) -> Arc<Replaced> {
-        let Some((planning, cluster)) = self.host.planning.as_ref().zip(self.cluster_id()) else {
-            return Arc::default();
-        };
-        let mut last = planning.replaced.lock();
-        if let Some(view) = planning.present_view(self).filter(|view| !view.table.is_same_as(&last.0)) {
-            let ids = view.groups().flat_map(|(group, row)| {
-                let present = row.id().filter(|_| row.recovery_in(cluster).is_some());
-                row.replaced.into_iter().chain(present).map(move |id| (group, id))
-            });
-            *last = LastAnswer(view.table.clone(), Arc::new(ids.collect()));
-        }
-        last.1.clone()
+pub(crate) fn replaced_ids(node: &Replica) -> Arc<Replaced> {
+    let Some((planning, cluster)) = Planning::on(&node.host).zip(node.cluster_id()) else {
+        return Arc::default();
+    };
+    let mut last = planning.replaced.lock();
+    if let Some(view) = planning.present_view(node).filter(|view| !view.table.is_same_as(&last.0)) {
+        let ids = view.groups().flat_map(|(group, row)| {
+            let present = row.id().filter(|_| row.recovery_in(cluster).is_some());
+            row.replaced.into_iter().chain(present).map(move |id| (group, id))
+        });
+        *last = LastAnswer(view.table.clone(), Arc::new(ids.collect()));
     }
+    last.1.clone()
 }
 
 /// Only a voter notices that its leader is silent. A node that was told of its removal still has its old membership.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::Comparisons;
 use super::judge::Finding;
+use super::round::noted_replicas;
 use crate::base::sets::named;
 use crate::directory::fences::Stage;
 use crate::host::replica::Replica;
@@ -69,45 +71,43 @@ pub(crate) fn advice<'a>(nodes: impl IntoIterator<Item = (u64, &'a Differences)>
     alike.into_iter().map(|((difference, id), groups)| difference.advice(id, &groups)).collect()
 }
 
-impl Replica {
-    /// Those of all replicas of this node. Call this on the replica of the group 0.
-    pub(crate) fn differences(&self) -> Differences {
-        let (comparisons, mut differences) = (&self.host.comparisons, Differences::new());
-        for (group, compared) in comparisons.replicas.lock().iter() {
-            match compared.finding {
-                Some(Finding::Differs { .. }) => differences.insert(*group, Difference::Serves),
-                Some(Finding::Disputed { .. }) if compared.is_confirmed => {
-                    differences.insert(*group, Difference::Disputed)
-                }
-                _ => None,
-            };
-        }
-        for (group, stage) in self.fence_stages() {
-            match stage {
-                Stage::Fetches => differences.insert(group, Difference::Fetches),
-                Stage::DiffersAgain => differences.insert(group, Difference::Again),
-                // If it differed now, it would be fenced. So such a finding is about the state before.
-                Stage::Replaced => {
-                    differences.retain(|other, it| *other != group || !it.is_outvoted());
-                    None
-                }
-            };
-        }
-        differences
+/// Those of all replicas of this node. Call this on the replica of the group 0.
+pub(crate) fn differences(node: &Replica) -> Differences {
+    let (comparisons, mut differences) = (Comparisons::on(&node.host), Differences::new());
+    for (group, compared) in comparisons.replicas.lock().iter() {
+        match compared.finding {
+            Some(Finding::Differs { .. }) => differences.insert(*group, Difference::Serves),
+            Some(Finding::Disputed { .. }) if compared.is_confirmed => {
+                differences.insert(*group, Difference::Disputed)
+            }
+            _ => None,
+        };
     }
+    for (group, stage) in fence_stages(node) {
+        match stage {
+            Stage::Fetches => differences.insert(group, Difference::Fetches),
+            Stage::DiffersAgain => differences.insert(group, Difference::Again),
+            // If it differed now, it would be fenced. So such a finding is about the state before.
+            Stage::Replaced => {
+                differences.retain(|other, it| *other != group || !it.is_outvoted());
+                None
+            }
+        };
+    }
+    differences
+}
 
-    /// How many replicas of this node serve with a state that they have fetched because theirs differed.
-    pub(crate) fn replaced_states(&self) -> usize {
-        self.fence_stages().filter(|(_, stage)| *stage == Stage::Replaced).count()
-    }
+/// How many replicas of this node serve with a state that they have fetched because theirs differed.
+pub(crate) fn replaced_states(node: &Replica) -> usize {
+    fence_stages(node).filter(|(_, stage)| *stage == Stage::Replaced).count()
+}
 
-    /// The running replicas whose states have ever been fenced.
-    fn fence_stages(&self) -> impl Iterator<Item = (u64, Stage)> {
-        let fences = &self.host.comparisons.fences;
-        self.noted_replicas().into_iter().filter_map(|(group, store_id, is_raised)| {
-            let stage = fences.note(group, store_id)?.stage;
-            // The note says only a moment later that the state was replaced.
-            Some((group, if is_raised { stage } else { Stage::Replaced }))
-        })
-    }
+/// The running replicas whose states have ever been fenced.
+fn fence_stages(node: &Replica) -> impl Iterator<Item = (u64, Stage)> {
+    let fences = &Comparisons::on(&node.host).fences;
+    noted_replicas(node).into_iter().filter_map(|(group, store_id, is_raised)| {
+        let stage = fences.note(group, store_id)?.stage;
+        // The note says only a moment later that the state was replaced.
+        Some((group, if is_raised { stage } else { Stage::Replaced }))
+    })
 }

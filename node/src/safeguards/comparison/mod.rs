@@ -8,10 +8,11 @@
 
 pub(crate) mod advice;
 mod judge;
-mod round;
+pub(crate) mod round;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_engine::{StateHash, StoreId};
@@ -21,6 +22,7 @@ use sha2::{Digest, Sha256};
 
 use self::judge::Finding;
 use crate::directory::fences::Fences;
+use crate::host::Host;
 
 /// Where a node tells its hashes to another member. Release 0.3.0 and earlier ones do not have this path.
 pub(crate) const HASHES_PATH: &str = "/node/v1/state-hashes";
@@ -85,6 +87,10 @@ struct ToldReplica {
 }
 
 impl Comparisons {
+    pub(crate) fn on(host: &Host) -> &Arc<Self> {
+        host.features.get()
+    }
+
     /// A replica that differs tells nothing. So it is in no majority that could fence another one.
     pub(crate) fn tell(&self, groups: &[u64], app_version: u16) -> Told {
         let replicas = self.replicas.lock();

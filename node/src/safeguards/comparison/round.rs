@@ -9,10 +9,11 @@ use futures::{FutureExt, StreamExt, stream};
 use openraft_engine::{BasicNode, LogIdOptionExt, StateHash, StoreId, StoredMembership};
 
 use super::judge::{Finding, Witnesses};
-use super::{Compared, HASHES_PATH, Told};
+use super::{Compared, Comparisons, HASHES_PATH, Told};
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::peers::whois::{self, Found};
+use crate::safeguards::app_version::AppVersion;
 
 /// How many states are hashed at a time.
 const AT_ONCE: usize = 2;
@@ -32,157 +33,154 @@ struct Open {
     membership: StoredMembership<u64, BasicNode>,
 }
 
-impl Replica {
-    /// Starts the task. It ends when the node begins to close. `asks` is false on a network of the program's own.
-    pub(crate) fn start_comparing(&self, pause: Duration, asks: bool) {
-        self.run_until_closing("comparison", |node| async move {
-            loop {
-                node.follow_fences_for(pause).await;
-                node.compare_states(asks).await;
-            }
-        });
-    }
-
-    /// Returns after `pause`. Meanwhile it notes each state that is replaced, and saves what a full disk has refused,
-    /// because a restart and a recovery go by the file.
-    async fn follow_fences_for(&self, pause: Duration) {
-        let (env, comparisons) = (&self.host.env, &self.host.comparisons);
-        let end = env.now() + pause;
-        while env.now() < end {
-            let mut is_any_raised = false;
-            for (group, store_id, is_raised) in self.noted_replicas() {
-                if comparisons.fences.follow(group, store_id, is_raised) {
-                    comparisons.replicas.lock().remove(&group);
-                }
-                is_any_raised |= is_raised;
-            }
-            comparisons.fences.save(&self.host.rejoining.dir).await;
-            let left = end.since(env.now());
-            env.sleep(if is_any_raised { left.min(FENCE_PAUSE) } else { left }).await;
+/// Starts the task. It ends when the node begins to close. `asks` is false on a network of the program's own.
+pub(crate) fn start_comparing(replica: &Replica, pause: Duration, asks: bool) {
+    replica.run_until_closing("comparison", |node| async move {
+        loop {
+            follow_fences_for(&node, pause).await;
+            compare_states(&node, asks).await;
         }
-    }
+    });
+}
 
-    /// The running replicas of the groups that have a note: the group, the store, and whether it is fenced now.
-    pub(super) fn noted_replicas(&self) -> Vec<(u64, StoreId, bool)> {
-        let running = |group| {
-            let raft = if group == 0 { self.raft.clone() } else { self.host.groups()?.replica(group)?.raft };
-            Some((group, raft.replica().store_id, raft.state_fence()?.is_raised()))
+/// Returns after `pause`. Meanwhile it notes each state that is replaced, and saves what a full disk has refused,
+/// because a restart and a recovery go by the file.
+async fn follow_fences_for(node: &Replica, pause: Duration) {
+    let (env, comparisons) = (&node.host.env, Comparisons::on(&node.host));
+    let end = env.now() + pause;
+    while env.now() < end {
+        let mut is_any_raised = false;
+        for (group, store_id, is_raised) in noted_replicas(node) {
+            if comparisons.fences.follow(group, store_id, is_raised) {
+                comparisons.replicas.lock().remove(&group);
+            }
+            is_any_raised |= is_raised;
+        }
+        comparisons.fences.save(&node.host.rejoining.dir).await;
+        let left = end.since(env.now());
+        env.sleep(if is_any_raised { left.min(FENCE_PAUSE) } else { left }).await;
+    }
+}
+
+/// The running replicas of the groups that have a note: the group, the store, and whether it is fenced now.
+pub(super) fn noted_replicas(node: &Replica) -> Vec<(u64, StoreId, bool)> {
+    let running = |group| {
+        let raft = if group == 0 { node.raft.clone() } else { node.host.groups()?.replica(group)?.raft };
+        Some((group, raft.replica().store_id, raft.state_fence()?.is_raised()))
+    };
+    Comparisons::on(&node.host).fences.groups().into_iter().filter_map(running).collect()
+}
+
+async fn compare_states(node: &Replica, asks: bool) {
+    let comparisons = Comparisons::on(&node.host);
+    let mut replicas = BTreeMap::from([(0, node.raft.clone())]);
+    replicas.extend(node.host.running_groups());
+    comparisons.replicas.lock().retain(|group, compared| {
+        replicas.get(group).is_some_and(|raft| raft.replica().store_id == compared.store_id)
+    });
+    let hashing = stream::iter(replicas).map(|(group, raft)| hash_if_open(node, group, raft).boxed()).boxed();
+    let open: Vec<Open> = hashing.buffered(AT_ONCE).filter_map(std::future::ready).collect().await;
+    let answers = if asks { ask_for_hashes(node, &open).await } else { BTreeMap::new() };
+    open.iter().for_each(|open| judge_state(node, open, &answers));
+    comparisons.fences.save(&node.host.rejoining.dir).await;
+}
+
+/// `None` if there is nothing to compare.
+async fn hash_if_open(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>) -> Option<Open> {
+    let (comparisons, store_id, metrics) =
+        (Comparisons::on(&node.host), raft.replica().store_id, raft.metrics());
+    let fence = raft.state_fence();
+    if fence.as_ref().is_some_and(|fence| fence.is_raised()) {
+        // It applies nothing, and the members that can send it a state may have joined since.
+        let membership = StoredMembership::clone(&metrics.membership);
+        return Some(Open { group, raft, hashes: Vec::new(), membership });
+    }
+    if comparisons.fences.follow(group, store_id, false) || metrics.membership.membership.nodes().len() < 2 {
+        comparisons.replicas.lock().remove(&group);
+        return None;
+    }
+    let settled = Finding::Agrees { index: metrics.applied.index()? };
+    if comparisons.replicas.lock().get(&group).is_some_and(|it| it.finding == Some(settled)) {
+        return None;
+    }
+    let (hashes, membership) = node.host.env.timeout(HASHED_WITHIN, raft.hash_state()).await.ok()??;
+    let new = Compared { store_id, hashes: Vec::new(), finding: None, is_confirmed: false };
+    comparisons.replicas.lock().entry(group).or_insert(new).hashes.clone_from(&hashes);
+    (!hashes.is_empty()).then_some(Open { group, raft, hashes, membership })
+}
+
+/// Returns the answers by address.
+async fn ask_for_hashes(node: &Replica, open: &[Open]) -> BTreeMap<String, Told> {
+    let mut questions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for Open { group, raft, membership, .. } in open {
+        let others = membership.membership.nodes().iter().filter(|(id, _)| **id != raft.replica().node_id);
+        others.for_each(|(_, member)| questions.entry(&member.node.addr).or_default().push(*group));
+    }
+    let asked: Vec<_> =
+        questions.iter().map(|(address, groups)| ask_one(node, address, groups).boxed()).collect();
+    let answers = questions.keys().zip(join_all(asked).await);
+    answers.filter_map(|(address, told)| Some(((*address).to_owned(), told?))).collect()
+}
+
+async fn ask_one(node: &Replica, address: &str, groups: &[u64]) -> Option<Told> {
+    let mut all: Option<Told> = None;
+    for some in groups.chunks(GROUPS_IN_QUESTION) {
+        let Found::Node(told) =
+            node.host.forwarder.tell::<Told>(address, HASHES_PATH, &some, whois::WITHIN).await
+        else {
+            break;
         };
-        self.host.comparisons.fences.groups().into_iter().filter_map(running).collect()
-    }
-
-    async fn compare_states(&self, asks: bool) {
-        let comparisons = &self.host.comparisons;
-        let mut replicas = BTreeMap::from([(0, self.raft.clone())]);
-        replicas.extend(self.host.running_groups());
-        comparisons.replicas.lock().retain(|group, compared| {
-            replicas.get(group).is_some_and(|raft| raft.replica().store_id == compared.store_id)
-        });
-        let hashing =
-            stream::iter(replicas).map(|(group, raft)| self.hash_if_open(group, raft).boxed()).boxed();
-        let open: Vec<Open> = hashing.buffered(AT_ONCE).filter_map(std::future::ready).collect().await;
-        let answers = if asks { self.ask_for_hashes(&open).await } else { BTreeMap::new() };
-        open.iter().for_each(|open| self.judge_state(open, &answers));
-        comparisons.fences.save(&self.host.rejoining.dir).await;
-    }
-
-    /// `None` if there is nothing to compare.
-    async fn hash_if_open(&self, group: u64, raft: Arc<dyn AnyRaft>) -> Option<Open> {
-        let (comparisons, store_id, metrics) =
-            (&self.host.comparisons, raft.replica().store_id, raft.metrics());
-        let fence = raft.state_fence();
-        if fence.as_ref().is_some_and(|fence| fence.is_raised()) {
-            // It applies nothing, and the members that can send it a state may have joined since.
-            let membership = StoredMembership::clone(&metrics.membership);
-            return Some(Open { group, raft, hashes: Vec::new(), membership });
+        match &mut all {
+            Some(all) if all.app_version == told.app_version => all.groups.extend(told.groups),
+            _ => all = Some(*told),
         }
-        if comparisons.fences.follow(group, store_id, false)
-            || metrics.membership.membership.nodes().len() < 2
-        {
-            comparisons.replicas.lock().remove(&group);
-            return None;
-        }
-        let settled = Finding::Agrees { index: metrics.applied.index()? };
-        if comparisons.replicas.lock().get(&group).is_some_and(|it| it.finding == Some(settled)) {
-            return None;
-        }
-        let (hashes, membership) = self.host.env.timeout(HASHED_WITHIN, raft.hash_state()).await.ok()??;
-        let new = Compared { store_id, hashes: Vec::new(), finding: None, is_confirmed: false };
-        comparisons.replicas.lock().entry(group).or_insert(new).hashes.clone_from(&hashes);
-        (!hashes.is_empty()).then_some(Open { group, raft, hashes, membership })
     }
+    all
+}
 
-    /// Returns the answers by address.
-    async fn ask_for_hashes(&self, open: &[Open]) -> BTreeMap<String, Told> {
-        let mut questions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-        for Open { group, raft, membership, .. } in open {
-            let others =
-                membership.membership.nodes().iter().filter(|(id, _)| **id != raft.replica().node_id);
-            others.for_each(|(_, member)| questions.entry(&member.node.addr).or_default().push(*group));
+fn judge_state(
+    node: &Replica,
+    Open { group, raft, hashes, membership }: &Open,
+    answers: &BTreeMap<String, Told>,
+) {
+    let (comparisons, group, me) = (Comparisons::on(&node.host), *group, raft.replica());
+    let witnesses = Witnesses::of(group, &membership.membership, AppVersion::on(&node.host).known(), answers);
+    let fence = raft.state_fence();
+    if hashes.is_empty() {
+        if let Some((fence, note)) = fence.zip(comparisons.fences.note(group, me.store_id)) {
+            comparisons.fences.add_donors(group, &fence, witnesses.agreeing_since(note.index));
         }
-        let asked: Vec<_> =
-            questions.iter().map(|(address, groups)| self.ask_one(address, groups).boxed()).collect();
-        let answers = questions.keys().zip(join_all(asked).await);
-        answers.filter_map(|(address, told)| Some(((*address).to_owned(), told?))).collect()
+        return;
     }
-
-    async fn ask_one(&self, address: &str, groups: &[u64]) -> Option<Told> {
-        let mut all: Option<Told> = None;
-        for some in groups.chunks(GROUPS_IN_QUESTION) {
-            let Found::Node(told) =
-                self.host.forwarder.tell::<Told>(address, HASHES_PATH, &some, whois::WITHIN).await
-            else {
-                break;
-            };
-            match &mut all {
-                Some(all) if all.app_version == told.app_version => all.groups.extend(told.groups),
-                _ => all = Some(*told),
+    let with_leader = raft.metrics().differed_from_leader_at.map(|index| Finding::Disputed { index });
+    let mut replicas = comparisons.replicas.lock();
+    let Some(compared) = replicas.get_mut(&group) else { return };
+    // The leader's heartbeats have its hashes also if too few members tell theirs.
+    let is_news =
+        |it: &Finding| compared.finding.as_ref().is_none_or(|last| last == it || last.index() < it.index());
+    let Some(found) = witnesses.judge(me, hashes).or(with_leader.filter(is_news)) else { return };
+    let before = compared.finding.replace(found.clone());
+    let was_confirmed = compared.is_confirmed;
+    compared.is_confirmed =
+        matches!((&before, &found), (Some(Finding::Disputed { .. }), Finding::Disputed { .. }));
+    let (id, is_new_dispute) = (me.node_id, compared.is_confirmed && !was_confirmed);
+    drop(replicas);
+    match found {
+        Finding::Differs { index, majority } => {
+            if !matches!(before, Some(Finding::Differs { .. })) {
+                let nodes: Vec<u64> = majority.iter().map(|replica| replica.node_id).collect();
+                tracing::error!(id, group, index, majority = ?nodes, "the state differs from that of a majority of the voters");
+            }
+            if let Some(fence) = fence {
+                comparisons.fences.raise((group, me.store_id), &fence, index, majority);
             }
         }
-        all
-    }
-
-    fn judge_state(&self, Open { group, raft, hashes, membership }: &Open, answers: &BTreeMap<String, Told>) {
-        let (comparisons, group, me) = (&self.host.comparisons, *group, raft.replica());
-        let witnesses = Witnesses::of(group, &membership.membership, self.host.app_version.known(), answers);
-        let fence = raft.state_fence();
-        if hashes.is_empty() {
-            if let Some((fence, note)) = fence.zip(comparisons.fences.note(group, me.store_id)) {
-                comparisons.fences.add_donors(group, &fence, witnesses.agreeing_since(note.index));
-            }
-            return;
-        }
-        let with_leader = raft.metrics().differed_from_leader_at.map(|index| Finding::Disputed { index });
-        let mut replicas = comparisons.replicas.lock();
-        let Some(compared) = replicas.get_mut(&group) else { return };
-        // The leader's heartbeats have its hashes also if too few members tell theirs.
-        let is_news = |it: &Finding| {
-            compared.finding.as_ref().is_none_or(|last| last == it || last.index() < it.index())
-        };
-        let Some(found) = witnesses.judge(me, hashes).or(with_leader.filter(is_news)) else { return };
-        let before = compared.finding.replace(found.clone());
-        let was_confirmed = compared.is_confirmed;
-        compared.is_confirmed =
-            matches!((&before, &found), (Some(Finding::Disputed { .. }), Finding::Disputed { .. }));
-        let (id, is_new_dispute) = (me.node_id, compared.is_confirmed && !was_confirmed);
-        drop(replicas);
-        match found {
-            Finding::Differs { index, majority } => {
-                if !matches!(before, Some(Finding::Differs { .. })) {
-                    let nodes: Vec<u64> = majority.iter().map(|replica| replica.node_id).collect();
-                    tracing::error!(id, group, index, majority = ?nodes, "the state differs from that of a majority of the voters");
-                }
-                if let Some(fence) = fence {
-                    comparisons.fences.raise((group, me.store_id), &fence, index, majority);
-                }
-            }
-            Finding::Disputed { index } if is_new_dispute => tracing::error!(
-                id,
-                group,
-                index,
-                "the states of the replicas differ, and no majority says which is right: keep all directories"
-            ),
-            Finding::Disputed { .. } | Finding::Agrees { .. } => {}
-        }
+        Finding::Disputed { index } if is_new_dispute => tracing::error!(
+            id,
+            group,
+            index,
+            "the states of the replicas differ, and no majority says which is right: keep all directories"
+        ),
+        Finding::Disputed { .. } | Finding::Agrees { .. } => {}
     }
 }

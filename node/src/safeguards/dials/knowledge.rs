@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft_engine::{ClusterId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::host::Host;
 use crate::peers::report::Dial;
 
 /// The dials of another node, and when it has told them.
@@ -146,6 +147,10 @@ pub(super) fn second_cluster(id: u64, cluster_id: ClusterId) -> String {
 pub(crate) struct Dials(Arc<Mutex<DialResults>>);
 
 impl Dials {
+    pub(crate) fn on(host: &Host) -> &Self {
+        host.features.get()
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, DialResults> {
         self.0.lock()
     }

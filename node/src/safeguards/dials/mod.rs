@@ -9,7 +9,7 @@
 //! own, and alone decides. All this is done once for each pair of nodes, however many groups they share, and
 //! wakes no group. The reports also say who has room on its disk, so a leader without room hands over here too.
 //!
-//! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom.
+//! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: what this node tells.
 //! - `judge`: whether a leader hands over, and to whom. `slow_disk`: whether this node asks not to lead.
 //! - `round`: the task that dials, asks and hands over.
 //!
@@ -18,5 +18,6 @@
 mod judge;
 pub(crate) mod knowledge;
 mod peers;
-mod round;
+pub(crate) mod report;
+pub(crate) mod round;
 mod slow_disk;

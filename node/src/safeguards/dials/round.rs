@@ -20,6 +20,7 @@ use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::peers::forward::Forwarder;
 use crate::peers::report::{Dial, Report};
+use crate::safeguards::room::{Capacity, shortages};
 
 /// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
@@ -33,77 +34,48 @@ const IN_A_ROUND: usize = 512;
 /// How long a node that shuts down waits for its dials. A closed port is known much sooner.
 const LAST_DIALS_WITHIN: Duration = Duration::from_millis(500);
 
-impl Replica {
-    /// See [`RaftNode::undialled_nodes`](crate::RaftNode::undialled_nodes).
-    pub(crate) fn undialled_nodes(&self) -> BTreeSet<u64> {
-        self.host.dials.lock().undialled()
-    }
-
-    pub(crate) fn dial_report(&self) -> Report {
-        let (id, cluster_id) = (self.raft.replica().node_id, self.cluster_id());
-        let (cluster_name, replaces) = (Some(self.host.cluster_name.clone()), self.host.replaced_clusters());
-        let (spare_bytes, is_disk_full) = (self.host.spare_bytes(), self.host.is_disk_full());
-        let (alone, known) = (self.place_if_alone(), self.host.dials.lock());
-        let (dials, round) = (known.dials(self.host.env.now()), known.round);
-        let is_disk_slow = known.own_disk.is_slow(self.host.env.now());
-        Report {
-            id,
-            cluster_id,
-            cluster_name,
-            replaces,
-            alone,
-            spare_bytes,
-            is_disk_full,
-            is_disk_slow,
-            dials,
-            round,
+/// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
+pub(crate) fn start_dialling(node: &Arc<Replica>) {
+    let host = &*node.host;
+    let dials = Dials::on(host).clone();
+    dials.lock().dials_others = true;
+    node.raft.avoid_as_leaders(Arc::new(move || dials.lock().avoided()));
+    let rounds = Rounds {
+        me: node.raft.replica().node_id,
+        host: Arc::downgrade(&node.host),
+        env: host.env.clone(),
+        forwarder: host.forwarder.clone(),
+        dials: Dials::on(host).clone(),
+        within: ANSWER_WITHIN.max(Duration::from_millis(host.config.election_timeout_max_ms)),
+        peers: Peers::default(),
+        transfers: Transfers::default(),
+    };
+    let (closing, rounds) = (host.reached(Phase::Closing), rounds.run(Arc::downgrade(node)).boxed());
+    host.env.spawn("dials", async move {
+        tokio::select! {
+            biased;
+            () = closing => {}
+            _ = rounds => {}
         }
-    }
+    });
+}
 
-    /// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
-    pub(crate) fn start_dialling(self: &Arc<Self>) {
-        let host = &*self.host;
-        let dials = host.dials.clone();
-        dials.lock().dials_others = true;
-        self.raft.avoid_as_leaders(Arc::new(move || dials.lock().avoided()));
-        let rounds = Rounds {
-            me: self.raft.replica().node_id,
-            host: Arc::downgrade(&self.host),
-            env: host.env.clone(),
-            forwarder: host.forwarder.clone(),
-            dials: host.dials.clone(),
-            within: ANSWER_WITHIN.max(Duration::from_millis(host.config.election_timeout_max_ms)),
-            peers: Peers::default(),
-            transfers: Transfers::default(),
-        };
-        let (closing, rounds) = (host.reached(Phase::Closing), rounds.run(Arc::downgrade(self)).boxed());
-        host.env.spawn("dials", async move {
-            tokio::select! {
-                biased;
-                () = closing => {}
-                _ = rounds => {}
-            }
-        });
-    }
-
-    /// Dials the other voters before this node hands over at its shutdown. One that shuts down too still
-    /// answers on its open connections, and would get a leadership that nobody can reach.
-    pub(crate) async fn dial_successors(&self) {
-        let host = &*self.host;
-        let is_dialling = host.dials.lock().dials_others;
-        let Some(cluster_id) = self.cluster_id().filter(|_| is_dialling) else { return };
-        let mut peers = Peers::default();
-        peers.update(self);
-        let dial = async |id: u64, address: String| {
-            let answer = host.forwarder.dial(&address, ANSWER_WITHIN).await;
-            let failure = dials_of(id, cluster_id, answer).err();
-            host.dials.lock().note_dial(host.env.now(), id, false, failure);
-        };
-        let dials: Vec<_> =
-            peers.addresses.into_iter().map(|(id, address)| dial(id, address).boxed()).collect();
-        // A node that has not answered by then counts as before.
-        let _ = host.env.timeout(LAST_DIALS_WITHIN, join_all(dials)).await;
-    }
+/// Dials the other voters before this node hands over at its shutdown. One that shuts down too still
+/// answers on its open connections, and would get a leadership that nobody can reach.
+pub(crate) async fn dial_successors(node: &Replica) {
+    let host = &*node.host;
+    let is_dialling = Dials::on(host).lock().dials_others;
+    let Some(cluster_id) = node.cluster_id().filter(|_| is_dialling) else { return };
+    let mut peers = Peers::default();
+    peers.update(node);
+    let dial = async |id: u64, address: String| {
+        let answer = host.forwarder.dial(&address, ANSWER_WITHIN).await;
+        let failure = dials_of(id, cluster_id, answer).err();
+        Dials::on(host).lock().note_dial(host.env.now(), id, false, failure);
+    };
+    let dials: Vec<_> = peers.addresses.into_iter().map(|(id, address)| dial(id, address).boxed()).collect();
+    // A node that has not answered by then counts as before.
+    let _ = host.env.timeout(LAST_DIALS_WITHIN, join_all(dials)).await;
 }
 
 struct Rounds {
@@ -187,7 +159,7 @@ impl Rounds {
     }
 
     async fn ask(&self, cluster_id: ClusterId, id: u64, address: &str) {
-        let asked = self.host.upgrade().map(|host| host.rooms.lock().ask());
+        let asked = self.host.upgrade().map(|host| Capacity::on(&host).rooms.lock().ask());
         let answer = self.forwarder.ask_for_dials(address, self.within).await;
         let report: Option<Report> =
             answer.as_ref().ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
@@ -195,7 +167,7 @@ impl Rounds {
             let ours =
                 report.as_ref().filter(|report| (report.id, report.cluster_id) == (id, Some(cluster_id)));
             let spare_bytes = ours.and_then(|report| report.spare_bytes);
-            host.rooms.lock().note(self.env.now(), id, asked, spare_bytes);
+            Capacity::on(&host).rooms.lock().note(self.env.now(), id, asked, spare_bytes);
             let is_bad = spare_bytes == Some(0) || ours.is_some_and(|report| report.is_disk_slow);
             let with_bad_disks = &mut self.dials.lock().with_bad_disks;
             with_bad_disks.remove(&id);
@@ -274,7 +246,9 @@ impl Rounds {
 
     /// Returns the groups to hand over because this node has no room. It could neither store nor apply what the others take.
     fn leave_full_disk(&mut self) -> Vec<(u64, u64)> {
-        if self.peers.led.is_empty() || self.host.upgrade().is_none_or(|host| host.spare_bytes() != Some(0)) {
+        if self.peers.led.is_empty()
+            || self.host.upgrade().is_none_or(|host| shortages::spare_bytes(&host) != Some(0))
+        {
             return Vec::new();
         }
         let able = {
@@ -355,7 +329,8 @@ fn dials_of(
     }
 }
 
-#[cfg(all(test, feature = "routes"))]
+#[cfg(feature = "routes")]
+#[cfg(test)]
 mod tests {
     use axum::{Json, Router};
     use openraft_client::exchange::{Connect, HttpVersion, Stream};

@@ -9,7 +9,9 @@ use futures::future::join_all;
 use openraft_adapters::ClientSession;
 use openraft_core::ReadPolicy;
 
+use super::Capacity;
 use super::known::Room;
+use super::shortages::{report_of, spare_bytes_on_disk};
 use crate::base::message::Outcome;
 use crate::base::sets::{is_quorum, named};
 use crate::erased::metrics::Metrics;
@@ -36,7 +38,7 @@ pub(crate) struct Admitted<'a> {
 
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
-        self.host.rooms.lock().finish(self.cost, self.session);
+        Capacity::on(self.host).rooms.lock().finish(self.cost, self.session);
     }
 }
 
@@ -55,11 +57,11 @@ impl<'a> Addition<'a> {
     pub(crate) fn admit_now(&self) -> Option<Admitted<'a>> {
         self.check_limit().ok()?;
         let (me, now) = (self.raft.replica().node_id, self.host.env.now());
-        let mut rooms = self.host.rooms.lock();
+        let mut rooms = Capacity::on(self.host).rooms.lock();
         if !rooms.is_fresh(now, me, OWN_DISK_FRESH_FOR) {
             let asked = rooms.ask();
             // A disk that does not say its room has enough.
-            rooms.note(now, me, asked, self.host.spare_bytes_on_disk().or(Some(u64::MAX)));
+            rooms.note(now, me, asked, spare_bytes_on_disk(self.host).or(Some(u64::MAX)));
         }
         rooms.is_enough_everywhere(self.cost()).then(|| {
             rooms.admit(self.cost(), self.session);
@@ -94,7 +96,7 @@ impl<'a> Addition<'a> {
     }
 
     fn check_limit(&self) -> Result<(), String> {
-        self.host.states.as_ref().map_or(Ok(()), |states| states.check_limit(self.group))
+        Capacity::on(self.host).states.as_ref().map_or(Ok(()), |states| states.check_limit(self.group))
     }
 
     async fn find_room(&self) -> Result<Admitted<'a>, Outcome> {
@@ -103,7 +105,7 @@ impl<'a> Addition<'a> {
             return Ok(admitted);
         }
         // The answers to one caller's questions serve those who wait here.
-        let _asking = self.host.asking_for_room.lock().await;
+        let _asking = Capacity::on(self.host).asking.lock().await;
         if let Ok(admitted) = self.try_to_take(&metrics) {
             return Ok(admitted);
         }
@@ -114,7 +116,7 @@ impl<'a> Addition<'a> {
     /// Decides by what the voters have told so far.
     fn try_to_take(&self, metrics: &Metrics) -> Result<Admitted<'a>, Outcome> {
         let (members, cost, mut rooms) =
-            (&metrics.membership.membership, self.cost(), self.host.rooms.lock());
+            (&metrics.membership.membership, self.cost(), Capacity::on(self.host).rooms.lock());
         let is_quorum_with = |has_room: &dyn Fn(Room) -> bool| {
             // If no quorum answers, room is not what the write lacks.
             let all_count = !is_quorum(members.voters(), |id| answers(metrics, id));
@@ -143,7 +145,7 @@ impl<'a> Addition<'a> {
     async fn ask_voters(&self, metrics: &Metrics) {
         let (host, now, members) = (self.host, self.host.env.now(), &metrics.membership.membership);
         let is_doubted = |id: u64| {
-            let rooms = host.rooms.lock();
+            let rooms = Capacity::on(host).rooms.lock();
             match rooms.of(id, self.cost()) {
                 Room::Enough => false,
                 Room::Promised => true,
@@ -151,12 +153,14 @@ impl<'a> Addition<'a> {
             }
         };
         let ask = async |id: u64, address: &str| {
-            let asked = host.rooms.lock().ask();
+            let asked = Capacity::on(host).rooms.lock().ask();
             let spare_bytes = match id == metrics.id {
-                true => host.spare_bytes_on_disk(),
-                false => host.report_of(id, address, TOLD_WITHIN).await.and_then(|report| report.spare_bytes),
+                true => spare_bytes_on_disk(host),
+                false => {
+                    report_of(host, id, address, TOLD_WITHIN).await.and_then(|report| report.spare_bytes)
+                }
             };
-            host.rooms.lock().note(host.env.now(), id, asked, spare_bytes);
+            Capacity::on(host).rooms.lock().note(host.env.now(), id, asked, spare_bytes);
         };
         let mut questions = Vec::new();
         for (id, member) in members.nodes() {
@@ -169,7 +173,7 @@ impl<'a> Addition<'a> {
 
     /// Whether no earlier attempt of the write in `session` has been admitted here, is in the log, or has been executed.
     async fn is_new(&self, session: ClientSession) -> Result<bool, Outcome> {
-        if self.host.rooms.lock().is_under_way(session) {
+        if Capacity::on(self.host).rooms.lock().is_under_way(session) {
             return Err(undecided());
         }
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await;
@@ -179,7 +183,7 @@ impl<'a> Addition<'a> {
         let last = self.raft.metrics().last_log;
         self.raft.wait_for(|metrics| metrics.applied >= last).await.ok_or_else(undecided)?;
         let is_new = self.raft.would_execute(session).await;
-        is_new.filter(|_| !self.host.rooms.lock().is_under_way(session)).ok_or_else(undecided)
+        is_new.filter(|_| !Capacity::on(self.host).rooms.lock().is_under_way(session)).ok_or_else(undecided)
     }
 }
 

@@ -7,3 +7,51 @@
 pub(crate) mod admission;
 pub(crate) mod known;
 pub(crate) mod shortages;
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use self::known::Rooms;
+use crate::host::Host;
+
+/// The states of a node, without the application's types.
+pub(crate) trait StateSizes: Send + Sync {
+    /// The size of each state that knows it, in bytes.
+    fn sizes(&self) -> Vec<u64>;
+
+    fn limit(&self) -> Option<u64>;
+
+    /// False unless the application says so.
+    fn adds_data(&self, command: &dyn Any) -> bool;
+
+    /// Fails with the reason if the state of `group` has reached the limit.
+    fn check_limit(&self, group: u64) -> Result<(), String>;
+
+    /// The groups whose states apply nothing until the disk has room.
+    fn waiting(&self) -> BTreeSet<u64>;
+
+    /// How many bytes of new data the states can take without larger files.
+    fn reusable_bytes(&self) -> u64;
+}
+
+/// What a node knows of the room for new data.
+pub(crate) struct Capacity {
+    /// `None` if the state machine is the program's own.
+    pub(crate) states: Option<Arc<dyn StateSizes>>,
+    pub(crate) rooms: Mutex<Rooms>,
+    /// Held while a write asks the voters for their room.
+    asking: tokio::sync::Mutex<()>,
+}
+
+impl Capacity {
+    pub(crate) fn on(host: &Host) -> &Self {
+        host.features.get()
+    }
+
+    pub(crate) fn new(states: Option<Arc<dyn StateSizes>>) -> Self {
+        Self { states, rooms: Mutex::default(), asking: tokio::sync::Mutex::new(()) }
+    }
+}

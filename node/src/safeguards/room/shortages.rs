@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::Capacity;
 use crate::base::sets::named;
 use crate::host::Host;
 use crate::host::replica::Replica;
@@ -53,53 +54,50 @@ impl Shortages {
     }
 }
 
-impl Replica {
-    /// Those of the whole node. Call this on the replica of the group 0.
-    pub(crate) fn shortages(&self) -> Shortages {
-        let Host { disk, states, .. } = &*self.host;
-        let at_limit = states.iter().filter(|states| states.limit().is_some()).flat_map(|states| {
-            let replicas = self.host.running_groups().chain([(0, self.raft.clone())]);
-            replicas.filter(|(group, raft)| states.check_limit(*group).is_err() && raft.metrics().leads())
-        });
-        Shortages {
-            disk_bytes: disk.status().filter(|_| self.host.is_disk_full()).map(|disk| disk.free_bytes),
-            waiting: states.as_ref().map(|states| states.waiting()).unwrap_or_default(),
-            at_limit: at_limit.map(|(group, _)| group).collect(),
-            failure: disk.failure(),
-        }
-    }
-
-    /// For the status of the group 0: the states of this node that wait for room.
-    pub(crate) fn waits_for_room(&self) -> Option<String> {
-        let waiting = self.host.states.as_ref().filter(|_| self.group().is_none())?.waiting();
-        let groups = (!waiting.is_empty()).then(|| named("group", &waiting))?;
-        Some(format!("for room on its disk, to apply the entries of {groups}"))
+/// Those of the whole node. Call this on the replica of the group 0.
+pub(crate) fn of(node: &Replica) -> Shortages {
+    let (disk, states) = (&node.host.disk, &Capacity::on(&node.host).states);
+    let at_limit = states.iter().filter(|states| states.limit().is_some()).flat_map(|states| {
+        let replicas = node.host.running_groups().chain([(0, node.raft.clone())]);
+        replicas.filter(|(group, raft)| states.check_limit(*group).is_err() && raft.metrics().leads())
+    });
+    Shortages {
+        disk_bytes: disk.status().filter(|_| is_disk_full(&node.host)).map(|disk| disk.free_bytes),
+        waiting: states.as_ref().map(|states| states.waiting()).unwrap_or_default(),
+        at_limit: at_limit.map(|(group, _)| group).collect(),
+        failure: disk.failure(),
     }
 }
 
-impl Host {
-    /// How many bytes this node has left for new data, if its disk says so. Under a quota, only a state that waits shows that
-    /// there are none.
-    pub(crate) fn spare_bytes(&self) -> Option<u64> {
-        let waits = self.states.as_ref().is_some_and(|states| !states.waiting().is_empty());
-        if waits { Some(0) } else { self.spare_bytes_on_disk() }
-    }
+/// For the status of the group 0: the states of this node that wait for room.
+pub(crate) fn waits_for_room(node: &Replica) -> Option<String> {
+    let waiting = Capacity::on(&node.host).states.as_ref().filter(|_| node.group().is_none())?.waiting();
+    let groups = (!waiting.is_empty()).then(|| named("group", &waiting))?;
+    Some(format!("for room on its disk, to apply the entries of {groups}"))
+}
 
-    /// What the disk and the files of the states have for new data.
-    pub(crate) fn spare_bytes_on_disk(&self) -> Option<u64> {
-        self.disk.spare_bytes_with(|| self.states.as_ref().map_or(0, |states| states.reusable_bytes()))
-    }
+/// How many bytes this node has left for new data, if its disk says so. Under a quota, only a state that waits shows that
+/// there are none.
+pub(crate) fn spare_bytes(host: &Host) -> Option<u64> {
+    let waits = Capacity::on(host).states.as_ref().is_some_and(|states| !states.waiting().is_empty());
+    if waits { Some(0) } else { spare_bytes_on_disk(host) }
+}
 
-    /// Whether the disk has no room for new files. Those of the states may still have some.
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.disk.spare_bytes() == Some(0)
-    }
+/// What the disk and the files of the states have for new data.
+pub(crate) fn spare_bytes_on_disk(host: &Host) -> Option<u64> {
+    host.disk
+        .spare_bytes_with(|| Capacity::on(host).states.as_ref().map_or(0, |states| states.reusable_bytes()))
+}
 
-    /// Asks the node `id` for its report. `None` if that does not come `within` this time.
-    pub(crate) async fn report_of(&self, id: u64, address: &str, within: Duration) -> Option<Report> {
-        match self.env.timeout(within, self.forwarder.ask::<Report>(address, DIALS_PATH)).await {
-            Ok(Found::Node(report)) if report.id == id => Some(*report),
-            _ => None,
-        }
+/// Whether the disk has no room for new files. Those of the states may still have some.
+pub(crate) fn is_disk_full(host: &Host) -> bool {
+    host.disk.spare_bytes() == Some(0)
+}
+
+/// Asks the node `id` for its report. `None` if that does not come `within` this time.
+pub(crate) async fn report_of(host: &Host, id: u64, address: &str, within: Duration) -> Option<Report> {
+    match host.env.timeout(within, host.forwarder.ask::<Report>(address, DIALS_PATH)).await {
+        Ok(Found::Node(report)) if report.id == id => Some(*report),
+        _ => None,
     }
 }

@@ -1,15 +1,16 @@
 //! How a node follows the setting: its server demands the token, or it stops because it has none.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use openraft_core::{Fatal, Raft};
 use openraft_network_http::RaftSlot;
 
+use super::requirement::{TokenRequirement, requires_token};
 use super::{joining, removal};
 use crate::base::requirements::NodeTypeConfig;
 use crate::host::Phase;
 use crate::host::replica::Replica;
+use crate::safeguards::shutdown;
 
 /// Tells the server whether to demand the token from other nodes.
 pub(crate) type DemandToken = Box<dyn Fn(bool) + Send>;
@@ -27,10 +28,10 @@ pub(crate) fn demand_when_required(
     demand: DemandToken,
     to_join: joining::ToJoin,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let (raft, token) = (node.raft.clone(), node.host.token.clone());
+    let (raft, token) = (node.raft.clone(), TokenRequirement::on(&node.host).clone());
     let draining = node.host.reached(Phase::Draining);
     let (presumption, noting) = (joining::presumption(node, to_join), removal::note(node));
-    let mut demanded = presumption.is_some() || node.requires_token();
+    let mut demanded = presumption.is_some() || requires_token(node);
     demand(demanded);
     let following = async move {
         if let Some(presumption) = presumption {
@@ -69,7 +70,8 @@ pub(crate) fn demand_when_required(
 /// Stops `node`, which has no token, if it learns that it needs one. It may have been restarted without the
 /// token before the entry reached it. The future ends with the node.
 pub(crate) fn stop_when_required(node: &Arc<Replica>) -> impl Future<Output = ()> + Send + use<> {
-    let (raft, token, weak) = (node.raft.clone(), node.host.token.clone(), Arc::downgrade(node));
+    let (raft, token, weak) =
+        (node.raft.clone(), TokenRequirement::on(&node.host).clone(), Arc::downgrade(node));
     let closing = node.host.reached(Phase::Closing);
     async move {
         let needed = tokio::select! {
@@ -79,9 +81,9 @@ pub(crate) fn stop_when_required(node: &Arc<Replica>) -> impl Future<Output = ()
         };
         if needed && let Some(node) = weak.upgrade() {
             tracing::error!(id = raft.replica().node_id, "{}", Fatal::NoToken);
-            token.has_stopped_the_node.store(true, Ordering::Relaxed);
+            node.host.stopped_for.get_or_init(|| Fatal::NoToken);
             // The result is the error above.
-            let _ = node.shutdown().await;
+            let _ = shutdown::run(&node).await;
         }
     }
 }

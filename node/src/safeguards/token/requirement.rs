@@ -1,17 +1,14 @@
 //! `TokenRequirement`: whether a node takes the token to be required now.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft_engine::LogId;
 
 use crate::arrival::versions::Versions;
-use crate::erased::bootstrap::AnyTokenNetwork;
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
-
-/// The network that sends this node's token to its peers, or why there is none.
-pub(crate) type TokenNetwork = Result<Arc<dyn AnyTokenNetwork>, &'static str>;
+use crate::host::Host;
+use crate::host::replica::Replica;
 
 /// What a node knows of the setting, besides what its replica of the group 0 says. The methods take that
 /// replica, and its metrics.
@@ -22,15 +19,18 @@ pub(crate) struct TokenRequirement {
     found: Option<LogId<u64>>,
     /// Whether the node may be joining. If not, a membership without its id is one after its removal.
     joins: bool,
-    pub(super) has_stopped_the_node: AtomicBool,
 }
 
 impl TokenRequirement {
+    pub(crate) fn on(host: &Host) -> &Arc<Self> {
+        host.features.get()
+    }
+
     /// Call this before the server starts.
     pub(crate) fn new(raft: &dyn AnyRaft, versions: Arc<Versions>, joins: bool) -> Arc<Self> {
         raft.require_token_with_first_raise(Box::new(versions.token_comes_with()));
         let found = raft.metrics().membership.log_id;
-        Arc::new(Self { versions, found, joins, has_stopped_the_node: AtomicBool::new(false) })
+        Arc::new(Self { versions, found, joins })
     }
 
     pub(crate) fn is_demanded(&self, raft: &dyn AnyRaft, metrics: &Metrics) -> bool {
@@ -51,8 +51,10 @@ impl TokenRequirement {
         self.versions.plans_to_require_token()
             || if stated.knows(&me) || is_removed { stated.requires_token() } else { raft.requires_token() }
     }
+}
 
-    pub(crate) fn has_stopped_the_node(&self) -> bool {
-        self.has_stopped_the_node.load(Ordering::Relaxed)
-    }
+/// See [`RaftNode::requires_token`](crate::RaftNode::requires_token).
+pub(crate) fn requires_token(node: &Replica) -> bool {
+    let (raft, token) = (&*node.raft, TokenRequirement::on(&node.host));
+    node.group().is_none() && raft.metrics_meet(&mut |metrics| token.is_demanded(raft, metrics))
 }

@@ -1,6 +1,6 @@
 //! Restores a snapshot into a new database while it arrives. The state that is in use stays as it is.
 
-use std::io::{self};
+use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;

@@ -1,0 +1,28 @@
+//! `Placement`: what a census and a removal must know of the plan of groups, which is built on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::census::{Census, Planned};
+use crate::host::Host;
+use crate::host::replica::Replica;
+
+/// Where a method takes `own`, that is this node's replica of the group 0.
+pub(crate) trait Placement: Send + Sync {
+    /// Whether this node's replica of `group` has applied that the group may take data.
+    fn is_open(&self, group: u64) -> bool;
+
+    /// How many groups the plan had that has made `group`.
+    fn size_known_by(&self, group: u64) -> Option<u16>;
+
+    /// The groups that the plan has.
+    fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned>;
+
+    /// Refuses to remove nodes that run and may still have replicas of the plan.
+    fn check_drained(&self, own: &Replica, census: &Census, leaving: &BTreeSet<u64>) -> Result<(), String>;
+}
+
+/// `None` if the node cannot follow a plan.
+pub(super) fn on(host: &Host) -> Option<&dyn Placement> {
+    host.features.get::<Option<Arc<dyn Placement>>>().as_deref()
+}

@@ -1,0 +1,63 @@
+//! What this node knows of dials, and what it tells the others of itself.
+
+use std::collections::BTreeSet;
+
+use openraft_core::formation;
+use openraft_engine::BasicNode;
+
+use super::knowledge::Dials;
+use crate::arrival::alone::FirstStart;
+use crate::erased::metrics::Metrics;
+use crate::host::replica::Replica;
+use crate::peers::report::{Place, Report};
+use crate::safeguards::room::shortages::{is_disk_full, spare_bytes};
+
+/// See [`RaftNode::undialled_nodes`](crate::RaftNode::undialled_nodes).
+pub(crate) fn undialled_nodes(node: &Replica) -> BTreeSet<u64> {
+    Dials::on(&node.host).lock().undialled()
+}
+
+/// If this replica knows a leader and has no connection to it: the reason.
+pub(crate) fn why_cut_off(node: &Replica, metrics: &Metrics) -> Option<String> {
+    Dials::on(&node.host).lock().why_cut_off(metrics.current_leader?)
+}
+
+pub(crate) fn dial_report(node: &Replica) -> Report {
+    let (id, cluster_id) = (node.raft.replica().node_id, node.cluster_id());
+    let (cluster_name, replaces) = (Some(node.host.cluster_name.clone()), node.host.replaced_clusters());
+    let (spare_bytes, is_disk_full) = (spare_bytes(&node.host), is_disk_full(&node.host));
+    let (alone, known) = (place_if_alone(node), Dials::on(&node.host).lock());
+    let (dials, round) = (known.dials(node.host.env.now()), known.round);
+    let is_disk_slow = known.own_disk.is_slow(node.host.env.now());
+    Report {
+        id,
+        cluster_id,
+        cluster_name,
+        replaces,
+        alone,
+        spare_bytes,
+        is_disk_full,
+        is_disk_slow,
+        dials,
+        round,
+    }
+}
+
+/// This node, if a claim could stop it or keep it from forming a cluster.
+pub(crate) fn place_if_alone(replica: &Replica) -> Option<Place> {
+    let (host, me) = (&replica.host, replica.raft.replica());
+    let first_start = host.rejoining.alone.first_start.borrow().clone();
+    let is_alone = match first_start {
+        FirstStart::Listens => true,
+        FirstStart::Waits { is_confirmed, .. } => !is_confirmed,
+        FirstStart::Over => {
+            let (metrics, node) = (replica.raft.metrics(), BasicNode::new(&host.address));
+            let is_formed_alone = |id| formation::is_formed_alone(id, me, &host.cluster_name, &node);
+            metrics.fatal.is_none()
+                && metrics.votes_alone()
+                && replica.cluster_id().is_some_and(is_formed_alone)
+        }
+    };
+    let (cluster_name, address) = (host.cluster_name.clone(), host.address.clone());
+    is_alone.then_some(Place { cluster_name, id: me.node_id, address, store_id: me.store_id })
+}
