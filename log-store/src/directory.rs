@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use openraft_adapters::system::data_dir::inherit_owner;
 use openraft_adapters::system::fs::{self, File, LockKind, Open, sync_dir};
 use openraft_adapters::system::scaled;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
 use crate::system::{
-    cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, inherit_owner, room,
-    sync_path,
+    cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, room, sync_path,
 };
 
 const LOCK_FILE: &str = "lock";

@@ -7,7 +7,7 @@
 //!
 //! From the files up:
 //!
-//! - `system`: what a store needs of the operating system beyond plain files: owners, caches and errors.
+//! - `system`: what a store needs of the operating system beyond plain files: syncs, caches and errors.
 //! - `disk`, `directory`: files as a trait, and the real ones.
 //! - `sectors`: stamps in each sector, by which a start tells an unfinished write from damage.
 //! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use openraft_adapters::StorageError;
+use openraft_adapters::system::data_dir::inherit_owner;
 use openraft_adapters::system::fs::{self, File, sync_dir};
 use openraft_adapters::system::{is_simulated, thread};
 #[cfg(unix)]
@@ -83,25 +84,6 @@ fn sync_name(dir: &Path) -> io::Result<()> {
         }
         Err(error) => Err(io::Error::new(error.kind(), format!("syncing {}: {error}", parent.display()))),
         Ok(()) => Ok(()),
-    }
-}
-
-/// Gives a file or directory that root has just created to the owner of the directory in which it is.
-/// Otherwise a node could not start after an operator has run a tool as root. Does nothing for other users.
-#[cfg_attr(not(unix), allow(unused_variables))]
-pub fn inherit_owner(path: &Path) {
-    #[cfg(unix)]
-    if !is_simulated() {
-        use std::fs::{metadata, symlink_metadata};
-        use std::os::unix::fs::{MetadataExt, lchown};
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let (Ok(created), Ok(dir)) = (symlink_metadata(path), metadata(dir)) else { return };
-        if created.uid() == 0
-            && dir.uid() != 0
-            && let Err(error) = lchown(path, Some(dir.uid()), Some(dir.gid()))
-        {
-            tracing::warn!(path = %path.display(), %error, "this belongs to root, and cannot be given to the owner of its directory");
-        }
     }
 }
 

@@ -11,6 +11,7 @@ compile_error!(
     "this library needs a system of the Unix family: it syncs directories, and reads and writes files at positions. Only Linux is tested."
 );
 
+pub mod data_dir;
 pub mod fs;
 pub mod net;
 pub mod thread;

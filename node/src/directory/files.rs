@@ -1,13 +1,11 @@
 //! Creates, syncs and removes files for a node that does not run. What root creates belongs to the owner of
 //! the store or directory around it, so that the node's own user can start afterwards.
 
-use std::fs::Metadata;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
+use openraft_adapters::system::data_dir::Owner;
 use openraft_adapters::system::fs::{self, Entry, File};
-use openraft_adapters::system::is_simulated;
 
 /// The file that makes a directory a store.
 pub(crate) const MARKER: &str = "openraft-store";
@@ -20,19 +18,10 @@ pub(crate) fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// If root has created `path`, gives it to the owner of the store beside it, or else to that of its directory. The
-/// directory of a store may be root's, as the top of a volume is. A failure is only a warning, as in the store itself.
+/// directory of a store may be root's, as the top of a volume is.
 pub(crate) fn give_to_owner(path: &Path) {
-    if is_simulated() {
-        return;
-    }
-    // A file with a second name may be any file of root.
-    let is_ours = |created: Metadata| created.uid() == 0 && (created.is_dir() || created.nlink() == 1);
-    let mut owners = [MARKER, "."].into_iter().filter_map(|name| path.with_file_name(name).metadata().ok());
-    if path.symlink_metadata().is_ok_and(is_ours)
-        && let Some(owner) = owners.find(|owner| owner.uid() != 0)
-        && let Err(error) = lchown(path, Some(owner.uid()), Some(owner.gid()))
-    {
-        tracing::warn!(path = %path.display(), user = owner.uid(), %error, "this belongs to root, and cannot be given to the node's user");
+    if let Some(owner) = Owner::of_first([MARKER, "."].map(|name| path.with_file_name(name))) {
+        owner.take(path);
     }
 }
 

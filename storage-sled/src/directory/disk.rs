@@ -5,12 +5,11 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
+use openraft_adapters::system::data_dir::{Owner, inherit_owner};
 use openraft_adapters::system::fs::{self, File, Open};
 use openraft_adapters::system::{simulated, thread};
 use openraft_log_store::system;
 use rustix::io::Errno;
-
-use super::owner;
 
 /// The pause before a call is tried again that found no room, no inode or no file descriptor.
 pub(crate) const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
@@ -56,13 +55,15 @@ impl Disk for System {
         // What has this name may belong to another user, or be a link.
         self.remove(path)?;
         let file = with_descriptor(|| File::private(path, Open::New))?;
-        system::inherit_owner(path);
+        inherit_owner(path);
         if let Some(file) = file.real()
             && let Some(like) = like.and_then(|like| like.metadata().ok())
         {
             // This fails on file systems without permissions.
             let _ = file.set_permissions(like.permissions());
-            owner::give(path, &like);
+        }
+        if let Some(owner) = Owner::of_first(like) {
+            owner.take(path);
         }
         Ok(Box::new(file))
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use openraft_adapters::system::data_dir::Owner;
 use openraft_adapters::system::fs::{self, Entry};
 use openraft_adapters::system::is_simulated;
 use tempfile::TempDir;
@@ -11,7 +12,6 @@ use super::disk::{self, Disk};
 use super::error::OpenError;
 use super::id::draw_id;
 use super::names::{self, BLOBS, DB, LOCK_FILE};
-use super::owner;
 
 /// What `dir` holds of the store, in the order of the names.
 pub(crate) fn of_store(dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -91,15 +91,14 @@ pub(crate) fn files_len(dir: &Path) -> io::Result<u64> {
 /// Gives the files of the store that belong to root to the owner of the marker, or else to that of the
 /// directory. This is for the files that sled creates, and for those that an interrupted command has left.
 pub(crate) fn restore_owner(dir: &Path) {
-    if is_simulated() {
+    if !rustix::process::geteuid().is_root() {
         return;
     }
-    let owners = [dir.join(names::MARKER), dir.to_owned()].map(std::fs::metadata);
-    let Some(owner) = owners.into_iter().flatten().find(owner::can_give_to) else { return };
+    let Some(owner) = Owner::of_first([&dir.join(names::MARKER), dir]) else { return };
     let mut paths = of_store(dir).unwrap_or_default();
     paths.push(dir.join(LOCK_FILE));
     while let Some(path) = paths.pop() {
-        owner::give(&path, &owner);
+        owner.take(&path);
         if fs::own_entry(&path).is_ok_and(|found| found == Entry::Dir) {
             paths.extend(fs::list(&path).unwrap_or_default());
         }

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use openraft_adapters::system::data_dir::inherit_owner;
 use openraft_adapters::system::fs::{self, File, LockKind, Open};
 use openraft_adapters::system::{self, thread};
-use openraft_log_store::system::inherit_owner;
 
 use super::error::OpenError;
 use super::files;

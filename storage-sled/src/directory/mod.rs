@@ -1,6 +1,6 @@
 //! The directory of a store, apart from what its files contain.
 //!
-//! - `names`: what its files are called. `files`: lists, creates and removes them. `owner`: whose they are.
+//! - `names`: what its files are called. `files`: lists, creates and removes them.
 //! - `disk`: changes of files as a trait, and the real ones.
 //! - `marker`: a text file that describes the directory. It is read before sled opens any file.
 //! - `lock`: keeps other processes away, and says which one has the directory.
@@ -16,5 +16,4 @@ pub(crate) mod id;
 pub(crate) mod lock;
 pub(crate) mod marker;
 pub(crate) mod names;
-pub(crate) mod owner;
 pub(crate) mod sharing;
