@@ -9,13 +9,14 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::engine::StoreId;
+use openraft_adapters::system::data_dir::SetAside;
 use openraft_adapters::system::fs::{self, Entry, File, Open, sync_dir};
 use openraft_adapters::system::random;
 use openraft_log_store::system::forget_cached;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::files::{Temporary, files_len, temporary};
-use crate::directory::names::{APP_STATES, SET_ASIDE, UNFINISHED};
+use crate::directory::names::{APP_STATES, UNFINISHED};
 
 /// Names the replicas that this one was before a recovery, one in each line.
 const FORMER_OWNERS: &str = "recovered-from";
@@ -166,9 +167,7 @@ impl StatePlace {
 
     /// Moves a state into a subdirectory of the node's, and returns that.
     pub fn set_aside(&self, number: u64) -> io::Result<PathBuf> {
-        let name = |count| self.store.join(format!("{SET_ASIDE}state-{}-{count}", self.group));
-        let aside = (1..=u64::MAX).map(name).find(|place| !fs::exists(place));
-        let aside = aside.expect("no directory has so many entries");
+        let aside = SetAside::states(&self.store, self.group).free();
         fs::rename(&self.state(number), &aside)?;
         sync_dir(&self.store)?;
         sync_dir(&self.dir()).map(|()| aside)

@@ -2,9 +2,50 @@
 
 use std::fs::Metadata;
 use std::os::unix::fs::{MetadataExt, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::is_simulated;
+use super::{fs, is_simulated};
+
+/// The name of a subdirectory with data that was set aside begins with this. The store leaves these alone.
+pub const SET_ASIDE: &str = "set-aside-";
+
+/// The subdirectories `set-aside-KIND-N` of a node's directory. The numbers begin with 1.
+#[derive(Clone, Debug)]
+pub struct SetAside {
+    dir: PathBuf,
+    kind: String,
+}
+
+impl SetAside {
+    /// Those of this kind in `dir`.
+    pub fn new(dir: &Path, kind: impl Into<String>) -> Self {
+        Self { dir: dir.to_owned(), kind: kind.into() }
+    }
+
+    /// Those for the states of `group`, on disk or from memory.
+    pub fn states(dir: &Path, group: u64) -> Self {
+        Self::new(dir, format!("state-{group}"))
+    }
+
+    /// The first name that is free.
+    pub fn free(&self) -> PathBuf {
+        self.places().find(|place| !fs::exists(place)).expect("no directory has so many entries")
+    }
+
+    /// Those before the first free name, the oldest first.
+    pub fn taken(&self) -> Vec<PathBuf> {
+        self.places().take_while(|place| fs::exists(place)).collect()
+    }
+
+    /// A name without a number, for a copy that is not complete yet.
+    pub fn partial(&self) -> PathBuf {
+        self.dir.join(format!("{SET_ASIDE}{}.partial", self.kind))
+    }
+
+    fn places(&self) -> impl Iterator<Item = PathBuf> {
+        (1..=u64::MAX).map(|number| self.dir.join(format!("{SET_ASIDE}{}-{number}", self.kind)))
+    }
+}
 
 /// The user and the group to which root gives the files that it creates in a node's directory. Otherwise the node could
 /// not start after an operator has run a tool as root.
@@ -51,6 +92,19 @@ mod tests {
     use std::os::unix::fs::{chown, symlink};
 
     use super::*;
+
+    #[test]
+    fn each_kind_that_is_set_aside_counts_from_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        for name in ["set-aside-state-7-1", "set-aside-state-7-2", "set-aside-group-7.partial"] {
+            std::fs::create_dir(at(name)).unwrap();
+        }
+        let (states, groups) = (SetAside::states(dir.path(), 7), SetAside::new(dir.path(), "group-7"));
+        assert_eq!(states.taken(), ["set-aside-state-7-1", "set-aside-state-7-2"].map(at));
+        assert_eq!([states.free(), groups.free()], ["set-aside-state-7-3", "set-aside-group-7-1"].map(at));
+        assert_eq!(groups.partial(), at("set-aside-group-7.partial"));
+    }
 
     #[test]
     #[ignore = "needs root"]

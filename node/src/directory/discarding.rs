@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use openraft_adapters::system::data_dir::SetAside;
 use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{IdentityStore, RaftLogStorage, Snapshot, SnapshotStore, StorageError, flushed};
@@ -45,7 +46,7 @@ impl ReplicaCopy {
     ) -> Result<PathBuf, String> {
         let Self { group, dir, options, node, force, fence } = self;
         let (copying, state) = (Copying { log, snapshots, force }, StatePlace::new(&dir, group));
-        let (store, place) = Place::begin::<C>(dir, format!("set-aside-group-{group}"), options).await?;
+        let (store, place) = Place::begin::<C>(dir, format!("group-{group}"), options).await?;
         let copied = async {
             let has_state = fs::exists(&state.dir());
             if has_state {
@@ -67,8 +68,8 @@ impl ReplicaCopy {
         log: Arc<dyn RaftLogStorage<C>>,
         since: u64,
     ) -> Result<PathBuf, String> {
-        let name = format!("set-aside-cut-group-{}", self.group);
-        let (store, place) = Place::begin::<C>(self.dir, name, self.options).await?;
+        let kind = format!("cut-group-{}", self.group);
+        let (store, place) = Place::begin::<C>(self.dir, kind, self.options).await?;
         let copied = copy_runs(&*log, since, &store).await.map_err(not_written);
         place.finish(store, copied).await
     }
@@ -114,21 +115,21 @@ async fn copy_runs<C: NodeTypeConfig>(
 /// Where a copy is made. The store leaves subdirectories alone whose names begin with `set-aside-`.
 struct Place {
     dir: PathBuf,
-    name: String,
+    aside: SetAside,
 }
 
 impl Place {
     fn partial(&self) -> PathBuf {
-        self.dir.join(format!("{}.partial", self.name))
+        self.aside.partial()
     }
 
     /// Opens an empty store for the copy.
     async fn begin<C: NodeTypeConfig>(
         dir: PathBuf,
-        name: String,
+        kind: String,
         options: SledOptions<u64>,
     ) -> Result<(Arc<SledStore<C>>, Self), String> {
-        let place = Self { dir, name };
+        let place = Self { aside: SetAside::new(&dir, kind), dir };
         on_disk(move || {
             remove(&place.partial()).map_err(not_written)?;
             Ok((SledStore::open(&place.partial(), options).map_err(not_written)?, place))
@@ -152,8 +153,7 @@ impl Place {
     }
 
     fn give_name(&self) -> std::io::Result<PathBuf> {
-        let mut places = (1..=u64::MAX).map(|number| self.dir.join(format!("{}-{number}", self.name)));
-        let place = places.find(|place| !fs::exists(place)).expect("no directory has so many entries");
+        let place = self.aside.free();
         fs::rename(&self.partial(), &place)?;
         sync_dir(&self.dir).map(|()| place)
     }

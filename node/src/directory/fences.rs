@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use openraft_adapters::system::data_dir::SetAside;
 use openraft_adapters::system::fs::{self, File, Open};
 use openraft_adapters::{Fenced, StateFence, StorageError};
 use openraft_engine::{Replica, StoreId};
@@ -220,11 +221,7 @@ impl Fences {
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
         let dir = self.dir.get().expect("only then is there a fence");
-        let name = |count| dir.join(format!("set-aside-state-{group}-{count}"));
-        let aside = (1..=u64::MAX)
-            .map(name)
-            .find(|place| !fs::exists(place))
-            .expect("no directory has so many entries");
+        let aside = SetAside::states(dir, group).free();
         fs::create_dir(&aside, 0o700)?;
         let written = File::private(&aside.join("snapshot"), Open::New).and_then(|mut file| {
             let mut out = BufWriter::new(&mut file);

@@ -7,13 +7,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use openraft_adapters::system::data_dir::{SET_ASIDE, SetAside};
 use openraft_adapters::system::fs;
 
 use super::disk::{Disk, System};
 use super::error::OpenError;
 use super::files;
 use super::lock::Lock;
-use super::names::{self, LOCK_FILE, SET_ASIDE, UNFINISHED};
+use super::names::{self, LOCK_FILE, UNFINISHED};
 
 /// Moves the files of the store in `dir` into a new subdirectory `set-aside-N`, and returns its path. This is
 /// durable when it returns. The store must be closed, and may be one that does not open any more. Other files
@@ -74,8 +75,7 @@ fn move_files(disk: &dyn Disk, dir: &Path, part: &Path) -> io::Result<PathBuf> {
 /// `db` goes first, so after a crash the database is still lost, and the next call moves the rest into a
 /// subdirectory of its own.
 pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
-    let mut places = (1..=u64::MAX).map(|number| dir.join(format!("{SET_ASIDE}database-{number}")));
-    let aside = places.find(|place| !fs::exists(place)).expect("no directory has so many entries");
+    let aside = SetAside::new(dir, "database").free();
     let of_database = |name: &str| names::is_of_sled(name) || [names::BLOBS, names::EVIDENCE].contains(&name);
     let moved = files::list(dir, of_database).and_then(|paths| {
         disk.create_dir(&aside)?;

@@ -1,5 +1,7 @@
 //! The names of everything that a store has in its directory.
 
+use openraft_adapters::system::data_dir::SET_ASIDE;
+
 /// The marker, which says whose directory this is.
 pub(crate) const MARKER: &str = "openraft-store";
 /// The next marker, while it is written.
@@ -20,9 +22,7 @@ pub(crate) const FENCED_STATES: &str = "fenced-states";
 pub(crate) const SHARED: &str = "shared-directory";
 /// The evidence of how far sled's log has come.
 pub(crate) const EVIDENCE: &str = "db-evidence";
-/// The name of a subdirectory with files that were set aside begins with this.
-pub(crate) const SET_ASIDE: &str = "set-aside-";
-/// It ends with this until all files are in it.
+/// The name of a subdirectory ends with this until all files are in it.
 pub(crate) const UNFINISHED: &str = ".part";
 /// sled's log.
 pub(crate) const DB: &str = "db";

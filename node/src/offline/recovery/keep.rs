@@ -4,26 +4,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::StorageError;
+use openraft_adapters::system::data_dir::{SET_ASIDE, SetAside};
 use openraft_adapters::system::fs::{self, Entry, File, Open};
 use openraft_adapters::system::thread::spawn_blocking;
 
 use crate::directory::files::{create_dir, give_to_owner, remove, sync_dir};
 
-/// The store leaves subdirectories alone whose names begin with this.
-const SET_ASIDE: &str = "set-aside-";
+const KIND: &str = "before-recovery";
 
 /// A name for a copy in `dir` that no earlier one has.
 pub(super) fn free_place(dir: &Path) -> PathBuf {
-    places(dir).find(|place| !fs::exists(place)).expect("no directory has so many entries")
+    SetAside::new(dir, KIND).free()
 }
 
 /// The copies in `dir`, the oldest first.
 pub(super) fn copies(dir: &Path) -> Vec<PathBuf> {
-    places(dir).take_while(|place| fs::exists(place)).collect()
-}
-
-fn places(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    (1..=u64::MAX).map(move |number| dir.join(format!("{SET_ASIDE}before-recovery-{number}")))
+    SetAside::new(dir, KIND).taken()
 }
 
 /// Copies `dir` to `place`, which appears when the copy is complete and durable. Earlier copies are left out.
