@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::engine::StoreId;
-use openraft_adapters::system::data_dir::SetAside;
+use openraft_adapters::system::data_dir::{DirCopy, SetAside};
 use openraft_adapters::system::fs::{self, Entry, File, Open, sync_dir};
 use openraft_adapters::system::random;
 use openraft_log_store::system::forget_cached;
@@ -24,6 +24,12 @@ const FORMER_OWNERS: &str = "recovered-from";
 const ANY_OWNER: &str = "any";
 /// An empty file that exists from before a state is completed until it has its checkpoint.
 const UNDESCRIBED: &str = "without-checkpoint";
+/// How states are copied. Of a file that a migration has put aside, only the name matters.
+const COPY: DirCopy = DirCopy {
+    durable: false,
+    left_out: |_| false,
+    emptied: |path| path.extension().is_some_and(|end| end == "migrated"),
+};
 
 /// The replica to which a state belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,14 +149,14 @@ impl StatePlace {
     /// A database may write when it is opened.
     pub fn temporary_copy(&self, number: u64) -> io::Result<(StateCopy, u64)> {
         let copy = StateCopy(temporary(&self.store, self.bytes(number)?).map_err(io::Error::other)?);
-        copy_dir(&self.state(number), copy.path()).map(|unreadable| (copy, unreadable))
+        COPY.copy(&self.state(number), copy.path()).map(|unreadable| (copy, unreadable))
     }
 
     /// Copies all states, durably, to a place that has none. Its replica adopts them. Returns the number of blocks
     /// that could not be read.
     pub fn copy_to(&self, to: &Self) -> io::Result<u64> {
         to.create()?;
-        let unreadable = copy_dir(&self.dir(), &to.dir())?;
+        let unreadable = COPY.copy(&self.dir(), &to.dir())?;
         visit(&to.dir(), &mut |path| File::open(path)?.sync_all())?;
         to.add_line(ANY_OWNER).map(|()| unreadable)
     }
@@ -234,27 +240,6 @@ impl StateCopy {
     pub fn path(&self) -> &Path {
         self.0.path()
     }
-}
-
-/// Copies what is in `from` into the directory `to`. Blocks that cannot be read become zeros, and are counted.
-fn copy_dir(from: &Path, to: &Path) -> io::Result<u64> {
-    let mut unreadable = 0;
-    for path in fs::list(from)? {
-        let copy = to.join(path.file_name().unwrap_or_default());
-        unreadable += match fs::entry(&path)? {
-            Entry::Dir => fs::create_dir(&copy, 0o700).and_then(|()| copy_dir(&path, &copy))?,
-            // It is what a migration has put aside. Only its name matters.
-            Entry::File(_) if path.extension().is_some_and(|end| end == "migrated") => {
-                File::private(&copy, Open::New).map(|_| 0)?
-            }
-            Entry::File(_) => {
-                let (input, mut output) = (File::open(&path)?, File::private(&copy, Open::New)?);
-                fs::copy_readable(|bytes, at| input.read_at(bytes, at), input.len()?, &mut output)?
-            }
-            Entry::Other => 0,
-        };
-    }
-    Ok(unreadable)
 }
 
 /// Calls `each` for all files below `dir`, and syncs all directories.

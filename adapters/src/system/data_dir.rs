@@ -1,10 +1,12 @@
 //! What the stores and the offline tools do alike in a node's data directory. All calls block.
 
 use std::fs::Metadata;
+use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use super::{fs, is_simulated};
+use super::fs::{self, Entry, File, Open};
+use super::is_simulated;
 
 /// The name of a subdirectory with data that was set aside begins with this. The store leaves these alone.
 pub const SET_ASIDE: &str = "set-aside-";
@@ -87,6 +89,76 @@ pub fn inherit_owner(path: &Path) {
     }
 }
 
+/// Copies a directory whose disk may be failing. The copy is private, and [inherits its owner](inherit_owner).
+///
+/// Symbolic links are followed: a log may be on a disk of its own. Pipes, sockets and devices are left out.
+#[derive(Clone, Copy, Debug)]
+pub struct DirCopy {
+    /// Whether each file and directory is synced when it has been written.
+    pub durable: bool,
+    /// The files and directories that the copy does not have.
+    pub left_out: fn(&Path) -> bool,
+    /// The files of which it has only the name.
+    pub emptied: fn(&Path) -> bool,
+}
+
+impl DirCopy {
+    /// Copies what is in `from` into the empty directory `to`. Blocks that cannot be read become zeros. Returns their
+    /// number.
+    ///
+    /// # Errors
+    /// If anything else cannot be read or written. The original may be changed next, so no file may be missing unnoticed.
+    pub fn copy(&self, from: &Path, to: &Path) -> io::Result<u64> {
+        let mut unreadable = 0;
+        for source in fs::list(from)?.into_iter().filter(|source| !(self.left_out)(source)) {
+            let copy = to.join(source.file_name().unwrap_or_default());
+            let named =
+                |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
+            unreadable += match fs::entry(&source).map_err(named)? {
+                Entry::Dir => {
+                    fs::create_dir(&copy, 0o700)?;
+                    inherit_owner(&copy);
+                    self.sync_dir(&copy.with_file_name("."))?;
+                    self.copy(&source, &copy)?
+                }
+                Entry::File(_) => self.copy_file(&source, &copy)?,
+                Entry::Other => 0,
+            };
+        }
+        self.sync_dir(to).map(|()| unreadable)
+    }
+
+    fn copy_file(&self, from: &Path, to: &Path) -> io::Result<u64> {
+        let open = || (!(self.emptied)(from)).then(|| File::open(from)).transpose();
+        let create = || File::private(to, Open::New);
+        // Either order would do. But a simulated disk draws from its seed at each call, and recorded seeds must repeat.
+        let (input, mut output) = if self.durable {
+            let output = create()?;
+            (open()?, output)
+        } else {
+            (open()?, create()?)
+        };
+        let blocks = match input {
+            Some(input) => {
+                fs::copy_readable(|bytes, at| input.read_at(bytes, at), input.len()?, &mut output)?
+            }
+            None => 0,
+        };
+        if blocks > 0 {
+            tracing::warn!(file = %from.display(), blocks, "the copy has zeros for blocks that cannot be read");
+        }
+        inherit_owner(to);
+        if self.durable {
+            output.sync_all()?;
+        }
+        Ok(blocks)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        if self.durable { fs::sync_dir(dir) } else { Ok(()) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{chown, symlink};
@@ -104,6 +176,38 @@ mod tests {
         assert_eq!(states.taken(), ["set-aside-state-7-1", "set-aside-state-7-2"].map(at));
         assert_eq!([states.free(), groups.free()], ["set-aside-state-7-3", "set-aside-group-7-1"].map(at));
         assert_eq!(groups.partial(), at("set-aside-group-7.partial"));
+    }
+
+    const COPY: DirCopy = DirCopy {
+        durable: true,
+        left_out: |path| path.ends_with("left out"),
+        emptied: |path| path.ends_with("emptied"),
+    };
+
+    #[test]
+    fn a_copy_has_what_its_caller_wants_also_behind_links() {
+        for durable in [false, true] {
+            let [from, elsewhere, to] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+            for name in ["whole", "emptied", "left out"] {
+                std::fs::write(elsewhere.path().join(name), name).unwrap();
+            }
+            symlink(elsewhere.path(), from.path().join("log")).unwrap();
+            assert_eq!(DirCopy { durable, ..COPY }.copy(from.path(), to.path()).unwrap(), 0);
+
+            let log = to.path().join("log");
+            assert_eq!(fs::own_entry(&log).unwrap(), Entry::Dir);
+            let read = ["whole", "emptied", "left out"].map(|name| fs::read_to_string(&log.join(name)).ok());
+            assert_eq!(read, [Some("whole".to_owned()), Some(String::new()), None]);
+        }
+    }
+
+    #[test]
+    fn a_copy_fails_and_names_the_file_that_it_cannot_look_at() {
+        let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let circle = from.path().join("circle");
+        symlink(&circle, &circle).unwrap();
+        let error = COPY.copy(from.path(), to.path()).unwrap_err().to_string();
+        assert!(error.contains(circle.to_str().unwrap()), "{error}");
     }
 
     #[test]

@@ -4,11 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use openraft_adapters::StorageError;
-use openraft_adapters::system::data_dir::{SET_ASIDE, SetAside};
-use openraft_adapters::system::fs::{self, Entry, File, Open};
+use openraft_adapters::system::data_dir::{DirCopy, SET_ASIDE, SetAside};
+use openraft_adapters::system::fs;
 use openraft_adapters::system::thread::spawn_blocking;
 
-use crate::directory::files::{create_dir, give_to_owner, remove, sync_dir};
+use crate::directory::files::{create_dir, remove, sync_dir};
 
 const KIND: &str = "before-recovery";
 
@@ -41,27 +41,12 @@ pub(super) async fn copy(dir: &Path, place: &Path) -> Result<(), StorageError> {
 
 fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     create_dir(to, 0o700)?;
-    for source in fs::list(from)? {
-        let name = source.file_name().unwrap_or_default();
-        let copy = to.join(name);
-        if name == "lost+found" || name.to_string_lossy().starts_with(SET_ASIDE) {
-            continue;
-        }
-        // Links are followed: the log may be on a disk of its own.
-        let found = fs::entry(&source);
-        if let Ok(Entry::Dir) = found {
-            copy_dir(&source, &copy)?;
-        } else if let Ok(Entry::File(_)) = found {
-            let mut output = File::private(&copy, Open::New)?;
-            let input = File::open(&source)?;
-            let read = |bytes: &mut [u8], at| input.read_at(bytes, at);
-            let blocks = fs::copy_readable(read, input.len()?, &mut output)?;
-            if blocks > 0 {
-                tracing::warn!(file = %source.display(), blocks, "the copy has zeros for blocks that cannot be read");
-            }
-            give_to_owner(&copy);
-            output.sync_all()?;
-        }
-    }
-    sync_dir(to)
+    DirCopy { durable: true, left_out: is_left_out, emptied: |_| false }.copy(from, to).map(drop)
+}
+
+fn is_left_out(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    // A link that leads nowhere has no data to lose, and must not prevent a recovery.
+    let is_dangling = || fs::entry(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+    name == "lost+found" || name.starts_with(SET_ASIDE) || is_dangling()
 }
