@@ -81,15 +81,23 @@ const CERTIFICATE_DATES: Decoder = Decoder {
             length => [&[tag, 0x81, length], content].concat(),
         };
         let dates = [value(0x17, b"260101000000Z"), value(0x18, b"20500228235959Z")].concat();
+        let (algorithm, bits) = (value(0x30, &value(6, &[43, 101, 112])), value(3, &[0; 33]));
+        let name =
+            value(0x30, &value(0x31, &value(0x30, &[value(6, &[85, 4, 3]), value(12, b"a")].concat())));
+        let key = value(0x30, &[&algorithm[..], &bits].concat());
         let version_1 =
-            [value(2, &[7]), value(0x30, &[0; 10]), value(0x30, &[0; 130]), value(0x30, &dates)].concat();
-        let version_3 = [value(0xa0, &value(2, &[2])), version_1.clone()].concat();
-        [version_1, version_3].map(|fields| value(0x30, &value(0x30, &fields))).to_vec()
+            [value(2, &[7]), algorithm.clone(), name.clone(), value(0x30, &dates), name, key].concat();
+        let extension = value(0x30, &[value(6, &[85, 29, 19]), value(4, &value(0x30, &[]))].concat());
+        let version_3 =
+            [value(0xa0, &value(2, &[2])), version_1.clone(), value(0xa3, &value(0x30, &extension))].concat();
+        let signed = |fields: Vec<u8>| value(0x30, &[&value(0x30, &fields)[..], &algorithm, &bits].concat());
+        [version_1, version_3].map(signed).to_vec()
     },
     guarded: false,
     cut: Cut::Refused,
-    memory_base: 64,
-    memory_per_byte: 1,
+    // The parser keeps a list of the parts of each name, and one of the extensions.
+    memory_base: 4 << 10,
+    memory_per_byte: 100,
 };
 
 const PAYLOADS: Decoder = Decoder {

@@ -7,12 +7,8 @@ use std::time::Duration;
 
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{CertificateError, Error};
-
-const INTEGER: u8 = 0x02;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-const VERSION: u8 = 0xa0;
+use x509_parser::certificate::X509CertificateParser;
+use x509_parser::nom::Parser;
 
 /// The first and the last second in which a certificate is valid, since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,19 +18,14 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// `None` if these bytes are no certificate in DER.
-    pub(crate) fn of(mut certificate: &[u8]) -> Option<Self> {
-        let mut signed = take(&mut certificate, SEQUENCE)?;
-        let mut fields = take(&mut signed, SEQUENCE)?;
-        if fields.first() == Some(&VERSION) {
-            take(&mut fields, VERSION)?;
-        }
-        // The serial number, the algorithm of the signature, and the issuer.
-        for tag in [INTEGER, SEQUENCE, SEQUENCE] {
-            take(&mut fields, tag)?;
-        }
-        let mut dates = take(&mut fields, SEQUENCE)?;
-        Some(Self { begins: take_time(&mut dates)?, ends: take_time(&mut dates)? })
+    /// `None` if these bytes are no certificate in DER. A time before 1970 is 0.
+    pub(crate) fn of(certificate: &[u8]) -> Option<Self> {
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+        let (_, certificate) = parser.parse(certificate).ok()?;
+        let dates = certificate.validity();
+        let [begins, ends] =
+            [dates.not_before, dates.not_after].map(|it| it.timestamp().try_into().unwrap_or(0));
+        Some(Self { begins, ends })
     }
 }
 
@@ -52,50 +43,21 @@ pub(super) fn check(certificate: &[u8], time: UnixTime) -> Result<(), Error> {
     }
 }
 
-/// Takes the first value of `der`, which must have this tag. Returns its content.
-fn take<'a>(der: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
-    let (&first, rest) = der.strip_prefix(&[tag])?.split_first()?;
-    let (length, rest) = match first {
-        0..=0x7f => (usize::from(first), rest),
-        0x81..=0x83 => {
-            let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-            (bytes.iter().fold(0, |length, byte| (length << 8) | usize::from(*byte)), rest)
-        }
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    *der = rest;
-    Some(content)
-}
-
-/// Takes `YYMMDDHHMMSSZ`, or the same with four digits for the year. A time before 1970 is 0.
-fn take_time(der: &mut &[u8]) -> Option<u64> {
-    let tag = *der.first()?;
-    let digits = take(der, tag)?.strip_suffix(b"Z").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
-    let number = |digits: &[u8]| digits.iter().fold(0, |number, digit| 10 * number + i64::from(digit - b'0'));
-    let (year, rest) = match (tag, digits.len()) {
-        (UTC_TIME, 12) => (1950 + (number(&digits[..2]) + 50) % 100, &digits[2..]),
-        (GENERALIZED_TIME, 14) => (number(&digits[..4]), &digits[4..]),
-        _ => return None,
-    };
-    let [month, day, hour, minute, second] = std::array::from_fn(|i| number(&rest[2 * i..2 * i + 2]));
-    let seconds = ((days_since_1970(year, month, day) * 24 + hour) * 60 + minute) * 60 + second;
-    Some(u64::try_from(seconds).unwrap_or(0))
-}
-
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    /// From 1 March of the year 0 to 1 January 1970.
-    const EPOCH: i64 = 719_468;
-    // In a year that begins in March, the leap day is the last one, and each five months have 153 days.
-    let (year, month) = if month < 3 { (year - 1, month + 9) } else { (year, month - 3) };
-    365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - EPOCH
-}
-
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
     use super::*;
+
+    #[test]
+    fn a_time_before_1970_is_zero_and_a_part_of_a_certificate_has_no_dates() {
+        let mut params = CertificateParams::default();
+        (params.not_before, params.not_after) = (date_time_ymd(1960, 1, 1), date_time_ymd(1970, 1, 2));
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let der = certificate.der();
+        assert_eq!(Validity::of(der), Some(Validity { begins: 0, ends: 86_400 }));
+        assert!((0..der.len()).all(|length| Validity::of(&der[..length]).is_none()));
+    }
 
     #[test]
     fn the_dates_are_those_that_another_library_has_written() {
