@@ -2,9 +2,11 @@
 //!
 //! - `cryptography`: the curves and hashes that etcd takes and `ring` does not.
 //! - `self_signed`: the certificate of a member that is given none.
+//! - `user`: the common name of a client's certificate.
 
 mod cryptography;
 mod self_signed;
+mod user;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +15,9 @@ use openraft_node::{ServerTls, ServerTlsOptions};
 
 pub(crate) use self::cryptography::install_cryptography;
 pub(crate) use self::self_signed::self_signed;
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::user::common_name;
+use self::user::user_of;
 use super::port::Connection;
 
 /// The files are in PEM; a list of revocations may be in DER too.
@@ -86,41 +91,4 @@ impl ClientTls {
         let user = stream.certificate().filter(|_| self.names_are_users).and_then(user_of);
         Ok((Box::new(stream), user))
     }
-}
-
-fn user_of(certificate: &[u8]) -> Option<Arc<str>> {
-    common_name(webpki::EndEntityCert::try_from(&certificate.into()).ok()?.subject()).map(Arc::from)
-}
-
-/// Takes one value of DER from `bytes`, and returns its tag and its content.
-fn take_value<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
-    let (&tag, &first) = (bytes.split_off_first()?, bytes.split_off_first()?);
-    let length = match first {
-        0..=0x7f => usize::from(first),
-        0x81 | 0x82 => bytes
-            .split_off(..usize::from(first - 0x80))?
-            .iter()
-            .fold(0, |length, byte| length << 8 | usize::from(*byte)),
-        _ => return None,
-    };
-    Some((tag, bytes.split_off(..length)?))
-}
-
-/// A subject is sets of pairs of an identifier and a text. As in etcd, the last common name counts.
-pub(crate) fn common_name(mut subject: &[u8]) -> Option<&str> {
-    const COMMON_NAME: (u8, &[u8]) = (6, &[0x55, 4, 3]);
-    /// UTF8String, PrintableString, TeletexString and IA5String.
-    const TEXTS: [u8; 4] = [12, 19, 20, 22];
-    let mut name = None;
-    while !subject.is_empty() {
-        let (_, mut set) = take_value(&mut subject)?;
-        while !set.is_empty() {
-            let (_, mut pair) = take_value(&mut set)?;
-            if take_value(&mut pair)? == COMMON_NAME {
-                let (_, text) = take_value(&mut pair).filter(|(tag, _)| TEXTS.contains(tag))?;
-                name = Some(str::from_utf8(text).ok()?);
-            }
-        }
-    }
-    name.filter(|name| !name.is_empty())
 }
