@@ -1,5 +1,8 @@
 //! How messages fit a terminal.
 
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
 /// The width of a terminal that nobody has made wider.
 pub const COLUMNS: usize = 80;
 
@@ -22,22 +25,10 @@ pub fn wrapped(text: &str) -> String {
     out
 }
 
-/// Seconds since 1970 as a date and a time in UTC, in the form of RFC 3339.
+/// Seconds since 1970 as a date and a time in UTC, in the form of RFC 3339. That ends with the year 9999.
 pub(crate) fn utc(seconds: u64) -> String {
-    // 400 years always have 146,097 days.
-    let (mut year, mut day) = (1970 + seconds / 86_400 / 146_097 * 400, seconds / 86_400 % 146_097);
-    let leap_day = |year: u64| {
-        u64::from(year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)))
-    };
-    while day >= 365 + leap_day(year) {
-        (day, year) = (day - 365 - leap_day(year), year + 1);
-    }
-    let (lengths, mut month) = ([31, 28 + leap_day(year), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31], 0);
-    while day >= lengths[month] {
-        (day, month) = (day - lengths[month], month + 1);
-    }
-    let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
-    format!("{year}-{:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", month + 1, day + 1)
+    let date = || OffsetDateTime::from_unix_timestamp(seconds.try_into().ok()?).ok()?.format(&Rfc3339).ok();
+    date().unwrap_or_else(|| format!("{seconds} seconds after 1970"))
 }
 
 #[cfg(test)]
@@ -49,6 +40,14 @@ mod tests {
         let dates =
             ["1970-01-01T00:00:00Z", "2000-02-29T23:59:59Z", "2027-01-15T08:00:00Z", "2100-03-01T00:00:00Z"];
         assert_eq!([0, 951_868_799, 1_800_000_000, 4_107_542_400].map(utc), dates);
+    }
+
+    #[test]
+    fn a_time_after_the_year_9999_stays_a_number() {
+        assert_eq!(utc(253_402_300_799), "9999-12-31T23:59:59Z");
+        for seconds in [253_402_300_800, u64::MAX] {
+            assert_eq!(utc(seconds), format!("{seconds} seconds after 1970"));
+        }
     }
 
     #[test]
