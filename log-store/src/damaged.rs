@@ -1,4 +1,4 @@
-//! The indexes of entries that are known to be damaged.
+//! The indexes of entries that are known to be damaged (corrupt).
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Why a log could not be opened, read or written, and the place of damage.
+//! Why a log could not be opened, read or written, and the place of damage (corruption).
 
 use std::io;
 use std::ops::Range;
@@ -12,6 +12,7 @@ use crate::system::{is_full, is_shortage};
 /// Data that is missing from a file, or damaged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file} is damaged at byte {at}: {what}")]
+#[doc(alias("corrupt", "corruption"))]
 pub struct Damage {
     /// The file.
     pub file: String,
@@ -47,6 +48,7 @@ pub enum OpenError {
     },
     /// The log does not hold what was written to it, and more than an unfinished write is missing.
     #[error("{0}. Remove this node from the cluster, move its directory aside, and add the node again")]
+    #[doc(alias("corrupt", "corruption"))]
     Damaged(#[from] Damage),
     /// Entries are whole, but this version does not understand them.
     #[error("{file} holds entries of group {group} at byte {at} that cannot be decoded: {source}")]
@@ -65,6 +67,7 @@ pub enum OpenError {
         "the log in {} has lost writes, and an earlier release might not notice: remove this node from the cluster, move its directory aside, and add the node again",
         dir.display()
     )]
+    #[doc(alias = "rolled back")]
     LostWrites {
         /// The directory.
         dir: PathBuf,

@@ -1,4 +1,5 @@
-//! The evidence of how far the log has reached. By it, a start notices that the log has become shorter.
+//! The evidence of how far the log has reached: its durable high-water mark. By it, a start notices that the
+//! log has become shorter.
 //!
 //! The end of a log does not show whether it is complete: a segment whose last rounds are lost looks like one
 //! that was never written further. So the last round is named in two places: in the

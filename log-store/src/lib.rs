@@ -1,7 +1,8 @@
-//! The logs of all Raft groups of a node, in one stream of recycled segments.
+//! The logs of all Raft groups of a node, in one write-ahead log (WAL) of recycled segments.
 //!
-//! All writes that wait, of all groups, are written and synced together. `docs/internals/log-store.md`
-//! describes the files and what a start does, and `docs/storage-sled.md` what happens when a disk fails.
+//! All writes that wait, of all groups, are written and synced together: a *round* (group commit) has one
+//! fsync. `docs/internals/log-store.md` describes the files and what a start does, and `docs/storage-sled.md`
+//! what happens when a disk fails.
 //!
 //! # Layout
 //!
@@ -9,11 +10,12 @@
 //!
 //! - `system`: what a store needs of the operating system beyond plain files: syncs, caches and errors.
 //! - `disk`, `directory`: files as a trait, and the real ones.
-//! - `sectors`: stamps in each sector, by which a start tells an unfinished write from damage.
+//! - `sectors`: stamps in each sector, by which a start tells an unfinished write (torn write) from damage
+//!   (corruption).
 //! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats
 //!   what a start needs of the others. `damaged`: which entries are known to be damaged.
-//! - `evidence`: what names the last round. `mark`: what a store remembers of writes that it has
-//!   lost.
+//! - `evidence`: what names the last round (a durable high-water mark). `mark`: what a store remembers of
+//!   writes that it has lost.
 //! - `spares`: files that are ready to become segments.
 //! - `journal`: the segment that is written to, and those that hold live entries.
 //! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its

@@ -26,6 +26,7 @@ use crate::system::blocking;
 /// A truncation of purged entries, and an append that would leave a gap, are refused. This ends all writing
 /// to this log until the store is opened again, or the log is removed. The logs of other groups are not
 /// affected.
+#[doc(alias("WAL", "write-ahead log"))]
 pub struct GroupLog<C: RaftTypeConfig> {
     handle: Arc<OpenStore<C>>,
     group: Arc<Group<C>>,

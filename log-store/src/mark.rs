@@ -1,4 +1,4 @@
-//! `Mark`: what a store remembers of writes that it has lost.
+//! `Mark`: what a store remembers of writes that it has lost. Such a store is set back (rolled back).
 
 use crate::draft::{Draft, SmallBytes};
 use crate::record::{Head, Kind};

@@ -1,6 +1,6 @@
 //! Outlines: the last record of each round repeats all that a start needs of the others.
 //!
-//! So if a record of the newest segment is damaged, the start still knows every vote, every truncation, and
+//! So if a record of the newest segment is damaged (corrupt), the start still knows every vote, every truncation, and
 //! the log ids and memberships of all entries. Only the proposals in the damaged record are lost, and other
 //! nodes have them.
 

@@ -1,5 +1,5 @@
-//! What the writer needs before a round: room, evidence that names the last round, and a segment. If room or
-//! descriptors are short, it waits.
+//! What the writer needs before a round: room, evidence (a high-water mark) that names the last round, and a
+//! segment. If room or descriptors are short, it waits.
 //!
 //! Waiting is safe as long as no sync has failed: nothing is lost, and nothing is acknowledged meanwhile.
 

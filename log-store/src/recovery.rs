@@ -1,5 +1,5 @@
 //! A start: finds the newest segment, reads all that it knows of the groups, and carries out its writes
-//! again. Then it compares the end of the log with the evidence. It changes no file.
+//! again. Then it compares the end of the log with the evidence (its high-water mark). It changes no file.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,9 @@
 //! The rounds of a segment, read again by a start, and where they end.
 //!
-//! A round is what was written and synced at once. The next one is written only after this, so a round proves
-//! that all earlier ones of its segment were synced. Behind the last whole round there is either nothing, or
-//! a round that a power failure or a kill interrupted, or a damaged one. Three rules tell the last two apart:
+//! A round (group commit) is what was written and synced at once. The next one is written only after this, so a
+//! round proves that all earlier ones of its segment were synced. Behind the last whole round there is either
+//! nothing, or a round that a power failure or a kill interrupted (a torn write), or a damaged (corrupt) one.
+//! Three rules tell the last two apart:
 //!
 //! - The evidence names this round or a later one. Then it was synced, and is damaged now.
 //! - A later round was begun. That shows the same.

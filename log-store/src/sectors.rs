@@ -1,5 +1,5 @@
 //! Sectors with stamps, by which a start tells a round that never reached the device from one that was
-//! damaged there.
+//! damaged there: a torn write from corruption.
 //!
 //! A device writes sectors of 512 bytes or more as a whole, but after a power failure any subset of the
 //! sectors of an unsynced write may be there. So the last eight bytes of each sector are a *stamp*: the

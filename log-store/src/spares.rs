@@ -1,5 +1,5 @@
-//! Files that are ready to become segments. A thread of its own fills new ones with zeros, so that the writer
-//! seldom waits for this.
+//! Preallocated files that are ready to become segments. A thread of its own fills new ones with zeros, so that
+//! the writer seldom waits for this.
 
 use std::io;
 use std::sync::Arc;

@@ -38,12 +38,14 @@ const OLD_LOG_BYTES_MIN: u64 = 16 << 10;
 pub struct LogOptions {
     /// The most bytes of a new segment file. Default 64 MiB, at least 1 MiB. Segments are smaller while the
     /// log is short, and larger if a single write or the state of all groups needs it.
+    #[doc(alias = "WAL segment size")]
     pub segment_bytes: u64,
     /// Whether a log that is missing is created. Default true.
     pub create_if_missing: bool,
     /// Whether a log is [set back](LogStore::is_set_back) if the evidence of its end is missing. Default
     /// false, because release 0.2.0 wrote none. Set it once [`LogStore::has_evidence`] was true for the
     /// directory: otherwise a log that loses its end together with the evidence passes for a sound one.
+    #[doc(alias = "high-water mark")]
     pub demand_evidence: bool,
 }
 
@@ -58,12 +60,15 @@ impl Default for LogOptions {
 #[non_exhaustive]
 pub struct LogMetrics {
     /// Rounds of the writer. Each writes and syncs a segment once. One with a vote also syncs the evidence.
+    #[doc(alias("fsync", "group commit"))]
     pub rounds: u64,
     /// Bytes of all records in these rounds.
     pub bytes: u64,
     /// Bytes of live entries that were copied out of old segments, so that these could be used again.
+    #[doc(alias = "compaction")]
     pub moved_bytes: u64,
     /// The longest time that a sync took.
+    #[doc(alias = "fsync")]
     pub longest_sync: Duration,
     /// About how long the next new file of the log will be, at most, in bytes.
     pub next_file_bytes: u64,
@@ -132,6 +137,7 @@ impl<C: RaftTypeConfig> Drop for OpenStore<C> {
 }
 
 /// The logs of all groups of a node, in one directory. See the [crate's page](crate).
+#[doc(alias("WAL", "write-ahead log", "group commit"))]
 pub struct LogStore<C: RaftTypeConfig> {
     handle: Arc<OpenStore<C>>,
 }
@@ -187,6 +193,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     ///
     /// # Errors
     /// As [`open`](Self::open), and if there is no log, or it [has lost writes](Self::has_lost_votes).
+    #[doc(alias = "high-water mark")]
     pub fn remove_evidence(dir: &Path) -> Result<(), OpenError> {
         let journal = look::<C>(dir, Directory::open, &LogOptions::default())?.journal;
         if journal.mark != Mark::None {
@@ -243,6 +250,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// somebody has [said so](Self::mark_set_back). All logs then return their votes as set back, also after
     /// a restart, and no file is removed or used again. Only a vote that is
     /// [contradicted](openraft_adapters::engine::SavedVote::contradicted) is returned as it is.
+    #[doc(alias("rolled back", "rollback", "lost writes"))]
     pub fn is_set_back(&self) -> bool {
         self.handle.shared.mark() == Mark::SetBack
     }
@@ -252,6 +260,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     ///
     /// # Errors
     /// If it could not be written.
+    #[doc(alias = "rolled back")]
     pub async fn mark_set_back(&self) -> Result<(), StorageError> {
         flushed(|io| self.log(0).submit(Work::Mark(Mark::SetBack), Some(io))).await
     }
@@ -267,12 +276,14 @@ impl<C: RaftTypeConfig> LogStore<C> {
 
     /// The damage that was found when the store was opened. That reads the newest segment and the headers of
     /// the others: damaged entries in those are found when they are read.
+    #[doc(alias("corrupt", "corruption"))]
     pub fn damage(&self) -> &[Damage] {
         &self.handle.shared.damage
     }
 
     /// Whether the directory had durable evidence of the log's end once it was open. [`open`](Self::open)
     /// writes it, so this is false only for a directory without any that is on a full disk, or is only read.
+    #[doc(alias = "high-water mark")]
     pub fn has_evidence(&self) -> bool {
         self.handle.has_evidence
     }
@@ -286,6 +297,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// The groups that have entries in a segment before the last two, each with about how many bytes its log
     /// has. When they purge these entries, old segments can be used again. Logs of less than 16 KiB are left
     /// out.
+    #[doc(alias = "compaction")]
     pub fn old_logs(&self) -> BTreeMap<u64, u64> {
         let groups: Vec<_> = self.handle.shared.groups.lock().values().cloned().collect();
         let (mut logs, mut newest) = (Vec::new(), 0);
@@ -318,6 +330,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 
     /// How long each sync has taken: of a round, or of the evidence between two. The store goes on counting in it.
+    #[doc(alias = "fsync")]
     pub fn sync_times(&self) -> Arc<openraft_adapters::Durations> {
         self.handle.shared.counters.syncs.clone()
     }

@@ -1,4 +1,4 @@
-//! The change from a full segment to the next one.
+//! The change from a full segment to the next one (log rotation).
 //!
 //! The full segment ends with the points of its entries, and the next one begins with all that a start needs
 //! of every group. So a start reads only the newest segment, and every older one is needed for its live

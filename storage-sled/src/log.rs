@@ -21,6 +21,7 @@ use crate::handle::Handle;
 /// One write and one `fdatasync` make the waiting writes of all groups durable. A truncation of purged
 /// entries, and an append that would leave a gap, are refused. This ends all writing to this log until the
 /// store is opened again. The logs of other groups are not affected.
+#[doc(alias("WAL", "write-ahead log"))]
 pub struct SledLog<C: RaftTypeConfig> {
     // Dropped before the handle, which unlocks the directory.
     log: Arc<GroupLog<C>>,

@@ -69,6 +69,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     ///
     /// # Cancellation
     /// As after a crash: repeat the call.
+    #[doc(alias("force-new-cluster", "disaster recovery", "quorum loss"))]
     pub async fn found_new_cluster(&self, node: C::Node) -> Result<Identity<C::NodeId>, StorageError> {
         self.found_new_cluster_with(node, false).await
     }

@@ -21,6 +21,7 @@ use crate::snapshot::{SledSnapshots, SnapshotRegistry};
 ///
 /// It stays open until this value and all its logs, readers, snapshots and sources are dropped. Then the
 /// writer finishes the queued writes, and the directory is unlocked.
+#[doc(alias = "data directory")]
 pub struct SledStore<C: RaftTypeConfig> {
     pub(crate) handle: Arc<Handle<C>>,
     pub(crate) identity: IdentityState<C>,
@@ -48,6 +49,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// Whether the store has lost writes that it had acknowledged, in its logs or in sled. Its node then
     /// takes no part in any group. The store remembers this until
     /// [`found_new_cluster`](Self::found_new_cluster).
+    #[doc(alias("rolled back", "rollback", "lost writes"))]
     pub fn is_set_back(&self) -> bool {
         self.handle.is_set_back()
     }
@@ -57,6 +59,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     ///
     /// # Errors
     /// If it could not be written.
+    #[doc(alias = "rolled back")]
     pub async fn mark_set_back(&self) -> Result<(), StorageError> {
         self.handle.shared.check_writable()?;
         self.handle.logs.mark_set_back().await
@@ -70,6 +73,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
 
     /// What was found damaged or missing when the store was opened, in words for an operator. An opening
     /// reads only a part of the entries, and of each snapshot only its description.
+    #[doc(alias("corrupt", "corruption"))]
     pub fn damage(&self) -> Vec<String> {
         self.found.iter().cloned().chain(self.handle.logs.damage().iter().map(ToString::to_string)).collect()
     }
@@ -109,6 +113,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 
     /// How long each sync of the logs has taken. The store goes on counting in it.
+    #[doc(alias = "fsync")]
     pub fn log_sync_times(&self) -> Arc<openraft_adapters::Durations> {
         self.handle.logs.sync_times()
     }

@@ -15,8 +15,10 @@ pub struct Error {
 #[non_exhaustive]
 pub enum ErrorKind {
     /// The file does not hold what was written, or cannot be read. Only another copy helps.
+    #[doc(alias("corrupt", "corruption"))]
     Damaged,
     /// The disk or a quota is full. The store can be opened again, and has all that was synced.
+    #[doc(alias("ENOSPC", "disk full"))]
     NoRoom,
     /// Anything else.
     Other,

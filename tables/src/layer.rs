@@ -1,4 +1,4 @@
-//! `Layer`: the changes of many batches, in memory.
+//! `Layer`: the changes of many batches, in memory (a memtable).
 //!
 //! Its maps are persistent: a clone shares their nodes, and a change copies only the path to its row. So a view needs no
 //! lock, and a batch that fails leaves no trace.

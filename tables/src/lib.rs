@@ -1,8 +1,9 @@
 //! Ordered tables of bytes on disk, for a state that has a log of its own.
 //!
-//! A [`Store`] writes each batch to memory. A *fold* later moves many batches into the file, in one durable transaction
-//! on a thread of the [`Pool`]. After a crash the store has the batches of its last fold, and its user applies the others
-//! again. Every page is verified when it is read. `docs/internals/tables.md` has the design and the formats.
+//! A [`Store`] writes each batch to memory. A *fold* (flush) later moves many batches into the file, in one
+//! durable transaction on a thread of the [`Pool`]. After a crash the store has the batches of its last fold,
+//! and its user applies the others again. Every page is checked for damage (corruption) when it is read.
+//! `docs/internals/tables.md` has the design and the formats.
 //!
 //! ```
 //! use openraft_tables::{Error, Pool, Store, Table};
@@ -24,7 +25,7 @@
 //! - `layer`: the changes that are in memory. `budget` counts their bytes.
 //! - `view`, `rows`: reads, which merge two layers with the file. `writer`: one batch.
 //! - `store`: the handle. `shared`: when a layer is frozen, and who waits for what.
-//! - `worker`: folds, and the other work on the file. `rewrite`: copies the rows into a smaller file.
+//! - `worker`: folds, and the other work on the file. `rewrite`: copies the rows into a smaller file (compaction).
 //! - `pool`: the threads and the budget that stores share.
 //! - `stream`: all tables as one stream of bytes.
 

@@ -75,6 +75,7 @@ impl Pool {
     }
 
     /// How long each fold has taken to write and sync its file. The pool goes on counting in it.
+    #[doc(alias("flush", "fsync"))]
     pub fn fold_times(&self) -> Arc<Durations> {
         self.0.folds.clone()
     }
@@ -91,6 +92,7 @@ impl Pool {
     }
 
     /// Begins to fold all that is in memory.
+    #[doc(alias = "flush")]
     pub fn fold_all(&self) {
         self.stores().iter().for_each(|store| _ = store.want_fold());
     }

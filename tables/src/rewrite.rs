@@ -1,7 +1,8 @@
-//! Gives room back to the file system: copies the rows into a new file, which then takes the name of the old one.
+//! Gives room back to the file system (compaction): copies the rows into a new file, which then takes the name
+//! of the old one.
 //!
-//! The copy goes through the tables in slices, between the folds. Each fold goes into both files. So the new file has the
-//! same rows up to the place of the copy, and no other rows behind it.
+//! The copy goes through the tables in slices, between the folds (flushes). Each fold goes into both files. So
+//! the new file has the same rows up to the place of the copy, and no other rows behind it.
 
 use std::sync::Arc;
 

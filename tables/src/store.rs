@@ -18,6 +18,7 @@ use crate::writer::Writer;
 ///
 /// Dropping it is like a crash: what was not synced may be lost, and its views fail. The drop blocks until a call to the
 /// disk that is under way has returned.
+#[doc(alias("database", "key-value store"))]
 pub struct Store(Arc<Shared>);
 
 /// The user of a store [in service](Store::serve). It is called on any thread, and must not block or call the store.
@@ -93,6 +94,7 @@ impl Store {
     }
 
     /// Completes when the next batch fits into memory, or the store has failed.
+    #[doc(alias("backpressure", "write stall"))]
     pub fn ready(&self) -> impl Future<Output = ()> + Send + use<> {
         self.0.clone().ready()
     }
@@ -102,6 +104,7 @@ impl Store {
     ///
     /// # Errors
     /// That of `work`. Also if a read has failed, even one whose error `work` has ignored.
+    #[doc(alias = "transaction")]
     pub fn write<T, E: From<Error>>(&self, work: impl FnOnce(&mut Writer) -> Result<T, E>) -> Result<T, E> {
         finish(Writer::for_batch(&self.0)?, work)
     }
@@ -111,6 +114,7 @@ impl Store {
     ///
     /// # Errors
     /// Like [`write`](Self::write).
+    #[doc(alias = "bulk load")]
     pub fn load<T, E: From<Error>>(&self, work: impl FnOnce(&mut Writer) -> Result<T, E>) -> Result<T, E> {
         finish(Writer::for_load(&self.0)?, work)
     }
@@ -120,6 +124,7 @@ impl Store {
     ///
     /// # Errors
     /// If the store fails or is dropped first.
+    #[doc(alias("fsync", "flush"))]
     pub fn begin_sync(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let (shared, batch) = (self.0.clone(), self.0.want_fold());
         async move { shared.folded(batch).await }
@@ -129,6 +134,7 @@ impl Store {
     ///
     /// # Errors
     /// If the store fails.
+    #[doc(alias("fsync", "flush"))]
     pub fn sync(&self) -> Result<(), Error> {
         self.0.sync()
     }
@@ -138,6 +144,7 @@ impl Store {
     ///
     /// # Errors
     /// If the disk has no room for the copy, or fails. The store goes on with its old file then, unless it has failed.
+    #[doc(alias("compaction", "defragment", "vacuum"))]
     pub fn shrink(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let shrunk = self.0.want_rewrite();
         async { shrunk.await.unwrap_or_else(|_| Err(Error::closed())) }
@@ -147,6 +154,7 @@ impl Store {
     ///
     /// # Errors
     /// If one is damaged.
+    #[doc(alias("scrub", "corrupt", "corruption"))]
     pub fn verify(&self) -> Result<(), Error> {
         let mut scrub = Scrub::default();
         while !self.0.with_worker(|worker| worker.database().scrub(&mut scrub, self.0.fold_bytes()))? {}

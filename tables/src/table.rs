@@ -9,6 +9,7 @@ const LONGEST_NAME: usize = 64;
 
 /// An ordered map from bytes to bytes. It needs no creation: a table that was never written is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias("bucket", "column family"))]
 pub struct Table<'a> {
     pub(crate) name: Name<'a>,
     routing_key: &'a [u8],

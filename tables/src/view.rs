@@ -14,6 +14,7 @@ use crate::table::{Name, Table};
 ///
 /// While it lives, the file cannot use the pages of its rows again, and up to two layers stay in memory.
 #[derive(Clone)]
+#[doc(alias("snapshot", "read transaction", "MVCC"))]
 pub struct View(pub(crate) Arc<Layers>, pub(crate) Origin);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,6 +69,7 @@ impl View {
     }
 
     /// The keys of a range with their values, in the order of their bytes. [`rev`](Iterator::rev) goes from the end.
+    #[doc(alias = "scan")]
     pub fn range<'a>(&'a self, table: Table<'a>, keys: impl KeyRange) -> Rows<'a> {
         Rows::new(&self.0, table, Span::of(table, keys.ends()))
     }

@@ -15,6 +15,7 @@ use crate::view::{Layers, View};
 /// The tables during a batch. It is also a [`View`], which shows the writes so far.
 ///
 /// To change rows while you go through them, read from a clone of that view: `let before = View::clone(tables)`.
+#[doc(alias("write batch", "transaction"))]
 pub struct Writer {
     view: View,
     shared: Arc<Shared>,

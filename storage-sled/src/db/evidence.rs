@@ -1,4 +1,5 @@
-//! The evidence of how far sled's log has come: a file beside it with the number of batches that are durable.
+//! The evidence of how far sled's log has come (its high-water mark): a file beside it with the number of
+//! batches that are durable.
 //!
 //! The writer writes it after the barrier of a round, and syncs it before it completes the round's writes. So
 //! the number is never ahead of a sound database, whenever the power fails, and never behind what a caller

@@ -1,7 +1,7 @@
 //! The tally: one value in sled that says how many batches have changed the database, and what it must hold
 //! after them.
 //!
-//! sled takes a damaged record for the end of its log, and a segment with a damaged head for a free one. It
+//! sled takes a damaged (corrupt) record for the end of its log, and a segment with a damaged head for a free one. It
 //! opens without them, and says nothing. In the first case the tally is behind the `evidence`; in the second,
 //! it does not match the values.
 

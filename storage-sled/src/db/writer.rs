@@ -1,6 +1,6 @@
 //! The writer: the only thread that changes the database.
 //!
-//! It works in rounds. In each round, it takes the writes that wait, and passes them to sled in atomic
+//! It works in rounds (group commit). In each round, it takes the writes that wait, and passes them to sled in atomic
 //! batches. Then it calls sled's flush and one barrier (`fdatasync`), records the round in the `evidence`,
 //! and completes the writes in order.
 //!

@@ -27,6 +27,7 @@ use super::names::{self, LOCK_FILE, UNFINISHED};
 ///
 /// # Errors
 /// If there is no store, it is in use, or a file cannot be moved.
+#[doc(alias = "quarantine")]
 pub fn set_aside(dir: &Path) -> Result<PathBuf, OpenError> {
     set_aside_on(&System, dir)
 }

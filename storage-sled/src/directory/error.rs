@@ -38,6 +38,7 @@ pub enum OpenError {
     },
     /// Another process, or another node in this process, has the directory open.
     #[error("{} uses {}: stop it first, or give this node a directory of its own", user(*process, dir), dir.display())]
+    #[doc(alias = "locked")]
     InUse {
         /// The directory.
         dir: PathBuf,
@@ -107,6 +108,7 @@ pub enum OpenError {
     /// The store does not have what was written to it.
     #[error("{} is damaged ({what}): keep the directory, it may hold the last copy of some writes. If the cluster serves \
              without this node, move the directory aside, run `raftctl member replace ID`, and start the node again", dir.display())]
+    #[doc(alias("corrupt", "corruption"))]
     Damaged {
         /// The directory.
         dir: PathBuf,

@@ -3,7 +3,7 @@
 //!
 //! A new directory gets the marker twice. `state: creating` is written before any other file: if the creation
 //! is interrupted, the next start removes what is there and begins again. `state: complete` is written when
-//! the identity is durable in the database. From then on, a database without this identity is damaged, and is
+//! the identity is durable in the database. From then on, a database without this identity is damaged (corrupt), and is
 //! not created again. The last line is a checksum, because a damaged marker that reads as `creating` would
 //! cost the data.
 //!

@@ -125,6 +125,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     ///
     /// # Cancellation
     /// As after a crash: repeat the call.
+    #[doc(alias = "downgrade")]
     pub async fn go_back(dir: &Path) -> Result<(), GoBackError> {
         if fs::exists(&dir.join(crate::directory::names::APP_STATES)) {
             return Err(GoBackError::StateOnDisk);

@@ -1,5 +1,5 @@
 //! What an opening finds missing in a directory, beyond what the log store notices itself. A store with such
-//! a loss is set back.
+//! a loss is set back (rolled back).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
