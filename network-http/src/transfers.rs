@@ -270,13 +270,16 @@ impl Progress {
         transfer.broken = false;
         if self.logged.elapsed() >= LOG_INTERVAL {
             self.logged = Instant::now();
-            let SnapshotTransfer { peer, snapshot_id, length, breaks, .. } = &*transfer;
+            let SnapshotTransfer { peer, group, snapshot_id, length, breaks, .. } = &*transfer;
             let length = Some(*length).filter(|length| *length > 0);
             let percent = length.map(|length| (offset as f64 * 100.0 / length as f64) as u64);
             let words =
                 if transfer.sends { "a snapshot is being sent" } else { "a snapshot is being received" };
             let time = HumanTime(begun.elapsed());
-            tracing::info!(peer, snapshot = snapshot_id, percent, bytes = offset, length, breaks, %time, "{words}");
+            tracing::info!(
+                peer, snapshot = snapshot_id, percent, bytes = offset, length, breaks, %time, group,
+                "{words}"
+            );
         }
         let sum =
             if transfer.sends { &mut state.totals.bytes_sent } else { &mut state.totals.bytes_received };
@@ -303,22 +306,22 @@ impl Progress {
         let Some((transfer, _)) = state.under_way.remove(&self.number) else { return };
         state.totals.given_up += 1;
         drop(state);
-        let SnapshotTransfer { peer, snapshot_id, bytes, length, sends, .. } = transfer;
+        let SnapshotTransfer { peer, group, snapshot_id, bytes, length, sends, .. } = transfer;
         let words = if sends { "a snapshot is no longer sent" } else { "a snapshot is no longer received" };
-        tracing::info!(peer, snapshot = snapshot_id, bytes, length, %reason, "{words}");
+        tracing::info!(peer, snapshot = snapshot_id, bytes, length, %reason, group, "{words}");
     }
 
     /// The whole snapshot has arrived.
     pub(crate) fn done(self) {
         let mut state = self.transfers.0.state.lock();
         let Some((transfer, begun)) = state.under_way.remove(&self.number) else { return };
-        let SnapshotTransfer { peer, snapshot_id, bytes, length, breaks, sends, .. } = transfer;
+        let SnapshotTransfer { peer, group, snapshot_id, bytes, length, breaks, sends, .. } = transfer;
         let length = length.max(bytes);
         *(if sends { &mut state.totals.sent } else { &mut state.totals.received }) += 1;
         drop(state);
         let words = if sends { "a snapshot was sent" } else { "a snapshot was received" };
         tracing::info!(
-            peer, snapshot = snapshot_id, length, breaks, time = %HumanTime(begun.elapsed()), "{words}"
+            peer, snapshot = snapshot_id, length, breaks, time = %HumanTime(begun.elapsed()), group, "{words}"
         );
     }
 }

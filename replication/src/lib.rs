@@ -5,7 +5,7 @@
 //! - [`Slot`], [`Join`]: pass one value between two tasks, and merge newer values into it.
 //! - [`LeaderUpdate`], [`ReplicationUpdate`]: the messages between the core and a task.
 //! - [`TailReader`], [`SnapshotProvider`]: give the task the entries and the snapshot that it sends.
-//! - [`spawn_replication`]: starts the task, `line_rate_loop`. `fetch` reads its entries, `sending` and
+//! - [`start_replication`]: starts the task, `line_rate_loop`. `fetch` reads its entries, `sending` and
 //!   `replies` connect the engine's sender with the network, `signals` has what it is told without being
 //!   woken, and `task_log` what it logs.
 //! - [`ReplicationConfig`], [`ReplicationContext`], [`ReplicationHandle`]: a task's limits, what it works
@@ -23,7 +23,9 @@ mod traits;
 mod update;
 
 pub use config::{ReplicationConfig, ReplicationContext, ReplicationHandle, Wake};
-pub use line_rate_loop::{resume_replication, retry_replication, spawn_replication};
+pub use line_rate_loop::{
+    Follower, resume_replication, retry_replication, spawn_replication, start_replication,
+};
 pub use slot::{Join, Slot};
 pub use traits::{SnapshotProvider, TailReader};
 pub use update::{LeaderUpdate, ReplicationUpdate};

@@ -34,34 +34,51 @@ const PANIC_PAUSE: Duration = Duration::from_millis(200);
 
 /// Starts the task of one follower. It runs until its handle stops it or is dropped.
 pub fn spawn_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
-    let sender = Sender::new(context.sender());
-    start(context, sender)
+    start_replication(context, Follower::Unknown, None)
 }
 
 /// Starts a task again for a follower that has the whole log up to [`last`](ReplicationContext::last) and
 /// knows that it is committed. An earlier task of the same session has found this out, and has ended, and
 /// none of its messages is still under way.
 pub fn resume_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
-    let sender = Sender::resume(context.sender());
-    start(context, sender)
+    start_replication(context, Follower::CaughtUp, None)
 }
 
 /// Starts a task again for a follower that did not answer an earlier task of the same session, which has
 /// ended.
 pub fn retry_replication<C: RaftTypeConfig>(context: ReplicationContext<C>) -> ReplicationHandle<C> {
-    let sender = Sender::retry(context.sender());
-    start(context, sender)
+    start_replication(context, Follower::Silent, None)
 }
 
-fn start<C: RaftTypeConfig>(
+/// What a new task knows of its follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Follower {
+    /// Nothing, as in [`spawn_replication`].
+    Unknown,
+    /// It has the whole log, as in [`resume_replication`].
+    CaughtUp,
+    /// It did not answer, as in [`retry_replication`].
+    Silent,
+}
+
+/// Starts the task of one follower. Each line that it logs names the `group`, if there is one. The other ways to
+/// start a task are short for this one.
+pub fn start_replication<C: RaftTypeConfig>(
     context: ReplicationContext<C>,
-    sender: Sender<C::NodeId>,
+    follower: Follower,
+    group: Option<u64>,
 ) -> ReplicationHandle<C> {
+    let sender = match follower {
+        Follower::Unknown => Sender::new(context.sender()),
+        Follower::CaughtUp => Sender::resume(context.sender()),
+        Follower::Silent => Sender::retry(context.sender()),
+    };
     let (session, inbox) = (context.session, context.inbox.clone());
     let env = context.env.clone();
     let signals = Arc::new(Signals::new(context.promise));
     // In a box, because the task's future would hold the whole value several times.
-    let state = Box::new(LineRate::new(context, sender, signals.clone()));
+    let state = Box::new(LineRate::new(context, group, sender, signals.clone()));
     let task = env.spawn("replication", line_rate_loop(state));
     ReplicationHandle::new(session, inbox, signals, task)
 }
@@ -74,10 +91,10 @@ fn start<C: RaftTypeConfig>(
 async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
     let context = &state.ctx;
     let (env, outbox, wake) = (context.env.clone(), context.outbox.clone(), context.wake.clone());
-    let (session, target) = (context.session, context.target);
+    let (session, target, group) = (context.session, context.target, state.group);
     let task = AssertUnwindSafe(async move { state.run().await });
     if let Err(panic) = task.catch_unwind().await {
-        TaskLog { session, target: &target }.panicked(&*panic);
+        TaskLog { session, target: &target, group }.panicked(&*panic);
         env.sleep(PANIC_PAUSE).await;
         if outbox.put(ReplicationUpdate { ended: true, ..ReplicationUpdate::new(session, target) }) {
             wake();
@@ -88,6 +105,7 @@ async fn line_rate_loop<C: RaftTypeConfig>(mut state: Box<LineRate<C>>) {
 /// The task's state.
 pub(crate) struct LineRate<C: RaftTypeConfig> {
     pub(crate) ctx: ReplicationContext<C>,
+    group: Option<u64>,
     pub(crate) source: LogSource<C>,
     pub(crate) signals: Arc<Signals>,
     pub(crate) sender: Sender<C::NodeId>,
@@ -138,8 +156,14 @@ pub(crate) enum Event<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> LineRate<C> {
-    fn new(ctx: ReplicationContext<C>, sender: Sender<C::NodeId>, signals: Arc<Signals>) -> Self {
+    fn new(
+        ctx: ReplicationContext<C>,
+        group: Option<u64>,
+        sender: Sender<C::NodeId>,
+        signals: Arc<Signals>,
+    ) -> Self {
         Self {
+            group,
             signals,
             source: LogSource {
                 tail: ctx.tail.clone(),
@@ -164,7 +188,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
     }
 
     pub(crate) fn task_log(&self) -> TaskLog<'_> {
-        TaskLog { session: self.ctx.session, target: &self.ctx.target }
+        TaskLog { session: self.ctx.session, target: &self.ctx.target, group: self.group }
     }
 
     async fn run(&mut self) {

@@ -37,7 +37,7 @@ pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &MultiParts<C>, runni
             &running.asked,
         );
         let identity = running.identity.clone();
-        let joining = Joining::new(identity, parts.address.clone(), others, known.promote);
+        let joining = Joining::new(identity, parts.address.clone(), others, known.promote).group(group);
         let joined = parts.env.timeout(parts.call_timeout(), joining.join(&requester, &parts.env)).await;
         match joined {
             Ok(joined) => joined.map(drop).map_err(|error| error.to_string()),

@@ -94,7 +94,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
             raft.initialize(alone).await.map_err(|error| failed(error.to_string()))?;
         }
         identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
-        begin_with((parts.version)(), &raft).await.map_err(failed)?;
+        begin_with(group, (parts.version)(), &raft).await.map_err(failed)?;
     } else if !joins && !raft.is_initialized() {
         // An error means that it has stopped already.
         let _ = raft.shutdown().await;
@@ -118,7 +118,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
         {
             let address = parts.address.clone();
             let requester = JoinRequester::new(parts, group, members.clone(), &raft, &identity, &asked);
-            let joining = Joining::new(identity.clone(), address.clone(), members, promote);
+            let joining = Joining::new(identity.clone(), address.clone(), members, promote).group(group);
             Some(Arrival { joining, requester, address })
         }
         _ => None,
@@ -145,13 +145,17 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
 }
 
 /// Gives a new group its version while it has one member. Later, every member would have to answer.
-async fn begin_with<C: RaftTypeConfig>(version: ClusterVersion, raft: &Raft<C>) -> Result<(), String> {
+async fn begin_with<C: RaftTypeConfig>(
+    group: u64,
+    version: ClusterVersion,
+    raft: &Raft<C>,
+) -> Result<(), String> {
     if version > ClusterVersion::FIRST {
         raft.trigger().elect().await.map_err(|fatal| fatal.to_string())?;
         raft.wait(None).leader().await.map_err(|error| error.to_string())?;
         if let Err(error) = raft.raise_version(Some(version)).await {
             // Upkeep tries again.
-            tracing::debug!(%version, %error, "a new group begins with the first version");
+            tracing::debug!(group, %version, %error, "a new group begins with the first version");
         }
     }
     Ok(())

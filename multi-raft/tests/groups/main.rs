@@ -8,6 +8,7 @@ mod founding;
 mod idle;
 mod idle_logs;
 mod leaders;
+mod logs;
 mod members;
 mod memory;
 mod records;

@@ -137,7 +137,12 @@ impl AppendSender {
     /// Breaks the stream, because a message of `size` bytes is over the `limit`.
     pub(crate) fn too_large(&mut self, size: usize, limit: u32) -> NetworkError {
         let reason = format!("a message of {size} bytes is over the limit of {limit} (max_append_bytes)");
-        tracing::error!(target = self.peer.route.name, reason, "entries cannot be sent");
+        tracing::error!(
+            target = self.peer.route.name,
+            reason,
+            group = self.peer.group,
+            "entries cannot be sent"
+        );
         self.fail_because(reason)
     }
 

@@ -74,6 +74,7 @@ async fn wait_for_place(peer: GroupRoute, within: Duration) -> Result<Connection
                 tracing::debug!(
                     target = peer.route.name,
                     ?pause,
+                    group = peer.group,
                     "the peer cannot receive a snapshot now; asking again later"
                 );
             }
@@ -166,7 +167,7 @@ async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Resu
             }
             progress.broke();
             tracing::info!(
-                target = peer.route.name, snapshot = snapshot_id, %error,
+                target = peer.route.name, snapshot = snapshot_id, %error, group = peer.group,
                 "the transfer of a snapshot broke; it continues when the peer is reached"
             );
         }
@@ -316,6 +317,7 @@ impl Connection {
                 target = self.peer.route.name,
                 from = ready.bytes,
                 of = Some(sent.length()).filter(|length| *length != UNKNOWN_LENGTH),
+                group = self.peer.group,
                 "the transfer of a snapshot continues"
             );
         }
@@ -377,7 +379,12 @@ impl Connection {
 
     /// The peer has sent something that it must not send.
     fn bad(&self, reason: String) -> TransferError {
-        tracing::warn!(target = self.peer.route.name, reason, "the snapshot's stream ends");
+        tracing::warn!(
+            target = self.peer.route.name,
+            reason,
+            group = self.peer.group,
+            "the snapshot's stream ends"
+        );
         TransferError::Final(NetworkError::unreachable_because(&self.peer.route.name, reason))
     }
 

@@ -67,6 +67,8 @@ impl<C: RaftTypeConfig> StateMachineCommand<C> {
 
 /// The state machine, and what the core or the task needs to call it.
 pub(crate) struct Applier<C: RaftTypeConfig> {
+    /// For logs.
+    pub(crate) group: Option<u64>,
     pub(crate) machine: Box<dyn RaftStateMachine<C>>,
     /// Its state, if that is on disk.
     pub(crate) durable: Option<Arc<dyn DurableState>>,
@@ -154,7 +156,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         }
         let hashes = self.hashes.get_or_insert_default();
         if hashes.ask(end) {
-            hashes.keep(end - 1, self.machine.begin_state_hash().await);
+            hashes.keep(self.group, end - 1, self.machine.begin_state_hash().await);
         }
         (hashes.kept(), membership)
     }
@@ -173,7 +175,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         if let Some(hashes) = &mut self.hashes
             && hashes.reach(index)
         {
-            hashes.keep(index, self.machine.begin_state_hash().await);
+            hashes.keep(self.group, index, self.machine.begin_state_hash().await);
         }
     }
 
@@ -511,6 +513,7 @@ mod tests {
     /// The lane of an empty state machine.
     fn applier() -> Applier<T> {
         Applier {
+            group: None,
             machine: Box::new(MemStateMachine::<T, Nothing>::new()),
             durable: None,
             fence: None,

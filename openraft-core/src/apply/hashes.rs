@@ -86,11 +86,11 @@ impl Hashes {
         self.kept.back().is_none_or(|(_, hashing)| hashing.clone().now_or_never().is_some())
     }
 
-    pub(super) fn keep(&mut self, index: u64, hashing: BoxFuture<'static, Option<u64>>) {
-        let hashing = AssertUnwindSafe(hashing).catch_unwind().map(|hashed| {
+    pub(super) fn keep(&mut self, group: Option<u64>, index: u64, hashing: BoxFuture<'static, Option<u64>>) {
+        let hashing = AssertUnwindSafe(hashing).catch_unwind().map(move |hashed| {
             hashed
                 .inspect_err(|panic| {
-                    tracing::error!(panic = panic_text(&**panic), "the state was not hashed")
+                    tracing::error!(panic = panic_text(&**panic), group, "the state was not hashed")
                 })
                 .ok()?
         });
@@ -119,13 +119,13 @@ mod tests {
         for question in questions {
             while let Some(index) = hashes.next(end).filter(|index| *index < question) {
                 assert!(hashes.reach(index));
-                hashes.keep(index, std::future::ready(Some(0)).boxed());
+                hashes.keep(None, index, std::future::ready(Some(0)).boxed());
                 indexes.insert(index);
                 end = index + 1;
             }
             end = question;
             if hashes.ask(end) {
-                hashes.keep(end - 1, std::future::ready(Some(0)).boxed());
+                hashes.keep(None, end - 1, std::future::ready(Some(0)).boxed());
                 assert!(indexes.insert(end - 1), "the state at {} is hashed twice", end - 1);
             }
         }
@@ -159,7 +159,7 @@ mod tests {
     fn no_hash_is_begun_while_one_is_computed() {
         let mut hashes = Hashes::default();
         assert!(hashes.ask(5));
-        hashes.keep(4, std::future::pending().boxed());
+        hashes.keep(None, 4, std::future::pending().boxed());
         assert!(!hashes.ask(6) && !hashes.reach(6));
     }
 }

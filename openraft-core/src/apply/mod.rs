@@ -45,6 +45,8 @@ pub(crate) struct StateMachineLane<C: RaftTypeConfig>(Arc<Worker<C>>);
 
 /// The commands for the state machine, and the task that carries them out.
 struct Worker<C: RaftTypeConfig> {
+    /// For logs.
+    group: Option<u64>,
     applier: tokio::sync::Mutex<Applier<C>>,
     commands: Mutex<Commands<C>>,
     /// How many of the core's commands are not completed yet.
@@ -69,12 +71,13 @@ struct Commands<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> StateMachineLane<C> {
     pub(crate) fn new(applier: Applier<C>) -> Self {
-        let access = applier.machine.snapshot_access();
+        let (group, access) = (applier.group, applier.machine.snapshot_access());
         let durable = applier.durable.clone().map(|state| Box::new((state, Lent::new())));
         let (fence, env, inbox) = (applier.fence.clone(), applier.env.clone(), applier.inbox.clone());
         let commands = Commands { waiting: VecDeque::new(), under_way: false, closed: false };
         let (applier, ordered) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
         Self(Arc::new(Worker {
+            group,
             applier,
             commands: commands.into(),
             ordered,
@@ -343,7 +346,7 @@ impl<C: RaftTypeConfig> SnapshotProvider<C> for Snapshots<C> {
             return current;
         }
         Ok(current?.map(|Snapshot { meta, source }| {
-            let source = Box::new(WatchedSource { source, inbox: self.0.inbox.clone() });
+            let source = Box::new(WatchedSource { source, group: self.0.group, inbox: self.0.inbox.clone() });
             Snapshot { meta, source }
         }))
     }
@@ -352,6 +355,7 @@ impl<C: RaftTypeConfig> SnapshotProvider<C> for Snapshots<C> {
 /// The content of a snapshot. If it cannot be read, the core builds another snapshot.
 struct WatchedSource<C: RaftTypeConfig> {
     source: Box<dyn SnapshotSource>,
+    group: Option<u64>,
     inbox: Arc<Inbox<C>>,
 }
 
@@ -364,7 +368,7 @@ impl<C: RaftTypeConfig> SnapshotSource for WatchedSource<C> {
     async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
         let read = self.source.read_at(offset, max_bytes).await;
         if let Err(error) = &read {
-            tracing::error!(%error, "the snapshot cannot be read: another one is built");
+            tracing::error!(%error, group = self.group, "the snapshot cannot be read: another one is built");
             // Sending fails only if the core has ended.
             let _ = self.inbox.send(RaftMsg::SnapshotDamaged);
         }

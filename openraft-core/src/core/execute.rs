@@ -31,7 +31,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let mut commands = std::mem::take(&mut self.turn.commands);
         self.engine.take_commands_into(&mut commands);
         for command in commands.drain(..) {
-            show(self.group, &self.me, &command);
+            show(self.group.unwrap_or(0), &self.me, &command);
             match command {
                 Command::SaveVote { io, vote, promise_cap } => {
                     self.submit_append();
@@ -42,7 +42,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     let input = input.expect("the engine appends only what it was just given");
                     let entries = input.slice(first..last.index + 1);
                     accepted += entries.weight();
-                    self.awake.spans.begin(self.me.node_id, &entries);
+                    self.awake.spans.begin(self.me.node_id, self.group, &entries);
                     self.append(io, entries);
                 }
                 Command::AppendOwnEntry { io, log_id, payload } => {

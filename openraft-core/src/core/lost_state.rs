@@ -58,14 +58,17 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         let (id, was_lost) = (self.me.node_id, self.engine.has_lost_state());
         match self.state_machine.fault() {
             Some(StateFault::Lost(cause)) if !was_lost => {
-                tracing::error!(%id, error = %cause, "the state is lost: other members are asked for theirs");
+                tracing::error!(
+                    %id, error = %cause, group = self.group,
+                    "the state is lost: other members are asked for theirs"
+                );
                 self.engine.handle_state_lost(true);
                 self.awake.repair.cause = Some(cause);
             }
             Some(StateFault::Failed(cause)) => return Err(Fatal::Storage(cause)),
             // The engine must learn of the snapshot first.
             None if was_lost && !self.awake.repair.is_installing() => {
-                tracing::warn!(%id, "took over the state of another node: check this node's disk");
+                tracing::warn!(%id, group = self.group, "took over the state of another node: check this node's disk");
                 self.engine.handle_state_lost(false);
                 self.awake.repair.stop_fetching();
             }

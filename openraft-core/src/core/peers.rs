@@ -8,8 +8,8 @@ use litemap::LiteMap;
 use openraft_adapters::{RaftNetwork, RaftTypeConfig};
 use openraft_engine::{ClusterVersion, ReplicationTarget, TimeoutNowRequest, Timestamp, VoteRequest};
 use openraft_replication::{
-    LeaderUpdate, ReplicationConfig, ReplicationContext, ReplicationHandle, ReplicationUpdate, Slot,
-    spawn_replication,
+    Follower, LeaderUpdate, ReplicationConfig, ReplicationContext, ReplicationHandle, ReplicationUpdate,
+    Slot, start_replication,
 };
 
 use super::RaftCore;
@@ -135,16 +135,16 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         // The new tasks read the log on other threads. The store must know the last entry by then.
         self.submit_append();
         for target in start {
-            let replication = self.start_replication(&target, spawn_replication);
+            let replication = self.start_replication(&target, Follower::Unknown);
             self.awake.replications.insert(target.replica.node_id, replication);
         }
     }
 
-    /// Starts the task of a follower with `spawn`.
+    /// Starts the task of a follower.
     pub(super) fn start_replication(
         &mut self,
         target: &ReplicationTarget<C::NodeId, C::Node>,
-        spawn: impl FnOnce(ReplicationContext<C>) -> ReplicationHandle<C>,
+        follower: Follower,
     ) -> Replication<C> {
         let (id, session) = (target.replica.node_id, target.session);
         let network = self.network(id, &target.node);
@@ -152,7 +152,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         inbox.put(LeaderUpdate { last: target.last, ..self.leader_update(session) });
         let outbox = Arc::new(Slot::new());
         let inbox_of_core = self.inbox.clone();
-        let handle = spawn(ReplicationContext {
+        let context = ReplicationContext {
             target: target.replica,
             session,
             last: target.last,
@@ -173,8 +173,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 // Sending fails only if the core has ended.
                 let _ = inbox_of_core.send(RaftMsg::UpdateReplicationMatched { target: id, session });
             }),
-        });
-        Replication { handle, outbox }
+        };
+        Replication { handle: start_replication(context, follower, self.group), outbox }
     }
 
     /// All windows together have at most half of the budget.
@@ -208,18 +208,18 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         node: &C::Node,
         request: TimeoutNowRequest<C::NodeId>,
     ) {
-        let network = self.network(to, node);
+        let (network, group) = (self.network(to, node), self.group);
         let within = Duration::from_millis(self.config.election_timeout_min_ms);
         self.env.spawn("timeout-now", async move {
             match network.timeout_now(request, within).await {
                 Ok(reply) if reply.accepted => {
-                    tracing::info!(target = %to, "the target of the transfer campaigns")
+                    tracing::info!(target = %to, group, "the target of the transfer campaigns")
                 }
                 Ok(reply) => {
-                    tracing::warn!(target = %to, vote = %reply.vote, "the target of the transfer refuses")
+                    tracing::warn!(target = %to, vote = %reply.vote, group, "the target of the transfer refuses")
                 }
                 Err(error) => {
-                    tracing::warn!(target = %to, %error, "no answer from the target of the transfer")
+                    tracing::warn!(target = %to, %error, group, "no answer from the target of the transfer")
                 }
             }
         });
@@ -227,7 +227,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
 
     /// Sends a vote request on a task of its own, so that a slow voter does not delay the others.
     pub(super) fn send_vote(&mut self, to: C::NodeId, node: &C::Node, request: VoteRequest<C::NodeId>) {
-        let network = self.network(to, node);
+        let (network, group) = (self.network(to, node), self.group);
         let inbox = self.inbox.clone();
         // The answer waits for the voter's disk. It counts for as long as a campaign can last.
         let within = Duration::from_millis(self.config.election_timeout_max_ms);
@@ -239,9 +239,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     let _ = inbox.send(RaftMsg::VoteReplied { asked: request.vote, reply });
                 }
                 Ok(reply) => {
-                    tracing::warn!(target = %to, from = %reply.from, "another node answered a vote request")
+                    tracing::warn!(target = %to, from = %reply.from, group, "another node answered a vote request")
                 }
-                Err(error) => tracing::debug!(target = %to, %error, "no answer to a vote request"),
+                Err(error) => tracing::debug!(target = %to, %error, group, "no answer to a vote request"),
             }
         });
     }

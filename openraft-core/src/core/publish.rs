@@ -12,7 +12,7 @@ use super::RaftCore;
 use super::wake::Timer;
 use crate::observe::leadership::UrgentMetrics;
 use crate::observe::metrics::{Updated, set};
-use crate::observe::role_log;
+use crate::observe::role_log::RoleLog;
 use crate::{Fatal, RaftMetrics};
 
 /// After a pause, this many further turns publish their metrics at once. They are enough for a single write,
@@ -27,16 +27,16 @@ struct Announced<C: RaftTypeConfig> {
 }
 
 /// Logs a change of the role or the leader, and whether the node takes part in its cluster.
-fn announce<C: RaftTypeConfig>(before: Announced<C>, now: &RaftMetrics<C>) {
+fn announce<C: RaftTypeConfig>(log: RoleLog<'_>, before: Announced<C>, now: &RaftMetrics<C>) {
     if now.misfit != before.misfit {
-        role_log::misfit_changed(&now.id, now.misfit);
+        log.misfit_changed(now.misfit);
     }
     if before.state == ServerState::Leader && now.state != ServerState::Leader {
-        role_log::leadership_ended(&now.id, &now.vote, now.stepped_down);
+        log.leadership_ended(&now.vote, now.stepped_down);
     }
     if before.state != now.state || before.current_leader != now.current_leader {
         let leader = now.current_leader.as_ref().map(|leader| leader as &dyn Display);
-        role_log::role_changed(&now.id, &now.vote, now.state, leader);
+        log.role_changed(&now.vote, now.state, leader);
     }
 }
 
@@ -68,7 +68,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             let RaftMetrics { state, current_leader, misfit, .. } = *metrics;
             membership_changed = event && self.update_membership(metrics);
             let updated = self.update_metrics(metrics);
-            announce(Announced { state, current_leader, misfit }, metrics);
+            announce(self.role_log(), Announced { state, current_leader, misfit }, metrics);
             revised |= updated.revised;
             // The handle has a receiver that never waits. If it is the only one, the new values are stored
             // and nobody is woken.

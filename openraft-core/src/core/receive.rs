@@ -41,7 +41,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.log_hash_mismatch(mismatch);
             }
             Notification::SnapshotBuilt { result: Ok(meta), took } => {
-                tracing::info!(id = %self.me.node_id, snapshot = %meta.snapshot_id, "snapshot built");
+                tracing::info!(
+                    id = %self.me.node_id, snapshot = %meta.snapshot_id, group = self.group,
+                    "snapshot built"
+                );
                 self.last_snapshot.note_built(took);
                 self.check_room();
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
@@ -49,14 +52,20 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             Notification::SnapshotBuilt { result: Err(error), .. } => {
                 self.check_room();
-                tracing::warn!(id = %self.me.node_id, %error, "no snapshot was built; the one before it remains");
+                tracing::warn!(
+                    id = %self.me.node_id, %error, group = self.group,
+                    "no snapshot was built; the one before it remains"
+                );
                 self.last_snapshot.note(Some(&error));
                 self.engine.handle_snapshot_built(now, None);
                 self.checkpoint_if_owed();
             }
             Notification::SnapshotInstalled { result } => {
                 if let Err(error) = &result {
-                    tracing::warn!(id = %self.me.node_id, %error, "the snapshot of another node was not installed");
+                    tracing::warn!(
+                        id = %self.me.node_id, %error, group = self.group,
+                        "the snapshot of another node was not installed"
+                    );
                 }
                 self.last_snapshot.note(result.as_ref().err());
                 self.awake.repair.installs_snapshot(false);
@@ -196,7 +205,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             RaftMsg::UpdateReplicationMatched { target, session } => self.handle_report(now, target, session),
             RaftMsg::VoteReplied { asked, reply } => self.engine.handle_vote_reply(now, asked, reply),
             RaftMsg::Shutdown { deadline } => {
-                tracing::info!(id = %self.me.node_id, "shutting down");
+                self.role_log().stopping();
                 if !self.is_stopping() {
                     self.awake.timers.set(Timer::Stop, Some(deadline));
                     // The end of the transfer, however it ends, lets the node stop.
@@ -237,7 +246,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.handle_replication_ended(target, session);
         }
         if update.unreadable {
-            tracing::warn!(id = %self.me.node_id, %target, "transferring leadership: this log lacks what a follower needs");
+            tracing::warn!(
+                id = %self.me.node_id, %target, group = self.group,
+                "transferring leadership: this log lacks what a follower needs"
+            );
             // If no voter can take over, this node remains the leader.
             self.transfer_leader(now, NOBODY, None);
         }
@@ -247,7 +259,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     fn log_hash_mismatch(&self, mismatch: Option<StateHashMismatch<C>>) {
         if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
             tracing::error!(
-                id = %self.me.node_id, %leader, index, own, leaders,
+                id = %self.me.node_id, %leader, index, own, leaders, group = self.group,
                 "the state machines differ although they applied the same entries: one is damaged, or `apply` is not deterministic"
             );
         }

@@ -156,7 +156,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
     /// A read has met a damaged entry.
     pub(super) fn note_damage(&mut self, cause: StorageError) {
         if self.awake.repair.cause.is_none() {
-            tracing::error!(id = %self.me.node_id, error = %cause, "entries of the log are damaged: other members are asked for them");
+            tracing::error!(
+                id = %self.me.node_id, error = %cause, group = self.group,
+                "entries of the log are damaged: other members are asked for them"
+            );
             self.awake.repair.cause = Some(cause);
         }
     }
@@ -191,7 +194,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             // A snapshot is being installed. What follows it has to be ordered again afterwards.
             (_, None) if self.awake.repair.stopped_at.is_some() => {}
             (_, None) => {
-                tracing::info!(id = %self.me.node_id, "no entry of the log is known to be damaged any more");
+                tracing::info!(
+                    id = %self.me.node_id, group = self.group,
+                    "no entry of the log is known to be damaged any more"
+                );
                 self.awake.repair.end();
             }
             (Step::Pauses(until), Some(_)) if now < *until => {}
@@ -290,7 +296,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.engine.handle_damage(now, None);
             return self.execute(None);
         }
-        tracing::warn!(id = %self.me.node_id, entry = first, "no other member has sent the damaged entry: they are asked again");
+        tracing::warn!(
+            id = %self.me.node_id, entry = first, group = self.group,
+            "no other member has sent the damaged entry: they are asked again"
+        );
         repair.step = Step::Pauses(now + PAUSE);
         if is_applied {
             // The state may be the only good copy of the entry's effect.
@@ -319,6 +328,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         repair.fetches += 1;
         let Some(donor) = self.donor(members[turn]) else { return };
         let (snapshots, inbox) = (self.state_machine.snapshots().downgrade(), self.inbox.clone());
+        let group = self.group;
         let task = self.env.spawn("fetch-snapshot", async move {
             let fetched = async {
                 let begun = donor.begin_snapshot(covers).await?;
@@ -330,7 +340,10 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 }
             };
             let meta = fetched.await.inspect_err(|error| {
-                tracing::warn!(id = %donor.me.node_id, from = %donor.replica.node_id, %error, "no snapshot came for what is damaged");
+                tracing::warn!(
+                    id = %donor.me.node_id, from = %donor.replica.node_id, %error, group,
+                    "no snapshot came for what is damaged"
+                );
             });
             // Sending fails only if the core has ended.
             let _ = inbox.send(RaftMsg::SnapshotFetched { meta: meta.ok() });
@@ -392,7 +405,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if let Step::Stores { from, entries } = step {
             self.kept.repaired_entries += entries.end - entries.start;
             tracing::warn!(
-                id = %self.me.node_id, %from, ?entries, "damaged entries of the log were repaired: check this node's disk"
+                id = %self.me.node_id, %from, ?entries, group = self.group,
+                "damaged entries of the log were repaired: check this node's disk"
             );
         }
         self.awake.repair.asked.clear();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft_adapters::RaftTypeConfig;
-use openraft_replication::{resume_replication, retry_replication};
+use openraft_replication::Follower;
 
 use super::state::{Awake, Turn};
 use super::{RaftCore, run_core};
@@ -80,8 +80,8 @@ impl<C: RaftTypeConfig> SleepingCore<C> {
         for target in core.engine.replications() {
             let id = target.replica.node_id;
             let answered = core.engine.followers().any(|(other, _, answers)| other == id && answers);
-            let start = if answered { resume_replication } else { retry_replication };
-            let replication = core.start_replication(&target, start);
+            let follower = if answered { Follower::CaughtUp } else { Follower::Silent };
+            let replication = core.start_replication(&target, follower);
             core.awake.replications.insert(id, replication);
         }
         core

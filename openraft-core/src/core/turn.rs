@@ -59,7 +59,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         self.engine.handle_deadline(now);
         if may_give_way && self.engine.holds_proposals() {
-            crate::observe::role_log::gives_way(&self.me.node_id);
+            self.role_log().gives_way();
         }
         self.execute(None)?;
         if !had_heartbeat && self.awake.notices.has_heartbeat() {

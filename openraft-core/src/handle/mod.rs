@@ -80,6 +80,8 @@ impl<C: RaftTypeConfig> fmt::Debug for Raft<C> {
 /// What all handles of a node share.
 pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) me: ReplicaOf<C>,
+    /// For logs.
+    pub(crate) group: Option<u64>,
     pub(crate) config: Arc<Config>,
     pub(crate) env: Env,
     pub(crate) budget: Arc<Budget>,
@@ -130,6 +132,11 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// The id of this node, and the id of its store.
     pub fn replica(&self) -> ReplicaOf<C> {
         self.shared.me
+    }
+
+    /// See [`StartOptions::group`](crate::StartOptions::group).
+    pub(crate) fn group(&self) -> Option<u64> {
+        self.shared.group
     }
 
     /// Whether this node knows the membership of a cluster.
@@ -581,7 +588,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         &self,
         hook: impl FnMut(LeadershipChange<C>) + Send + 'static,
     ) -> LeadershipGuard<C> {
-        self.shared.hooks.add(&self.shared.env, hook)
+        self.shared.hooks.add(&self.shared.env, self.shared.group, hook)
     }
 
     /// Whether the last snapshot that this node began to build or to install has failed, and why.

@@ -116,6 +116,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
         let ReadLogRequest { from, indexes, max_bytes, must_apply } = request;
         let end = self.shared.metrics.borrow().last_log.next_index().min(indexes.end);
         let (log, shared) = (self.shared.log.upgrade(), Arc::downgrade(&self.shared));
+        let group = self.group();
         async move {
             let _permit = permit;
             let Some(log) = log else { return Err(stopped(shared.upgrade())) };
@@ -134,7 +135,7 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
                 }
                 // Not a refusal: the asker would take that for one that lasts, and might stop.
                 Err(error) => {
-                    tracing::warn!(to = %from.node_id, %error, "entries that a member asks for cannot be read");
+                    tracing::warn!(to = %from.node_id, %error, group, "entries that a member asks for cannot be read");
                     Ok(LogPart::Missing)
                 }
             }

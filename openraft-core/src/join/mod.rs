@@ -25,6 +25,7 @@ use openraft_engine::{
 };
 use tokio::sync::watch;
 
+use crate::observe::role_log::is_further;
 use crate::{ChangeMembershipError, Raft};
 use reach::{Objection, Prober};
 
@@ -227,7 +228,9 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         let change = MembershipChange::AddLearners([(from.node_id, new)].into());
         match self.raft.change_membership_if(change, unchanged).await {
             Ok(log_id) => {
-                tracing::info!(node = %from, %log_id, promote, "a node has joined");
+                let group = self.raft.group();
+                let words = if is_further(group) { "a replica has joined" } else { "a node has joined" };
+                tracing::info!(node = %from, %log_id, promote, group, "{words}");
                 JoinReply::Admitted { cluster_id }
             }
             Err(ChangeMembershipError::NotLeader(forward)) => match forward.leader {
@@ -264,6 +267,7 @@ pub struct Joining<C: RaftTypeConfig> {
     node: C::Node,
     members: Vec<C::Node>,
     promote: bool,
+    group: Option<u64>,
     waiting: watch::Sender<String>,
 }
 
@@ -287,7 +291,13 @@ impl<C: RaftTypeConfig> Joining<C> {
     ) -> Self {
         assert!(!members.is_empty(), "a node needs the address of a member to join");
         let waiting = watch::Sender::new("no member was asked yet".to_owned());
-        Self { identity, node, members, promote, waiting }
+        Self { identity, node, members, promote, group: None, waiting }
+    }
+
+    /// Names the group in what this logs, as [`StartOptions::group`](crate::StartOptions::group) does.
+    #[must_use]
+    pub fn group(self, group: u64) -> Self {
+        Self { group: Some(group), ..self }
     }
 
     /// What the node waits for, as a text for an operator, and every change of it.
@@ -321,7 +331,13 @@ impl<C: RaftTypeConfig> Joining<C> {
             let reason = match env.timeout(ANSWER_WITHIN, network.join(&asked, self.request())).await {
                 Ok(Ok(JoinReply::Admitted { cluster_id })) => {
                     self.identity.record_cluster(cluster_id).await?;
-                    tracing::info!(%cluster_id, "the cluster has admitted this node");
+                    let group = self.group;
+                    match is_further(group) {
+                        true => {
+                            tracing::info!(group_id = %cluster_id, group, "the group has admitted this replica")
+                        }
+                        false => tracing::info!(%cluster_id, group, "the cluster has admitted this node"),
+                    }
                     self.waiting.send_replace("for the log, which the leader will send".to_owned());
                     return Ok(cluster_id);
                 }
@@ -344,7 +360,7 @@ impl<C: RaftTypeConfig> Joining<C> {
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => format!("a member did not answer within {ANSWER_WITHIN:?}"),
             };
-            reasons.publish(i, reason, &self.waiting);
+            reasons.publish(i, reason, &self.waiting, self.group);
             env.sleep(pauses.next_pause()).await;
         }
     }
@@ -375,13 +391,20 @@ impl Reasons {
     }
 
     /// Notes the `reason` of one member, and sends those of all to `waiting` if they have changed.
-    fn publish(&mut self, member: usize, reason: String, waiting: &watch::Sender<String>) {
+    fn publish(
+        &mut self,
+        member: usize,
+        reason: String,
+        waiting: &watch::Sender<String>,
+        group: Option<u64>,
+    ) {
         self.0[member] = Some(reason);
         let reason = self.0.iter().flatten().map(String::as_str).collect::<Vec<_>>().join("; ");
         waiting.send_if_modified(|before| {
             let is_new = *before != reason;
             if is_new {
-                tracing::info!(reason, "joining a cluster: not admitted yet");
+                let what = if is_further(group) { "a group" } else { "a cluster" };
+                tracing::info!(reason, group, "joining {what}: not admitted yet");
                 *before = reason;
             }
             is_new

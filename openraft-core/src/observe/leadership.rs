@@ -168,6 +168,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
     pub(crate) fn add(
         self: &Arc<Self>,
         env: &Env,
+        group: Option<u64>,
         mut hook: impl FnMut(LeadershipChange<C>) + Send + 'static,
     ) -> LeadershipGuard<C> {
         let ended = Arc::new(AtomicBool::new(false));
@@ -193,7 +194,10 @@ impl<C: RaftTypeConfig> Hooks<C> {
                 }
                 if let Err(panic) = catch_unwind(AssertUnwindSafe(|| hook(change))) {
                     let panic = panic_text(&*panic);
-                    tracing::error!(?change, %panic, "a leadership hook panicked; it is called again at the next change");
+                    tracing::error!(
+                        ?change, %panic, group,
+                        "a leadership hook panicked; it is called again at the next change"
+                    );
                 }
             }
             drop(using);

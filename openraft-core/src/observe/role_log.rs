@@ -1,50 +1,95 @@
-//! Logs the changes of a node's role. Nothing here is generic, so it is compiled once and not for each
-//! application.
+//! `RoleLog`: logs the changes of a replica's role, and its end. Nothing here is generic, so it is compiled once
+//! and not for each application.
 
 use std::fmt::Display;
 
 use openraft_engine::{Misfit, ServerState, StepDown};
 
-/// The node `id` has ceased to take part in its cluster for this reason, or takes part again.
-pub(crate) fn misfit_changed(id: &dyn Display, misfit: Option<Misfit>) {
-    match misfit {
-        Some(why @ Misfit::Contradicted) => tracing::error!(
-            %id, ?why, "takes no part in its cluster: the leader contradicts entries that are committed here. Keep this \
-             directory: it may have the only copy of acknowledged writes"
-        ),
-        Some(why) => tracing::error!(
-            %id, ?why, "takes no part in its cluster: replace this member (`raftctl member replace`). Its files are then \
-             moved aside, and it joins with a new store"
-        ),
-        None => tracing::info!(%id, "takes part in its cluster again"),
+use crate::Fatal;
+
+/// Whether `group` is one that a node joins and leaves while it goes on running: any but its own, the group 0.
+pub(crate) fn is_further(group: Option<u64>) -> bool {
+    group.is_some_and(|group| group != 0)
+}
+
+/// Writes the lines of one replica, each with its node and its group.
+///
+/// The group is a field of each line, and not a span: a span would be entered at every poll of the core, would take
+/// memory for each idle group, and would be lost to a filter that names only some targets.
+#[derive(Clone, Copy)]
+pub(crate) struct RoleLog<'a> {
+    pub(crate) id: &'a dyn Display,
+    pub(crate) group: Option<u64>,
+}
+
+impl RoleLog<'_> {
+    /// The replica has ceased to take part in its cluster for this reason, or takes part again.
+    pub(crate) fn misfit_changed(self, misfit: Option<Misfit>) {
+        let Self { id, group } = self;
+        match misfit {
+            Some(why @ Misfit::Contradicted) => tracing::error!(
+                %id, ?why, group,
+                "takes no part in its cluster: the leader contradicts entries that are committed here. Keep this \
+                 directory: it may have the only copy of acknowledged writes"
+            ),
+            Some(why) => tracing::error!(
+                %id, ?why, group,
+                "takes no part in its cluster: replace this member (`raftctl member replace`). Its files are then \
+                 moved aside, and it joins with a new store"
+            ),
+            None => tracing::info!(%id, group, "takes part in its cluster again"),
+        }
     }
-}
 
-/// The node `id` has ceased to lead. `why` is set if it has decided so itself.
-pub(crate) fn leadership_ended(id: &dyn Display, vote: &dyn Display, why: Option<StepDown>) {
-    match why {
-        Some(why) => tracing::warn!(%id, %vote, ?why, "gives up leadership"),
-        None => tracing::info!(%id, %vote, "no longer leads"),
+    /// The replica has ceased to lead. `why` is set if it has decided so itself.
+    pub(crate) fn leadership_ended(self, vote: &dyn Display, why: Option<StepDown>) {
+        let Self { id, group } = self;
+        match why {
+            Some(why) => tracing::warn!(%id, %vote, ?why, group, "gives up leadership"),
+            None => tracing::info!(%id, %vote, group, "no longer leads"),
+        }
     }
-}
 
-/// The node `id` has begun to hand over because of its disk.
-pub(crate) fn gives_way(id: &dyn Display) {
-    tracing::warn!(%id, "hands over its leadership: its disk is slow or full, and a quorum has stored entries without it");
-}
+    /// The replica has begun to hand over because of its disk.
+    pub(crate) fn gives_way(self) {
+        let Self { id, group } = self;
+        tracing::warn!(
+            %id, group,
+            "hands over its leadership: its disk is slow or full, and a quorum has stored entries without it"
+        );
+    }
 
-/// The node `id` has another role or another leader.
-pub(crate) fn role_changed(
-    id: &dyn Display,
-    vote: &dyn Display,
-    role: ServerState,
-    leader: Option<&dyn Display>,
-) {
-    match (role, leader) {
-        (ServerState::Leader, _) => tracing::info!(%id, %vote, "leads"),
-        (ServerState::Candidate, _) => tracing::info!(%id, %vote, "campaigns"),
-        (ServerState::PreCandidate, _) => tracing::info!(%id, %vote, "knows no leader, starts a pre-vote"),
-        (_, Some(leader)) => tracing::info!(%id, %leader, %vote, "follows"),
-        (_, None) => tracing::info!(%id, %vote, "has no leader"),
+    /// The replica has another role or another leader.
+    pub(crate) fn role_changed(self, vote: &dyn Display, role: ServerState, leader: Option<&dyn Display>) {
+        let Self { id, group } = self;
+        match (role, leader) {
+            (ServerState::Leader, _) => tracing::info!(%id, %vote, group, "leads"),
+            (ServerState::Candidate, _) => tracing::info!(%id, %vote, group, "campaigns"),
+            (ServerState::PreCandidate, _) => {
+                tracing::info!(%id, %vote, group, "knows no leader, starts a pre-vote")
+            }
+            (_, Some(leader)) => tracing::info!(%id, %leader, %vote, group, "follows"),
+            (_, None) => tracing::info!(%id, %vote, group, "has no leader"),
+        }
+    }
+
+    /// The replica was told to stop.
+    pub(crate) fn stopping(self) {
+        let Self { id, group } = self;
+        match is_further(group) {
+            true => tracing::debug!(%id, group, "the replica is told to close"),
+            false => tracing::info!(%id, group, "shutting down"),
+        }
+    }
+
+    /// The core has ended.
+    pub(crate) fn stopped(self, end: &Fatal) {
+        let Self { id, group } = self;
+        match (end, is_further(group)) {
+            (Fatal::Stopped, true) => tracing::info!(%id, group, "the replica is closed"),
+            (Fatal::Stopped, false) => tracing::info!(%id, group, "stopped"),
+            (error, true) => tracing::error!(%id, %error, group, "the replica has stopped"),
+            (error, false) => tracing::error!(%id, %error, group, "the node has stopped"),
+        }
     }
 }

@@ -26,15 +26,21 @@ struct Spans {
 }
 
 impl WriteSpans {
-    /// Node `id` has these entries in its log.
-    pub(crate) fn begin<C: RaftTypeConfig>(&mut self, id: impl Display, entries: &EntryRange<C>) {
+    /// Node `id` has these entries in its log of `group`.
+    pub(crate) fn begin<C: RaftTypeConfig>(
+        &mut self,
+        id: impl Display,
+        group: Option<u64>,
+        entries: &EntryRange<C>,
+    ) {
         if !tracing::enabled!(target: "openraft_core::writes", Level::TRACE) {
             return;
         }
         let spans = self.0.get_or_insert_default();
         for entry in entries.iter() {
-            let span =
-                tracing::trace_span!(target: "openraft_core::writes", "write", %id, log_id = %entry.log_id);
+            let span = tracing::trace_span!(
+                target: "openraft_core::writes", "write", %id, log_id = %entry.log_id, group
+            );
             report(&span, "in the log");
             // It may replace an entry of an earlier leader.
             spans.durable = spans.durable.min(entry.log_id.index);

@@ -25,6 +25,7 @@ type Found<C> = RestartState<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig
 /// Lets `machine` pass the cut at the end of `log`, if there is one, and notes in `found` how far it is then.
 pub(super) async fn pass<C: RaftTypeConfig>(
     me: ReplicaOf<C>,
+    group: Option<u64>,
     found: &mut Found<C>,
     log: &dyn RaftLogStorage<C>,
     machine: &mut dyn RaftStateMachine<C>,
@@ -52,7 +53,7 @@ pub(super) async fn pass<C: RaftTypeConfig>(
     };
     let panicked = |panic: Box<_>| Err(StorageError::message("applying the log", panic_text(&*panic)));
     AssertUnwindSafe(passing).catch_unwind().await.unwrap_or_else(panicked)?;
-    tracing::info!(id = %me.node_id, "{cut}");
+    tracing::info!(id = %me.node_id, group, "{cut}");
     (found.applied, found.snapshot) = (Some(resumed), Some(meta));
     Ok(())
 }

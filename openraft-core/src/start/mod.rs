@@ -134,6 +134,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let found = loop {
             let restoring = Restoring {
                 me,
+                group,
                 env: &env,
                 network: &*network,
                 config: &config.replication,
@@ -144,7 +145,7 @@ impl<C: RaftTypeConfig> Raft<C> {
                 Err(StartError::Storage(cause))
                     if durable.as_ref().is_some_and(|state| state.has_lacked_room()) =>
                 {
-                    room::report(&ask, &cause)?;
+                    room::report(group, &ask, &cause)?;
                     env.sleep(pauses.next_pause()).await;
                 }
                 found => break found?,
@@ -160,7 +161,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         if log.is_set_back() {
             engine.handle_set_back(env.now());
         }
-        openraft_adapters::system::show(group, &me, &engine);
+        openraft_adapters::system::show(group.unwrap_or(0), &me, &engine);
         engine.allow_rest(config.rest_ms.map(Duration::from_millis));
         // The engine takes the membership from the log or the snapshot: a purged log may contain none.
         let membership = &engine.membership().membership;
@@ -178,7 +179,10 @@ impl<C: RaftTypeConfig> Raft<C> {
             }
             // This node was removed and added again with a new store, but its log does not yet reach the
             // entry that adds it.
-            tracing::info!(id = %me.node_id, "the log names an earlier store of this node; waiting for newer entries");
+            tracing::info!(
+                id = %me.node_id, group,
+                "the log names an earlier store of this node; waiting for newer entries"
+            );
         }
 
         let host = sleepers.map(|sleepers| sleepers.0);
@@ -209,6 +213,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         let keeps_plan = keeps_sessions && state_machine.keeps_plan();
         let state_machine = StateMachineLane::new(Applier {
             known_app_version: state_machine.known_app_version(),
+            group,
             machine: state_machine,
             durable,
             fence: fence.clone(),
@@ -261,6 +266,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         });
         let shared = HandleState {
             me,
+            group,
             env: env.clone(),
             budget,
             inbox,
@@ -308,7 +314,7 @@ async fn prepare<C: RaftTypeConfig>(
         found => found?,
     };
     if !is_lost() {
-        cut::pass(restoring.me, &mut found, log, machine, max_apply_bytes).await?;
+        cut::pass(restoring.me, restoring.group, &mut found, log, machine, max_apply_bytes).await?;
     }
     Ok(found)
 }

@@ -18,7 +18,7 @@ pub struct StartOptions {
     pub(super) sleepers: Option<Sleepers>,
     pub(super) ask: Ask,
     pub(super) spare_follower_lag_ms: Option<u64>,
-    pub(super) group: u64,
+    pub(super) group: Option<u64>,
 }
 
 impl Default for StartOptions {
@@ -28,7 +28,7 @@ impl Default for StartOptions {
             sleepers: None,
             ask: Ask::UntilOneSends(None),
             spare_follower_lag_ms: None,
-            group: 0,
+            group: None,
         }
     }
 }
@@ -71,9 +71,10 @@ impl StartOptions {
         Self { spare_follower_lag_ms: Some(lag_ms), ..self }
     }
 
-    /// The number under which the replica shows itself to a simulation. Not a public interface.
-    #[doc(hidden)]
+    /// The number of the replica's group. Each line that the replica logs then has it in the field `group`. The
+    /// group 0 is the node's own, so only its end is logged as the end of the node.
+    #[doc(alias = "shard")]
     pub fn group(self, group: u64) -> Self {
-        Self { group, ..self }
+        Self { group: Some(group), ..self }
     }
 }

@@ -43,6 +43,7 @@ pub(super) enum Ask {
 /// What is needed to ask the other members.
 pub(super) struct Restoring<'a, C: RaftTypeConfig> {
     pub(super) me: ReplicaOf<C>,
+    pub(super) group: Option<u64>,
     pub(super) env: &'a Env,
     pub(super) network: &'a dyn RaftNetworkFactory<C>,
     pub(super) config: &'a ReplicationConfig,
@@ -128,13 +129,19 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                 };
                 match install_from(&donor, covers, state_machine).await {
                     Ok(()) => {
-                        tracing::warn!(id = %self.me.node_id, from = %id, "took over the snapshot of another node: check this node's disk");
+                        tracing::warn!(
+                            id = %self.me.node_id, from = %id, group = self.group,
+                            "took over the snapshot of another node: check this node's disk"
+                        );
                         return Ok(());
                     }
                     Err(NoSnapshot::Network(refusal @ NetworkError::Refused { .. })) => {
                         let refusal = refusal.to_string();
                         if refusals.get(*id) != Some(&refusal) {
-                            tracing::warn!(id = %self.me.node_id, refusal, "a member refuses to send its snapshot");
+                            tracing::warn!(
+                                id = %self.me.node_id, refusal, group = self.group,
+                                "a member refuses to send its snapshot"
+                            );
                         }
                         refusals.insert(**id, refusal);
                     }
@@ -149,7 +156,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                     return Err(StartError::NoSnapshotYet { cause: reason });
                 }
                 tracing::error!(
-                    id = %self.me.node_id, error = %reason,
+                    id = %self.me.node_id, error = %reason, group = self.group,
                     "this node cannot restore its state: its snapshot is damaged or missing, and no other member has sent one yet. They \
                      are asked again. If all members have lost theirs, restore a backup"
                 );

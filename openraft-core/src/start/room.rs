@@ -15,11 +15,15 @@ pub(super) const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration
 ///
 /// # Errors
 /// If the caller tries again itself.
-pub(super) fn report<C: RaftTypeConfig>(ask: &Ask, cause: &StorageError) -> Result<(), StartError<C>> {
+pub(super) fn report<C: RaftTypeConfig>(
+    group: Option<u64>,
+    ask: &Ask,
+    cause: &StorageError,
+) -> Result<(), StartError<C>> {
     let Ask::UntilOneSends(waiting) = ask else {
         return Err(StartError::NoRoomYet { cause: cause.to_string() });
     };
-    tracing::error!(error = %cause, "the disk is full: the start waits for room");
+    tracing::error!(error = %cause, group, "the disk is full: the start waits for room");
     if let Some(waiting) = waiting {
         waiting.send_replace(format!("{FOR_ROOM} ({cause})"));
     }

@@ -10,6 +10,7 @@ mod journey;
 mod leadership;
 mod leases;
 mod limits;
+mod logs;
 mod membership;
 mod misfits;
 mod repairs;

@@ -90,7 +90,7 @@ async fn receive(
             return Err(StreamEnd::Bad(reason));
         }
         Err(ContentError::Sink(error)) => {
-            tracing::warn!(peer = %stream.service.peer(), %error, "a snapshot cannot be stored");
+            tracing::warn!(peer = %stream.service.peer(), %error, group, "a snapshot cannot be stored");
             arrived.delete(&error).await;
             return stream.answer_error(group, 0, ServerError::Stopped(error.to_string())).await;
         }
