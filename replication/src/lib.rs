@@ -7,13 +7,14 @@
 //! - [`TailReader`], [`SnapshotProvider`]: give the task the entries and the snapshot that it sends.
 //! - [`start_replication`]: starts the task, `line_rate_loop`. `fetch` reads its entries, `sending` and
 //!   `replies` connect the engine's sender with the network, `signals` has what it is told without being
-//!   woken, and `task_log` what it logs.
+//!   woken, and `task_log` what it logs. `outage` decides when a silent follower is logged.
 //! - [`ReplicationConfig`], [`ReplicationContext`], [`ReplicationHandle`]: a task's limits, what it works
 //!   with, and its handle.
 
 mod config;
 mod fetch;
 mod line_rate_loop;
+mod outage;
 mod replies;
 mod sending;
 mod signals;

@@ -22,6 +22,7 @@ use openraft_adapters::{
 use tokio::task::coop;
 
 use crate::fetch::{FetchError, Fetched, LogSource};
+use crate::outage::{Outage, Traffic};
 use crate::signals::{Signals, take_flag};
 use crate::task_log::TaskLog;
 use crate::{LeaderUpdate, ReplicationContext, ReplicationHandle, ReplicationUpdate};
@@ -121,8 +122,8 @@ pub(crate) struct LineRate<C: RaftTypeConfig> {
     pub(crate) read_failed: bool,
     /// Whether to tell the core that the log store has failed again. It is told once.
     pub(crate) unreadable: bool,
-    /// Whether the follower was reachable when this was last logged.
-    pub(crate) reachable: bool,
+    /// Whether the log says that the follower does not answer.
+    pub(crate) outage: Outage,
     reported: ReplicationUpdate<C::NodeId>,
     alarm: Alarm,
     /// The time of the last turn. Set only until the next poll.
@@ -170,7 +171,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
                 log: ctx.log.clone(),
                 leader_id: ctx.vote.leader_id(),
             },
-            reachable: sender.report().reachable,
+            outage: Outage::new(sender.report().reachable),
             sender,
             stream: None,
             heartbeats: VecDeque::new(),
@@ -298,15 +299,18 @@ impl<C: RaftTypeConfig> LineRate<C> {
         let lost = self.sender.expire(now);
         if lost.heartbeats {
             self.heartbeats.clear();
+            self.on_timeout(Traffic::Heartbeats);
         }
         if lost.appends {
             self.stream = None;
             self.drop_useless_read();
+            self.on_timeout(Traffic::Data);
         }
-        if lost.heartbeats || lost.appends {
-            let after = self.ctx.config.rpc_timeout;
-            self.on_unreachable(&NetworkError::Timeout { target: self.ctx.target.to_string(), after });
-        }
+    }
+
+    fn on_timeout(&mut self, traffic: Traffic) {
+        let (target, after) = (self.ctx.target.to_string(), self.ctx.config.rpc_timeout);
+        self.on_unreachable(traffic, &NetworkError::Timeout { target, after });
     }
 
     /// Sets the timer to the next deadline.

@@ -5,6 +5,7 @@ use openraft_adapters::{NetworkError, RaftTypeConfig};
 
 use crate::fetch::{FetchError, Fetched};
 use crate::line_rate_loop::{LineRate, SnapshotStep};
+use crate::outage::Traffic;
 
 impl<C: RaftTypeConfig> LineRate<C> {
     pub(crate) fn on_heartbeat_reply(
@@ -25,11 +26,11 @@ impl<C: RaftTypeConfig> LineRate<C> {
         match believed {
             Ok(()) => {
                 self.heartbeats.drain(..=nth);
-                self.on_reached();
+                self.on_reached(Traffic::Heartbeats);
             }
             Err(error) => {
                 self.heartbeats.clear();
-                self.on_unreachable(&error);
+                self.on_unreachable(Traffic::Heartbeats, &error);
             }
         }
     }
@@ -44,11 +45,11 @@ impl<C: RaftTypeConfig> LineRate<C> {
             Err(error) => return self.on_broken(&error, now),
         };
         match self.sender.on_append_reply(now, &reply) {
-            Ok(()) => self.on_reached(),
+            Ok(()) => self.on_reached(Traffic::Data),
             Err(error) => {
                 self.stream = None;
                 let error = self.ignored(error);
-                self.on_unreachable(&error);
+                self.on_unreachable(Traffic::Data, &error);
             }
         }
     }
@@ -57,7 +58,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
     pub(crate) fn on_broken(&mut self, error: &NetworkError, now: Timestamp) {
         self.stream = None;
         self.sender.on_broken(now);
-        self.on_unreachable(error);
+        self.on_unreachable(Traffic::Data, error);
     }
 
     pub(crate) fn on_fetched(&mut self, fetched: Result<Fetched<C>, FetchError>, now: Timestamp) {
@@ -100,18 +101,18 @@ impl<C: RaftTypeConfig> LineRate<C> {
             }
             SnapshotStep::Answered(Ok(reply)) => match self.sender.on_snapshot_reply(now, &reply) {
                 Ok(installed) => {
-                    self.on_reached();
+                    self.on_reached(Traffic::Data);
                     if installed { Ok(()) } else { Err(format!("the follower answered {:?}", reply.result)) }
                 }
                 Err(error) => {
                     let error = self.ignored(error);
-                    self.on_unreachable(&error);
+                    self.on_unreachable(Traffic::Data, &error);
                     Err(error.to_string())
                 }
             },
             SnapshotStep::Answered(Err(error)) => {
                 self.sender.on_snapshot_lost(now);
-                self.on_unreachable(&error);
+                self.on_unreachable(Traffic::Data, &error);
                 Err(error.to_string())
             }
         };
@@ -133,14 +134,14 @@ impl<C: RaftTypeConfig> LineRate<C> {
         }
     }
 
-    fn on_reached(&mut self) {
-        if !std::mem::replace(&mut self.reachable, true) {
+    fn on_reached(&mut self, traffic: Traffic) {
+        if self.outage.answered(traffic) {
             self.task_log().reachable_again();
         }
     }
 
-    pub(crate) fn on_unreachable(&mut self, error: &NetworkError) {
-        if std::mem::replace(&mut self.reachable, false) {
+    pub(crate) fn on_unreachable(&mut self, traffic: Traffic, error: &NetworkError) {
+        if self.outage.failed(traffic) {
             self.task_log().unreachable(error);
         }
     }

@@ -1,8 +1,12 @@
 //! Tests of what a node with one group logs.
 
+#![allow(clippy::disallowed_methods)] // The test's own time, which is virtual.
+
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
+use openraft_adapters::memory::{Fate, MessageKind, Transit};
 use openraft_core::Config;
 use openraft_tests::cluster::Cluster;
 use parking_lot::Mutex;
@@ -54,4 +58,30 @@ async fn a_node_without_groups_names_none_and_says_that_it_stops() {
         assert!(lines.contains(line), "{line}: {lines}");
     }
     assert!(!lines.contains("group="), "{lines}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_answers_heartbeats_but_no_appends_is_logged_once() {
+    let (lines, _subscribers) = Lines::capture();
+    let cluster = Cluster::start(3, Config::default()).await;
+    let leader = cluster.leader().await;
+    let draining = cluster.others(leader)[0];
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let before = lines.text().len();
+    let logged = || {
+        let lines = lines.text().split_off(before);
+        ["the follower does not answer", "the follower answers again"].map(|line| lines.matches(line).count())
+    };
+
+    cluster.router.set_faults(move |message: &Transit<u64>| match message.kind {
+        MessageKind::Append if message.to == draining => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    cluster.raft(leader).client_write("ada".to_owned()).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(logged(), [1, 0]);
+
+    cluster.router.clear_faults();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(logged(), [1, 1]);
 }
