@@ -73,13 +73,13 @@
 //!
 //! # Idle groups
 //!
-//! The leader of a group that has nothing to do asks the others to rest, and then sends a heartbeat every two
-//! minutes. Meanwhile, the nodes watch each other: each asks the nodes that lead its groups once a second
-//! whether they run. If one does not answer, was started again, or does not lead a group any more, the
-//! replicas that followed it there campaign as usual. An idle group has no task and no open stream to other
-//! replicas. Any call or message for it wakes it. A leader sleeps too while the node of a follower is down,
-//! and is woken when that node answers again. If the disk of a node finishes no write within the stall
-//! timeout, the node hands over the groups that it leads.
+//! The leader of a group that has nothing to do asks the others to quiesce ("rest"), and then sends a
+//! heartbeat every two minutes. Meanwhile, the nodes watch each other: each asks the nodes that lead its
+//! groups once a second whether they run. If one does not answer, was started again, or does not lead a group
+//! any more, the replicas that followed it there campaign as usual. An idle group has no task and no open
+//! stream to other replicas. Any call or message for it wakes it. A leader sleeps too while the node of a
+//! follower is down, and is woken when that node answers again. If the disk of a node finishes no write
+//! within the stall timeout, the node hands over the groups that it leads.
 //!
 //! # Layout
 //!

@@ -14,7 +14,7 @@ use openraft_engine::{ClusterId, ClusterVersion};
 
 /// The group that a node has without this crate.
 pub(crate) const OWN_GROUP: u64 = 0;
-/// How long an idle group rests.
+/// How long an idle group is quiescent, in milliseconds.
 pub const REST_MS: u64 = 240_000;
 
 /// Makes the state machine of a group. It is given the group and the place for its snapshots. Snapshots must
@@ -52,14 +52,14 @@ pub struct MultiParts<C: RaftTypeConfig> {
     pub state_machine: StateMachines<C>,
     /// The name of the cluster of nodes. Nodes with different names refuse each other. Default "openraft".
     pub cluster_name: String,
-    /// The configuration of every group. By default, idle groups rest for four minutes ([`Config::rest_ms`]):
+    /// The configuration of every group. By default, idle groups quiesce for four minutes ([`Config::rest_ms`]):
     /// they exchange next to nothing. The nodes watch each other instead.
     pub config: Config,
     /// How many groups of this node campaign at the same time. Default 64. After a restart, the others wait:
     /// their messages would delay each other until no leader could stay.
     pub campaigns_at_once: usize,
     /// How many heartbeats the groups that this node leads may send in a second, before they leave out
-    /// notices of commits and idle ones rest early. Default 1,000.
+    /// notices of commits and idle ones quiesce early. Default 1,000.
     pub heartbeats_per_second: u32,
     /// The memory for the entries of all groups together. Default 64 MiB. Each group also has the limit in
     /// `config`.

@@ -114,7 +114,7 @@ pub struct Config {
     /// published at once. 0 means: after every turn. On a busy node in memory, that can cost up to a third of
     /// its writes per second.
     pub metrics_interval_ms: u64,
-    /// Whether an idle leader asks its followers to rest, and for how many milliseconds. While they rest,
+    /// Whether an idle leader asks its followers to quiesce ("rest"), and for how many milliseconds. Meanwhile
     /// they do not campaign, and the leader sends a heartbeat only after half of this time. This makes idle
     /// groups cheap. But if the leader fails meanwhile, the others notice it only when this time is over,
     /// unless you call [`Trigger::doubt_leader`](crate::Trigger::doubt_leader), as `openraft-multi` does.
@@ -251,7 +251,7 @@ pub enum InvalidConfig {
     /// The interval between state hashes is zero.
     #[error("state_hash_every is zero: choose a number of entries, or None")]
     ZeroHashInterval,
-    /// Followers would rest for less time than they usually wait for a leader.
+    /// Followers would quiesce for less time than they usually wait for a leader.
     #[error("rest_ms must be more than election_timeout_max_ms")]
     ShortRest,
     /// A time limit is zero.

@@ -33,7 +33,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.state.installing.is_none() {
             self.advance_commit(request.committed.filter(|committed| self.state.log.holds(committed)));
         }
-        let promised = self.consider_rest(now, asked, request.committed, promised);
+        let promised = self.consider_quiescing(now, asked, request.committed, promised);
         self.respond_when_durable(
             self.state.vote_io,
             token,

@@ -26,7 +26,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let (Role::Follower, Some(heard)) = (&self.state.role, self.timing.heard) else { return };
         let (voters, both) = (self.state.membership().membership.voters(), [self.id(), candidate]);
         let (shortest, reluctance) = (heard + self.config.election_timeout_min, self.config.reluctance());
-        // A later deadline is that of a rest or of another attempt, or the driver has delayed it.
+        // A later deadline is that of quiescence or of another attempt, or the driver has delayed it.
         let first_by = heard + self.config.election_timeout_max + reluctance;
         let Some(due) = self.timing.election.as_mut().filter(|due| **due <= first_by) else { return };
         // With this node's priority, the candidate would still be waiting.

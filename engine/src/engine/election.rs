@@ -217,9 +217,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.has_removed(&request) {
             return self.send_vote_reply(token, round, VoteAnswer::Removed);
         }
-        // A leader at rest has asked nobody for a while. Its next heartbeat shows whether it still leads.
+        // A quiescent leader has asked nobody for a while. Its next heartbeat shows whether it still leads.
         self.wake(now);
-        let bound = self.is_bound(now, request.deposes) || self.refuses_at_rest(now, &request);
+        let bound = self.is_bound(now, request.deposes) || self.refuses_while_quiescent(now, &request);
         let newer = request.vote > self.state.vote;
         if request.last_log_id < self.state.log.last() {
             self.note_candidate_behind(now, request.from.node_id);

@@ -158,7 +158,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Sends a heartbeat now, if this node leads. Returns whether it leads. The regular heartbeats stay at
-    /// their times, unless the leader rests: then they begin again.
+    /// their times, unless the leader is quiescent: then they begin again.
     pub fn trigger_heartbeat(&mut self, now: Timestamp) -> bool {
         self.enter("trigger_heartbeat");
         let leads = matches!(self.state.role, Role::Leader(_));
@@ -176,7 +176,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.timing.leader.heartbeat.is_none_or(|deadline| now < deadline) {
             return;
         }
-        self.rest_is_over(now);
+        self.quiescence_is_over(now);
         let heard = self.quorum_heard_at(now);
         self.update_watches(now);
         if now.since(heard) > self.config.election_timeout_max {
@@ -191,13 +191,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         self.timing.leader.heartbeat = Some(now + self.config.heartbeat_interval);
-        self.ask_for_rest_if_idle(now, self.state.position + 1);
+        self.ask_to_quiesce_if_idle(now, self.state.position + 1);
         self.send_heartbeat(now);
     }
 
     /// The latest instant at which a quorum certainly still followed this leader. An answer from a follower
     /// proves this for the instant at which the leader drew the position that the answer confirms. The result
-    /// is never before the start of this leadership, or the end of its last rest: during a rest, nobody is
+    /// is never before the start of this leadership, or the end of its last quiescence: during that, nobody is
     /// asked.
     pub(super) fn quorum_heard_at(&self, now: Timestamp) -> Timestamp {
         let me = self.id();
@@ -248,7 +248,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.replace_if_needed(now, report.target.node_id);
         }
         if is_back {
-            // It has not agreed to rest.
+            // It has not agreed to quiesce.
             self.wake(now);
         }
         if let Some(at) = self.timing.leader.drawn.of(confirmed) {
@@ -258,7 +258,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if let Some(promised) = report.promised {
             self.note_promise(report.target.node_id, promised);
         }
-        self.note_rest(now, report.target.node_id, report.promised);
+        self.note_quiescent_follower(now, report.target.node_id, report.promised);
         if catches_up {
             self.note_follower_progress(now, report.target.node_id);
         }
@@ -346,7 +346,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub(super) fn give_up_leadership(&mut self) {
         let Role::Leader(leader) = std::mem::replace(&mut self.state.role, Role::Follower) else { return };
         self.timing.leader = LeaderTiming::default();
-        self.end_rest();
+        self.end_quiescence();
         if let Some(token) = leader.asked.and_then(|asked| asked.token) {
             self.respond(token, Reply::Membership(Err(ChangeRefused::NotLeader { leader: None })));
         }

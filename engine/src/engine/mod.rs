@@ -16,10 +16,10 @@ mod lease;
 mod lifecycle;
 mod misfit;
 mod promise;
+mod quiescence;
 mod reads;
 mod renewal;
 mod replies;
-mod rest;
 mod sign_of_life;
 mod slow_disk;
 mod snapshot;
@@ -83,7 +83,8 @@ pub struct Engine<NID: NodeId, N: Node> {
     /// are equal must not depend on how the entries were divided into appends.
     sizes: LogSizes,
     commands: Vec<Command<NID, N>>,
-    rest: rest::LeaderRest<NID>,
+    /// The leader's side of quiescence.
+    rest: quiescence::Quiescence<NID>,
     /// See [`Engine::avoid_as_leaders`].
     avoided: BTreeSet<NID>,
     /// Remembers earlier values, with which the invariants are checked if debug assertions are on.
@@ -291,7 +292,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// lack. A voter that does not lead begins a pre-vote or a campaign. Any node may order a snapshot.
     pub fn handle_deadline(&mut self, now: Timestamp) {
         self.enter("handle_deadline");
-        self.begin_or_end_rest(now);
+        self.quiesce_or_wake(now);
         if self.next_deadline().is_none_or(|deadline| now < deadline) {
             return;
         }

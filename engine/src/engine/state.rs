@@ -28,7 +28,7 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     /// Whether a promise to a leader, or the quiet period after a restart, may still last. Until it ends,
     /// this node neither grants votes nor campaigns. `Timing` has the time at which it ends.
     pub(crate) promised: bool,
-    /// Whether this follower rests: see `rest.rs`. `Timing` has the time at which this ends.
+    /// Whether this follower is quiescent: see `quiescence.rs`. `Timing` has the time at which this ends.
     pub(crate) rests: bool,
     /// The greatest term that this node has seen, or expects of a candidate that is behind. Its next campaign
     /// uses a greater one.

@@ -38,7 +38,7 @@ pub(crate) struct Timing<NID> {
     /// engine checks it when another node asks for a vote, and when this node wants to campaign.
     pub(crate) promise_end: Option<Timestamp>,
     /// When the rest of this follower ends.
-    pub(crate) rest_end: Timestamp,
+    pub(crate) quiescent_until: Timestamp,
     /// Whether the last leader's message was meant for another store of this node, and this one has not led since.
     pub(crate) other_store: bool,
 }
@@ -58,7 +58,7 @@ impl<NID: NodeId> Timing<NID> {
             heard: None,
             preferred: None,
             promise_end: None,
-            rest_end: Timestamp::ZERO,
+            quiescent_until: Timestamp::ZERO,
             other_store: false,
         }
     }

@@ -157,7 +157,7 @@ impl<C: RaftTypeConfig> Running<C> {
         }
     }
 
-    /// The committed membership, after a quorum has confirmed that this replica leads. A leader at rest may
+    /// The committed membership, after a quorum has confirmed that this replica leads. A quiescent leader may
     /// have been replaced minutes ago, and then does not know whom its successor has admitted.
     pub(crate) async fn confirmed_membership(
         &self,

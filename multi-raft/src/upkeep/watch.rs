@@ -1,4 +1,4 @@
-//! Watches the nodes that lead the groups of this node. While a group rests, its leader sends next to no
+//! Watches the nodes that lead the groups of this node. While a group is quiescent, its leader sends next to no
 //! heartbeats, so the replicas would notice only after minutes that it has failed. Also watches the nodes
 //! that do not answer the leaders here: these sleep, and would notice only after minutes that their follower
 //! is back.

@@ -1,9 +1,9 @@
 //! Hashes of the state by time, at indexes that the replicas share without a message.
 //!
-//! Each replica is asked for its hashes at its own times. A group at rest has the same index on all replicas, so each
-//! hashes what it has. In a busy group, each hashes at the multiples of a *stride*: the greatest power of two that fits
-//! into what it has applied since it was last asked. The replicas have the same stride or nearly, and so share every
-//! index that is a multiple of the greatest one.
+//! Each replica is asked for its hashes at its own times. A quiescent group has the same index on all
+//! replicas, so each hashes what it has. In a busy group, each hashes at the multiples of a *stride*: the
+//! greatest power of two that fits into what it has applied since it was last asked. The replicas have the
+//! same stride or nearly, and so share every index that is a multiple of the greatest one.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;

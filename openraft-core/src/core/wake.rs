@@ -6,7 +6,7 @@
 //! 2. Something arrives in its inbox.
 //! 3. The earliest [`Timer`] is due.
 //!
-//! Until then its task waits. If its group is at rest and nothing is under way, it
+//! Until then its task waits. If its group is quiescent and nothing is under way, it
 //! [sleeps](RaftCore::may_sleep) instead, without a task. Anything that arrives ends a sleep, and so does the
 //! earliest timer.
 
@@ -24,7 +24,7 @@ use crate::inbox::{Closed, Queues};
 
 /// If its next deadline is at least this far away, a core frees its empty buffers.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
-/// If its next deadline is at least this far away, a core at rest sleeps.
+/// If its next deadline is at least this far away, a quiescent core sleeps.
 const SHORTEST_SLEEP: Duration = Duration::from_secs(1);
 /// The longest sleep, for a core without a deadline.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
@@ -114,7 +114,7 @@ pub(super) struct Waiter {
     alarm: Alarm,
     /// The time of the last turn.
     pub(super) turned_at: Timestamp,
-    /// Whether in the last turn this node led a group at rest, and a follower did not answer.
+    /// Whether in the last turn this node led a quiescent group, and a follower did not answer.
     was_retrying: bool,
 }
 
@@ -181,7 +181,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.host.is_none() {
             return;
         }
-        // A leader at rest tries each follower that does not answer, after the longest pause and for a whole
+        // A quiescent leader tries each follower that does not answer, after the longest pause and for a whole
         // timeout. Otherwise it would always sleep before a slow follower can answer.
         let retries = self.engine.is_resting() && self.engine.followers().any(|(_, _, answers)| !answers);
         let retried = std::mem::replace(&mut self.awake.waiter.was_retrying, retries);

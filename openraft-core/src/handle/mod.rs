@@ -502,7 +502,7 @@ impl<C: RaftTypeConfig> Raft<C> {
 
     /// Returns the last [hashes](RaftStateMachine::state_hash) of the state. Call this on all replicas with the same pause,
     /// and compare hashes of the same index: the replicas then hash at about the same indexes, up to four times in each
-    /// pause. A state that does not change is hashed once. A group at rest is not woken.
+    /// pause. A state that does not change is hashed once. A quiescent group is not woken.
     ///
     /// # Errors
     /// If the node has stopped.

@@ -78,9 +78,9 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::ForgetLeader).await
     }
 
-    /// Tells the node that the process of its leader may have failed. A node that
-    /// [rests](crate::Config::rest_ms) then campaigns after the usual time without a leader, and not only
-    /// when its rest is over. Returns `false` if it does not rest.
+    /// Tells the node that the process of its leader may have failed. A node that is
+    /// [quiescent](crate::Config::rest_ms) then campaigns after the usual time without a leader, and not only
+    /// when its quiescence is over. Returns `false` if it is not quiescent.
     ///
     /// # Errors
     /// If the node has stopped.

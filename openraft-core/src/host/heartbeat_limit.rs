@@ -2,7 +2,7 @@
 //! and its groups leave out the messages that they do not need:
 //!
 //! - Their followers hear later of commits, and spare followers of entries: `core/notices.rs` says when.
-//! - Idle leaders [rest early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each
+//! - Idle leaders [quiesce early](openraft_engine::Engine::rest_early). Otherwise, thirty heartbeats follow each
 //!   write to a group that slept.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

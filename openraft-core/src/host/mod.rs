@@ -74,7 +74,7 @@ impl Sleepers {
     }
 
     /// Like [`with_campaigns`](Self::with_campaigns), with another limit on heartbeats than 1,000 a second.
-    /// If the groups send more together, they leave out notices of commits, idle ones rest early, and
+    /// If the groups send more together, they leave out notices of commits, idle ones quiesce early, and
     /// followers that a quorum does not need get fewer appends. They still send every heartbeat that a leader
     /// needs.
     pub fn with_limits(env: Env, campaigns_at_once: usize, heartbeats_per_second: u32) -> Self {

@@ -1,7 +1,7 @@
 //! `SleepingCores`: the cores of idle groups. While a core sleeps, it has no task: a node may have thousands
 //! of idle groups.
 //!
-//! A core sleeps when its group is at rest or waits for its turn to campaign, and nothing is under way.
+//! A core sleeps when its group is quiescent or waits for its turn to campaign, and nothing is under way.
 //! `SleepingCores` then keeps its engine, and drops only empty buffers and the tasks of its followers. The
 //! core's [`Inbox`](crate::inbox::Inbox) knows where it is. The next message or deadline wakes the core: it
 //! gets a task again, and continues.

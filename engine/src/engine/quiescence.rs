@@ -1,18 +1,18 @@
-//! Rest: an idle leader sends heartbeats seldom, and its followers do not campaign meanwhile. So a node can
-//! have thousands of idle groups.
+//! Quiescence: an idle leader sends heartbeats seldom, and its followers do not campaign meanwhile. So a node can
+//! have thousands of idle groups. The public API and the settings call this "rest".
 //!
 //! The leader asks for it with a heartbeat, after it has had nothing to do for some time. A follower agrees
 //! if its log is that of the leader, durable and committed. Then it waits for the stated time before it
 //! campaigns, and refuses its vote to all but the leader's own node. When enough followers have agreed, the
 //! next heartbeat comes only after half of this time. It asks again.
 //!
-//! **Rest only prevents campaigns and votes.** So it cannot make two leaders, and no lease counts on it. It
+//! **Quiescence only prevents campaigns and votes.** So it cannot make two leaders, and no lease counts on it. It
 //! can only delay an election. These things end it:
 //!
 //! - The leader has something to do, is asked for its vote, or hears from a follower that was away. It then
-//!   sends a heartbeat at once, and the usual ones afterwards. If it [rests early](Engine::rest_early), it
+//!   sends a heartbeat at once, and the usual ones afterwards. If it [quiesces early](Engine::rest_early), it
 //!   sends new entries without this heartbeat.
-//! - A follower gets any message of a leader that does not ask for rest, votes, or is told to
+//! - A follower gets any message of a leader that does not ask it to quiesce, votes, or is told to
 //!   [doubt its leader](Engine::doubt_leader).
 //! - The time is over.
 //!
@@ -27,35 +27,35 @@ use crate::promise::Promise;
 use crate::quorum::{self, VoteResult};
 use crate::{LogId, LogIdOptionExt, Node, NodeId, Promised, Timestamp, VoteRequest};
 
-/// The longest rest that a follower agrees to.
+/// The longest quiescence that a follower agrees to.
 const LONGEST: Duration = Duration::from_secs(600);
-/// How long a used leader is idle before it asks for rest, in longest election timeouts. A leader that was
+/// How long a used leader is idle before it asks to quiesce, in longest election timeouts. A leader that was
 /// not used asks at once.
 const IDLE_TIMEOUTS: u32 = 3;
 
-/// What a leader remembers of its rest. It belongs to the timing: whether a leader rests changes only when it
+/// What a leader remembers of its quiescence. It belongs to the timing: quiescence changes only when it
 /// sends heartbeats.
 #[derive(Clone, Debug)]
-pub(crate) struct LeaderRest<NID> {
-    /// For how long followers are asked to rest; `None`: never.
+pub(crate) struct Quiescence<NID> {
+    /// For how long followers are asked to quiesce; `None`: never.
     time: Option<Duration>,
-    /// Whether this leadership has taken a proposal or a read since it last rested.
+    /// Whether this leadership has taken a proposal or a read since it was last quiescent.
     used: bool,
-    /// Whether it asks for rest after one idle heartbeat interval already.
+    /// Whether it asks to quiesce after one idle heartbeat interval already.
     early: bool,
     /// Since when the leader has had nothing to do.
     idle_since: Option<Timestamp>,
-    /// The position of the first heartbeat that asked for the present rest.
+    /// The position of the first heartbeat that asked for the present quiescence.
     asked: Option<u64>,
     /// The followers that have agreed.
     agreed: BTreeSet<NID>,
     /// Whether heartbeats are seldom now.
-    resting: bool,
+    quiescent: bool,
     /// When the leader last began to send the usual heartbeats. Before that, nobody was asked for an answer.
     pub(crate) awake_since: Timestamp,
 }
 
-impl<NID> Default for LeaderRest<NID> {
+impl<NID> Default for Quiescence<NID> {
     fn default() -> Self {
         Self {
             time: None,
@@ -64,13 +64,13 @@ impl<NID> Default for LeaderRest<NID> {
             idle_since: None,
             asked: None,
             agreed: BTreeSet::new(),
-            resting: false,
+            quiescent: false,
             awake_since: Timestamp::ZERO,
         }
     }
 }
 
-impl<NID> LeaderRest<NID> {
+impl<NID> Quiescence<NID> {
     /// Whether callers use this leader, and its followers were awake at `heard`.
     pub(super) fn is_used_since(&self, heard: Timestamp) -> bool {
         self.used && self.awake_since < heard
@@ -83,7 +83,7 @@ impl<NID> LeaderRest<NID> {
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Lets this node, when it leads and has nothing to do, ask its followers to rest for `time`, which must
+    /// Lets this node, when it leads and has nothing to do, ask its followers to quiesce for `time`, which must
     /// be longer than the longest election timeout. `None`, the default: it sends its heartbeats always at
     /// the same interval.
     pub fn allow_rest(&mut self, time: Option<Duration>) {
@@ -91,38 +91,39 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.rest.time = time.filter(|time| *time > self.config.election_timeout_max);
     }
 
-    /// Sets whether a leader asks for rest after one idle heartbeat interval, instead of three election
-    /// timeouts. This saves heartbeats on a node with many groups that are used now and then. But followers
-    /// that rest notice a failed leader later. Such a leader also sends no extra heartbeat with a proposal
-    /// that ends its rest.
+    /// Sets whether a leader asks to quiesce after one idle heartbeat interval, instead of three election
+    /// timeouts. This saves heartbeats on a node with many groups that are used now and then. But quiescent
+    /// followers notice a failed leader later. Such a leader also sends no extra heartbeat with a proposal
+    /// that wakes it.
     pub fn rest_early(&mut self, early: bool) {
         self.enter("rest_early");
         self.rest.early = early;
     }
 
-    /// The promise that heartbeats ask for now. It may ask for rest: see [`allow_rest`](Self::allow_rest).
+    /// The promise that heartbeats ask for now. It may ask to quiesce: see [`allow_rest`](Self::allow_rest).
     /// Drivers that have a [`Sender`](crate::Sender) for each follower pass it to them with every heartbeat
     /// that the engine orders.
     pub fn heartbeat_promise(&self) -> Duration {
         match (self.rest.asked, self.rest.time) {
-            (Some(_), Some(time)) => Promise::WithRest(time).encode(),
+            (Some(_), Some(time)) => Promise::Quiesce(time).encode(),
             _ => self.promise_asked(),
         }
     }
 
-    /// Whether this node leads and sends heartbeats seldom.
+    /// Whether this node is a quiescent leader: it sends heartbeats seldom.
     pub fn is_resting(&self) -> bool {
-        self.rest.resting
+        self.rest.quiescent
     }
 
-    /// Whether nothing happens here before the next deadline, unless a message comes. This node follows and
-    /// rests, or it waits for its first leader. Or it leads and sends heartbeats seldom, and every follower
-    /// that answers has the whole log. Then a driver may end its replication tasks, and start them again
-    /// before it calls the engine next: see [`replications`](Self::replications). It should first give them
-    /// the time to reach [followers](Self::followers) that did not answer.
+    /// Whether this node is quiescent: nothing happens here before the next deadline, unless a message comes.
+    /// It follows and has agreed to quiesce, or it waits for its first leader. Or it leads and sends
+    /// heartbeats seldom, and every follower that answers has the whole log. Then a driver may end its
+    /// replication tasks, and start them again before it calls the engine next: see
+    /// [`replications`](Self::replications). It should first give them the time to reach
+    /// [followers](Self::followers) that did not answer.
     pub fn is_at_rest(&self) -> bool {
         match &self.state.role {
-            Role::Leader(_) => self.rest.resting && self.has_nothing_to_do(),
+            Role::Leader(_) => self.rest.quiescent && self.has_nothing_to_do(),
             Role::Follower => {
                 self.state.rests || (self.timing.heard.is_none() && self.next_deadline().is_none())
             }
@@ -131,21 +132,21 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// The leader of this node may have failed, as far as the caller knows, for example because its process
-    /// does not answer. If this node rests, it now waits only the usual time before it campaigns. Returns
-    /// whether it rested.
+    /// does not answer. If this node is quiescent, it now waits only the usual time before it campaigns. Returns
+    /// whether it was quiescent.
     pub fn doubt_leader(&mut self, now: Timestamp) -> bool {
         self.enter("doubt_leader");
-        let rested = std::mem::take(&mut self.state.rests);
-        if rested {
+        let was_quiescent = std::mem::take(&mut self.state.rests);
+        if was_quiescent {
             self.timing.election = None;
             self.settle_election_deadline(now);
         }
-        rested
+        was_quiescent
     }
 
-    /// A follower's part: agrees to rest if it is `asked` to and has exactly the leader's log, which is
+    /// A follower's part: agrees to quiesce if it is `asked` to and has exactly the leader's log, which is
     /// committed. Returns the answer, with the time that it has `promised`.
-    pub(super) fn consider_rest(
+    pub(super) fn consider_quiescing(
         &mut self,
         now: Timestamp,
         asked: Promise,
@@ -159,63 +160,63 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && self.state.lane.flushed() >= self.state.vote_io
             && self.state.installing.is_none();
         let time = match asked {
-            Promise::WithRest(time) if settled => time.min(LONGEST),
+            Promise::Quiesce(time) if settled => time.min(LONGEST),
             _ => return Promise::Plain(promised),
         };
         self.state.rests = true;
-        self.timing.rest_end = now + time;
+        self.timing.quiescent_until = now + time;
         if self.is_voter() {
             self.timing.arm_first_election(&self.config, now + time);
         }
-        Promise::WithRest(promised)
+        Promise::Quiesce(promised)
     }
 
-    /// Whether this node refuses its vote because it rests under another leader. That leader's own node may
-    /// campaign: it does so after a restart.
-    pub(super) fn refuses_at_rest(&mut self, now: Timestamp, request: &VoteRequest<NID>) -> bool {
-        self.state.rests &= now < self.timing.rest_end;
+    /// Whether this node refuses its vote because it is quiescent under another leader. That leader's own
+    /// node may campaign: it does so after a restart.
+    pub(super) fn refuses_while_quiescent(&mut self, now: Timestamp, request: &VoteRequest<NID>) -> bool {
+        self.state.rests &= now < self.timing.quiescent_until;
         let ordered = request.deposes == Some(self.state.vote);
         self.state.rests && request.from.node_id != self.state.vote.node_id && !ordered
     }
 
     /// A caller uses this leader. Its idle time begins again now, because the work may be done before the
-    /// next heartbeat looks for it. A rest that has begun ends only if there is something to send: see
-    /// `begin_or_end_rest`.
+    /// next heartbeat looks for it. A quiescent leader wakes only if there is something to send: see
+    /// `quiesce_or_wake`.
     pub(super) fn note_use(&mut self) {
         self.rest.used = true;
         if self.rest.asked.is_some() {
-            // Only a message ends the rest of a follower.
+            // Only a message wakes a quiescent follower.
             self.timing.leader.spare_followers.include_next_time();
         }
-        if !self.rest.resting {
+        if !self.rest.quiescent {
             self.rest.interrupt();
         }
     }
 
-    /// Begins a leadership without rest.
+    /// Begins a leadership that is not quiescent.
     pub(super) fn begin_awake(&mut self, now: Timestamp) {
-        self.rest = LeaderRest {
+        self.rest = Quiescence {
             time: self.rest.time,
             early: self.rest.early,
             awake_since: now,
-            ..LeaderRest::default()
+            ..Quiescence::default()
         };
     }
 
-    /// Forgets the rest, because this node no longer leads.
-    pub(super) fn end_rest(&mut self) {
+    /// Forgets the quiescence, because this node no longer leads.
+    pub(super) fn end_quiescence(&mut self) {
         self.begin_awake(Timestamp::ZERO);
     }
 
-    /// Makes the next heartbeat due at once in two cases. A resting leader has work again. Or an unused
-    /// leader has become idle, and can ask for rest: after a start, a node has thousands of such groups, and
+    /// Makes the next heartbeat due at once in two cases. A quiescent leader has work again. Or an unused
+    /// leader has become idle, and can ask to quiesce: after a start, a node has thousands of such groups, and
     /// they take more memory while they are awake.
-    pub(super) fn begin_or_end_rest(&mut self, now: Timestamp) {
-        if self.rest.resting {
+    pub(super) fn quiesce_or_wake(&mut self, now: Timestamp) {
+        if self.rest.quiescent {
             if !self.has_nothing_to_do() {
                 self.wake(now);
                 if self.rest.early && self.state.committed < self.state.log.last() {
-                    // The new entries end the rest of the followers.
+                    // The new entries wake the followers.
                     self.timing.leader.heartbeat = Some(now + self.config.heartbeat_interval);
                 }
             }
@@ -228,9 +229,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Ends the rest of this leader.
+    /// Wakes this leader if it is quiescent.
     pub(super) fn wake(&mut self, now: Timestamp) {
-        if self.rest.resting {
+        if self.rest.quiescent {
             let used = self.rest.used;
             self.begin_awake(now);
             self.rest.used = used;
@@ -238,17 +239,17 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called when a heartbeat is due. If the leader has rested until now, its followers are asked again, and
+    /// Called when a heartbeat is due. If the leader was quiescent until now, its followers are asked again, and
     /// what they answered before is too old to count against this leader.
-    pub(super) fn rest_is_over(&mut self, now: Timestamp) {
-        if std::mem::take(&mut self.rest.resting) {
+    pub(super) fn quiescence_is_over(&mut self, now: Timestamp) {
+        if std::mem::take(&mut self.rest.quiescent) {
             (self.rest.awake_since, self.rest.asked) = (now, None);
         }
     }
 
-    /// Called before each regular heartbeat: decides whether it asks for rest. `position` is the one that it
+    /// Called before each regular heartbeat: decides whether it asks to quiesce. `position` is the one that it
     /// will carry.
-    pub(super) fn ask_for_rest_if_idle(&mut self, now: Timestamp, position: u64) {
+    pub(super) fn ask_to_quiesce_if_idle(&mut self, now: Timestamp, position: u64) {
         if self.rest.time.is_none() {
             return;
         }
@@ -267,23 +268,23 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Notes whether a follower agrees to rest, and rests if enough of them do.
-    pub(super) fn note_rest(&mut self, now: Timestamp, from: NID, promised: Option<Promised>) {
+    /// Notes whether a follower agrees to quiesce, and quiesces if enough of them do.
+    pub(super) fn note_quiescent_follower(&mut self, now: Timestamp, from: NID, promised: Option<Promised>) {
         let (Some(asked), Some(time)) = (self.rest.asked, self.rest.time) else { return };
-        let agrees = |promised: Promised| matches!(Promise::decode(promised.within), Promise::WithRest(_));
+        let agrees = |promised: Promised| matches!(Promise::decode(promised.within), Promise::Quiesce(_));
         if !promised.is_some_and(|promised| promised.position >= asked && agrees(promised)) {
             return;
         }
         self.rest.agreed.insert(from);
-        if !self.rest.resting && self.has_nothing_to_do() && self.enough_rest() {
-            (self.rest.resting, self.rest.used) = (true, false);
+        if !self.rest.quiescent && self.has_nothing_to_do() && self.enough_are_quiescent() {
+            (self.rest.quiescent, self.rest.used) = (true, false);
             self.timing.leader.heartbeat = Some(now + time / 2);
         }
     }
 
-    /// Whether a quorum rests, and all others that answer. One that does not answer campaigns when it is
+    /// Whether a quorum is quiescent, and all others that answer. One that does not answer campaigns when it is
     /// back, and is answered.
-    fn enough_rest(&self) -> bool {
+    fn enough_are_quiescent(&self) -> bool {
         let Role::Leader(leader) = &self.state.role else { return false };
         let agreed = &self.rest.agreed;
         let others = leader.followers.iter().all(|(id, follower)| !follower.reachable || agreed.contains(id));
