@@ -199,7 +199,7 @@ pub enum AppendResult<NID> {
     Busy,
     /// The follower does not accept this message: it is meant for another store, the follower's log
     /// contradicts the sender's store, or the content breaks a rule or contradicts committed entries. A
-    /// follower whose log was set back accepts none (see [`Misfit`](crate::Misfit)).
+    /// follower whose log was rolled back accepts none (see [`Misfit`](crate::Misfit)).
     Refused,
 }
 

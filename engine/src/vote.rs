@@ -88,14 +88,14 @@ pub struct SavedVote<NID> {
 
 /// The promise cap of a [lost](SavedVote::lost) vote.
 pub(crate) const LOST: Duration = Duration::MAX;
-/// The promise cap of a store that was [set back](SavedVote::set_back).
-pub(crate) const SET_BACK: Duration = Duration::new(u64::MAX, 1);
+/// The promise cap of a store that was [rolled back](SavedVote::set_back).
+pub(crate) const ROLLED_BACK: Duration = Duration::new(u64::MAX, 1);
 /// The promise cap of a log whose committed entries were [contradicted](SavedVote::contradicted).
 pub(crate) const CONTRADICTED: Duration = Duration::new(u64::MAX, 2);
 
 impl<NID> SavedVote<NID> {
     /// The value that a store returns if it has lost its last vote, which may be later than `known`. The node
-    /// cannot know what it has promised, so it takes no part in its cluster: see
+    /// cannot know what it has promised, so it is quarantined: see
     /// [`Misfit::LostVote`](crate::Misfit::LostVote).
     pub fn lost(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: LOST }
@@ -106,20 +106,20 @@ impl<NID> SavedVote<NID> {
         self.promise_cap == LOST
     }
 
-    /// The vote of a store that has lost writes which it had acknowledged. The engine saves it when a leader
-    /// shows such a loss, and a store returns it if it notices one itself. The node then takes no part in its
-    /// cluster, also after a restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
+    /// The vote of a store that was rolled back: it has lost writes which it had acknowledged. The engine
+    /// saves it when a leader shows such a loss, and a store returns it if it notices one itself. The node is
+    /// then quarantined, also after a restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
     pub fn set_back(known: Vote<NID>) -> Self {
-        Self { vote: known, promise_cap: SET_BACK }
+        Self { vote: known, promise_cap: ROLLED_BACK }
     }
 
-    /// Whether the store was [set back](Self::set_back).
+    /// Whether the store was [rolled back](Self::set_back).
     pub fn is_set_back(&self) -> bool {
-        self.promise_cap == SET_BACK
+        self.promise_cap == ROLLED_BACK
     }
 
     /// The vote that the engine saves when a leader has other entries in the place of committed ones. The
-    /// replica then takes no part in its group and keeps its log, also after a restart: see
+    /// replica is then quarantined and keeps its log, also after a restart: see
     /// [`Misfit::Contradicted`](crate::Misfit::Contradicted).
     pub fn contradicted(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: CONTRADICTED }

@@ -68,7 +68,7 @@
 //!   believe in the end only if the message names the id of the group. The answers of release 0.2.0 do not.
 //! - **A group is created only by a call,** never by a start. If its log is gone, or the record that belongs
 //!   to a log, the replica is listed as failed, and nothing is overwritten.
-//! - A node whose store [was set back](openraft_adapters::GroupStore::is_set_back) creates and removes no
+//! - A node whose store [was rolled back](openraft_adapters::GroupStore::is_set_back) creates and removes no
 //!   replica, and answers no question about groups.
 //!
 //! # Idle groups

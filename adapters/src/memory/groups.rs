@@ -16,7 +16,7 @@ pub struct MemGroups<C: RaftTypeConfig>(Arc<Mutex<GroupStores<C>>>);
 struct GroupStores<C: RaftTypeConfig> {
     /// The last number that was drawn.
     drawn: u128,
-    /// It stays empty. The disks of all groups share its mark that the node was set back.
+    /// It stays empty. The disks of all groups share its mark that the node was rolled back.
     marked: MemDisk<C>,
     records: BTreeMap<u64, GroupRecord<C::Node>>,
     stores: BTreeMap<u64, (MemDisk<C>, MemSnapshots<C>)>,
@@ -62,7 +62,7 @@ impl<C: RaftTypeConfig> MemGroups<C> {
         self.lock().old_logs.insert(group, bytes);
     }
 
-    /// For tests: from now on, the stores count as [set back](GroupStore::is_set_back).
+    /// For tests: from now on, the stores count as [rolled back](GroupStore::is_set_back).
     pub fn set_back(&self) {
         self.lock().marked.set_back();
     }

@@ -67,7 +67,7 @@ struct SharedDisk<C: RaftTypeConfig> {
     /// Notified when a held disk gets a write.
     submitted: Notify,
     /// Whether the node has lost acknowledged writes, in any of its groups.
-    set_back: Arc<AtomicBool>,
+    rolled_back: Arc<AtomicBool>,
 }
 
 impl<C: RaftTypeConfig> SharedDisk<C> {
@@ -169,10 +169,10 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         Self::with(None, Arc::default())
     }
 
-    /// An empty disk for another group of the same node. If one of them is [set back](MemDisk::set_back), all
+    /// An empty disk for another group of the same node. If one of them is [rolled back](MemDisk::set_back), all
     /// are.
     pub fn another_group(&self) -> Self {
-        Self::with(None, self.shared.set_back.clone())
+        Self::with(None, self.shared.rolled_back.clone())
     }
 
     /// An empty disk on which writes wait for [`flush`](MemDisk::flush).
@@ -180,10 +180,12 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         Self::with(Some(HeldWrites { durable: Log::default(), unflushed: VecDeque::new() }), Arc::default())
     }
 
-    fn with(held: Option<HeldWrites<C>>, set_back: Arc<AtomicBool>) -> Self {
+    fn with(held: Option<HeldWrites<C>>, rolled_back: Arc<AtomicBool>) -> Self {
         let (log, damage) = (Log::default(), Damage::default());
         let disk = Disk { life: 0, log, hint: None, held, failed: None, unreadable: None, damage };
-        Self { shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new(), set_back }) }
+        Self {
+            shared: Arc::new(SharedDisk { disk: Mutex::new(disk), submitted: Notify::new(), rolled_back }),
+        }
     }
 
     /// Opens the store. Writes that are not flushed yet are lost. A store that was opened before fails from
@@ -303,9 +305,10 @@ impl<C: RaftTypeConfig> MemDisk<C> {
         self.shared.lock().damage.vote = true;
     }
 
-    /// Marks the disk as one that has lost acknowledged writes: see [`RaftLogStorage::is_set_back`].
+    /// Marks the disk as rolled back, so that it has lost acknowledged writes: see
+    /// [`RaftLogStorage::is_set_back`].
     pub fn set_back(&self) {
-        self.shared.set_back.store(true, Ordering::Relaxed);
+        self.shared.rolled_back.store(true, Ordering::Relaxed);
     }
 
     /// The indexes of the damaged entries.
@@ -418,13 +421,13 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for MemLogStore<C> {
 
     fn save_vote(&self, vote: SavedVoteOf<C>, flushed: IoFlushed) {
         if vote.is_set_back() {
-            self.shared.set_back.store(true, Ordering::Relaxed);
+            self.shared.rolled_back.store(true, Ordering::Relaxed);
         }
         self.submit(Submission::SaveVote(vote), flushed);
     }
 
     fn is_set_back(&self) -> bool {
-        self.shared.set_back.load(Ordering::Relaxed)
+        self.shared.rolled_back.load(Ordering::Relaxed)
     }
 
     fn append(&self, entries: EntryRange<C>, flushed: IoFlushed) {

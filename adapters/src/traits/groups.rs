@@ -159,9 +159,9 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// What [`RaftLogStorage::is_set_back`] returns for the logs of this store. The records may then be old
-    /// too, so the node creates and removes no replica, and answers no question about groups. This must be
-    /// cheap. Default `false`.
+    /// Whether this store was rolled back, as [`RaftLogStorage::is_set_back`] says for its logs. The records
+    /// may then be old too, so the node creates and removes no replica, and answers no question about groups.
+    /// This must be cheap. Default `false`.
     fn is_set_back(&self) -> bool {
         false
     }

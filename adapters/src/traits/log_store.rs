@@ -175,10 +175,11 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
         None
     }
 
-    /// Whether the store to which this log belongs has lost writes that it had acknowledged, in any of its
-    /// groups. A store that holds several groups returns `true` for all of them, also after a restart, from
-    /// the moment when one of them saves a vote that [is set back](crate::engine::SavedVote::is_set_back).
-    /// The core asks before it handles messages, so this must be cheap.
+    /// Whether the store to which this log belongs was rolled back: it has lost writes that it had
+    /// acknowledged, in any of its groups. A store that holds several groups returns `true` for all of them,
+    /// also after a restart, from the moment when one of them saves a vote that [is rolled
+    /// back](crate::engine::SavedVote::is_set_back). The core asks before it handles messages, so this must
+    /// be cheap.
     ///
     /// With the default, each group learns of the loss from its own leader.
     fn is_set_back(&self) -> bool {

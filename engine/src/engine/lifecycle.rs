@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::misfit::stored_misfit;
+use super::quarantine::stored_misfit;
 use super::state::{Role, State, WaitingKind};
 use super::timing::Timing;
 use super::{Engine, RestartState};
@@ -97,7 +97,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         engine.arm_election_at_start(now);
         engine.arm_snapshot(now);
         if stored_misfit(found.promise_cap).is_some() {
-            engine.stop_taking_part(now);
+            engine.quarantine(now);
         }
         Ok(engine)
     }

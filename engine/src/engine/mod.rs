@@ -14,8 +14,8 @@ mod headers;
 mod leader;
 mod lease;
 mod lifecycle;
-mod misfit;
 mod promise;
+mod quarantine;
 mod quiescence;
 mod reads;
 mod renewal;
@@ -33,7 +33,7 @@ mod watchdog;
 mod tests;
 
 pub use leader::{NotProposed, Proposed};
-pub use misfit::Misfit;
+pub use quarantine::Misfit;
 pub use state::RestartState;
 use state::{Role, State};
 use timing::Timing;
@@ -353,7 +353,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Whether this node may campaign. It must be a voter, with the store that it runs on, in one of the
     /// memberships that it knows: in the one in force, or in an earlier one that a truncation can put in
     /// force again. If only an uncommitted membership excludes a voter, the cluster may need its log (thesis
-    /// 4.2.2). A node that was removed or whose log was set back may not campaign.
+    /// 4.2.2). A node that was removed or whose log was rolled back may not campaign.
     fn is_voter(&self) -> bool {
         let votes = |stored: &StoredMembership<NID, N>| {
             stored.membership.is_voter(&self.id()) && stored.membership.knows(&self.config.replica)

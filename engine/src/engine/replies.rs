@@ -61,7 +61,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     fn send_reply(&mut self, waiting: WaitingReply<NID>, end: WaitEnd) {
         let WaitingReply { token, kind, .. } = waiting;
-        // The node may have learned since the request that it must take no part.
+        // The node may have learned since the request that it is quarantined.
         let holds = end == WaitEnd::Durable && !self.state.set_back;
         match kind {
             WaitingKind::Vote => {

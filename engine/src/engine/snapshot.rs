@@ -241,7 +241,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// one afterwards.
     ///
     /// Answers [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed. Refuses it at once if this
-    /// node leads, takes no part or installs another one, if it mends neither, or if it
+    /// node leads, is quarantined or installs another one, if it mends neither, or if it
     /// contradicts committed entries.
     pub fn handle_fetched_snapshot(&mut self, now: Timestamp, token: u64, meta: SnapshotMeta<NID, N>) {
         self.enter("handle_fetched_snapshot");

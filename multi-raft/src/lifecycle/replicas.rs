@@ -357,7 +357,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
 
     /// Removes the data of a replica that was stopped. The stage in `record` says why.
     pub(crate) async fn clear(&self, group: u64, record: GroupRecord<C::Node>) -> Result<(), GroupError> {
-        // The store may have been set back since the change began.
+        // The store may have been rolled back since the change began.
         self.may_change(group).inspect_err(|error| drop(self.note_failure(group, error)))?;
         self.note_changing(group);
         // A crash may come at any time. With this record, the next start removes what is left.

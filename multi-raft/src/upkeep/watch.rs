@@ -38,7 +38,7 @@ pub(super) fn spawn<C: RaftTypeConfig>(
     replicas.parts.env.spawn("group-watch", async move {
         let mut watched = Watched(LiteMap::new());
         while let Some(UpkeepRound { replicas, .. }) = &UpkeepRound::next(&weak, &env).await {
-            // The replicas of a store that was set back take no part in elections.
+            // The replicas of a store that was rolled back are quarantined, and elect nobody.
             if !replicas.parts.store.is_set_back()
                 && let Ok(doubted) = replicas.changes.until_stopped(watched.ask_all(replicas, &surveys)).await
             {

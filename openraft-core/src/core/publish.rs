@@ -26,10 +26,10 @@ struct Announced<C: RaftTypeConfig> {
     misfit: Option<Misfit>,
 }
 
-/// Logs a change of the role or the leader, and whether the node takes part in its cluster.
+/// Logs a change of the role or the leader, and whether the replica is quarantined.
 fn announce<C: RaftTypeConfig>(log: RoleLog<'_>, before: Announced<C>, now: &RaftMetrics<C>) {
     if now.misfit != before.misfit {
-        log.misfit_changed(now.misfit);
+        log.quarantine_changed(now.misfit);
     }
     if before.state == ServerState::Leader && now.state != ServerState::Leader {
         log.leadership_ended(&now.vote, now.stepped_down);

@@ -51,7 +51,7 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
     /// Whether this node knows that it was removed from its cluster: a committed membership does not contain
     /// it, or a member told it so. It no longer takes part in anything, and its process may end.
     pub removed: bool,
-    /// If this node is a member but takes no part in its cluster: the reason. The content of its directory is
+    /// If this node is a member but is quarantined: the reason. The content of its directory is
     /// not what the other nodes expect. [`Misfit`] says what to do.
     pub misfit: Option<Misfit>,
     /// On the leader: the state of each follower.
@@ -150,7 +150,7 @@ impl<C: RaftTypeConfig> RaftMetrics<C> {
 pub(crate) struct Updated {
     /// Whether any value has changed.
     pub(crate) changed: bool,
-    /// Whether the node was removed or takes no part, or which followers do not answer: see
+    /// Whether the node was removed or is quarantined, or which followers do not answer: see
     /// [`Sleepers::revision`](crate::Sleepers::revision).
     pub(crate) revised: bool,
 }

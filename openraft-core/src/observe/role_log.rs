@@ -23,8 +23,8 @@ pub(crate) struct RoleLog<'a> {
 }
 
 impl RoleLog<'_> {
-    /// The replica has ceased to take part in its cluster for this reason, or takes part again.
-    pub(crate) fn misfit_changed(self, misfit: Option<Misfit>) {
+    /// The replica is quarantined for this reason, or no longer is.
+    pub(crate) fn quarantine_changed(self, misfit: Option<Misfit>) {
         let Self { id, group } = self;
         match misfit {
             Some(why @ Misfit::Contradicted) => tracing::error!(

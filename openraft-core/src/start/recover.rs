@@ -57,7 +57,8 @@ pub(super) async fn recover<C: RaftTypeConfig>(
 ///
 /// A log that does not lead to an installed snapshot is truncated, and then purged. A crash in between leaves it
 /// empty, although the node has acknowledged its entries. Then the committed log id is the snapshot's last one.
-/// Otherwise that id is saved only for durable entries, so it is beyond the log only in a store that is set back.
+/// Otherwise that id is saved only for durable entries, so it is beyond the log only in a store that is
+/// rolled back.
 pub(super) fn given_up<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
     found: &LogState<C>,

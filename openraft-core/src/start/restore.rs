@@ -2,7 +2,7 @@
 //! over the snapshot of another member.
 //!
 //! A snapshot has only committed entries, so it does not matter which member gives it, or whether there is a
-//! leader. Until the node has one, it takes no part in its cluster.
+//! leader. Until the node has one, it neither votes nor acknowledges entries.
 
 use std::time::Duration;
 

@@ -242,7 +242,7 @@ impl Disk {
     }
 
     /// The same among the blocks before the last one of `file`. For a segment of the log, this is where the log ends: its
-    /// last block has the evidence.
+    /// last block has the high-water mark.
     pub fn last_inner_write(&self, file: &Path) -> Option<(Instant, u64)> {
         self.with_content(file, |content| content.last_inner_write)?
     }

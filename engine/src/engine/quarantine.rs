@@ -1,4 +1,5 @@
-//! `Misfit`: why this node's directory cannot take part in its cluster, though the node is a member.
+//! Quarantine: a member whose directory is not what its cluster counts on neither votes nor acknowledges.
+//! `Misfit` says why.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use super::Engine;
 use super::append::Envelope;
 use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, vote};
 
-/// Why a member cannot take part in its cluster: its directory is not the one that the cluster counts on. It
+/// Why a member is quarantined: its directory is not the one that the cluster counts on. It
 /// grants no vote, acknowledges nothing and does not campaign. Except for [`OtherStore`](Misfit::OtherStore),
 /// this is stored with the vote and survives restarts.
 ///
@@ -15,9 +16,9 @@ use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, vote};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Misfit {
-    /// This store has lost writes that it had acknowledged: the directory was restored from an older copy, or
-    /// its log has become shorter. A leader's message or the store itself has shown it. Others may have
-    /// counted on the lost writes.
+    /// This store was rolled back, and has lost writes that it had acknowledged: the directory was restored
+    /// from an older copy, or its log has become shorter. A leader's message or the store itself has shown
+    /// it. Others may have counted on the lost writes.
     SetBack,
     /// This store has lost its last vote, because its log is damaged. The node may have elected a leader that
     /// it does not know any more.
@@ -30,18 +31,18 @@ pub enum Misfit {
     Contradicted,
 }
 
-/// The misfit that a stored promise cap stands for.
+/// The reason for a quarantine that a stored promise cap stands for.
 pub(super) fn stored_misfit(promise_cap: Duration) -> Option<Misfit> {
     match promise_cap {
         vote::LOST => Some(Misfit::LostVote),
-        vote::SET_BACK => Some(Misfit::SetBack),
+        vote::ROLLED_BACK => Some(Misfit::SetBack),
         vote::CONTRADICTED => Some(Misfit::Contradicted),
         _ => None,
     }
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Why this node cannot take part in its cluster; `None` if it can.
+    /// Why this node is quarantined; `None` if it is not.
     pub fn misfit(&self) -> Option<Misfit> {
         match self.state.set_back {
             true => stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack)),
@@ -49,12 +50,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// The driver reports that the store has lost writes which it had acknowledged, perhaps in another group,
-    /// and that the store remembers this. From now on this node takes no part ([`Misfit::SetBack`]). A leader
-    /// steps down.
+    /// The driver reports that the store was rolled back and has lost acknowledged writes, perhaps in another
+    /// group, and that the store remembers this. From now on this node is quarantined ([`Misfit::SetBack`]).
+    /// A leader steps down.
     pub fn handle_set_back(&mut self, now: Timestamp) {
         self.enter("handle_set_back");
-        self.stop_taking_part(now);
+        self.quarantine(now);
     }
 
     /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has
@@ -62,14 +63,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// to elect a leader that lacks the entry too.
     pub(super) fn disagree_at(&mut self, now: Timestamp, index: u64) {
         let contradicted = index < self.state.committed.next_index();
-        self.stop_taking_part(now);
-        self.state.promise_cap = if contradicted { vote::CONTRADICTED } else { vote::SET_BACK };
+        self.quarantine(now);
+        self.state.promise_cap = if contradicted { vote::CONTRADICTED } else { vote::ROLLED_BACK };
         let io = self.state.lane.submit(self.state.log.last().next_index());
         self.push(Command::SaveVote { io, vote: self.state.vote, promise_cap: self.state.promise_cap });
     }
 
-    /// From now on, this node takes no part.
-    pub(super) fn stop_taking_part(&mut self, now: Timestamp) {
+    /// From now on, this node is quarantined.
+    pub(super) fn quarantine(&mut self, now: Timestamp) {
         self.state.set_back = true;
         self.become_follower(now);
     }
