@@ -79,8 +79,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     ///
     /// Before it creates the group, the node asks the other [members of its cluster](MultiParts::members)
     /// whether they have one with this number. It waits at most a second for those that do not answer. If
-    /// only they have the group, this creates a twin: an empty group with the same number and another id. A
-    /// twin does no harm to the first group. [`destroy`](Self::destroy) it, and [`join`](Self::join) the
+    /// only they have the group, this creates a duplicate: an empty group with the same number and another id. A
+    /// duplicate does no harm to the first group. [`destroy`](Self::destroy) it, and [`join`](Self::join) the
     /// first.
     ///
     /// # Errors

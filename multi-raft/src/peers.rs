@@ -165,7 +165,7 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
         mut members: Vec<Addressee<C>>,
         request: GroupRequest<C::NodeId, C::Node>,
     ) -> Option<GroupReply<C::Node>> {
-        // Without the id of the group, a twin's answer would count.
+        // Without the id of the group, a duplicate group's answer would count.
         let mut may_have_moved = request.group_id.is_some();
         for at in 0.. {
             if at == members.len() && std::mem::take(&mut may_have_moved) {

@@ -76,7 +76,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Notes whether a leader's message is meant for another store of this node. A node that leads has been elected
-    /// with its store, so such a message comes from a twin. No later one would take it back.
+    /// with its store, so such a message comes from a duplicate of the cluster. No later one would take it back.
     pub(super) fn note_addressee(&mut self, sender: &Envelope<NID>) {
         self.timing.other_store =
             self.is_initialized() && !self.is_leader() && sender.to != self.config.replica.store_id;

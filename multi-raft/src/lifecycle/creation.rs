@@ -57,7 +57,7 @@ async fn exists<C: RaftTypeConfig>(
     nodes: &[Addressee<C>],
 ) -> Result<Option<bool>, GroupError> {
     let answers = replicas.peers().inquire_all(nodes.to_vec(), group).await;
-    // Another node may have destroyed a twin.
+    // Another node may have destroyed a duplicate group.
     if answers.iter().flatten().any(has_replica) {
         return Ok(Some(true));
     }

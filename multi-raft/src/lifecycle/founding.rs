@@ -2,7 +2,7 @@
 //!
 //! This prevents the usual mistake, a program that calls `lead` at every start on a node that has left the
 //! group or has lost its disk. It proves nothing, because members that do not answer are passed over. What
-//! protects the first group from a twin is its id.
+//! protects the first group from a duplicate group is its id.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -27,7 +27,7 @@ pub(crate) async fn join<C: RaftTypeConfig>(
 ) -> Result<Raft<C>, GroupError> {
     replicas.wait_until_restored(group).await?;
     match replicas.may_have(group) {
-        Err(GroupError::Destroyed { .. }) => check_that_twin_ended(replicas, group, &members).await?,
+        Err(GroupError::Destroyed { .. }) => check_that_duplicate_ended(replicas, group, &members).await?,
         other => other?,
     }
     if members.is_empty() {
@@ -67,8 +67,8 @@ pub(crate) async fn join<C: RaftTypeConfig>(
 }
 
 /// Fails unless a node at one of these addresses has another group than the one with this number that this
-/// node knows to have ended. That one was a twin then, and the node may join the other.
-async fn check_that_twin_ended<C: RaftTypeConfig>(
+/// node knows to have ended. That one was a duplicate group then, and the node may join the other.
+async fn check_that_duplicate_ended<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     members: &[C::Node],

@@ -87,8 +87,8 @@ async fn ask_leader<C: RaftTypeConfig>(
     loop {
         // The members may change meanwhile.
         let (mut members, mut asked_now) = (running.others(), None);
-        // Without the id of its group, a replica could take a twin's answer for that of its own group. One
-        // that the group has left behind may leave it, but not end it.
+        // Without the id of its group, a replica could take a duplicate group's answer for that of its own
+        // group. One that the group has left behind may leave it, but not end it.
         if question == GroupQuestion::Leave
             && !without.is_empty()
             && running.identity.record().group_id.is_some()
@@ -122,7 +122,9 @@ async fn ask_leader<C: RaftTypeConfig>(
                 "the leader is changing".to_owned()
             }
             // That member may have another group with this number.
-            GroupReply::Refused { reason } if has_twin(replicas, running, asked_now.clone()).await => reason,
+            GroupReply::Refused { reason } if has_duplicate(replicas, running, asked_now.clone()).await => {
+                reason
+            }
             GroupReply::Refused { reason } => return Err(GroupError::Refused { group, reason }),
             GroupReply::NotNow { reason } => reason,
             GroupReply::Joining => STILL_JOINING.to_owned(),
@@ -190,7 +192,7 @@ async fn ask_to_do<C: RaftTypeConfig>(
 }
 
 /// Whether the node at this address has another group with the number of this replica's.
-async fn has_twin<C: RaftTypeConfig>(
+async fn has_duplicate<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     running: &Running<C>,
     node: Option<C::Node>,

@@ -123,10 +123,11 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
             GroupReply::Joining => retry_later(STILL_JOINING),
             GroupReply::Creating => retry_later(STILL_CREATING),
             GroupReply::Refused { reason } => {
-                let is_twin = |id| mine.is_some_and(|mine| mine != id);
+                let is_duplicate = |id| mine.is_some_and(|mine| mine != id);
                 let found = if mine.is_some() { self.inquire(member, request).await } else { None };
-                let has_twin = matches!(found, Some(GroupReply::Done { group_id }) if is_twin(group_id));
-                match has_twin && self.may_live(request, is_twin).await {
+                let has_duplicate =
+                    matches!(found, Some(GroupReply::Done { group_id }) if is_duplicate(group_id));
+                match has_duplicate && self.may_live(request, is_duplicate).await {
                     true => retry_later(reason),
                     false => JoinReply::Refused { reason },
                 }
