@@ -331,7 +331,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// decide.
     pub(super) fn append_membership(&mut self, now: Timestamp, membership: Membership<NID, N>) {
         // If voters were asked for the promotion of a learner, that was about the membership before this one.
-        self.end_question();
+        self.take_asked_change();
         let before = self.membership().membership.clone();
         let log_id = self.next_own();
         self.append_own(log_id, OwnPayload::Membership(membership));

@@ -300,7 +300,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         match self.state.role {
             Role::Leader(_) => {
                 self.expire_transfer(now);
-                self.expire_question(now);
+                self.expire_asked_change(now);
                 self.expire_leaving(now);
                 self.replicate_to_spare_if_due(now);
                 self.heartbeat_if_due(now);

@@ -1,4 +1,4 @@
-//! A sign of life from the voters before they change.
+//! Checks that the voters are alive before a membership change.
 //!
 //! During a change of voters, and after it, other nodes decide than before. If no majority of them runs,
 //! nothing more is committed, and so the change cannot be undone either. Example: one of three nodes is dead,
@@ -16,7 +16,7 @@ use crate::{ChangePrecondition, ChangeRefused, MembershipChange, Node, NodeId, R
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Asks `voters` for a sign of life: the voter sets that `change` puts in force. This node must be the
-    /// leader. If `token` is set, a caller wants the change; its question replaces one for a promotion.
+    /// leader. If `token` is set, a caller wants the change; it replaces a promotion that waits for the voters.
     pub(super) fn ask_voters(
         &mut self,
         now: Timestamp,
@@ -34,8 +34,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Begins the change whose voters were asked, if enough of them have answered. Checks all its other
-    /// conditions again: entries may have been written since the question, and a transfer of leadership may
-    /// have begun.
+    /// conditions again: entries may have been written since the voters were asked, and a transfer of
+    /// leadership may have begun.
     pub(super) fn begin_answered_change(&mut self, now: Timestamp) {
         let me = self.id();
         let Role::Leader(leader) = &self.state.role else { return };
@@ -43,7 +43,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !silent_voters(&asked.voters, asked.position, leader, me).is_empty() {
             return;
         }
-        let Some(asked) = self.end_question() else { return };
+        let Some(asked) = self.take_asked_change() else { return };
         let planned = self.plan_change(now, &asked.change, &asked.preconditions);
         match (asked.token, planned) {
             (Some(token), planned) => self.begin_or_refuse(now, token, planned),
@@ -56,7 +56,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Refuses the change whose voters did not answer in time. If there is no majority of the present voters
     /// either, another node may lead by now. Then the caller continues to wait, as readers do, until the
     /// present voters answer or this node steps down.
-    pub(super) fn expire_question(&mut self, now: Timestamp) {
+    pub(super) fn expire_asked_change(&mut self, now: Timestamp) {
         if self.timing.leader.asked.is_none_or(|deadline| now < deadline) {
             return;
         }
@@ -69,14 +69,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return;
         }
         let (token, silent) = (asked.token, silent_voters(&asked.voters, asked.position, leader, me));
-        self.end_question();
+        self.take_asked_change();
         if let Some(token) = token {
             self.respond(token, Reply::Membership(Err(ChangeRefused::VotersSilent { silent })));
         }
     }
 
-    /// Removes the question, if there is one, and returns it.
-    pub(super) fn end_question(&mut self) -> Option<AskedChange<NID, N>> {
+    /// Stops waiting for the voters, and returns the change that waited for their answers, if there is one.
+    pub(super) fn take_asked_change(&mut self) -> Option<AskedChange<NID, N>> {
         self.timing.leader.asked = None;
         match &mut self.state.role {
             Role::Leader(leader) => leader.asked.take(),
