@@ -130,8 +130,9 @@ impl<A: Protocol> Client<A> {
         }
     }
 
-    /// Encrypts the connections, with certificates on both sides, as the nodes require it with
+    /// Encrypts the connections with mutual TLS (mTLS), as the nodes require it with
     /// `NodeBuilder::tls`.
+    #[doc(alias("mTLS", "mutual TLS"))]
     #[must_use]
     pub fn tls(self, tls: Tls) -> Self {
         let env = self.env().clone();
@@ -148,9 +149,10 @@ impl<A: Protocol> Client<A> {
         Self { exchange, connect, route: routes.of(self.route.group), routes, lacks_tls: false, ..self }
     }
 
-    /// A client of another group, with the same connections and settings. Any node passes its calls on to
+    /// A client of another group (shard), with the same connections and settings. Any node passes its calls on to
     /// a group of the cluster's plan. Of any other group, one of its addresses must have a replica. This is cheap: all clients that come
     /// from one [`connect`](Self::connect) share the leader and the sessions of each group.
+    #[doc(alias = "shard")]
     #[must_use]
     pub fn group(&self, group: u64) -> Self {
         Self { route: self.routes.of(group), slot: None, ..self.clone() }

@@ -15,7 +15,8 @@ pub fn slot_of(key: &[u8]) -> u16 {
     slots::slot_of(key)
 }
 
-/// The group of each slot.
+/// The shard map: the group of each slot.
+#[doc(alias("shard map", "routing table"))]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SlotMap {

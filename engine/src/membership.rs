@@ -24,7 +24,7 @@ pub struct Member<NID, N> {
     pub promote: bool,
 }
 
-/// The voter sets and the nodes of a cluster, as one log entry states them.
+/// The configuration of a cluster: its voter sets and its nodes, as one log entry states them.
 ///
 /// Usually there is one voter set, and the membership is *uniform*. During a change there are two, and it is
 /// *joint* (thesis 4.3): then every decision needs a majority of both. A node that is in no voter set is a
@@ -38,6 +38,7 @@ pub struct Member<NID, N> {
     serialize = "NID: Serialize, N: Serialize",
     deserialize = "NID: Deserialize<'de> + Ord, N: Deserialize<'de>"
 ))]
+#[doc(alias("configuration", "ConfState"))]
 pub struct Membership<NID: Ord, N>(Arc<Members<NID, N>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -195,7 +196,8 @@ impl<NID: Ord + Copy + Default, N: Clone> Membership<NID, N> {
         self.voters().iter().any(|set| set.contains(id))
     }
 
-    /// Whether there are two voter sets, because a change is under way.
+    /// Whether this is joint consensus: there are two voter sets, because a change is under way.
+    #[doc(alias = "joint consensus")]
     pub fn is_joint(&self) -> bool {
         self.voters().len() > 1
     }

@@ -19,7 +19,7 @@ pub struct NewNode<N> {
     pub promote: bool,
 }
 
-/// A change of the membership. It takes effect completely or not at all.
+/// A change of the membership (a conf change). It takes effect completely or not at all.
 ///
 /// One change can lead from any set of voters to any other. While it is under way, the membership is joint
 /// (thesis 4.3): neither a majority of the old voters nor one of the new voters can decide alone.
@@ -28,6 +28,7 @@ pub struct NewNode<N> {
     serialize = "NID: Serialize, N: Serialize",
     deserialize = "NID: Deserialize<'de> + Ord, N: Deserialize<'de>"
 ))]
+#[doc(alias("conf change", "ConfChange", "reconfiguration"))]
 pub enum MembershipChange<NID: Ord, N> {
     /// Add these nodes as learners. If one is a member already, with the same store, it gets the new address
     /// and the new value of `promote`. If it is a member with another store, the change is refused: an

@@ -114,7 +114,9 @@ impl fmt::Display for StoreId {
 
 /// The id of a cluster, computed once when the cluster forms: a hash of its name, of the list of nodes that
 /// formed it, and of the ids of their stores. So a cluster that forms again on new directories has another id.
-/// A cluster that was restored or recovered has a random one.
+/// A cluster that was restored or recovered has a random one. Nodes refuse messages with another id, so the two
+/// sides of a split brain do not mix their logs.
+#[doc(alias = "split brain")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDerive, Deserialize)]
 pub struct ClusterId(pub u128);
 

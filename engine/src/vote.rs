@@ -109,6 +109,7 @@ impl<NID> SavedVote<NID> {
     /// The vote of a store that was rolled back: it has lost writes which it had acknowledged. The engine
     /// saves it when a leader shows such a loss, and a store returns it if it notices one itself. The node is
     /// then quarantined, also after a restart: see [`Misfit::SetBack`](crate::Misfit::SetBack).
+    #[doc(alias = "rolled back")]
     pub fn set_back(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: ROLLED_BACK }
     }

@@ -81,6 +81,7 @@ pub enum GroupError {
         "the group {group} is not changed, because the store of this node was set back: give the node a new store with \
          `raftctl member replace`"
     )]
+    #[doc(alias = "rolled back")]
     SetBack {
         /// The group.
         group: u64,

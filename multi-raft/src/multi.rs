@@ -26,8 +26,9 @@ use crate::upkeep;
 use crate::upkeep::leaders;
 use crate::upkeep::survey::SurveyCache;
 
-/// The groups of one node. Cheap to clone; all clones are the same. When the last clone is dropped, all
-/// replicas stop.
+/// The Raft groups (shards) of one node. Cheap to clone; all clones are the same. When the last clone is
+/// dropped, all replicas stop.
+#[doc(alias("shard", "partition"))]
 pub struct MultiRaft<C: RaftTypeConfig> {
     inner: Arc<Replicas<C>>,
     founder: Arc<Founder<C>>,
@@ -321,16 +322,18 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.inner.lock().halted(group).map(Halted::shown)
     }
 
-    /// Makes the halted replica of the group with the id `old` the only member of a new group with the same number.
-    /// Its whole log counts as committed. **What only other replicas have is lost**, and so is all that follows the
-    /// [last entry](HaltedReplica::last_log_id) that could be read. Draw both new ids at random,
-    /// and record them elsewhere first: after a crash, repeat the call with the same ones.
+    /// Disaster recovery after the loss of a quorum: makes the halted replica of the group with the id `old`
+    /// the only member of a new group with the same number. Its whole log counts as committed. **What only
+    /// other replicas have is lost**, and so is all that follows the [last entry](HaltedReplica::last_log_id)
+    /// that could be read. Draw both new ids at random, and record them elsewhere first: after a crash,
+    /// repeat the call with the same ones.
     ///
     /// # Errors
     /// [`GroupError::NoReplica`] if no such replica is halted. For the others, see [`GroupError`].
     ///
     /// # Cancellation
     /// If the future is dropped, the group is founded anyway.
+    #[doc(alias("disaster recovery", "quorum loss", "unsafe recovery"))]
     pub async fn refound(
         &self,
         group: u64,
@@ -383,12 +386,14 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.inner.revision(&self.inner.lock())
     }
 
-    /// Hands over the groups that this node leads and another one [should lead](crate::preferred_leader), if
-    /// that one answers, has the whole log and is not [undialled](MultiParts::undialled). Returns how many
-    /// groups have another leader now. With [`MultiParts::spread_leaders`], nodes do this by themselves.
+    /// Rebalances leaders: hands over the groups that this node leads and another one [should
+    /// lead](crate::preferred_leader), if that one answers, has the whole log and is not
+    /// [undialled](MultiParts::undialled). Returns how many groups have another leader now. With
+    /// [`MultiParts::spread_leaders`], nodes do this by themselves.
     ///
     /// # Cancellation
     /// If the future is dropped, some groups may still get another leader.
+    #[doc(alias = "rebalance")]
     pub async fn spread_leaders(&self) -> usize {
         leaders::spread_now(&self.inner).await
     }

@@ -15,6 +15,7 @@ use openraft_engine::{ClusterId, ClusterVersion};
 /// The group that a node has without this crate.
 pub(crate) const OWN_GROUP: u64 = 0;
 /// How long an idle group is quiescent, in milliseconds.
+#[doc(alias("quiesce", "hibernate"))]
 pub const REST_MS: u64 = 240_000;
 
 /// Makes the state machine of a group. It is given the group and the place for its snapshots. Snapshots must

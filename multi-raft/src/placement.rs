@@ -21,7 +21,7 @@ pub fn preferred_leader<NID: Copy>(group: u64, voters: &BTreeSet<NID>) -> Option
     voters.iter().nth(usize::try_from(at).ok()?).copied()
 }
 
-/// Distributes the groups in `before` over `nodes`, so that each has `replicas` replicas (or one on every
+/// Rebalances the groups in `before` over `nodes`, so that each has `replicas` replicas (or one on every
 /// node, if there are fewer nodes), all nodes have about the same number of replicas, and all lead about the
 /// same number of groups. As many replicas as possible stay where they are. A new group has no nodes in
 /// `before`.
@@ -35,6 +35,7 @@ pub fn preferred_leader<NID: Copy>(group: u64, voters: &BTreeSet<NID>) -> Option
 /// let of_node_1 = placed.values().filter(|nodes| nodes.contains(&1)).count();
 /// assert_eq!(of_node_1, 3);
 /// ```
+#[doc(alias = "rebalance")]
 pub fn place<NID: Ord + Copy>(
     before: &Placement<NID>,
     nodes: &BTreeSet<NID>,

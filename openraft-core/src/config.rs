@@ -14,8 +14,9 @@ pub struct Config {
     /// at shorter intervals.
     pub heartbeat_interval_ms: u64,
     /// The shortest time without a leader after which a node campaigns, in milliseconds. Default 500. A
-    /// shorter time detects a failed leader sooner. But if the network or a disk pauses for longer than this,
+    /// shorter time makes failover faster. But if the network or a disk pauses for longer than this,
     /// there is an unnecessary election.
+    #[doc(alias = "failover")]
     pub election_timeout_min_ms: u64,
     /// The longest time without a leader after which a node campaigns, in milliseconds. Default 1,000.
     pub election_timeout_max_ms: u64,
@@ -120,6 +121,7 @@ pub struct Config {
     /// unless you call [`Trigger::doubt_leader`](crate::Trigger::doubt_leader), as `openraft-multi` does.
     /// Default `None`: heartbeats are always sent at the same interval. Must be more than
     /// `election_timeout_max_ms`.
+    #[doc(alias("quiesce", "hibernate"))]
     pub rest_ms: Option<u64>,
     /// Limits and pauses of the replication to each follower.
     pub replication: ReplicationConfig,

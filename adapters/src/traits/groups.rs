@@ -162,6 +162,7 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Whether this store was rolled back, as [`RaftLogStorage::is_set_back`] says for its logs. The records
     /// may then be old too, so the node creates and removes no replica, and answers no question about groups.
     /// This must be cheap. Default `false`.
+    #[doc(alias = "rolled back")]
     fn is_set_back(&self) -> bool {
         false
     }

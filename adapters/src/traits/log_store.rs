@@ -129,7 +129,7 @@ pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
     async fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<EntryRange<C>, ReadError>;
 }
 
-/// The durable log of one group: entries, vote and hints, written by one [`RaftCore`] only.
+/// The write-ahead log (WAL) of one group: entries, vote and hints, written by one [`RaftCore`] only.
 ///
 /// Writes are *submissions*: they return at once, and the store carries them out in order. A completion
 /// reports that its submission and all earlier ones are durable. After a crash, the store has a prefix of its
@@ -140,6 +140,7 @@ pub trait RaftLogReader<C: RaftTypeConfig>: Send + Sync + 'static {
 /// early.
 ///
 /// [`RaftCore`]: https://docs.rs/openraft-core
+#[doc(alias("WAL", "write-ahead log"))]
 #[async_trait]
 pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     /// What the store holds. Called once, before any submission.
@@ -182,6 +183,7 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     /// be cheap.
     ///
     /// With the default, each group learns of the loss from its own leader.
+    #[doc(alias = "rolled back")]
     fn is_set_back(&self) -> bool {
         false
     }

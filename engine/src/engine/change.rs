@@ -23,12 +23,12 @@ use crate::{
 pub(super) type Planned<NID, N> = Result<Option<Membership<NID, N>>, ChangeRefused<NID>>;
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// Changes the membership, if all preconditions are met. Answers [`Reply::Membership`] when the uniform
-    /// membership at the end of the change is committed, or at once if the change is refused. If the
-    /// membership in force is already as requested, nothing is written. Then the answer comes when a quorum
-    /// has confirmed that this node still leads: another node may have become leader and changed the
-    /// membership, and this node may not know it. The refusal [`InvalidChange::UnknownNode`] waits for the
-    /// same reason.
+    /// Changes the membership (a conf change), if all preconditions are met. Answers [`Reply::Membership`]
+    /// when the uniform membership at the end of the change is committed, or at once if the change is
+    /// refused. If the membership in force is already as requested, nothing is written. Then the answer comes
+    /// when a quorum has confirmed that this node still leads: another node may have become leader and
+    /// changed the membership, and this node may not know it. The refusal [`InvalidChange::UnknownNode`]
+    /// waits for the same reason.
     ///
     /// A change of voters must not stop the service. So the leader first asks the voters for a sign of life.
     /// The change begins when a majority of each voter set that will be in force has answered. If that takes
@@ -37,6 +37,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The answer does not wait until the membership is applied. If this node loses its leadership after the
     /// change has begun, the answer is [`ChangeRefused::LeadershipLost`]. The next leader finishes the change
     /// that it finds in its log.
+    #[doc(alias("conf change", "joint consensus"))]
     pub fn change_membership(
         &mut self,
         now: Timestamp,

@@ -20,11 +20,12 @@ use super::Engine;
 use crate::{LogId, LogIdOptionExt, Node, NodeId, Stall, StepDown, Timestamp};
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
-    /// The driver reports the first entry of the log whose stored copy is damaged; `None`: no entry is known
-    /// to be damaged any more. Call this whenever it changes.
+    /// The driver reports the first entry of the log whose stored copy is corrupt ("damaged"); `None`: no
+    /// entry is known to be damaged any more. Call this whenever it changes.
     ///
     /// If the durable snapshot covers the entry, the log is purged up to it, and the driver need not repair
     /// it.
+    #[doc(alias("corrupt", "corruption"))]
     pub fn handle_damage(&mut self, now: Timestamp, first: Option<u64>) {
         self.enter("handle_damage");
         let there = self.state.log.purged().next_index()..self.state.log.last().next_index();

@@ -13,12 +13,14 @@ use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, vote};
 ///
 /// The way back: the other members commit the node's removal, and it joins with a new store. Keep the old
 /// directory until the cluster serves without it.
+#[doc(alias("quarantine", "fenced"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Misfit {
     /// This store was rolled back, and has lost writes that it had acknowledged: the directory was restored
     /// from an older copy, or its log has become shorter. A leader's message or the store itself has shown
     /// it. Others may have counted on the lost writes.
+    #[doc(alias("rolled back", "lost writes"))]
     SetBack,
     /// This store has lost its last vote, because its log is damaged. The node may have elected a leader that
     /// it does not know any more.
@@ -26,8 +28,10 @@ pub enum Misfit {
     /// The leader's messages name another store for this node: the directory is of an earlier cluster, or was
     /// replaced.
     OtherStore,
-    /// A leader has other entries in the place of those that this node knows to be committed. This node may
-    /// be the one with the true log: do not replace it before its directory was compared with the others.
+    /// The logs have diverged: a leader has other entries in the place of those that this node knows to be
+    /// committed. This node may be the one with the true log: do not replace it before its directory was
+    /// compared with the others.
+    #[doc(alias("diverged", "split brain"))]
     Contradicted,
 }
 
@@ -43,6 +47,7 @@ pub(super) fn stored_misfit(promise_cap: Duration) -> Option<Misfit> {
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Why this node is quarantined; `None` if it is not.
+    #[doc(alias = "quarantine")]
     pub fn misfit(&self) -> Option<Misfit> {
         match self.state.set_back {
             true => stored_misfit(self.state.promise_cap).or(Some(Misfit::SetBack)),
@@ -53,6 +58,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// The driver reports that the store was rolled back and has lost acknowledged writes, perhaps in another
     /// group, and that the store remembers this. From now on this node is quarantined ([`Misfit::SetBack`]).
     /// A leader steps down.
+    #[doc(alias = "rolled back")]
     pub fn handle_set_back(&mut self, now: Timestamp) {
         self.enter("handle_set_back");
         self.quarantine(now);

@@ -86,6 +86,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// Lets this node, when it leads and has nothing to do, ask its followers to quiesce for `time`, which must
     /// be longer than the longest election timeout. `None`, the default: it sends its heartbeats always at
     /// the same interval.
+    #[doc(alias("quiesce", "hibernate"))]
     pub fn allow_rest(&mut self, time: Option<Duration>) {
         self.enter("allow_rest");
         self.rest.time = time.filter(|time| *time > self.config.election_timeout_max);
@@ -95,6 +96,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// timeouts. This saves heartbeats on a node with many groups that are used now and then. But quiescent
     /// followers notice a failed leader later. Such a leader also sends no extra heartbeat with a proposal
     /// that wakes it.
+    #[doc(alias("quiesce", "hibernate"))]
     pub fn rest_early(&mut self, early: bool) {
         self.enter("rest_early");
         self.rest.early = early;
@@ -111,6 +113,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Whether this node is a quiescent leader: it sends heartbeats seldom.
+    #[doc(alias = "quiescent")]
     pub fn is_resting(&self) -> bool {
         self.rest.quiescent
     }
@@ -121,6 +124,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// replication tasks, and start them again before it calls the engine next: see
     /// [`replications`](Self::replications). It should first give them the time to reach
     /// [followers](Self::followers) that did not answer.
+    #[doc(alias = "quiescent")]
     pub fn is_at_rest(&self) -> bool {
         match &self.state.role {
             Role::Leader(_) => self.rest.quiescent && self.has_nothing_to_do(),

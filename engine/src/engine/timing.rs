@@ -37,7 +37,7 @@ pub(crate) struct Timing<NID> {
     /// When this node's promise, or the quiet period after a restart, ends. There is no timer for it: the
     /// engine checks it when another node asks for a vote, and when this node wants to campaign.
     pub(crate) promise_end: Option<Timestamp>,
-    /// When the rest of this follower ends.
+    /// When the quiescence of this follower ends.
     pub(crate) quiescent_until: Timestamp,
     /// Whether the last leader's message was meant for another store of this node, and this one has not led since.
     pub(crate) other_store: bool,

@@ -31,6 +31,7 @@ pub enum Stall {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepDown {
     /// No quorum has answered for an election timeout: check-quorum (thesis 6.2).
+    #[doc(alias("check quorum", "CheckQuorum"))]
     NoQuorum,
     /// Something has made no progress for too long. Another node can lead.
     Stalled(Stall),

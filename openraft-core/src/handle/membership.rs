@@ -18,7 +18,7 @@ type ChangeCaller<C> = oneshot::Sender<Result<LogIdOf<C>, ChangeRefused<<C as Ra
 type ChangeResult<C> = Result<LogIdOf<C>, ChangeMembershipError<C>>;
 
 impl<C: RaftTypeConfig> Raft<C> {
-    /// Changes the membership, from any set of voters to any other. During the change the membership is joint
+    /// Changes the membership (a conf change), from any set of voters to any other, by joint consensus
     /// (thesis 4.3). When this returns, the final membership is committed. Returns the log id of the entry
     /// that contains it. That membership may exclude this node. If the change would change nothing, nothing
     /// is written; it then returns `Ok` as soon as a quorum has confirmed that this node still leads.
@@ -39,6 +39,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Cancellation
     /// If the future is dropped, a change that has begun continues. If this node loses its leadership, the
     /// next leader completes it.
+    #[doc(alias("conf change", "joint consensus", "reconfiguration"))]
     pub async fn change_membership(
         &self,
         change: MembershipChange<C::NodeId, C::Node>,
@@ -212,6 +213,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     /// # Errors
     /// Like [`change_membership`](Self::change_membership). If the node is already a member on another store,
     /// remove it first.
+    #[doc(alias = "non-voter")]
     pub async fn add_learner(
         &self,
         id: C::NodeId,

@@ -176,6 +176,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
+    #[doc(alias = "propose")]
     pub async fn client_write(&self, data: C::D) -> Result<WriteReply<C>, WriteError<C>> {
         self.client_write_within(data, Duration::from_millis(self.shared.config.write_timeout_ms)).await
     }
@@ -399,6 +400,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
+    #[doc(alias("read index", "read barrier"))]
     pub async fn ensure_linearizable(&self, policy: ReadPolicy) -> Result<LogIdOf<C>, ReadIndexError<C>> {
         if self.refuses_clients() {
             return Err(ReadIndexError::NotLeader(self.forward_to(None)));
@@ -439,6 +441,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     ///
     /// # Cancellation
     /// If the future is dropped, the transfer continues.
+    #[doc(alias("switchover", "move leader", "step down"))]
     pub async fn transfer_leader(&self, to: Option<C::NodeId>) -> Result<(), TransferError<C>> {
         let (tx, rx) = oneshot::channel();
         self.send(RaftMsg::TransferLeader { to, tx })?;
@@ -509,6 +512,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     ///
     /// # Cancellation
     /// The future may be dropped at any time. A hash that has begun goes on, for a later call.
+    #[doc(alias = "consistency check")]
     pub async fn hash_state(&self) -> Result<RecentHashes<C>, StorageError> {
         match self.shared.snapshots.upgrade() {
             Some(snapshots) => snapshots.recent_hashes().await,

@@ -36,6 +36,7 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
     ///
     /// # Errors
     /// If the node has stopped.
+    #[doc(alias = "campaign")]
     pub async fn elect(&self) -> Result<bool, Fatal> {
         self.ask(Triggered::Elect).await
     }
@@ -57,12 +58,13 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::Snapshot).await
     }
 
-    /// Purges the entries that the current snapshot covers, also those that [would be
+    /// Compacts the log: purges the entries that the current snapshot covers, also those that [would be
     /// kept](crate::Config::snapshot_keep_entries) behind it. A leader still keeps what its followers need.
     /// Returns `false` if there is nothing to purge. It does not wait until the purge is durable.
     ///
     /// # Errors
     /// If the node has stopped.
+    #[doc(alias("compact", "log compaction"))]
     pub async fn purge(&self) -> Result<bool, Fatal> {
         self.ask(Triggered::Purge).await
     }
@@ -88,8 +90,10 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::DoubtLeader).await
     }
 
-    /// Tells the node that a read of its log has failed with `error`. It then repairs the entries that the log
-    /// [knows to be damaged](openraft_adapters::RaftLogStorage::damaged), as if it had read them itself.
+    /// Tells the node that its log may be corrupt: a read has failed with `error`. It then repairs the
+    /// entries that the log [knows to be damaged](openraft_adapters::RaftLogStorage::damaged), as if it had
+    /// read them itself.
+    #[doc(alias("corrupt", "corruption"))]
     pub fn repair(&self, error: StorageError) {
         self.raft.shared.inbox.notify(Notification::EntriesDamaged { error });
     }

@@ -44,9 +44,10 @@ impl Host {
     }
 }
 
-/// What the groups of one node share. It keeps those that have nothing to do, so that they need no task, and
+/// What the groups of one node share. It keeps those that hibernate, so that they need no task, and
 /// limits the campaigns and heartbeats of all of them. Pass it to
 /// [`Raft::start_group`](crate::Raft::start_group). Clones are the same.
+#[doc(alias = "hibernate")]
 #[derive(Clone)]
 pub struct Sleepers(pub(crate) Arc<Host>);
 

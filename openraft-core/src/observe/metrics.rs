@@ -53,6 +53,7 @@ pub struct RaftMetrics<C: RaftTypeConfig> {
     pub removed: bool,
     /// If this node is a member but is quarantined: the reason. The content of its directory is
     /// not what the other nodes expect. [`Misfit`] says what to do.
+    #[doc(alias = "quarantine")]
     pub misfit: Option<Misfit>,
     /// On the leader: the state of each follower.
     pub followers: BTreeMap<C::NodeId, FollowerMetrics<C>>,
