@@ -1,54 +1,154 @@
-//! `Commands`: all commands of this release.
+//! `Commands`: all commands of this release, and what carries them out.
 //!
-//! Programs match on [`Command`] and build its variants, so it gains neither variants nor fields. What came
-//! later is added to its command line here.
+//! They are a private tree, so that they can gain variants and flags. The public [`Command`] converts into it.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Subcommand};
+use clap::{ArgMatches, FromArgMatches, Subcommand};
 use openraft_node::StateOpener;
 
+use crate::address::parse_node_address;
 use crate::discard::{self, DiscardOptions};
 use crate::doctor::entries;
 use crate::drain::{self, DrainOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
-use crate::options::{DoctorOptions, HealthOptions, MemberCommand, RaiseOptions, RecoverOptions};
+use crate::options::{
+    BackupOptions, ClusterOptions, DoctorOptions, ForceOption, GoBackOptions, GroupsOptions, HealthOptions,
+    MemberCommand, RaiseOptions, RecoverOptions, RestoreOptions, SnapshotOptions, StatusOptions,
+    TransferOptions,
+};
+use crate::output::OutputOptions;
 use crate::recover_groups::{self, RecoverGroupsOptions};
-use crate::replace::{self, ReplaceOptions};
+use crate::replace::ReplaceOptions;
 use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::resume::{self, ResumeOptions};
-use crate::{Command, Program, doctor, members, orders, recover};
-
-const WHOLE_CLUSTER: &str = "whole_cluster";
-const STRICT: &str = "strict";
-const WAIT: &str = "wait";
-const COMBINE: &str = "combine";
-const OF_APP: &str = "of_app";
-const DESPITE_GROUPS: &str = "despite_groups";
+use crate::{Command, Program, backup, doctor, go_back, groups, members, orders, recover, status};
 
 /// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
 /// `resume-cluster`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
 /// `health --cluster` and `health --wait`.
 #[derive(Debug)]
-pub struct Commands(ParsedCommand);
+pub struct Commands(Tree);
 
-#[derive(Debug)]
-enum ParsedCommand {
-    Health(HealthOptions, Scope, Duration),
-    Entries(DoctorOptions, entries::Wanted),
-    Report(ReportOptions),
-    RemoveDespiteGroups(MemberCommand),
-    RaiseAppVersion(RaiseOptions),
-    Replace(ReplaceOptions),
-    Discard(DiscardOptions),
-    Drain(DrainOptions),
-    RecoverGroups(RecoverGroupsOptions),
-    Combine(RecoverOptions),
+// A variant without a comment has the help of its options.
+/// An operator's commands.
+#[derive(Debug, Subcommand)]
+enum Tree {
+    Status(StatusOptions),
+    Health {
+        #[command(flatten)]
+        options: HealthOptions,
+        /// Wait until all is healthy, for so many seconds at most. Then check as without this.
+        #[arg(long, value_name = "SECONDS")]
+        wait: Option<u32>,
+        /// Give a verdict on the whole cluster. Also fail if a group has had no leader for ten seconds, or a node takes no part
+        /// in one of its groups.
+        #[arg(long = "cluster", conflicts_with = "live")]
+        whole_cluster: bool,
+        /// With --cluster: also fail while a member is silent, a group has too few replicas, or replicas move.
+        #[arg(long, requires = "whole_cluster")]
+        strict: bool,
+    },
+    Groups(GroupsOptions),
+    /// Show and change who is in the cluster.
+    ///
+    /// A new node needs no command: it is added when it joins.
+    #[command(subcommand)]
+    Member(MemberTree),
+    TransferLeader(TransferOptions),
+    RaiseVersion {
+        #[command(flatten)]
+        options: RaiseOptions,
+        /// Raise the version of the application instead, so that its new commands are accepted.
+        #[arg(long = "app")]
+        of_app: bool,
+    },
+    Snapshot(SnapshotOptions),
+    Backup(BackupOptions),
+    Restore(RestoreOptions),
+    GoBack(GoBackOptions),
+    Doctor {
+        #[command(flatten)]
+        options: DoctorOptions,
+        /// List the entries of the log instead, without their data: all, or those in --entries=FIRST..LAST
+        #[arg(long, value_name = "FIRST..LAST", value_parser = entries::indexes)]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "..")]
+        entries: Option<Range<u64>>,
+        /// With --entries: the log of this group, not of the group 0.
+        #[arg(long, value_name = "NUMBER", requires = "entries")]
+        group: Option<u64>,
+    },
+    Recover {
+        #[command(flatten)]
+        options: RecoverOptions,
+        /// With --new-cluster: take each group from the directory that has most of it. Only one directory is changed.
+        #[arg(long, requires = "new_cluster", conflicts_with = "fill_from")]
+        combine: bool,
+    },
     RequireToken(RequireTokenOptions),
-    Resume(ResumeOptions),
-    Other(Command),
+    Drain(DrainOptions),
+    ResumeCluster(ResumeOptions),
+    Report(ReportOptions),
+    RecoverGroups(RecoverGroupsOptions),
+    Discard(DiscardOptions),
+}
+
+/// The commands of `member`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MemberTree {
+    /// Show the members as the leader sees them.
+    List {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+    },
+    /// Add a running node of this cluster that was removed, or tell the others a member's new address.
+    Add {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+        /// The address of the node.
+        #[arg(value_parser = parse_node_address)]
+        address: String,
+        /// Keep the node a learner until `member promote`. By default, it becomes a voter when it has caught
+        /// up.
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Remove a voter or a learner. A leader first hands over its leadership.
+    ///
+    /// This is refused if a group in which the node votes would be left without a majority of voters that
+    /// answer.
+    Remove {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+        /// The id of the node.
+        id: u64,
+        #[command(flatten)]
+        force: ForceOption,
+        /// Remove the node even if a group then has no majority of voters that answer. Its data may be lost.
+        #[arg(long)]
+        despite_groups: bool,
+    },
+    /// Make a learner a voter, if it has caught up.
+    Promote {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+        #[command(flatten)]
+        output: OutputOptions,
+        /// The id of the node.
+        id: u64,
+        #[command(flatten)]
+        force: ForceOption,
+    },
+    Replace(ReplaceOptions),
 }
 
 impl Commands {
@@ -57,25 +157,7 @@ impl Commands {
     /// # Errors
     /// Why it was not done, or not with certainty.
     pub async fn run(self, program: &Program) -> Result<(), Failure> {
-        match self.0 {
-            ParsedCommand::Health(options, scope, wait) => health::check_within(options, scope, wait).await,
-            ParsedCommand::Entries(options, wanted) => entries::list(options, wanted).await,
-            ParsedCommand::Report(options) => report::report(program.name, options).await,
-            ParsedCommand::RemoveDespiteGroups(command) => {
-                members::run(command, members::Groups::Ignore).await
-            }
-            ParsedCommand::RaiseAppVersion(options) => orders::raise_app_version(options).await,
-            ParsedCommand::Replace(options) => replace::replace(options).await,
-            ParsedCommand::Discard(options) => discard::discard(options).await,
-            ParsedCommand::Drain(options) => drain::drain(options).await,
-            ParsedCommand::RecoverGroups(options) => recover_groups::recover_groups(options).await,
-            ParsedCommand::Combine(options) => {
-                recover::new_cluster(program, options, true, None, &|_| Ok(())).await
-            }
-            ParsedCommand::RequireToken(options) => require_token::require_token(options).await,
-            ParsedCommand::Resume(options) => resume::resume(options),
-            ParsedCommand::Other(command) => command.run(program).await,
-        }
+        self.0.run(program, None).await
     }
 
     /// Like [`run`](Self::run), for a program that keeps its state on disk. With `opener`, `doctor` and `recover`
@@ -84,153 +166,114 @@ impl Commands {
     /// # Errors
     /// Like [`run`](Self::run).
     pub async fn run_with(self, program: &Program, opener: &StateOpener) -> Result<(), Failure> {
-        match self.0 {
-            ParsedCommand::Other(Command::Doctor(options)) => doctor::examine(options, Some(opener)).await,
-            ParsedCommand::Other(Command::Recover(options)) => {
-                recover::run(program.name, options.of(program), Some(opener)).await
-            }
-            ParsedCommand::Combine(options) => {
-                recover::new_cluster(program, options, true, Some(opener), &|_| Ok(())).await
-            }
-            other => Self(other).run(program).await,
-        }
+        self.0.run(program, Some(opener)).await
     }
 
     /// See [`Command::is_quiet`].
     pub fn is_quiet(&self) -> bool {
-        matches!(&self.0, ParsedCommand::Other(command) if command.is_quiet())
+        matches!(
+            self.0,
+            Tree::Recover { combine: false, .. } | Tree::Restore(_) | Tree::Doctor { entries: None, .. }
+        )
     }
 }
 
-fn flag(id: &'static str, long: &'static str, help: &'static str) -> Arg {
-    Arg::new(id).long(long).help(help).action(ArgAction::SetTrue)
+impl Tree {
+    async fn run(self, program: &Program, opener: Option<&StateOpener>) -> Result<(), Failure> {
+        match self {
+            Self::Status(options) => status::status(program.name, options).await,
+            Self::Health { options, wait, whole_cluster, strict } => {
+                let scope = match (whole_cluster, strict) {
+                    (false, _) => Scope::Endpoints,
+                    (true, false) => Scope::Cluster,
+                    (true, true) => Scope::WholeCluster,
+                };
+                health::check_within(options, scope, Duration::from_secs(wait.unwrap_or(0).into())).await
+            }
+            Self::Groups(options) => groups::groups(options).await,
+            Self::Member(command) => members::run(command).await,
+            Self::TransferLeader(options) => orders::transfer_leader(options).await,
+            Self::RaiseVersion { options, of_app: false } => orders::raise_version(options).await,
+            Self::RaiseVersion { options, of_app: true } => orders::raise_app_version(options).await,
+            Self::Snapshot(options) => orders::snapshot(options).await,
+            Self::Backup(options) => backup::backup(options).await,
+            Self::Restore(options) => backup::restore(options, program.start).await,
+            Self::GoBack(options) => go_back::go_back(options).await,
+            Self::Doctor { options, entries: None, .. } => doctor::examine(options, opener).await,
+            Self::Doctor { options, entries: Some(indexes), group } => {
+                entries::list(options, group.unwrap_or(0), indexes).await
+            }
+            Self::Recover { options, combine: false } => {
+                recover::run(program.name, options.of(program), opener).await
+            }
+            Self::Recover { options, combine: true } => {
+                recover::new_cluster(program, options, true, opener, &|_| Ok(())).await
+            }
+            Self::RequireToken(options) => require_token::require_token(options).await,
+            Self::Drain(options) => drain::drain(options).await,
+            Self::ResumeCluster(options) => resume::resume(options),
+            Self::Report(options) => report::report(program.name, options).await,
+            Self::RecoverGroups(options) => recover_groups::recover_groups(options).await,
+            Self::Discard(options) => discard::discard(options).await,
+        }
+    }
 }
 
-/// Changes the subcommand `name`, which keeps its place in the help.
-fn change(parent: clap::Command, name: &str, change: fn(clap::Command) -> clap::Command) -> clap::Command {
-    parent.mut_subcommands(|command| if command.get_name() == name { change(command) } else { command })
+impl From<Command> for Commands {
+    fn from(command: Command) -> Self {
+        Self(match command {
+            Command::Status(options) => Tree::Status(options),
+            Command::Health(options) => {
+                Tree::Health { options, wait: None, whole_cluster: false, strict: false }
+            }
+            Command::Groups(options) => Tree::Groups(options),
+            Command::Member(command) => Tree::Member(command.into()),
+            Command::TransferLeader(options) => Tree::TransferLeader(options),
+            Command::RaiseVersion(options) => Tree::RaiseVersion { options, of_app: false },
+            Command::Snapshot(options) => Tree::Snapshot(options),
+            Command::Backup(options) => Tree::Backup(options),
+            Command::Restore(options) => Tree::Restore(options),
+            Command::GoBack(options) => Tree::GoBack(options),
+            Command::Doctor(options) => Tree::Doctor { options, entries: None, group: None },
+            Command::Recover(options) => Tree::Recover { options, combine: false },
+        })
+    }
 }
 
-fn with_additions(program: clap::Command) -> clap::Command {
-    let program = program.subcommand(require_token::command()).subcommand(drain::command());
-    let program = program.subcommand(resume::command());
-    let program =
-        change(program.subcommand(report::command()), "doctor", |doctor| doctor.args(entries::arguments()));
-    let program = change(program.subcommand(recover_groups::command()), "recover", |recover| {
-        let help = "With --new-cluster: take each group from the directory that has most of it. Only one directory is changed";
-        recover.arg(flag(COMBINE, "combine", help).requires("new_cluster").conflicts_with("fill_from"))
-    });
-    let program = change(program, "health", |health| {
-        let help = "Give a verdict on the whole cluster. Also fail if a group has had no leader for ten seconds, or a node takes no part in one of its groups";
-        let strict = "With --cluster: also fail while a member is silent, a group has too few replicas, or replicas move";
-        let wait = Arg::new(WAIT).long(WAIT).value_name("SECONDS").value_parser(clap::value_parser!(u32));
-        health
-            .arg(
-                wait.help(
-                    "Wait until all is healthy, for so many seconds at most. Then check as without this",
-                ),
-            )
-            .arg(flag(WHOLE_CLUSTER, "cluster", help).conflicts_with("live"))
-            .arg(flag(STRICT, "strict", strict).requires(WHOLE_CLUSTER))
-    });
-    let program = change(program, "raise-version", |raise| {
-        raise.arg(flag(
-            OF_APP,
-            "app",
-            "Raise the version of the application instead, so that its new commands are accepted",
-        ))
-    });
-    let discard = DiscardOptions::augment_args(clap::Command::new("discard")).about(discard::ABOUT);
-    let program =
-        program.subcommand(discard.long_about(format!("{}.\n\n{}", discard::ABOUT, discard::DETAILS)));
-    change(program, "member", |member| {
-        let member = change(member, "remove", |remove| {
-            let help = "Remove the node even if a group then has no majority of voters that answer. Its data may be lost";
-            remove.arg(flag(DESPITE_GROUPS, "despite-groups", help))
-        });
-        let replace = ReplaceOptions::augment_args(clap::Command::new("replace"));
-        member.subcommand(replace.about(replace::ABOUT).long_about(format!(
-            "{}.\n\n{}",
-            replace::ABOUT,
-            replace::details()
-        )))
-    })
+impl From<MemberCommand> for MemberTree {
+    fn from(command: MemberCommand) -> Self {
+        match command {
+            MemberCommand::List { cluster, output } => Self::List { cluster, output },
+            MemberCommand::Add { cluster, output, address, learner } => {
+                Self::Add { cluster, output, address, learner }
+            }
+            MemberCommand::Remove { cluster, output, id, force } => {
+                Self::Remove { cluster, output, id, force, despite_groups: false }
+            }
+            MemberCommand::Promote { cluster, output, id, force } => {
+                Self::Promote { cluster, output, id, force }
+            }
+        }
+    }
 }
 
 impl Subcommand for Commands {
     fn augment_subcommands(program: clap::Command) -> clap::Command {
-        with_additions(Command::augment_subcommands(program))
+        Tree::augment_subcommands(program)
     }
 
     fn augment_subcommands_for_update(program: clap::Command) -> clap::Command {
-        with_additions(Command::augment_subcommands_for_update(program))
+        Tree::augment_subcommands_for_update(program)
     }
 
     fn has_subcommand(name: &str) -> bool {
-        ["discard", drain::NAME, recover_groups::NAME, report::NAME, require_token::NAME, resume::NAME]
-            .contains(&name)
-            || Command::has_subcommand(name)
+        Tree::has_subcommand(name)
     }
 }
 
 impl FromArgMatches for Commands {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        if let Some(replace) = matches_of(matches, &["member", "replace"]) {
-            return ReplaceOptions::from_arg_matches(replace)
-                .map(|options| Self(ParsedCommand::Replace(options)));
-        }
-        if let Some(discard) = matches_of(matches, &["discard"]) {
-            return DiscardOptions::from_arg_matches(discard)
-                .map(|options| Self(ParsedCommand::Discard(options)));
-        }
-        if let Some(drain) = matches_of(matches, &[drain::NAME]) {
-            return DrainOptions::from_arg_matches(drain).map(|options| Self(ParsedCommand::Drain(options)));
-        }
-        if let Some(recover) = matches_of(matches, &[recover_groups::NAME]) {
-            return RecoverGroupsOptions::from_arg_matches(recover)
-                .map(|it| Self(ParsedCommand::RecoverGroups(it)));
-        }
-        if let Some(require) = matches_of(matches, &[require_token::NAME]) {
-            return RequireTokenOptions::from_arg_matches(require)
-                .map(|options| Self(ParsedCommand::RequireToken(options)));
-        }
-        if let Some(resume) = matches_of(matches, &[resume::NAME]) {
-            return ResumeOptions::from_arg_matches(resume).map(|it| Self(ParsedCommand::Resume(it)));
-        }
-        if let Some(report) = matches_of(matches, &[report::NAME]) {
-            return ReportOptions::from_arg_matches(report)
-                .map(|options| Self(ParsedCommand::Report(options)));
-        }
-        let wait = matches_of(matches, &["health"]).and_then(|health| health.get_one::<u32>(WAIT));
-        let is_set =
-            |path: &[&str], id| matches_of(matches, path).is_some_and(|matches| matches.get_flag(id));
-        Ok(Self(match Command::from_arg_matches(matches)? {
-            Command::Health(options) if is_set(&["health"], WHOLE_CLUSTER) || wait.is_some() => {
-                let scope = match (is_set(&["health"], WHOLE_CLUSTER), is_set(&["health"], STRICT)) {
-                    (false, _) => Scope::Endpoints,
-                    (true, false) => Scope::Cluster,
-                    (true, true) => Scope::WholeCluster,
-                };
-                ParsedCommand::Health(
-                    options,
-                    scope,
-                    Duration::from_secs(wait.map_or(0, |seconds| (*seconds).into())),
-                )
-            }
-            Command::Doctor(options)
-                if let Some(wanted) = matches_of(matches, &["doctor"]).and_then(entries::Wanted::of) =>
-            {
-                ParsedCommand::Entries(options, wanted)
-            }
-            Command::Member(command) if is_set(&["member", "remove"], DESPITE_GROUPS) => {
-                ParsedCommand::RemoveDespiteGroups(command)
-            }
-            Command::RaiseVersion(options) if is_set(&["raise-version"], OF_APP) => {
-                ParsedCommand::RaiseAppVersion(options)
-            }
-            Command::Recover(options) if is_set(&["recover"], COMBINE) => ParsedCommand::Combine(options),
-            command => ParsedCommand::Other(command),
-        }))
+        Tree::from_arg_matches(matches).map(Self)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -238,9 +281,55 @@ impl FromArgMatches for Commands {
     }
 }
 
-/// The arguments of the subcommand at `path`, if that one was chosen.
-pub(crate) fn matches_of<'a>(matches: &'a ArgMatches, path: &[&str]) -> Option<&'a ArgMatches> {
-    path.iter().try_fold(matches, |matches, name| {
-        matches.subcommand().filter(|(chosen, _)| chosen == name).map(|(_, matches)| matches)
-    })
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parser<T: Subcommand>() -> clap::Command {
+        T::augment_subcommands(clap::Command::new("shop"))
+    }
+
+    fn parse<T: Subcommand>(line: &str) -> T {
+        let words = ["shop"].into_iter().chain(line.split(' '));
+        T::from_arg_matches(&parser::<T>().try_get_matches_from(words).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_released_command_converts_into_what_its_line_means_today() {
+        for line in [
+            "status --watch",
+            "health --live",
+            "groups --json",
+            "member list",
+            "member add a:1 --learner",
+            "member remove 2 --force",
+            "member promote 2",
+            "transfer-leader --to 2",
+            "raise-version --to 3",
+            "snapshot",
+            "backup file --stale",
+            "restore file",
+            "go-back dir",
+            "doctor dir",
+            "recover dir --new-cluster",
+        ] {
+            let converted = Commands::from(parse::<Command>(line));
+            assert_eq!(format!("{converted:?}"), format!("{:?}", parse::<Commands>(line)));
+        }
+    }
+
+    #[test]
+    fn both_parsers_give_the_same_help_for_what_both_have() {
+        fn compare(old: &clap::Command, new: &clap::Command) {
+            assert_eq!((old.get_about(), old.get_long_about()), (new.get_about(), new.get_long_about()));
+            for (old, new) in old.get_arguments().zip(new.get_arguments()) {
+                assert_eq!((old.get_id(), old.get_help()), (new.get_id(), new.get_help()));
+            }
+            old.get_subcommands().zip(new.get_subcommands()).for_each(|(old, new)| compare(old, new));
+        }
+        compare(&parser::<Command>(), &parser::<Commands>());
+        let doctor = parser::<Commands>().find_subcommand("doctor").unwrap().get_about().unwrap().to_string();
+        assert!(doctor.starts_with("Look for damage"), "{doctor}");
+        parser::<Commands>().debug_assert();
+    }
 }

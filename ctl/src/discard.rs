@@ -13,12 +13,13 @@ use crate::status::{answering, check_one_cluster};
 use crate::verdict::{Verdict, judge};
 use crate::wire::GROUPS_PATH;
 
-pub(crate) const ABOUT: &str = "Drop one node's replica of a group";
-pub(crate) const DETAILS: &str = "\
-    For a replica that has failed, or cannot leave its group. This works in every state of the replica, and needs no leader. Its \
-    data moves to a subdirectory of the node's directory.\n\n\
-    The group loses a voter, as if that node had lost its disk. Check first with `groups` that the other voters are a majority.";
-
+/// Drop one node's replica of a group.
+///
+/// For a replica that has failed, or cannot leave its group. This works in every state of the replica, and needs no
+/// leader. Its data moves to a subdirectory of the node's directory.
+///
+/// The group loses a voter, as if that node had lost its disk. Check first with `groups` that the other voters are a
+/// majority.
 #[derive(Args, Debug)]
 pub(crate) struct DiscardOptions {
     #[command(flatten)]

@@ -14,13 +14,6 @@ use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 use crate::wire::MEMBERS_PATH;
 
-pub(crate) const NAME: &str = "drain";
-const ABOUT: &str = "Move all replicas away from a node, before it is removed";
-const DETAILS: &str = "\
-    For a cluster with a plan of groups. It ends when the node may be switched off. If you interrupt it, the replicas still move; \
-    repeat it to see the progress.\n\n\
-    It is refused if too few other nodes answer, and if the node is in groups outside the plan.";
-
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// After this time without progress, the command says which groups are left.
@@ -28,6 +21,12 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 /// How many of them it names.
 const NAMED: usize = 20;
 
+/// Move all replicas away from a node, before it is removed.
+///
+/// For a cluster with a plan of groups. It ends when the node may be switched off. If you interrupt it, the replicas
+/// still move; repeat it to see the progress.
+///
+/// It is refused if too few other nodes answer, and if the node is in groups outside the plan.
 #[derive(Args, Debug)]
 pub(crate) struct DrainOptions {
     #[command(flatten)]
@@ -40,12 +39,6 @@ pub(crate) struct DrainOptions {
     /// Take it back: the node gets its share again.
     #[arg(long)]
     cancel: bool,
-}
-
-pub(crate) fn command() -> clap::Command {
-    DrainOptions::augment_args(clap::Command::new(NAME))
-        .about(ABOUT)
-        .long_about(format!("{ABOUT}.\n\n{DETAILS}"))
 }
 
 pub(crate) async fn drain(DrainOptions { cluster, output, id, cancel }: DrainOptions) -> Result<(), Failure> {

@@ -6,11 +6,13 @@ use openraft_node::{FoundNode, MemberStatus, MembersAnswer, NodeStatus};
 use serde::Serialize;
 
 use crate::client::{Answered, CallError, Client, Repeat};
+use crate::commands::MemberTree;
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::{self, names_in};
 use crate::options::{ForceOption, MemberCommand};
 use crate::output::{OutputOptions, say};
+use crate::replace::replace;
 use crate::status::{answering, is_of_an_earlier_release, node_status};
 use crate::table::{aligned, joined, widths_of};
 use crate::wire::{ErrorBody, ErrorCode, MEMBERS_PATH, STATUS_PATH};
@@ -22,25 +24,27 @@ const STORE_DIGITS: usize = 8;
 
 /// Carries out one of the commands.
 pub async fn member(command: MemberCommand) -> Result<(), Failure> {
-    run(command, Groups::Protect).await
+    run(command.into()).await
 }
 
 /// What a removal does about groups that need the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Groups {
+enum Groups {
     Protect,
     Ignore,
 }
 
-pub(crate) async fn run(command: MemberCommand, groups: Groups) -> Result<(), Failure> {
+pub(crate) async fn run(command: MemberTree) -> Result<(), Failure> {
     match command {
-        MemberCommand::List { cluster, output } => list(&cluster.client()?, output).await,
-        MemberCommand::Add { cluster, output, address, learner } => {
+        MemberTree::Replace(options) => replace(options).await,
+        MemberTree::List { cluster, output } => list(&cluster.client()?, output).await,
+        MemberTree::Add { cluster, output, address, learner } => {
             let (id, answer) = add(&cluster.client()?, &address, learner).await?;
             let what = if learner { "as a learner" } else { "and becomes a voter when it has caught up" };
             output.show(&answer, format!("ok, node {id} is a member {what}\n"))
         }
-        MemberCommand::Remove { cluster, output, id, force } => {
+        MemberTree::Remove { cluster, output, id, force, despite_groups } => {
+            let groups = if despite_groups { Groups::Ignore } else { Groups::Protect };
             let answer = remove(&cluster.client()?, id, force, groups).await?;
             let text = match answer.log_index {
                 Some(index) => format!("ok, node {id} is removed, log index {index}\n"),
@@ -48,7 +52,7 @@ pub(crate) async fn run(command: MemberCommand, groups: Groups) -> Result<(), Fa
             };
             output.show(&answer, text)
         }
-        MemberCommand::Promote { cluster, output, id, force } => {
+        MemberTree::Promote { cluster, output, id, force } => {
             let path = format!("{MEMBERS_PATH}{id}/promote{}", query(force));
             let answer = change(&cluster.client()?, Method::POST, path).await?;
             output.show(&answer, format!("ok, node {id} votes\n"))

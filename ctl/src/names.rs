@@ -72,8 +72,7 @@ pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec
     let lenient = lenient(command);
     // The program's own parser would blame the name for whatever else is wrong.
     let matches = lenient.clone().try_get_matches_from(&arguments).unwrap_or_else(|error| error.exit());
-    let may_be_removed =
-        TAKE_A_REMOVED_NODE.iter().any(|path| crate::commands::matches_of(&matches, path).is_some());
+    let may_be_removed = TAKE_A_REMOVED_NODE.iter().any(|path| matches_of(&matches, path).is_some());
     let Some((word, matches)) = member_in(&matches).filter(|(word, _)| !is_decimal(word)) else {
         return Ok(arguments);
     };
@@ -83,6 +82,13 @@ pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec
     check_one_cluster(&found)?;
     let id = id_of(word, &found, may_be_removed)?;
     Ok(replaced(&lenient, &arguments, word, id).unwrap_or(arguments))
+}
+
+/// The arguments of the subcommand at `path`, if that one was chosen.
+fn matches_of<'a>(matches: &'a ArgMatches, path: &[&str]) -> Option<&'a ArgMatches> {
+    path.iter().try_fold(matches, |matches, name| {
+        matches.subcommand().filter(|(chosen, _)| chosen == name).map(|(_, matches)| matches)
+    })
 }
 
 fn is_decimal(word: &str) -> bool {
@@ -106,7 +112,7 @@ fn with_any_word(command: Command, path: &[&str], id: &str) -> Command {
 /// The word for a member, and the arguments of its command.
 fn member_in(matches: &ArgMatches) -> Option<(&str, &ArgMatches)> {
     TAKE_AN_ID.into_iter().find_map(|(path, id)| {
-        let matches = crate::commands::matches_of(matches, path)?;
+        let matches = matches_of(matches, path)?;
         // A program may have a command of its own with such a name.
         matches.try_get_raw("timeout_ms").ok()??;
         Some((matches.try_get_one::<String>(id).ok()??.as_str(), matches))

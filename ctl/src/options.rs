@@ -1,4 +1,4 @@
-//! The options of the commands.
+//! The options of the commands. The comment on each type of options is the help of its command.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -49,7 +49,9 @@ impl ClusterOptions {
     }
 }
 
-/// The options of `snapshot`.
+/// Make the nodes take a snapshot now.
+///
+/// Every node in --endpoints takes one, and may then remove old entries of its log.
 #[derive(Args, Debug)]
 pub struct SnapshotOptions {
     #[command(flatten)]
@@ -58,7 +60,9 @@ pub struct SnapshotOptions {
     pub(crate) output: OutputOptions,
 }
 
-/// The options of `transfer-leader`.
+/// Let another node lead.
+///
+/// Then the node that leads now can be stopped, and the service continues.
 #[derive(Args, Debug)]
 pub struct TransferOptions {
     #[command(flatten)]
@@ -70,7 +74,10 @@ pub struct TransferOptions {
     pub(crate) to: Option<u64>,
 }
 
-/// The options of `raise-version`.
+/// End an upgrade: use the features of the new release.
+///
+/// Before this, every node can go back to the earlier release. Afterwards none can, and the cluster
+/// refuses nodes of the earlier release. All members must run and answer.
 #[derive(Args, Debug)]
 pub struct RaiseOptions {
     #[command(flatten)]
@@ -82,7 +89,11 @@ pub struct RaiseOptions {
     pub(crate) to: Option<u16>,
 }
 
-/// The options of `go-back`.
+/// Prepare a stopped node's directory for an earlier release.
+///
+/// Use this to undo an upgrade whose version was not raised yet. The directory is then ready for the
+/// release that the version of its cluster allows, 0.1.0 or 0.2.0. Nothing is lost. docs/upgrading.md
+/// explains the steps.
 #[derive(Args, Debug)]
 pub struct GoBackOptions {
     /// The directory of the node.
@@ -90,7 +101,12 @@ pub struct GoBackOptions {
     pub(crate) dir: PathBuf,
 }
 
-/// The options of `recover`.
+/// Save the data when most nodes are permanently lost.
+///
+/// Reads everything in the directories of stopped nodes. Shows what each holds of each group, what is
+/// damaged, and which one to take. Changes no byte. With --new-cluster, the node of that directory
+/// becomes the only member of a new cluster. This is also the way out for a cluster of one node whose log
+/// is damaged. docs/recovery.md explains each step.
 #[derive(Args, Debug)]
 pub struct RecoverOptions {
     #[command(flatten)]
@@ -124,7 +140,7 @@ impl RecoverOptions {
     }
 }
 
-/// The options of `groups`.
+/// Show the groups of all nodes: who leads each, and its members.
 #[derive(Args, Debug)]
 pub struct GroupsOptions {
     #[command(flatten)]
@@ -133,7 +149,12 @@ pub struct GroupsOptions {
     pub(crate) output: OutputOptions,
 }
 
-/// The options of `doctor`.
+/// Look for damage in the directories of stopped nodes.
+///
+/// Reads everything, and compares every entry and every snapshot with its checksum. If something is
+/// damaged, the exit code is 1.
+///
+/// Changes no byte, and works on a read-only disk.
 #[derive(Args, Debug)]
 pub struct DoctorOptions {
     #[command(flatten)]
@@ -143,7 +164,7 @@ pub struct DoctorOptions {
     pub(crate) dirs: Vec<PathBuf>,
 }
 
-/// The options of `status`.
+/// Show each node: its role, its log, and what it waits for.
 #[derive(Args, Debug)]
 pub struct StatusOptions {
     /// Refresh the output every second, until Ctrl-C.
@@ -155,7 +176,13 @@ pub struct StatusOptions {
     pub(crate) output: OutputOptions,
 }
 
-/// The options of `health`.
+/// Check that every endpoint can serve; if not, exit with 1.
+///
+/// For scripts that wait for a cluster, and for health checks of containers. In a container, check only
+/// its own node: --endpoints 127.0.0.1:PORT. If a failed check restarts the container, use --live,
+/// because a restart does not help a node that waits for others.
+///
+/// It also fails if the endpoints belong to different clusters. It warns of groups without a leader.
 #[derive(Args, Debug)]
 pub struct HealthOptions {
     #[command(flatten)]
@@ -167,7 +194,13 @@ pub struct HealthOptions {
     pub(crate) live: bool,
 }
 
-/// The options of `backup`.
+/// Write the whole state into one file.
+///
+/// `restore` makes a new cluster from the file. It contains every write that was acknowledged before the
+/// backup began. It has a checksum, and replaces an earlier file only when it is complete. Its content is
+/// a snapshot of the application, which other programs cannot read.
+///
+/// It has all groups, each from a moment of its own, and fails if one is missing. Only its owner can read the file.
 #[derive(Args, Debug)]
 pub struct BackupOptions {
     #[command(flatten)]
@@ -181,7 +214,11 @@ pub struct BackupOptions {
     pub(crate) file: PathBuf,
 }
 
-/// The options of `restore`.
+/// Check a backup, or make a new cluster from it.
+///
+/// This needs no running cluster. The new node starts alone with the whole state, and other nodes can
+/// join it. So restore on one machine only. The new cluster and the old one refuse each other. To replace
+/// the old cluster, stop all its nodes first.
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("node").multiple(true).requires_all(["data", "id", "address"])))]
 pub struct RestoreOptions {

@@ -16,14 +16,6 @@ use crate::output::{OutputOptions, say};
 use crate::status::fitted;
 use crate::wire::{ErrorBody, ErrorCode};
 
-pub(crate) const NAME: &str = "recover-groups";
-const ABOUT: &str = "Recover groups that have lost their majority for good";
-const DETAILS: &str = "\
-    For a cluster with a plan of groups, whose group 0 has a majority. First switch the lost nodes off, and remove them with \
-    `member remove`. Each group goes on from the best replica that is left. The other groups serve meanwhile.\n\n\
-    Without --accept-loss, it says what would be lost, and stops nothing. The survivors read their replicas for that, and \
-    repair the damage that they find.";
-
 /// How many groups one request names.
 const IN_A_REQUEST: usize = 200;
 /// The pause before the cluster is asked again.
@@ -33,6 +25,13 @@ const READ_WITHIN: Duration = Duration::from_secs(600);
 /// The command ends if no further group is recovered for this time.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
+/// Recover groups that have lost their majority for good.
+///
+/// For a cluster with a plan of groups, whose group 0 has a majority. First switch the lost nodes off, and remove them
+/// with `member remove`. Each group goes on from the best replica that is left. The other groups serve meanwhile.
+///
+/// Without --accept-loss, it says what would be lost, and stops nothing. The survivors read their replicas for that,
+/// and repair the damage that they find.
 #[derive(Args, Debug)]
 pub(crate) struct RecoverGroupsOptions {
     #[command(flatten)]
@@ -57,12 +56,6 @@ pub(crate) struct RecoverGroupsOptions {
 struct Asked {
     client: Client,
     lost_nodes_are_off: bool,
-}
-
-pub(crate) fn command() -> clap::Command {
-    RecoverGroupsOptions::augment_args(clap::Command::new(NAME))
-        .about(ABOUT)
-        .long_about(format!("{ABOUT}.\n\n{DETAILS}"))
 }
 
 pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), Failure> {

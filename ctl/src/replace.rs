@@ -21,13 +21,14 @@ use crate::status::{answering, check_one_cluster, is_of_an_earlier_release, node
 use crate::table::Found;
 use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
-pub(crate) const ABOUT: &str = "Let a node come back with a new store";
+const ABOUT: &str = "Let a node come back with a new store";
 
-pub(crate) fn details() -> String {
+/// The help is no comment, because it has the program's advice in it.
+fn long_about() -> String {
     let start = way_to_join()
         .unwrap_or("start it afterwards on a new directory, with --join and the address of a member");
     format!(
-        "\
+        "{ABOUT}.\n\n\
     For a node whose directory was set back to an older copy, is damaged, or is lost. The cluster and all groups remove the old \
     store. The node moves its old files into a subdirectory, and joins again. If it does not run, {start}.\n\n\
     A sound member is left as it is, so you can repeat the command, also after an interruption. Have the node among the endpoints \
@@ -40,6 +41,7 @@ pub(crate) fn details() -> String {
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
+#[command(about = ABOUT, long_about = long_about())]
 pub(crate) struct ReplaceOptions {
     #[command(flatten)]
     cluster: ClusterOptions,

@@ -15,16 +15,14 @@ use crate::output::{pretty, say};
 use crate::spoken::utc;
 use crate::wire::ErrorBody;
 
-pub(crate) const NAME: &str = "report";
-const ABOUT: &str = "Print what a bug report needs, without data or secrets";
-const DETAILS: &str = "\
-    It prints one JSON document: of each endpoint its status, its view of the others, its groups, the plan, its last ten minutes and \
-    its metrics. That has the names and addresses of the nodes, and what the application adds to the status. Add the nodes' logs \
-    yourself.";
-
 /// The routes that each endpoint is asked for.
 const ROUTES: [&str; 7] = ["status", "cluster", "cluster/groups", "groups", "plan", "history", "metrics"];
 
+/// Print what a bug report needs, without data or secrets.
+///
+/// It prints one JSON document: of each endpoint its status, its view of the others, its groups, the plan, its last ten
+/// minutes and its metrics. That has the names and addresses of the nodes, and what the application adds to the status.
+/// Add the nodes' logs yourself.
 #[derive(Args, Debug)]
 pub(crate) struct ReportOptions {
     #[command(flatten)]
@@ -32,12 +30,6 @@ pub(crate) struct ReportOptions {
     /// Also list the names and sizes of the files in this directory of a node, which may run.
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
-}
-
-pub(crate) fn command() -> clap::Command {
-    ReportOptions::augment_args(clap::Command::new(NAME))
-        .about(ABOUT)
-        .long_about(format!("{ABOUT}.\n\n{DETAILS}"))
 }
 
 /// What cannot be had is a part of the report, and no failure.

@@ -11,12 +11,10 @@ use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 
-pub(crate) const NAME: &str = "require-token";
-const ABOUT: &str = "Make the nodes demand the token from each other";
-const DETAILS: &str = "\
-    Then a node without the token can neither join nor start as a member. All members must answer, and send the same token. A \
-    cluster that was formed with a token requires it already. docs/tokens.md explains the steps.";
-
+/// Make the nodes demand the token from each other.
+///
+/// Then a node without the token can neither join nor start as a member. All members must answer, and send the same
+/// token. A cluster that was formed with a token requires it already. docs/tokens.md explains the steps.
 #[derive(Args, Debug)]
 pub(crate) struct RequireTokenOptions {
     #[command(flatten)]
@@ -26,11 +24,6 @@ pub(crate) struct RequireTokenOptions {
     /// Take it back: nodes no longer demand the token from each other. Clients still need it.
     #[arg(long)]
     off: bool,
-}
-
-pub(crate) fn command() -> clap::Command {
-    let command = RequireTokenOptions::augment_args(clap::Command::new(NAME));
-    command.about(ABOUT).long_about(format!("{ABOUT}.\n\n{DETAILS}"))
 }
 
 pub(crate) async fn require_token(options: RequireTokenOptions) -> Result<(), Failure> {

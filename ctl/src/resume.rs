@@ -7,21 +7,14 @@ use clap::Args;
 use crate::exit::Failure;
 use crate::output::say;
 
-pub(crate) const NAME: &str = "resume-cluster";
-const ABOUT: &str = "Let a node go on although its cluster was replaced";
-const DETAILS: &str = "\
-    A node stops if its cluster has no leader, and a member's address answers for a cluster that was restored or recovered from \
-    it. This undoes the stop. Stop the new cluster first, or both may serve, each with data of its own.";
-
+/// Let a node go on although its cluster was replaced.
+///
+/// A node stops if its cluster has no leader, and a member's address answers for a cluster that was restored or
+/// recovered from it. This undoes the stop. Stop the new cluster first, or both may serve, each with data of its own.
 #[derive(Args, Debug)]
 pub(crate) struct ResumeOptions {
     /// The directory of the node.
     dir: PathBuf,
-}
-
-pub(crate) fn command() -> clap::Command {
-    let command = ResumeOptions::augment_args(clap::Command::new(NAME));
-    command.about(ABOUT).long_about(format!("{ABOUT}.\n\n{DETAILS}"))
 }
 
 pub(crate) fn resume(ResumeOptions { dir }: ResumeOptions) -> Result<(), Failure> {

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use clap::{Arg, ArgMatches, value_parser};
 use openraft_node::{Examination, ListedEntry};
 
 use super::text::damage;
@@ -10,30 +9,8 @@ use crate::exit::Failure;
 use crate::options::DoctorOptions;
 use crate::output::say;
 
-const ENTRIES: &str = "entries";
-const GROUP: &str = "group";
-
-/// The entries that are asked for.
-#[derive(Debug)]
-pub(crate) struct Wanted {
-    group: u64,
-    indexes: Range<u64>,
-}
-
-pub(crate) fn arguments() -> [Arg; 2] {
-    let help =
-        "List the entries of the log instead, without their data: all, or those in --entries=FIRST..LAST";
-    let entries =
-        Arg::new(ENTRIES).long(ENTRIES).value_name("FIRST..LAST").num_args(0..=1).require_equals(true);
-    let group =
-        Arg::new(GROUP).long(GROUP).value_name("NUMBER").value_parser(value_parser!(u64)).requires(ENTRIES);
-    [
-        entries.default_missing_value("..").value_parser(indexes).help(help),
-        group.help("With --entries: the log of this group, not of the group 0"),
-    ]
-}
-
-fn indexes(text: &str) -> Result<Range<u64>, String> {
+/// Reads the value of `--entries`.
+pub(crate) fn indexes(text: &str) -> Result<Range<u64>, String> {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     let number =
         |text: &str, otherwise| if text.is_empty() { Some(otherwise) } else { text.parse::<u64>().ok() };
@@ -42,16 +19,7 @@ fn indexes(text: &str) -> Result<Range<u64>, String> {
         .ok_or_else(|| "write for example 7, 7..20 or 7..".to_owned())
 }
 
-impl Wanted {
-    pub(crate) fn of(matches: &ArgMatches) -> Option<Self> {
-        Some(Self {
-            indexes: matches.get_one::<Range<u64>>(ENTRIES)?.clone(),
-            group: matches.get_one(GROUP).copied().unwrap_or(0),
-        })
-    }
-}
-
-pub(crate) async fn list(options: DoctorOptions, Wanted { group, indexes }: Wanted) -> Result<(), Failure> {
+pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>) -> Result<(), Failure> {
     let [dir] = &options.dirs[..] else {
         return Err(Failure::Usage("--entries lists one directory at a time".to_owned()));
     };

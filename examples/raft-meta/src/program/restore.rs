@@ -37,6 +37,7 @@ pub(super) fn declare(program: Command) -> Command {
     );
     let import = RestoreOptions::augment_args(Command::new("import"))
         .about("Make the first member of a new cluster from a snapshot of etcd, with its revisions, leases and users")
+        .long_about(None)
         .mut_arg("file", |file| file.help("The file that `etcdctl snapshot save` wrote"))
         .mut_arg("name", |name| name.help("The --initial-cluster-token of the new cluster [default: etcd-cluster]"));
     program.subcommand(import).mut_subcommands(|command| match command.get_name() {
