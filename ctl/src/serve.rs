@@ -3,7 +3,7 @@
 //! ```no_run
 //! use clap::{CommandFactory, Parser};
 //! use openraft_ctl::exit::Failure;
-//! use openraft_ctl::serve::{AccessOptions, ClusterList, Service, Stop, start_failure};
+//! use openraft_ctl::serve::{AccessOptions, ClusterList, Running, Service, Stop, run, start_failure};
 //! use openraft_node::{App, Node};
 //!
 //! #[derive(Parser)]
@@ -24,14 +24,15 @@
 //!     let mut stop = Stop::listen()?;
 //!     access.reload_on_hangup(&mut stop);
 //!     service.reload_on_hangup(&mut stop);
-//!     let builder = Node::<A>::builder(options.id, "data").cluster(options.cluster.iter());
-//!     let Some(node) = stop.unless_wanted(access.guard(builder).start()).await else { return Ok(()) };
-//!     let node = node.map_err(start_failure)?;
-//!     stop.wanted().await;
-//!     node.shutdown().await.map_err(|fatal| Failure::error(fatal.to_string()))
+//!     run(stop, async || {
+//!         let builder = Node::<A>::builder(options.id, "data").cluster(options.cluster.iter());
+//!         access.guard(builder).start().await.map(Running::new).map_err(start_failure)
+//!     })
+//!     .await
 //! }
 //! ```
 //!
+//! - [`run()`]: starts the node, shuts it down, and starts it again after `member replace`.
 //! - [`Service`]: settings from a file and the environment besides the flags, the logs, and completions.
 //! - [`ClusterList`]: the nodes that form a cluster.
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and further addresses.
@@ -46,6 +47,7 @@ mod cluster_list;
 mod demo;
 mod failures;
 mod open_files;
+mod run;
 mod service;
 mod settings_file;
 mod signals;
@@ -57,5 +59,6 @@ pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
 pub use open_files::make_room_for_connections;
 pub use openraft_logs::set_names as name_members_in_logs;
+pub use run::{Next, Running, failure_of, run};
 pub use service::Service;
 pub use signals::Stop;

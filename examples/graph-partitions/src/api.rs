@@ -215,7 +215,7 @@ fn router(routes: Router<Database>, database: Database) -> Router {
 
 /// A node that serves.
 #[derive(Debug)]
-pub struct Served(Node<State>);
+pub struct Served(pub(crate) Node<State>);
 
 /// Starts the node `id` in `dir`. `cluster` has the nodes that form a new database, this one among them. If
 /// it is empty, the node joins the database of which `members` are nodes, and listens on `listen`.

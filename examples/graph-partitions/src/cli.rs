@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use openraft_ctl::access::ClientAccess;
+use openraft_ctl::exit::Failure;
 use openraft_ctl::input::InputLimit;
-use openraft_ctl::serve::{AccessOptions, Service, Stop, listed_node, start_failure};
+use openraft_ctl::serve::{self, AccessOptions, Running, Service, Stop, listed_node, start_failure};
 use openraft_node::axum::http::Method;
 use openraft_node::{Config, GroupPlan};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -273,24 +274,20 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             access.reload_on_hangup(&mut stop);
             service.reload_on_hangup(&mut stop);
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
-            let node = builder(id, &data, cluster, join, listen).config(|config| snapshots.apply(config));
-            let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
-            let node = if existing { node.existing() } else { node };
-            let node = zone.into_iter().fold(node, |node, zone| node.zone(zone));
-            let Some(node) = stop.unless_wanted(serve_guarded(node, size, &access)).await else {
-                return Ok(());
+            let start = async || {
+                let node = builder(id, &data, cluster.clone(), join.clone(), listen.clone());
+                let node = node.config(|config| snapshots.apply(config));
+                let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
+                let node = if existing { node.existing() } else { node };
+                let node = zone.iter().fold(node, |node, zone| node.zone(zone));
+                let node = serve_guarded(node, size, &access).await.map_err(start_failure)?;
+                Ok(Running::new(node.0.clone()).until(async move {
+                    node.ready().await.map_err(Failure::Error)?;
+                    println!("node {id} serves at {}", node.address());
+                    Err(Failure::Error(node.stopped().await))
+                }))
             };
-            let node = node.map_err(|error| start_failure(error).to_string())?;
-            let serving = async {
-                node.ready().await?;
-                println!("node {id} serves at {}", node.address());
-                std::future::pending().await
-            };
-            tokio::select! {
-                failed = serving => failed,
-                () = stop.wanted() => node.shutdown().await,
-                reason = node.stopped() => Err(reason),
-            }
+            serve::run(stop, start).await.map_err(|failure| failure.to_string())
         }
         Task::Load { file, nodes } => load(&file.read()?, &nodes).await,
         Task::Neighbours { vertex, query_options } => {

@@ -6,7 +6,7 @@ use clap::{CommandFactory, Parser};
 use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::serve::{AccessOptions, ClusterList, Service, Stop, start_failure};
+use openraft_ctl::serve::{self, AccessOptions, ClusterList, Running, Service, Stop, start_failure};
 use openraft_ctl::{Commands, Environment, Program, access};
 use openraft_node::{Client, Consistency, Node, Opening, StateOpener, WriteError};
 
@@ -83,19 +83,20 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
             let (access, mut stop) = (access.open()?, Stop::listen()?);
             access.reload_on_hangup(&mut stop);
             service.reload_on_hangup(&mut stop);
-            let builder =
-                Node::builder_on_disk(id, data, open).serve_clients().while_leader(end_expired_locks);
-            let builder = access.guard(builder).app_version(Command::VERSION, Command::version);
-            let builder = builder.adds_data(|command| matches!(command, Command::Set { value: Some(_), .. }));
-            let builder = match (join, cluster.iter().find(|(listed, _)| *listed == id)) {
-                (Some(member), Some((_, own))) => builder.listen(own).join([member]),
-                _ => builder.cluster(cluster.iter()),
+            let start = async || {
+                let builder =
+                    Node::builder_on_disk(id, &data, open).serve_clients().while_leader(end_expired_locks);
+                let builder = access.guard(builder).app_version(Command::VERSION, Command::version);
+                let builder =
+                    builder.adds_data(|command| matches!(command, Command::Set { value: Some(_), .. }));
+                let builder = match (&join, cluster.iter().find(|(listed, _)| *listed == id)) {
+                    (Some(member), Some((_, own))) => builder.listen(own).join([member]),
+                    _ => builder.cluster(cluster.iter()),
+                };
+                let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
+                builder.start().await.map(Running::new).map_err(start_failure)
             };
-            let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
-            let Some(node) = stop.unless_wanted(builder.start()).await else { return Ok(()) };
-            let node = node.map_err(start_failure)?;
-            tokio::select! { _ = stop.wanted() => {}, _ = node.stopped() => {} }
-            return node.shutdown().await.map_err(error);
+            return serve::run(stop, start).await;
         }
         Cli::Operator(command) => return command.run_with(&PROGRAM, &StateOpener::new(open)).await,
         Cli::Get { name } => match read(&connect()?, Query::Get { name }).await? {

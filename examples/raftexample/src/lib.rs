@@ -17,14 +17,14 @@ pub mod fuzzing;
 mod http;
 mod store;
 
-use std::error::Error;
 use std::io::{ErrorKind, Write};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::CommandFactory;
-use openraft_ctl::serve::{Service, Stop, cannot_listen, start_failure};
+use openraft_ctl::exit::Failure;
+use openraft_ctl::serve::{self, Next, Running, Service, Stop, cannot_listen, start_failure};
 use openraft_node::Node;
 use openraft_node::axum;
 use tokio::net::TcpListener;
@@ -52,10 +52,15 @@ pub async fn main() -> ExitCode {
     }
 }
 
-async fn run(flags: &Flags, service: &Service) -> Result<(), Box<dyn Error>> {
+async fn run(flags: &Flags, service: &Service) -> Result<(), Failure> {
     let mut stop = Stop::listen()?;
     service.reload_on_hangup(&mut stop);
-    let own = flags.own_address()?;
+    serve::run(stop, async || start(flags).await).await
+}
+
+/// Starts the node, and the server for its clients.
+async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
+    let own = flags.own_address().map_err(Failure::Error)?;
     let host = own.rsplit_once(':').map_or(own.as_str(), |(host, _)| host);
     let clients = format!("{host}:{}", flags.port);
     // Fall back to IPv4 on machines without IPv6.
@@ -65,9 +70,10 @@ async fn run(flags: &Flags, service: &Service) -> Result<(), Box<dyn Error>> {
         }
         bound => bound,
     };
-    let listener =
-        listener.map_err(|error| format!("--port for clients: {}", cannot_listen(&clients, &error)))?;
-    let Some(node) = stop.unless_wanted(start(flags, own)).await.transpose()? else { return Ok(()) };
+    let listener = listener.map_err(|error| {
+        Failure::error(format!("--port for clients: {}", cannot_listen(&clients, &error)))
+    })?;
+    let node = start_node(flags, own).await?;
     tracing::info!(port = flags.port, "clients are served on all addresses");
     let (end, ended) = oneshot::channel::<()>();
     let serving = axum::serve(listener, http::router(node.clone())).with_graceful_shutdown(async {
@@ -75,17 +81,15 @@ async fn run(flags: &Flags, service: &Service) -> Result<(), Box<dyn Error>> {
         let _ = ended.await;
     });
     let server = tokio::spawn(serving.into_future());
-    let result = until_end(&node, &mut stop).await;
-    drop(end);
-    if tokio::time::timeout(GRACE, server).await.is_err() {
-        tracing::warn!("a client's request did not end in {GRACE:?}: it is cut off");
-    }
-    result?;
-    node.shutdown().await?;
-    Ok(())
+    Ok(Running::new(node.clone()).until(until_end(node)).before_shutdown(async move {
+        drop(end);
+        if tokio::time::timeout(GRACE, server).await.is_err() {
+            tracing::warn!("a client's request did not end in {GRACE:?}: it is cut off");
+        }
+    }))
 }
 
-async fn start(flags: &Flags, own: String) -> Result<Node<Store>, Box<dyn Error>> {
+async fn start_node(flags: &Flags, own: String) -> Result<Node<Store>, Failure> {
     let builder = Node::<Store>::builder(flags.id, format!("raftexample-{}", flags.id))
         .name("raftexample")
         .listen(own)
@@ -96,21 +100,24 @@ async fn start(flags: &Flags, own: String) -> Result<Node<Store>, Box<dyn Error>
             config.snapshot_every_entries = Some(flags.snapshot_entries);
             config.snapshot_keep_entries = flags.snapshot_entries;
         });
-    let builder = if flags.join { builder.join(flags.others()?) } else { builder.cluster(flags.peers()) };
-    Ok(builder.start().await.map_err(start_failure)?)
+    let builder = if flags.join {
+        builder.join(flags.others().map_err(Failure::Error)?)
+    } else {
+        builder.cluster(flags.peers())
+    };
+    builder.start().await.map_err(start_failure)
 }
 
-/// Waits until the node is told to stop, or was removed. Returns an error if the node has failed.
-async fn until_end(node: &Node<Store>, stop: &mut Stop) -> Result<(), Box<dyn Error>> {
+/// Waits until the node was removed. Returns an error if it has failed.
+async fn until_end(node: Node<Store>) -> Result<Next, Failure> {
     tokio::select! {
         biased;
-        fatal = node.stopped() => return Err(fatal.into()),
+        fatal = node.stopped() => Err(Failure::error(fatal.to_string())),
         Ok(()) = node.raft().wait_for_event(|metrics| metrics.removed) => {
             tracing::info!("stopping: this node was removed from its cluster");
+            Ok(Next::Exit)
         }
         // The cluster has permanently refused this node.
-        Err(error) = node.ready() => return Err(error.into()),
-        () = stop.wanted() => {}
+        Err(error) = node.ready() => Err(Failure::error(error.to_string())),
     }
-    Ok(())
 }

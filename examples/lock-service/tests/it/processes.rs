@@ -144,3 +144,19 @@ fn on_a_full_disk_a_migration_says_what_it_lacks_and_begins_when_there_is_room()
     assert_eq!(service.value_on(1), r#"{"Value":"synced"}"#);
     assert!(!former.exists());
 }
+
+#[test]
+fn a_node_that_is_replaced_while_it_runs_comes_back_in_the_same_process() {
+    let mut service = Service { nodes: NodeProcesses::default(), addresses: addresses(3) };
+    (1..=3).for_each(|id| service.serve(id, &id.to_string(), &[1, 2, 3]));
+    (1..=3).for_each(|id| drop(service.value_on(id)));
+    service.ok("set a kept");
+    for command in ["member remove 3", "member replace 3"] {
+        eventually(command, || service.run(command).status.success().then_some(()));
+    }
+    eventually("the old files to be moved", || {
+        service.nodes.dir().join("3/set-aside-1").exists().then_some(())
+    });
+    assert_eq!(service.value_on(3), r#"{"Value":"kept"}"#);
+    service.nodes.stop(3, "TERM");
+}

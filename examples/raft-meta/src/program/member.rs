@@ -9,10 +9,13 @@ use futures::future::{join_all, join3};
 use openraft_ctl::access::Access;
 use openraft_ctl::client::Client;
 use openraft_ctl::exit::Failure;
-use openraft_ctl::serve::{Service, Stop, make_room_for_connections, name_members_in_logs, start_failure};
+use openraft_ctl::serve::{
+    self, Next, Running, Service, Stop, failure_of, make_room_for_connections, name_members_in_logs,
+    start_failure,
+};
 use openraft_node::adapters::IdentityStore;
 use openraft_node::storage_sled::{SledStore, owner_of};
-use openraft_node::{Config, Fatal, Node, NodeBuilder, NodeTypes, OfApp, ReadyError, Tls};
+use openraft_node::{Config, Node, NodeBuilder, NodeTypes, OfApp, Tls};
 use tokio::sync::Semaphore;
 
 use super::certificates::Certificates;
@@ -34,6 +37,7 @@ struct Process {
     /// Each request names the peer that it is for.
     peers: Client,
     peer_connections: usize,
+    client_connections: Arc<Semaphore>,
 }
 
 pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failure> {
@@ -52,48 +56,11 @@ pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failu
     client_tls.iter().for_each(|tls| drop(tokio::spawn(tls.keep_loaded())));
     let room = make_room_for_connections();
     let peer_connections = PEER_CONNECTIONS.min(room / 2);
-    let connections = Arc::new(Semaphore::new(room - peer_connections));
+    let client_connections = Arc::new(Semaphore::new(room - peer_connections));
     let peers = Client::new(vec![options.peer_address.clone()], PEER_ANSWERS_WITHIN)
         .with_access(Access { tls: peer_tls.clone(), token: None });
-    let process = Process { options, client_tls, peer_tls, peers, peer_connections };
-    let options = &process.options;
-    loop {
-        let entrances = process.open_entrances().await?;
-        let number = getrandom::u64()
-            .map_err(|error| Failure::error(format!("the system has no random numbers: {error}")))?;
-        let shared = Shared::with_answer_limit(options.settings.clone(), number, options.answer_bytes);
-        // A start may wait for other members, if this one's state is damaged.
-        let Some(node) = stop.unless_wanted(process.start(&shared)).await.transpose()? else { return Ok(()) };
-        tracing::info!(
-            "clients: {}; the page: {}/node/v1/ui",
-            options.settings.client_urls.join(","),
-            Url { is_tls: process.peer_tls.is_some(), address: node.address().to_owned() }
-        );
-        let server = Server::new(node.clone(), shared.clone());
-        let ports = entrances
-            .into_iter()
-            .map(|entrance| serve_entrance(server.clone(), entrance, connections.clone()));
-        let serving =
-            tokio::spawn(join3(join_all(ports), server.run(), log_names(node.clone(), shared.clone())));
-        let result = tokio::select! {
-            biased;
-            () = stop.wanted() => Some(Ok(())),
-            failure = failure_of(&node) => Some(Err(failure)),
-            reason = twins::until_second_cluster(&node, &process.peers, options) => Some(Err(twins::mark(&options.data, reason))),
-            () = until_back(&node, &shared) => None,
-            () = until_awaited(&node, &process.peers, options), if matches!(options.arrival, Ok(Arrival::Forms)) => None,
-        };
-        shared.close();
-        drop(serving.await);
-        match (result, node.shutdown().await) {
-            // The next start moves the old files aside, and joins.
-            (Some(Err(_)), Err(Fatal::Replaced)) | (None, _) => {}
-            (Some(Ok(())), Err(Fatal::Replaced)) => return Ok(()),
-            (Some(result), ended) => {
-                return result.and(ended.map_err(|fatal| Failure::error(fatal.to_string())));
-            }
-        }
-    }
+    let process = Process { options, client_tls, peer_tls, peers, peer_connections, client_connections };
+    serve::run(stop, async || process.serve().await).await
 }
 
 /// Lets the log name the members, and says once which id each has.
@@ -136,6 +103,44 @@ fn set_timing(options: &Options, config: &mut Config) {
 }
 
 impl Process {
+    /// Starts the node, and the ports for its clients.
+    async fn serve(&self) -> Result<Running<'_, Store>, Failure> {
+        let options = &self.options;
+        let entrances = self.open_entrances().await?;
+        let number = getrandom::u64()
+            .map_err(|error| Failure::error(format!("the system has no random numbers: {error}")))?;
+        let shared = Shared::with_answer_limit(options.settings.clone(), number, options.answer_bytes);
+        let node = self.start(&shared).await?;
+        tracing::info!(
+            "clients: {}; the page: {}/node/v1/ui",
+            options.settings.client_urls.join(","),
+            Url { is_tls: self.peer_tls.is_some(), address: node.address().to_owned() }
+        );
+        let server = Server::new(node.clone(), shared.clone());
+        let ports = entrances
+            .into_iter()
+            .map(|entrance| serve_entrance(server.clone(), entrance, self.client_connections.clone()));
+        let serving =
+            tokio::spawn(join3(join_all(ports), server.run(), log_names(node.clone(), shared.clone())));
+        let running = Running::new(node.clone()).until(self.until_end(node, shared.clone()));
+        Ok(running.before_shutdown(async move {
+            shared.close();
+            drop(serving.await);
+        }))
+    }
+
+    /// Waits until the member must not go on, or must start again to take a new place in its cluster.
+    async fn until_end(&self, node: Node<Store>, shared: Arc<Shared>) -> Result<Next, Failure> {
+        let Self { options, peers, .. } = self;
+        tokio::select! {
+            biased;
+            failure = failure_of(&node, "member") => Err(failure),
+            reason = twins::until_second_cluster(&node, peers, options) => Err(twins::mark(&options.data, reason)),
+            () = until_back(&node, &shared) => Ok(Next::Restart),
+            () = until_awaited(&node, peers, options), if matches!(options.arrival, Ok(Arrival::Forms)) => Ok(Next::Restart),
+        }
+    }
+
     async fn open_entrances(&self) -> Result<Vec<Entrance>, Failure> {
         let mut entrances = Vec::new();
         let all = self.options.ports.iter().filter_map(|port| match &port.address {
@@ -254,17 +259,4 @@ async fn until_back(node: &Node<Store>, shared: &Shared) {
     if node.raft().wait_for_event(|metrics| !metrics.removed).await.is_err() {
         std::future::pending().await
     }
-}
-
-/// Returns only after a fatal error. A member that was removed keeps running, because it may be told to come back.
-async fn failure_of(node: &Node<Store>) -> Failure {
-    if let Err(ReadyError::NoMember { reason }) = node.ready().await
-        && !node.raft().metrics().borrow().removed
-    {
-        return Failure::error(reason);
-    }
-    Failure::error(format!(
-        "{}; fix the cause, then start the member again on the same directory",
-        node.stopped().await
-    ))
 }
