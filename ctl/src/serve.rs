@@ -40,12 +40,14 @@
 //! - [`name_members_in_logs`]: names beside the ids.
 //! - [`start_failure`], [`cannot_listen`]: why a node did not start.
 //! - [`make_room_for_connections`]: the limit on open files.
+//! - [`with_two_dashes`]: flags in the manner of Go.
 //! - [`DemoNodes`]: several nodes on one machine.
 
 mod access;
 mod cluster_list;
 mod demo;
 mod failures;
+mod go_flags;
 mod open_files;
 mod run;
 mod service;
@@ -57,6 +59,7 @@ pub use access::{AccessOptions, NodeAccess};
 pub use cluster_list::{ClusterList, ClusterListError, listed_node};
 pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
+pub use go_flags::with_two_dashes;
 pub use open_files::make_room_for_connections;
 pub use openraft_logs::set_names as name_members_in_logs;
 pub use run::{Next, Running, failure_of, run};

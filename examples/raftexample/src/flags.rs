@@ -23,14 +23,9 @@ pub(crate) struct Flags {
     pub(crate) snapshot_entries: u64,
 }
 
-/// Converts `-id` to `--id` for clap. etcd's example is written in Go, and accepts both.
-pub(crate) fn with_two_dashes(arguments: impl Iterator<Item = String>) -> impl Iterator<Item = String> {
-    arguments.map(|argument| match argument.strip_prefix('-') {
-        Some(name) if name.len() > 1 && name.starts_with(|first: char| first.is_ascii_lowercase()) => {
-            format!("--{name}")
-        }
-        _ => argument,
-    })
+/// The flag that `-name` means. etcd's example is written in Go, and takes `-id` for `--id`.
+pub(crate) fn long_name(name: &str) -> Option<&str> {
+    (name.len() > 1 && name.starts_with(|first: char| first.is_ascii_lowercase())).then_some(name)
 }
 
 impl Flags {
@@ -102,8 +97,8 @@ mod tests {
     #[test]
     fn flags_are_taken_as_the_original_takes_them() {
         let parse = |line: &str| {
-            let arguments = line.split(' ').map(str::to_owned);
-            let flags = Flags::try_parse_from(with_two_dashes(arguments)).unwrap();
+            let arguments = openraft_ctl::serve::with_two_dashes(line.split(' '), long_name);
+            let flags = Flags::try_parse_from(arguments).unwrap();
             (flags.id, flags.port, flags.join)
         };
         assert_eq!(parse("raftexample -id 2 -port=5 -join"), (2, 5, true));

@@ -39,8 +39,8 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Runs the program with the arguments of the process.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    let service =
-        Service::parse(Flags::command(), "RAFTEXAMPLE_SERVE_", flags::with_two_dashes(std::env::args()));
+    let arguments = serve::with_two_dashes(std::env::args_os(), flags::long_name);
+    let service = Service::parse(Flags::command(), "RAFTEXAMPLE_SERVE_", arguments);
     service.start_logs("info");
     match run(&service.options(), &service).await {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,7 +1,6 @@
 //! etcd's flags and variables, and which of them are used, ignored or refused.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 
 use clap::{Arg, ArgMatches, Command};
 
@@ -213,21 +212,11 @@ pub(super) fn declare(command: Command) -> Command {
     }))
 }
 
-/// Programs in Go also take `-name` for `--name`.
-pub(super) fn with_two_dashes(arguments: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
-    arguments.map(|argument| {
-        let Some(text) = argument.to_str().filter(|text| text.starts_with('-')) else { return argument };
-        let text = text.trim_start_matches('-');
-        let text = text.strip_prefix(EXPERIMENTAL).unwrap_or(text);
-        let is_named = |name: &str| text.split('=').next() == Some(name);
-        if ["version", "config", "log-format"].into_iter().any(is_named)
-            || all().any(|flag| is_named(flag.name))
-        {
-            format!("--{text}").into()
-        } else {
-            argument
-        }
-    })
+/// The flag that `-name` or `--name` means, if it is one of a member. Programs in Go take both.
+pub(super) fn long_name(name: &str) -> Option<&str> {
+    let name = name.strip_prefix(EXPERIMENTAL).unwrap_or(name);
+    (["version", "config", "log-format"].contains(&name) || all().any(|flag| flag.name == name))
+        .then_some(name)
 }
 
 /// The value of one flag, from wherever it has come.

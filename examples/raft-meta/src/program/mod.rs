@@ -28,7 +28,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use openraft_ctl::exit::Failure;
-use openraft_ctl::serve::Service;
+use openraft_ctl::serve::{Service, with_two_dashes};
 use openraft_ctl::{Commands, Environment, Program};
 use openraft_node::{Opening, StateOpener};
 
@@ -87,7 +87,7 @@ pub async fn main() -> ExitCode {
 
 async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     let command = command_line();
-    let arguments = openraft_ctl::with_ids(&command, flags::with_two_dashes(arguments).collect()).await?;
+    let arguments = openraft_ctl::with_ids(&command, with_two_dashes(arguments, flags::long_name)).await?;
     let service = Service::parse(command, "RAFT_META_SERVE_", arguments);
     let matches = service.matches();
     if matches.subcommand().is_none() {
@@ -126,7 +126,7 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn understand(line: &str, variables: &[(&str, &str)]) -> Result<(Options, Vec<String>), String> {
     let arguments =
-        flags::with_two_dashes([PROGRAM.name].into_iter().chain(line.split_whitespace()).map(OsString::from));
+        with_two_dashes([PROGRAM.name].into_iter().chain(line.split_whitespace()), flags::long_name);
     let matches = flags::declare(clap::Command::new(PROGRAM.name))
         .try_get_matches_from(arguments)
         .map_err(|error| error.to_string())?;
