@@ -30,7 +30,7 @@ use crate::client::Client;
 pub(crate) const FIRST_BATCH_WITHIN: Duration = Duration::from_millis(300);
 /// How long a command that changes the members waits for an endpoint to say who it is. The node to remove may
 /// hang. `status` waits at least as long for the other endpoints when one has answered.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The words in the reason if an endpoint has answered with an error, and if it has not answered at all.
 const REFUSED_WORDS: &str = "shows no status";
 const NO_ANSWER_WORDS: &str = "gave no answer";

@@ -19,6 +19,8 @@ pub const NO_FORWARD_HEADER: &str = "x-raft-kv-no-forward";
 pub const STATUS_PATH: &str = api::STATUS_PATH;
 /// The groups of a node.
 pub const GROUPS_PATH: &str = api::GROUPS_PATH;
+/// The leader and the voters of every group, which the node gathers from all members.
+pub(crate) const MAP_PATH: &str = "/node/v1/cluster/map";
 /// Transfers the leadership.
 pub const TRANSFER_PATH: &str = api::TRANSFER_PATH;
 /// Raises the version of the cluster.

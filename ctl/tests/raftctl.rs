@@ -95,6 +95,8 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     comes_to_say(&endpoints, &["health"], 0, "is ready").await;
     let groups = done(&endpoints, &["groups"]).await;
     assert!(groups.lines().any(|line| line.split_whitespace().eq(["7", "1", "1", "-"])), "{groups}");
+    let from_another = raftctl(nodes[1].address(), &["groups"]).await;
+    assert_eq!(text(&from_another.stdout), groups, "one address is enough, also of a node without the group");
     let said = done(&endpoints, &["transfer-leader"]).await;
     assert!(said.contains("leads no more"), "{said}");
     assert_eq!(done(&endpoints, &["snapshot"]).await.lines().count(), 3);
@@ -191,6 +193,9 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
     nodes[0].write(1).await.unwrap();
     comes_to_say(&two, &["health", "--cluster"], 1, "no node leads the group 7").await;
     comes_to_say(&two, &["health"], 0, "").await;
+    let groups = raftctl(nodes[0].address(), &["groups"]).await;
+    assert!(groups.status.success() && text(&groups.stdout).contains("\n7 "), "{groups:?}");
+    assert!(text(&groups.stderr).contains("node 3 does not answer"), "{groups:?}");
     for command in ["remove", "replace"] {
         assert!(failed(&two, &["member", command, "3"]).await.contains("the group 7"), "{command}");
     }
