@@ -14,6 +14,7 @@ use openraft_ctl::serve::{self, AccessOptions, Running, Service, Stop, listed_no
 use openraft_node::axum::http::Method;
 use openraft_node::{Config, GroupPlan};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::api::{Loaded, PartitionInfo, builder, serve_guarded};
@@ -208,17 +209,23 @@ impl ClientOptions {
         Ok(self.client.get_or_init(|| Client::new(access)))
     }
 
-    /// Asks one node after the other until one answers.
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: String) -> Result<T, String> {
+        self.call_at(method, &format!("/graph/v1/{path}"), body).await
+    }
+
+    /// Asks one node after the other until one answers.
+    async fn call_at<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<T, String> {
         let client = self.client()?;
         let mut reasons = Vec::new();
         for node in self.access.addresses(&self.nodes).map_err(|failure| failure.to_string())? {
             let node = node.trim_end_matches('/');
             client.look_up(node).await;
-            match client
-                .attempt(node, method.clone(), &format!("/graph/v1/{path}"), body.clone().into())
-                .await
-            {
+            match client.attempt(node, method.clone(), path, body.clone().into()).await {
                 Ok(answer) => return Ok(answer),
                 Err(failed) if failed.is_final => return Err(failed.reason),
                 Err(failed) => reasons.push(failed.reason),
@@ -310,15 +317,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             found.top.iter().for_each(|(degree, vertex)| println!("{vertex} has {degree}"));
             Ok(())
         }
-        Task::Partitions { nodes } => {
-            let found: Vec<PartitionInfo> = nodes.get("partitions").await?;
-            println!("partition\tplanned\tleader\tvoters");
-            for PartitionInfo { partition, planned, leader, voters } in found {
-                let leader = leader.map_or("-".to_owned(), |id| id.to_string());
-                println!("{partition}\t{}\t{leader}\t{}", ids(&planned), ids(&voters));
-            }
-            Ok(())
-        }
+        Task::Partitions { nodes } => partitions(&nodes).await,
         Task::Rebalance { nodes } => {
             let placed: BTreeMap<u64, Vec<u64>> =
                 nodes.call(Method::POST, "rebalance", String::new()).await?;
@@ -332,6 +331,43 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             Ok(())
         }
     }
+}
+
+/// What a node gathers from all members, for `GET /node/v1/cluster/map`.
+#[derive(Deserialize)]
+struct ClusterMap {
+    places: Vec<Place>,
+    silent: Vec<u64>,
+}
+
+#[derive(Deserialize)]
+struct Place {
+    group: u64,
+    leader: Option<u64>,
+    voters: Vec<u64>,
+}
+
+async fn partitions(nodes: &ClientOptions) -> Result<(), String> {
+    let found: Vec<PartitionInfo> = nodes.get("partitions").await?;
+    let mut places = BTreeMap::new();
+    // A node knows only the partitions that it has. Asking all members takes longer, so it is done only for the others.
+    if found.iter().any(|info| info.voters.is_empty()) {
+        match nodes.call_at::<ClusterMap>(Method::GET, "/node/v1/cluster/map", String::new()).await {
+            Ok(map) => {
+                map.silent.iter().for_each(|id| eprintln!("warning: node {id} does not answer"));
+                places
+                    .extend(map.places.into_iter().map(|place| (place.group, (place.leader, place.voters))));
+            }
+            Err(reason) => eprintln!("warning: only the partitions of one node are known: {reason}"),
+        }
+    }
+    println!("partition\tplanned\tleader\tvoters");
+    for PartitionInfo { partition, planned, leader, voters } in found {
+        let (leader, voters) = places.remove(&partition).unwrap_or((leader, voters));
+        let leader = leader.map_or("-".to_owned(), |id| id.to_string());
+        println!("{partition}\t{}\t{leader}\t{}", ids(&planned), ids(&voters));
+    }
+    Ok(())
 }
 
 async fn load(list: &EdgeList, nodes: &ClientOptions) -> Result<(), String> {

@@ -33,7 +33,7 @@ async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_tok
     let options = options.map(|(name, file)| format!("--{name}={}", file.display()));
 
     // With one replica of each partition, a node must ask the other one for half of them.
-    let _nodes = [1, 2].map(|id| {
+    let mut nodes = [1, 2].map(|id| {
         let line =
             format!("serve --id {id} --data {id} --cluster 1={first},2={second} --partitions 4 --replicas 1");
         graph(&line, &options).current_dir(dir).stdout(Stdio::null()).spawn().unwrap()
@@ -57,4 +57,15 @@ async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_tok
         assert_eq!(refused.status.code(), Some(1));
         assert!(String::from_utf8_lossy(&refused.stderr).contains(words), "{refused:?}");
     }
+
+    // One address tells the leaders of the other node's partitions too, and that this node is gone.
+    let names_all_leaders = async || {
+        let listed = String::from_utf8(run("partitions", &options).await.stdout).unwrap();
+        let leaders: Vec<_> = listed.lines().skip(1).filter_map(|row| row.split('\t').nth(2)).collect();
+        leaders.len() == 4 && leaders.contains(&"2") && !leaders.contains(&"-")
+    };
+    within(PATIENCE, async { while !names_all_leaders().await {} }).await;
+    nodes[1].kill().await.unwrap();
+    let listed = run("partitions", &options).await;
+    assert!(String::from_utf8_lossy(&listed.stderr).contains("node 2 does not answer"), "{listed:?}");
 }
