@@ -9,7 +9,7 @@ use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use http::Method;
-use openraft_node::{HumanTime, NodeStatus};
+use openraft_node::{GroupsHealth, HumanTime, NodeStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -75,7 +75,13 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     let mut found = Vec::new();
     if options.output.json {
         found = join_all(asked).await;
-        say(pretty(&found.iter().map(json_of).collect::<Vec<_>>())?)?;
+        // Endpoints of different clusters have no common verdict.
+        let health = match check_one_cluster(&found) {
+            Ok(()) => health::health_soon(&client, &found, true).await,
+            Err(_) => GroupsHealth::default(),
+        };
+        say(pretty(&found.iter().map(|node| json_of(node, &health)).collect::<Vec<_>>())?)?;
+        health::warn_of(&health, &names_of(&found));
     } else {
         let mut table = Table::default();
         let mut groups = std::pin::pin!(in_arrival_order(asked, sleep(FIRST_BATCH_WITHIN)));
@@ -93,8 +99,7 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         }));
     }
     check_one_cluster(&found)?;
-    let verdict = health::verdict_on_groups(&client, &found).await;
-    if options.output.json { Ok(()) } else { say(fitted(verdict)) }
+    if options.output.json { Ok(()) } else { say(fitted(health::verdict_on_groups(&client, &found).await)) }
 }
 
 /// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
@@ -251,11 +256,15 @@ pub(crate) fn is_of_an_earlier_release(status: &NodeStatus) -> bool {
     ["0.1.", "0.2."].iter().any(|earlier| status.version.starts_with(earlier))
 }
 
-fn json_of((endpoint, status): &(String, Result<NodeStatus, String>)) -> serde_json::Value {
+/// The output is an array of these, so each has the verdict on the cluster. That is null if no endpoint gives one.
+fn json_of((endpoint, status): &Found, health: &GroupsHealth) -> serde_json::Value {
+    let (verdict, summary) = (health.verdict, health.verdict.map(|_| &health.summary));
+    let mut json = serde_json::json!({ "endpoint": endpoint, "verdict": verdict, "summary": summary });
     match status {
-        Ok(status) => serde_json::json!({ "endpoint": endpoint, "status": status }),
-        Err(error) => serde_json::json!({ "endpoint": endpoint, "error": error }),
+        Ok(status) => json["status"] = serde_json::json!(status),
+        Err(error) => json["error"] = serde_json::json!(error),
     }
+    json
 }
 
 /// Asks every endpoint whether it is healthy. Fails if one is not, or if they belong to different clusters.

@@ -93,6 +93,7 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let status = done(&endpoints, &["status"]).await;
     assert!(status.contains("leader") && status.lines().count() > 4, "{status}");
     comes_to_say(&endpoints, &["health"], 0, "is ready").await;
+    comes_to_say(&endpoints, &["status", "--json"], 0, r#""verdict": "healthy""#).await;
     let groups = done(&endpoints, &["groups"]).await;
     assert!(groups.lines().any(|line| line.split_whitespace().eq(["7", "1", "1", "-"])), "{groups}");
     let from_another = raftctl(nodes[1].address(), &["groups"]).await;
@@ -193,6 +194,7 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
     nodes[0].write(1).await.unwrap();
     comes_to_say(&two, &["health", "--cluster"], 1, "no node leads the group 7").await;
     comes_to_say(&two, &["health"], 0, "").await;
+    comes_to_say(&two, &["status", "--json"], 0, r#""verdict": "down""#).await;
     let groups = raftctl(nodes[0].address(), &["groups"]).await;
     assert!(groups.status.success() && text(&groups.stdout).contains("\n7 "), "{groups:?}");
     assert!(text(&groups.stderr).contains("node 3 does not answer"), "{groups:?}");
