@@ -4,12 +4,21 @@
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use signal_hook::consts::SIGINT;
 
 use crate::spoken;
+
+static LOGS_ARE_JSON: AtomicBool = AtomicBool::new(false);
+
+/// From now on, the reason of a failure is a line of a log in JSON.
+pub(crate) fn end_in_json() {
+    LOGS_ARE_JSON.store(true, Ordering::Relaxed);
+}
 
 /// Why a command has failed.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,11 +41,16 @@ impl Failure {
         Self::Error(message.into())
     }
 
-    /// Prints the reason, and returns the exit code. `program` is the name of the program.
+    /// Prints the reason, and returns the exit code. `program` is the name of the program. With
+    /// [`--log-format json`](crate::serve::Service), the reason has the form of the other lines of the log.
     pub fn end(&self, program: &str) -> ExitCode {
         if !self.is_unread_output() {
+            let text = match LOGS_ARE_JSON.load(Ordering::Relaxed) {
+                true => self.log_line(program, UNIX_EPOCH.elapsed().unwrap_or_default()),
+                false => self.text(program, io::stderr().is_terminal()),
+            };
             // The terminal may be gone.
-            let _ = io::stderr().write_all(self.text(program, io::stderr().is_terminal()).as_bytes());
+            let _ = io::stderr().write_all(text.as_bytes());
         }
         if matches!(self, Self::Interrupted(_)) {
             // A shell that runs a script stops it only if the command was ended by the signal. If that fails,
@@ -56,6 +70,13 @@ impl Failure {
     fn text(&self, program: &str, on_terminal: bool) -> String {
         let line = format!("{program}: {self}\n");
         if on_terminal { spoken::wrapped(&line) } else { line }
+    }
+
+    /// It does not go through the logger, whose level could hide it. `now` is the time since 1970.
+    fn log_line(&self, program: &str, now: Duration) -> String {
+        let timestamp = spoken::utc(now.as_secs()).replace('Z', &format!(".{:06}Z", now.subsec_micros()));
+        let line = serde_json::json!({ "timestamp": timestamp, "level": "ERROR", "target": program, "message": self.to_string() });
+        format!("{line}\n")
     }
 
     /// Whether the only failure is that the reader of standard output has ended, for example `head`.
@@ -93,5 +114,13 @@ mod tests {
         assert_eq!(failure.text("shop", false).lines().count(), 1);
         let text = failure.text("shop", true);
         assert!(text.lines().all(|line| line.ends_with("word") && line.len() <= spoken::COLUMNS), "{text}");
+    }
+
+    #[test]
+    fn a_reason_of_several_lines_is_one_line_of_a_log_in_json() {
+        let line = Failure::error("one\ntwo").log_line("shop", Duration::from_millis(1_002));
+        let read: serde_json::Value = serde_json::from_str(&line).unwrap();
+        assert_eq!(line.lines().count(), 1);
+        assert_eq!([&read["timestamp"], &read["message"]], ["1970-01-01T00:00:01.002000Z", "one\ntwo"]);
     }
 }

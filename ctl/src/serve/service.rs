@@ -72,6 +72,9 @@ impl Service {
             );
             std::process::exit(i32::from(say(script).is_err()));
         }
+        if service.log_format() == Format::Json {
+            crate::exit::end_in_json();
+        }
         service
     }
 
@@ -126,12 +129,9 @@ impl Service {
     /// # Panics
     /// If the process logs already, or `otherwise` is not understood.
     pub fn start_logs(&self, otherwise: &str) {
-        let matches = self.matches.subcommand().map_or(&self.matches, |(_, matches)| matches);
-        let text = |id| matches.try_get_one::<String>(id).ok().flatten().map(String::as_str);
-        let format = if text(LOG_FORMAT) == Some("json") { Format::Json } else { Format::Text };
-        let levels = openraft_logs::start_as(format, otherwise);
+        let levels = openraft_logs::start_as(self.log_format(), otherwise);
         // A program with a flag of this name may have further words for levels. It has put their meaning into `otherwise`.
-        let _ = levels.set(text(LOG_LEVEL));
+        let _ = levels.set(self.text(LOG_LEVEL));
         if let Some(file) = self.file.clone() {
             file.levels.get_or_init(|| levels);
             std::thread::spawn(move || {
@@ -141,6 +141,16 @@ impl Service {
                 }
             });
         }
+    }
+
+    fn log_format(&self) -> Format {
+        if self.text(LOG_FORMAT) == Some("json") { Format::Json } else { Format::Text }
+    }
+
+    /// The value of an option, if the chosen command has it.
+    fn text(&self, id: &str) -> Option<&str> {
+        let matches = self.matches.subcommand().map_or(&self.matches, |(_, matches)| matches);
+        matches.try_get_one::<String>(id).ok().flatten().map(String::as_str)
     }
 
     /// If there is a file of settings, SIGHUP reads it again at once. Call this after

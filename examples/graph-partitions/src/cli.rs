@@ -251,10 +251,7 @@ pub fn main() -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().expect("the system must allow threads");
     match runtime.block_on(run(command, &service)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("graph: {error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => Failure::Error(error).end("graph"),
     }
 }
 

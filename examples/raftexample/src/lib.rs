@@ -17,7 +17,7 @@ pub mod fuzzing;
 mod http;
 mod store;
 
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -44,11 +44,7 @@ pub async fn main() -> ExitCode {
     service.start_logs("info");
     match run(&service.options(), &service).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // Standard error may be closed.
-            let _ = writeln!(std::io::stderr(), "raftexample: {error}");
-            ExitCode::FAILURE
-        }
+        Err(failure) => failure.end("raftexample"),
     }
 }
 

@@ -66,3 +66,15 @@ fn under_a_strangers_name_a_browser_gets_no_data_and_a_program_does() {
         assert_eq!(status("/v1/kv/city", host, agent), 200, "{host} {agent}");
     }
 }
+
+#[test]
+fn with_logs_in_json_the_last_error_is_json_too_at_any_level() {
+    let (mut nodes, list) = (NodeProcesses::default(), addresses(1));
+    let _held = std::net::TcpListener::bind(&list[0].1).unwrap();
+    nodes.start(1, serve(&nodes, &list).args(["--log-format", "json", "--log-level", "off"]));
+    assert_eq!(nodes.wait_for_end(1).code(), Some(1));
+    let log = nodes.log(1);
+    let line: serde_json::Value = serde_json::from_str(&log).expect(&log);
+    assert_eq!(line["level"], "ERROR");
+    assert!(line["message"].as_str().unwrap().starts_with("cannot listen on"), "{line}");
+}
