@@ -19,5 +19,7 @@ use std::ops::Range;
 fn seeds(usual: Range<u64>) -> Range<u64> {
     let Ok(seeds) = std::env::var("SEEDS") else { return usual };
     let (first, end) = seeds.split_once("..").expect("SEEDS is FIRST..END");
-    first.parse().unwrap()..end.parse().unwrap()
+    let range = first.parse().unwrap()..end.parse().unwrap();
+    assert!(range.start < range.end, "SEEDS={seeds} has no seed: END is left out, so it must be above FIRST");
+    range
 }

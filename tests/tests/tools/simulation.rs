@@ -4,10 +4,19 @@ use std::collections::BTreeSet;
 
 use maplit::btreeset;
 use openraft_tests::sim::kv::run;
+use openraft_tests::sim::seeds::parse_range;
 use openraft_tests::sim::{Chosen, Coverage, Options, Reached, from_ranges, ranges};
 
 /// Few enough for every test run; `.ci/run` makes many more.
 const STEPS: u64 = 4_000;
+
+#[test]
+fn a_range_without_a_seed_is_refused() {
+    assert_eq!(parse_range("5..6"), Ok(5..6));
+    for (text, words) in [("5..2", "has no seed"), ("5..5", "has no seed"), ("5", "is no range")] {
+        assert!(parse_range(text).is_err_and(|said| said.contains(words)), "{text}");
+    }
+}
 
 #[test]
 fn the_same_seed_gives_the_same_trace_and_another_seed_another() {

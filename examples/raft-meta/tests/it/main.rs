@@ -39,5 +39,7 @@ mod watches;
 fn seeds(usual: std::ops::Range<u64>) -> std::ops::Range<u64> {
     let Ok(seeds) = std::env::var("SEEDS") else { return usual };
     let (first, end) = seeds.split_once("..").expect("SEEDS must be FIRST..END");
-    first.parse().unwrap()..end.parse().unwrap()
+    let range = first.parse().unwrap()..end.parse().unwrap();
+    assert!(range.start < range.end, "SEEDS={seeds} has no seed: END is left out, so it must be above FIRST");
+    range
 }

@@ -10,12 +10,15 @@ use super::{Chosen, Coverage, Failure, Report, from_ranges};
 /// Reads a range of seeds, such as `0..100`.
 ///
 /// # Errors
-/// If it is none.
+/// If it is none, or is empty.
 pub fn parse_range(text: &str) -> Result<Range<u64>, String> {
     let wrong = || format!("{text:?} is no range of seeds; write for example 0..100");
     let (from, to) = text.split_once("..").ok_or_else(wrong)?;
     let range = from.parse().map_err(|_| wrong())?..to.parse().map_err(|_| wrong())?;
-    if range.is_empty() { Err(wrong()) } else { Ok(range) }
+    match range.is_empty() {
+        true => Err(format!("{text:?} has no seed: the end is left out, so it must be above the first seed")),
+        false => Ok(range),
+    }
 }
 
 /// Reads the numbers of the faults that are made.
