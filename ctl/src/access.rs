@@ -8,7 +8,8 @@ use openraft_node::{Tls, TlsFiles, Token};
 use crate::address::without_https;
 use crate::exit::Failure;
 
-/// What nodes and clients show to each other.
+/// The credentials of a node or a client: certificates for mutual TLS, and a token.
+#[doc(alias = "credentials", alias = "mTLS")]
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// The certificates, if connections are encrypted.

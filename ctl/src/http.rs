@@ -155,7 +155,7 @@ impl Http {
         self.ask(target, call, call.request().header(WITHIN_HEADER, milliseconds.into()), within).await
     }
 
-    /// The node does not begin an operator's order after `within`, however late it gets it.
+    /// The node does not begin an admin operation after `within`, however late it gets it.
     async fn ask(
         &self,
         target: &str,

@@ -43,7 +43,7 @@
 //! - [`Commands`]: the commands; [`Command`] has those of release 0.2.0. [`options`]: their options.
 //!   [`Program`]: whose commands they are. [`with_ids`]: names of members in the place of their ids.
 //! - [`serve`]: what programs that run a node share: settings, logs, the list of nodes, the options for TLS and token, the
-//!   signals.
+//!   signals, and the loop from start to shutdown.
 //! - [`client`]: finds the leader, and repeats what may be repeated.
 //! - [`http`], [`wire`], [`access`], [`address`]: the connections to nodes, and what is said there.
 //! - [`input`]: the limit for a file that a command reads whole.
@@ -57,8 +57,9 @@
 //! - `groups`: the groups; `discard` drops a replica of one. `orders`: transfer of leadership, snapshots, the
 //!   version. `require_token`: the token between nodes.
 //! - `backup`: a backup and its restoring; `download` copies it. `report`: what a bug report needs.
-//! - `doctor`, `recover`, `go_back`: for directories of nodes that do not run.
-//! - `verdict`: what an answer means for the client. `progress`, `spoken`: a line of progress, and text that
+//! - `doctor`, `recover`, `go_back`: for directories of nodes that do not run: corruption, disaster
+//!   recovery, and downgrades.
+//! - `verdict`: whether the client retries after an answer. `progress`, `spoken`: a line of progress, and text that
 //!   fits a terminal.
 
 // The program uses real clocks, threads and sockets. These lints are for code that runs in simulations.

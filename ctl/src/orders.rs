@@ -50,7 +50,7 @@ pub(crate) async fn raise_app_version(options: RaiseOptions) -> Result<(), Failu
 pub async fn snapshot(options: SnapshotOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     let call = Call::new(Method::POST, wire::SNAPSHOT_PATH);
-    let calls = client.endpoints().iter().map(|endpoint| order_snapshot(&client, endpoint, &call));
+    let calls = client.endpoints().iter().map(|endpoint| request_snapshot(&client, endpoint, &call));
     let (mut said, mut failed) = (Vec::new(), Vec::new());
     for answer in futures::future::join_all(calls).await {
         match answer {
@@ -66,7 +66,7 @@ pub async fn snapshot(options: SnapshotOptions) -> Result<(), Failure> {
 }
 
 /// The node's answer, or the reason why it takes no snapshot.
-async fn order_snapshot(client: &Client, endpoint: &str, call: &Call) -> Result<SnapshotAnswer, String> {
+async fn request_snapshot(client: &Client, endpoint: &str, call: &Call) -> Result<SnapshotAnswer, String> {
     let answer = client.ask(endpoint, call).await.map_err(|error| error.to_string())?;
     if !answer.status.is_success() {
         return Err(format!("{endpoint}: {}", ErrorBody::message_of(answer.status, &answer.body)));

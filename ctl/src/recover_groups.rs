@@ -78,19 +78,19 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
             "Nothing was changed. --accept-loss recovers the groups that are not refused.{empty}"
         ));
     }
-    // Only what was shown as possible is ordered, and no group that was shown with a survivor may be empty.
+    // Only what was shown as possible is requested, and no group that was shown with a survivor may be empty.
     let goes_on = |state| {
         matches!(state, LostState::Recoverable | LostState::UnderWay)
             || (empty && state == LostState::NothingLeft)
     };
-    let (ordered, mut left): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| goes_on(group.state));
+    let (requested, mut left): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| goes_on(group.state));
     left.retain(|group| lost.contains(&group.group));
     let (recoverable, others): (Vec<_>, Vec<_>) =
-        ordered.into_iter().partition(|group| group.state == LostState::Recoverable);
+        requested.into_iter().partition(|group| group.state == LostState::Recoverable);
     let mut under_way = Vec::new();
     for (groups, empty) in [(others, empty), (recoverable, false)] {
         for shown in groups.chunks(IN_A_REQUEST) {
-            under_way.extend(when_read(|| order(&cluster, shown, empty)).await?);
+            under_way.extend(when_read(|| request_recovery(&cluster, shown, empty)).await?);
         }
     }
     left.extend(follow(&cluster, under_way).await?);
@@ -167,8 +167,12 @@ async fn look(cluster: &Asked, groups: &[u64]) -> Result<Vec<LostGroup>, Failure
     Ok(found)
 }
 
-/// Orders the recovery of groups, unless less is left of one than was `shown`.
-async fn order(cluster: &Asked, shown: &[LostGroup], empty: bool) -> Result<Vec<LostGroup>, Failure> {
+/// Requests the recovery of groups, unless less is left of one than was `shown`.
+async fn request_recovery(
+    cluster: &Asked,
+    shown: &[LostGroup],
+    empty: bool,
+) -> Result<Vec<LostGroup>, Failure> {
     let query = format!("?groups={}&accept_loss=true&empty={empty}", list(&numbers(shown, |_| true)));
     let at_least = |lost: &LostGroup| {
         let LogId { leader_id, index } = lost.survivors.values().max()?;

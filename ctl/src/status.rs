@@ -145,7 +145,7 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
         }
     }
     if clusters.len() < 2 {
-        return check_no_twins(found);
+        return check_no_split_brain(found);
     }
     check_none_formed_again(found)?;
     let each: Vec<String> =
@@ -161,23 +161,25 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
 /// Fails if an endpoint is in another cluster than a node that has it as a member, under another store.
 fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
     let answered = || found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
-    for ((first, one), (second, twin)) in answered().flat_map(|one| answered().map(move |other| (one, other)))
+    for ((first, one), (second, duplicate)) in
+        answered().flat_map(|one| answered().map(move |other| (one, other)))
     {
         let is_named = one.members.iter().any(|member| {
-            (member.id, &member.address) == (twin.id, &twin.address)
-                && member.store_id.as_ref().is_some_and(|store| *store != twin.store_id)
+            (member.id, &member.address) == (duplicate.id, &duplicate.address)
+                && member.store_id.as_ref().is_some_and(|store| *store != duplicate.store_id)
         });
-        let is_apart =
-            one.cluster_id.is_some() && twin.cluster_id.is_some() && one.cluster_id != twin.cluster_id;
+        let is_apart = one.cluster_id.is_some()
+            && duplicate.cluster_id.is_some()
+            && one.cluster_id != duplicate.cluster_id;
         // A cluster that was restored or recovered is meant to have new stores.
-        let is_new = [one, twin].iter().all(|status| !status.details.contains_key("replaces"));
-        if is_named && is_apart && is_new && one.cluster == twin.cluster {
+        let is_new = [one, duplicate].iter().all(|status| !status.details.contains_key("replaces"));
+        if is_named && is_apart && is_new && one.cluster == duplicate.cluster {
             return Err(Failure::error(names_of(found).annotate(&format!(
                 "the endpoints belong to 2 different clusters, each with data of its own: {first} knows node {0} under another store \
                  than the one on which it runs at {second}. If node {0} has lost its directory, it has formed a second cluster: stop \
                  the nodes of that one, keep their directories for the writes that they have taken, run `member replace {0}` in the \
                  first, and {1}",
-                twin.id,
+                duplicate.id,
                 way_to_join().unwrap_or("start them on new directories with --join")
             ))));
         }
@@ -185,9 +187,9 @@ fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if two leaders do not have each other's stores as members. Up to release 0.3.0, a list of one node formed
+/// Fails on a split brain: two leaders do not have each other's stores as members. Up to release 0.3.0, a list of one node formed
 /// a cluster with the same id each time.
-fn check_no_twins(found: &[Found]) -> Result<(), Failure> {
+fn check_no_split_brain(found: &[Found]) -> Result<(), Failure> {
     let answered = found.iter().filter_map(|(endpoint, status)| Some((endpoint, status.as_ref().ok()?)));
     let leaders: Vec<_> = answered.filter(|(_, status)| status.role == "leader").collect();
     let knows = |one: &NodeStatus, other: &NodeStatus| {

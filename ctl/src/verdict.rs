@@ -9,6 +9,7 @@ use crate::http::{Answer, HttpError};
 use crate::wire::{ErrorBody, ErrorCode};
 
 /// Whether a request may be sent again if an earlier attempt may have taken effect.
+#[doc(alias = "retry", alias = "idempotent")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
     /// Yes. It is a read, or it does no harm to write the same value twice.

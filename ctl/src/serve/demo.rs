@@ -2,7 +2,7 @@
 //!
 //! A node stops when its standard input ends, and the demo holds the other end. So no node outlives the demo,
 //! even if it is killed. Each node has its own process group, so that Ctrl-C reaches only the demo, which
-//! then stops them in order.
+//! then shuts them down gracefully.
 
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
