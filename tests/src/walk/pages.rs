@@ -8,10 +8,13 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 13] = [
+pub const WALKED: [&str; 15] = [
     "README.md",
     "docs/getting-started.md",
+    // It goes on in the package that the page before it has made.
+    "docs/your-application.md",
     "docs/tables.md",
+    "docs/groups.md",
     "docs/operating.md",
     "docs/backup.md",
     "docs/recovery.md",
@@ -25,8 +28,7 @@ pub const WALKED: [&str; 13] = [
 ];
 
 /// Pages with blocks that are not walked, and why not.
-pub const NOT_WALKED: [(&str, &str); 6] = [
-    ("docs/groups.md", "its one block is a fragment; `tests/nodes` runs such clusters"),
+pub const NOT_WALKED: [(&str, &str); 5] = [
     ("docs/state-on-disk.md", "its blocks are parts of examples/lock-service, whose tests compare them"),
     ("docs/monitoring.md", "its block is a part of a configuration of Prometheus"),
     ("docs/storage-sled.md", "its block shows a change of modes"),
