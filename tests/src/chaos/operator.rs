@@ -1,4 +1,4 @@
-//! Lets one node lose a block or a file, and then does what `docs/operating.md` tells an operator.
+//! Lets one node lose a block or a file, and then does what `docs/recovery.md` tells an operator.
 //!
 //! `doctor` reads the directory, and the node is started. Then one of three things happens:
 //!
