@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What one put, one get and one event cost the leader of raft-meta: syncs, wake-ups of threads, system calls, writes to clients'
 # sockets, and allocations. Only joined answers use `sendto`.
-# Unlike times, these counts change little on a busy machine. docs/performance.md has those of today.
+# Unlike times, these counts change little on a busy machine. docs/internals/raft-meta.md has those of today.
 #
 #   benches/meta-counts.sh
 #
