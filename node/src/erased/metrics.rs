@@ -105,4 +105,10 @@ impl Metrics {
     pub(crate) fn votes_alone(&self) -> bool {
         self.membership.membership.voter_ids().into_iter().eq([self.id])
     }
+
+    /// The id and the address of each member but this one.
+    pub(crate) fn other_members(&self) -> Vec<(u64, String)> {
+        let others = self.membership.membership.nodes().iter().filter(|(id, _)| **id != self.id);
+        others.map(|(id, member)| (*id, member.node.addr.clone())).collect()
+    }
 }

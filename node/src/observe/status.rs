@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::future::BoxFuture;
 use openraft_adapters::engine::LogIdOptionExt;
+use openraft_client::api::STATUS_PATH;
 use openraft_engine::{BasicNode, ClusterVersion, Member};
 use openraft_multi::Standing;
 
@@ -45,36 +46,39 @@ pub(crate) fn with_names(details: Details, names: Option<MemberNames>) -> Detail
 }
 
 /// See [`RaftNode::cluster_status`](crate::RaftNode::cluster_status).
-pub(crate) fn cluster_status(replica: &Replica) -> BoxFuture<'_, Vec<FoundNode>> {
+pub(crate) fn cluster_status(node: &Replica) -> BoxFuture<'_, Vec<FoundNode>> {
     Box::pin(async move {
-        let own = of(replica);
-        let myself =
-            FoundNode { id: own.id, address: own.address.clone(), status: Some(own.clone()), error: None };
-        let asked = own.members.iter().map(async |member| {
-            let (id, address) = (member.id, member.address.clone());
-            if id == own.id {
-                return myself.clone();
-            }
-            let found = replica.host.env.timeout(ASKED_WITHIN, replica.host.forwarder.whois(&address)).await;
-            let error = match found.unwrap_or(Found::Silent) {
-                Found::Node(status) if status.id == id => {
-                    return FoundNode { id, address, status: Some(*status), error: None };
-                }
-                Found::Node(status) => format!("node {} is at its address", status.id),
-                Found::Nobody => "nobody listens at its address".to_owned(),
-                Found::Silent => "it accepts connections and says nothing, or cannot be reached".to_owned(),
-                Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
-                Found::Unavailable(reason) => reason,
-                Found::Other => "something else is at its address".to_owned(),
-            };
-            FoundNode { id, address, status: None, error: Some(error) }
-        });
-        let mut found = join_all(asked.map(FutureExt::boxed)).await;
-        if found.iter().all(|node| node.id != own.id) {
-            found.push(myself);
-        }
+        let own = of(node);
+        let others = own.members.iter().filter(|member| member.id != own.id);
+        let others: Vec<_> = others.map(|member| (member.id, member.address.clone())).collect();
+        let answers = node.host.forwarder.ask_members(others.clone(), STATUS_PATH, Some(ASKED_WITHIN)).await;
+        let mut found: Vec<_> = others
+            .into_iter()
+            .zip(answers)
+            .map(|((id, address), (_, answer))| found_at(id, address, answer))
+            .collect();
+        let place = own.members.iter().position(|member| member.id == own.id).unwrap_or(found.len());
+        found.insert(
+            place,
+            FoundNode { id: own.id, address: own.address.clone(), status: Some(own), error: None },
+        );
         found
     })
+}
+
+fn found_at(id: u64, address: String, answer: Found) -> FoundNode {
+    let error = match answer {
+        Found::Node(status) if status.id == id => {
+            return FoundNode { id, address, status: Some(*status), error: None };
+        }
+        Found::Node(status) => format!("node {} is at its address", status.id),
+        Found::Nobody => "nobody listens at its address".to_owned(),
+        Found::Silent => "it accepts connections and says nothing, or cannot be reached".to_owned(),
+        Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
+        Found::Unavailable(reason) => reason,
+        Found::Other => "something else is at its address".to_owned(),
+    };
+    FoundNode { id, address, status: None, error: Some(error) }
 }
 
 /// See [`RaftNode::status`](crate::RaftNode::status).

@@ -84,6 +84,10 @@ impl Forwarder {
         Self { questions: plain.questions, regular: plain.regular, ..Self::new(env, connect, token, budget) }
     }
 
+    pub(super) fn env(&self) -> &Env {
+        self.questions.env()
+    }
+
     /// Asks who listens at `address`.
     pub(crate) async fn whois(&self, address: &str) -> Found {
         self.ask(address, STATUS_PATH).await

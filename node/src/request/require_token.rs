@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused, HumanTime, Member, Replica};
 
 use crate::base::deadline::before;
@@ -12,6 +11,7 @@ use crate::erased::changed::changed;
 use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
+use crate::peers::members::ask_each;
 use crate::peers::whois;
 
 pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which sends no token: upgrade it first";
@@ -19,18 +19,20 @@ pub(crate) const EARLIER_RELEASE: &str = "it runs an earlier release, which send
 /// Carries out `Order::SetTokenRequired` on the leader `raft`, in about `within`.
 pub(crate) async fn carry_out(raft: &dyn AnyRaft, host: &Host, required: bool, within: Duration) -> Outcome {
     let (begun, me) = (host.env.now(), raft.replica().node_id);
-    let stored = raft.metrics().membership;
+    let metrics = raft.metrics();
+    let stored = &metrics.membership;
     if required {
         let network = match host.open().as_ref().map(|open| open.token_network.clone()) {
             Some(Ok(network)) => network,
             Some(Err(reason)) => return Outcome::Refused(not_shown(&[format!("node {me}: {reason}")])),
             None => return Outcome::NotTaken("the node has ended".to_owned()),
         };
-        let others = stored.membership.nodes().iter().filter(|(id, _)| **id != me);
-        let patience = whois::WITHIN.min(within / 2);
-        let asked: Vec<_> =
-            others.map(|(id, member)| objection(host, &*network, *id, member, patience)).collect();
-        let objections: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+        let (members, patience) = (stored.membership.nodes(), whois::WITHIN.min(within / 2));
+        let ask = |id, _| objection(&*network, id, &members[&id]);
+        let answers = ask_each(&host.env, metrics.other_members(), Some(patience), ask).await;
+        let late = |id| Some(format!("node {id}: it has not answered within {}", HumanTime(patience)));
+        let objections: Vec<String> =
+            answers.into_iter().filter_map(|(id, objection)| objection.unwrap_or_else(|| late(id))).collect();
         if !objections.is_empty() {
             return Outcome::Refused(not_shown(&objections));
         }
@@ -47,19 +49,16 @@ pub(crate) async fn carry_out(raft: &dyn AnyRaft, host: &Host, required: bool, w
 
 /// Why the member `id` has not shown that it sends the token of this node; `None` if it has.
 async fn objection(
-    host: &Host,
     network: &dyn AnyTokenNetwork,
     id: u64,
     member: &Member<u64, BasicNode>,
-    within: Duration,
 ) -> Option<String> {
-    let reason = match host.env.timeout(within, network.compare_token(id, &member.node)).await {
-        Ok(Ok(Some(found))) if found == (Replica { node_id: id, store_id: member.store_id }) => return None,
-        Ok(Ok(Some(found))) => format!("{found} is at its address"),
-        Ok(Ok(None)) => EARLIER_RELEASE.to_owned(),
+    let reason = match network.compare_token(id, &member.node).await {
+        Ok(Some(found)) if found == (Replica { node_id: id, store_id: member.store_id }) => return None,
+        Ok(Some(found)) => format!("{found} is at its address"),
+        Ok(None) => EARLIER_RELEASE.to_owned(),
         // It names the node.
-        Ok(Err(error)) => return Some(error.to_string()),
-        Err(_) => format!("it has not answered within {}", HumanTime(within)),
+        Err(error) => return Some(error.to_string()),
     };
     Some(format!("node {id}: {reason}"))
 }

@@ -8,13 +8,14 @@
 //! group's own membership before the first command that needs it, and no older program applies beyond that entry.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::future::join_all;
 use openraft_adapters::{Env, JoinReply, JoinRequest, JoinServer};
+use openraft_client::api::STATUS_PATH;
 use openraft_core::Fatal;
 use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused};
 use serde_json::{Map, Value};
@@ -184,9 +185,9 @@ pub(crate) fn stop_when_too_old(node: &Arc<Replica>) -> impl Future<Output = ()>
 }
 
 /// The version that the program of node `id` knows, or why that is not known.
-async fn known_by(host: &Host, id: u64, node: &BasicNode, within: Duration) -> Result<u16, String> {
-    match host.env.timeout(within, host.forwarder.whois(&node.addr)).await {
-        Ok(Found::Node(status)) if status.id == id => {
+fn known_by(id: u64, node: &BasicNode, answer: Found) -> Result<u16, String> {
+    match answer {
+        Found::Node(status) if status.id == id => {
             let known = status.details.get(KNOWN).and_then(Value::as_u64).unwrap_or(0);
             Ok(u16::try_from(known).unwrap_or(u16::MAX))
         }
@@ -196,20 +197,23 @@ async fn known_by(host: &Host, id: u64, node: &BasicNode, within: Duration) -> R
 
 /// Carries out `Order::RaiseAppVersion` on the leader `raft`, in about `within`.
 pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, within: Duration) -> Outcome {
-    let (begun, me, stored) = (host.env.now(), raft.replica().node_id, raft.metrics().membership);
-    let to = to.unwrap_or(AppVersion::on(host).known);
-    let objection = async |(id, node): (u64, BasicNode)| {
-        let known = match id == me {
-            true => Ok(AppVersion::on(host).known),
-            false => known_by(host, id, &node, whois::WITHIN.min(within / 2)).await,
-        };
-        known.map_or_else(Some, |known| {
-            (known < to).then(|| format!("node {id} knows versions up to {known}"))
-        })
-    };
-    let members = stored.membership.nodes().iter().filter(|_| to > stored.membership.app_version());
-    let asked: Vec<_> = members.map(|(id, member)| objection((*id, member.node.clone()))).collect();
-    let objections: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+    let (begun, metrics, own) = (host.env.now(), raft.metrics(), AppVersion::on(host).known);
+    let (to, stored) = (to.unwrap_or(own), &metrics.membership);
+    let mut objections = Vec::new();
+    if to > stored.membership.app_version() {
+        let asked = host.forwarder.ask_members(
+            metrics.other_members(),
+            STATUS_PATH,
+            Some(whois::WITHIN.min(within / 2)),
+        );
+        let mut answers: BTreeMap<u64, Found> = asked.await.into_iter().collect();
+        for (id, member) in stored.membership.nodes() {
+            match answers.remove(id).map_or(Ok(own), |answer| known_by(*id, &member.node, answer)) {
+                Ok(known) if known < to => objections.push(format!("node {id} knows versions up to {known}")),
+                known => objections.extend(known.err()),
+            }
+        }
+    }
     if !objections.is_empty() {
         return Outcome::Refused(format!(
             "the application is not raised to version {to}: {}",
@@ -244,7 +248,8 @@ impl<C: NodeTypeConfig> JoinServer<C> for Doorman<C> {
         if let Some(host) = host.filter(|host| host.cluster_name == request.cluster_name)
             && let cluster @ 1.. = AppVersion::on(&host).stated()
         {
-            match known_by(&host, request.from.node_id, &request.node, whois::WITHIN).await {
+            let answer = host.env.timeout(whois::WITHIN, host.forwarder.whois(&request.node.addr)).await;
+            match known_by(request.from.node_id, &request.node, answer.unwrap_or(Found::Silent)) {
                 Ok(known) if known < cluster => {
                     return JoinReply::Refused { reason: Fatal::NewerApp { cluster, known }.to_string() };
                 }

@@ -10,7 +10,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
 use openraft_core::{Fatal, ReadPolicy};
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
@@ -106,15 +105,17 @@ async fn until_replaced(node: &Replica, ignored: Option<ClusterId>) -> ClusterId
 /// The cluster at a member's address that lists this one as replaced.
 async fn successor(node: &Replica, ignored: Option<ClusterId>) -> Option<ClusterId> {
     let (ours, metrics) = (node.cluster_id()?, node.raft.metrics());
-    let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
-    let asked =
-        others.map(|(_, member)| node.host.forwarder.ask::<Report>(&member.node.addr, DIALS_PATH).boxed());
-    join_all(asked.collect::<Vec<_>>()).await.into_iter().find_map(|found| match found {
-        Found::Node(report) if report.replaces.contains(&ours) => {
-            report.cluster_id.filter(|id| Some(*id) != ignored)
-        }
-        _ => None,
-    })
+    node.host
+        .forwarder
+        .ask_members::<Report>(metrics.other_members(), DIALS_PATH, None)
+        .await
+        .into_iter()
+        .find_map(|(_, found)| match found {
+            Found::Node(report) if report.replaces.contains(&ours) => {
+                report.cluster_id.filter(|id| Some(*id) != ignored)
+            }
+            _ => None,
+        })
 }
 
 /// Whether no leader of the group 0 confirms itself for much longer than an election takes.

@@ -10,7 +10,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::future::BoxFuture;
 use openraft_engine::{ClusterId, LogId, StoreId};
 
 use super::holdings::{self, HeldReplica, Holdings};
@@ -18,6 +18,7 @@ use super::placement;
 use crate::base::sets::is_quorum;
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
+use crate::peers::members::ask_each;
 
 /// How long a member may take to answer, unless the caller has less time.
 pub(crate) const CENSUS_WITHIN: Duration = Duration::from_secs(2);
@@ -242,18 +243,15 @@ pub(crate) fn take<'a>(
         let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
         addresses.extend(members);
         addresses.remove(&me);
-        let asked = addresses.into_iter().map(|(id, address)| {
-            async move {
-                let asked = Holdings::at(&node.host.forwarder, &address);
-                let found = node.host.env.timeout(within, asked).await.ok()??;
-                // A node that has lost its disk is in no cluster yet.
-                let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
-                (found.id == id && is_ours).then_some((id, found))
-            }
-            .boxed()
+        let ask = |_, address: String| async move { Holdings::at(&node.host.forwarder, &address).await };
+        let answers = ask_each(&node.host.env, addresses.into_iter().collect(), Some(within), ask).await;
+        let ours = answers.into_iter().filter_map(|(id, found)| {
+            let found = found??;
+            // A node that has lost its disk is in no cluster yet.
+            let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
+            (found.id == id && is_ours).then_some((id, found))
         });
-        let answers =
-            join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().chain([(me, own)]).collect();
+        let answers = ours.chain([(me, own)]).collect();
         // Read again, so that the membership is not older than an answer.
         Census { answers, ..members_now(node) }
     })

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::FutureExt;
-use futures::future::join_all;
 use openraft_client::WriteError;
 use openraft_engine::LogId;
 use serde::{Deserialize, Serialize};
@@ -165,20 +163,15 @@ async fn census_with_removed(node: &Replica, view: &View) -> (Census, BTreeMap<u
 }
 
 async fn ask_removed(
-    replica: &Replica,
+    node: &Replica,
     removed: BTreeSet<(u64, String)>,
 ) -> Vec<Option<(u64, Option<Holdings>)>> {
-    let ask = async |(node, address): (u64, String)| match replica
-        .host
-        .forwarder
-        .ask(&address, HOLDINGS_PATH)
-        .await
-    {
-        Found::Node(holdings) => Some((node, Some(*holdings))),
+    let answers = node.host.forwarder.ask_members(removed.into_iter().collect(), HOLDINGS_PATH, None).await;
+    let answer = |(id, found)| match found {
+        Found::Node(holdings) => Some((id, Some(*holdings))),
         // It may hang, or be starting.
-        Found::Silent | Found::Closed | Found::Unavailable(_) => Some((node, None)),
+        Found::Silent | Found::Closed | Found::Unavailable(_) => Some((id, None)),
         Found::Nobody | Found::Other => None,
     };
-    let asked: Vec<_> = removed.into_iter().map(|node| ask(node).boxed()).collect();
-    join_all(asked).await
+    answers.into_iter().map(answer).collect()
 }

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use futures::{FutureExt, StreamExt, stream};
+use futures::{StreamExt, stream};
 use openraft_adapters::PlanTable;
 use openraft_engine::{Backoff, ClusterId};
 use parking_lot::Mutex;
@@ -15,6 +14,7 @@ use tokio::sync::Notify;
 use crate::erased::groups::AnyGroups;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
+use crate::peers::members::ask_each;
 use crate::peers::whois::Found;
 use crate::plan::Planning;
 
@@ -84,20 +84,15 @@ pub(in crate::plan) async fn watch(node: &Replica, planning: &Planning) {
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     for round in 0.. {
         let metrics = node.raft.metrics();
-        let others = metrics.membership.membership.nodes().iter().filter(|(id, _)| **id != metrics.id);
-        let mut others: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
+        let mut others = metrics.other_members();
         // A cluster may have many learners, and these ask for ever. So they ask one member after the other.
         if round > 0 && metrics.current_leader.is_some() && !metrics.removed && !others.is_empty() {
-            others = vec![others[round % others.len()]];
+            others = vec![others.swap_remove(round % others.len())];
         }
         if node.host.running_groups().next().is_some() {
-            join_all(
-                others
-                    .into_iter()
-                    .map(|address| ask(node, &planning.heard, address).boxed())
-                    .collect::<Vec<_>>(),
-            )
-            .await;
+            // Each answer is used as soon as it comes.
+            let hear = |_, address: String| async move { ask(node, &planning.heard, &address).await };
+            ask_each(&node.host.env, others, None, hear).await;
         }
         node.host.env.sleep(backoff.next_pause()).await;
         if !may_get_no_plan(&node.raft.metrics()) {
