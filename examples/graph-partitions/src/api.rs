@@ -178,7 +178,7 @@ async fn with_whole_body(
     request: http::Request<Body>,
 ) -> Result<http::Request<Body>, ApiError> {
     let (head, body) = request.into_parts();
-    match node.raft_node().read_body(body, MAX_LOAD_BYTES as u64).await {
+    match node.read_body(body, MAX_LOAD_BYTES as u64).await {
         Ok(body) => Ok(http::Request::from_parts(head, body.into())),
         Err(error) => Err((error.status(), error.to_string())),
     }

@@ -41,16 +41,14 @@ pub(crate) async fn begin_plan(node: Node<State>, (partitions, replicas): (u64, 
         (partitions.try_into().unwrap_or(u16::MAX), replicas.try_into().unwrap_or(u8::MAX))
     };
     let planning = async {
-        while node.raft_node().plan().is_none() {
+        while node.plan().is_none() {
             let leads = node.status().role == "leader";
-            if leads && node.raft_node().confirm_read(Consistency::Linearizable).await.is_ok() {
+            if leads && node.confirm_read(Consistency::Linearizable).await.is_ok() {
                 let older = node.peek(|state| size(state.plan.partitions.len() as u64, state.plan.replicas));
                 // The status says why this is refused.
                 let _ = match (older, size(partitions, replicas)) {
-                    ((0, _), (partitions, replicas)) => {
-                        node.raft_node().begin_plan(partitions, replicas).await
-                    }
-                    ((partitions, replicas), _) => node.raft_node().adopt_groups(partitions, replicas).await,
+                    ((0, _), (partitions, replicas)) => node.begin_plan(partitions, replicas).await,
+                    ((partitions, replicas), _) => node.adopt_groups(partitions, replicas).await,
                 };
             }
             tokio::time::sleep(5 * PAUSE).await;
@@ -64,11 +62,7 @@ pub(crate) async fn begin_plan(node: Node<State>, (partitions, replicas): (u64, 
 
 impl Database {
     fn planned(&self) -> Option<u64> {
-        let count = self
-            .planned
-            .get()
-            .copied()
-            .or_else(|| Some(self.node.raft_node().plan()?.slots.groups.into()))?;
+        let count = self.planned.get().copied().or_else(|| Some(self.node.plan()?.slots.groups.into()))?;
         Some(*self.planned.get_or_init(|| count))
     }
 
@@ -126,7 +120,7 @@ impl Database {
 
     /// The nodes that should have each partition.
     pub(crate) fn placement(&self) -> BTreeMap<u64, Vec<u64>> {
-        match self.node.raft_node().plan() {
+        match self.node.plan() {
             Some(plan) => plan.groups.into_iter().map(|planned| (planned.group, planned.wanted)).collect(),
             None => self.node.peek(|state| state.plan.placement()),
         }
@@ -135,11 +129,7 @@ impl Database {
     /// The same, as of now. The plan moves the replicas by itself; this makes the nodes hand over to the preferred leaders.
     pub(crate) async fn rebalance(&self) -> Result<BTreeMap<u64, Vec<u64>>, String> {
         self.partitions().await?;
-        self.node
-            .raft_node()
-            .confirm_read(Consistency::Linearizable)
-            .await
-            .map_err(|error| error.to_string())?;
+        self.node.confirm_read(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
         let older = "no partition moves until all nodes are upgraded, and `raftctl raise-version` was run";
         self.planned().ok_or(older)?;
         let members = self.node.status().members;

@@ -69,7 +69,7 @@ async fn answer(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let body = match node.raft_node().read_body(body, MAX_BODY_BYTES).await {
+    let body = match node.read_body(body, MAX_BODY_BYTES).await {
         Ok(body) => body,
         Err(error) => return ApiError(error.status(), error.to_string()).into_response(),
     };

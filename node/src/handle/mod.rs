@@ -1,6 +1,6 @@
 //! The handles through which a program uses its node. They have the public calls and their documentation, and do no work.
 //!
-//! `node`, `group`, `groups` and `leader` are those of an application, with `on_disk` and `backup` for a state on disk.
+//! `node`, `group`, `groups` and `leader` are those of an application, with `operating` for the cluster, and `on_disk` and `backup` for a state on disk.
 //! `raft_node` is the handle below them, for any state machine.
 
 #[cfg(feature = "sled")]
@@ -11,4 +11,5 @@ pub(crate) mod leader;
 pub(crate) mod node;
 #[cfg(feature = "sled")]
 mod on_disk;
+mod operating;
 pub(crate) mod raft_node;

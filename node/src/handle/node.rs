@@ -39,7 +39,7 @@ impl<A: Protocol> std::fmt::Debug for Node<A> {
 
 impl<A: App> Node<A> {
     /// Calls `look` with the present state of this node, and returns its result. No commands are applied
-    /// meanwhile. The state may be old: call [`RaftNode::confirm_read`] before, if that matters.
+    /// meanwhile. The state may be old: call [`confirm_read`](Self::confirm_read) before, if that matters.
     ///
     /// This blocks the calling thread while commands are applied. If `apply` or `look` can be slow, use
     /// [`read`](Self::read), or call this in `spawn_blocking`.
@@ -69,7 +69,7 @@ impl<A: Protocol> Node<A> {
         Groups::of(self.raft_node().clone(), self.states.clone())
     }
 
-    /// The part of the node that does not depend on the application.
+    /// The part of the node that does not depend on the application. It has a few rare calls that `Node` lacks.
     pub fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
         self.own.raft_node()
     }

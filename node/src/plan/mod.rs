@@ -1,16 +1,24 @@
-//! The plan of groups: which groups there are, and which nodes have their replicas. It is kept in the group 0.
-//! `docs/internals/plan.md` has its rules and the reasons for them.
+//! The plan of groups: which groups (shards) there are, and which nodes have their replicas. It is kept in the group 0.
 //!
-//! - `rows`: what is stored. `view`: the rows together with the members of the cluster.
-//! - `beginning`: the first entries, which may adopt groups that the program has created.
-//! - `driver` runs on the leader of the group 0, and only changes the plan. It decides by `silence` which nodes
-//!   are dead, by `hindrances` and `placing` where replicas go, and by `voters` who votes in the group 0.
-//! - `keeper` runs on every node, and changes that node's replicas and the groups that it leads. `steps` decides
-//!   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
-//! - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
-//!   `earlier_history`: which new groups must begin above the terms of a lost one.
-//! - `own_groups`: which nodes have groups outside the plan.
-//! - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
+//! Give all nodes the same [`GroupPlan`], with [`NodeBuilder::plan`](crate::NodeBuilder::plan). The library creates the groups,
+//! spreads their replicas over nodes and zones, rebalances when a node joins, and makes the replicas of a dead node again. A key
+//! belongs to a [slot](crate::slot_of), and a slot to a group.
+//!
+//! [`Node::plan`](crate::Node::plan) shows the plan, and [`Node::drain`](crate::Node::drain) empties a node before it is removed.
+//! `docs/groups.md` in the repository is the guide.
+
+// `docs/internals/plan.md` has the rules of the plan and the reasons for them.
+//
+// - `rows`: what is stored. `view`: the rows together with the members of the cluster.
+// - `beginning`: the first entries, which may adopt groups that the program has created.
+// - `driver` runs on the leader of the group 0, and only changes the plan. It decides by `silence` which nodes
+//   are dead, by `hindrances` and `placing` where replicas go, and by `voters` who votes in the group 0.
+// - `keeper` runs on every node, and changes that node's replicas and the groups that it leads. `steps` decides
+//   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
+// - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
+//   `earlier_history`: which new groups must begin above the terms of a lost one.
+// - `own_groups`: which nodes have groups outside the plan.
+// - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
 
 pub(crate) mod beginning;
 pub(crate) mod drain;
@@ -45,9 +53,11 @@ use openraft_adapters::{PlanKey, PlanTable};
 use openraft_client::SLOTS;
 use parking_lot::Mutex;
 
+pub use self::drain::Drain;
 pub use self::rows::NodeState;
 #[cfg(any(feature = "sled", feature = "routes"))]
 pub(crate) use self::rows::generation;
+pub use self::status::{PlanStatus, PlannedGroup, PlannedNode};
 
 use crate::host::Host;
 use crate::host::replica::Replica;

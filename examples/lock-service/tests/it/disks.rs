@@ -129,8 +129,7 @@ async fn a_fold_waits_under_a_quota_while_reads_go_on_and_the_node_can_shut_down
     // The log has room in its segment, and the tables have to grow.
     machine.disk().set_full(true);
     let is_named = async || {
-        let health =
-            cluster.on(id, async |node| node.raft_node().groups_health(Duration::from_secs(2)).await).await;
+        let health = cluster.on(id, async |node| node.groups_health(Duration::from_secs(2)).await).await;
         health.unwrap().faults().concat().contains("room")
     };
     for name in 1..=40 {
@@ -211,7 +210,7 @@ async fn a_backup_that_nobody_reads_ends_soon_on_a_full_disk() {
     for (halves, writes, is_whole) in [(100, true, true), (4, false, true), (4, true, false)] {
         leave_room(&cluster, halves).await;
         let stall = async move |node: Node<Locks>| {
-            let mut backup = node.raft_node().backup(Consistency::Linearizable).await.unwrap();
+            let mut backup = node.backup(Consistency::Linearizable).await.unwrap();
             backup.try_next().await.unwrap();
             if writes {
                 node.write(Command::Set { name: "0".into(), value: None, token: None }).await.unwrap();

@@ -58,8 +58,8 @@ pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistenc
         Consistency::Lease => Freshness::Lease,
         Consistency::Stale => Freshness::Stale,
     };
-    let confirmed = match node.raft_node().confirm_read(wanted).await {
-        Err(ReadError::LeasesOff) => node.raft_node().confirm_read(Freshness::Linearizable).await,
+    let confirmed = match node.confirm_read(wanted).await {
+        Err(ReadError::LeasesOff) => node.confirm_read(Freshness::Linearizable).await,
         confirmed => confirmed,
     };
     confirmed.map_err(|error| {
@@ -75,7 +75,7 @@ pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistenc
             ReadError::NoMember { reason } | ReadError::Unavailable { reason } => (ErrorCode::NotReady, reason),
             error => (ErrorCode::Stopped, error.to_string()),
         };
-        ApiError::new(code, message).with_leader(node.raft_node().leader_elsewhere())
+        ApiError::new(code, message).with_leader(node.leader_elsewhere())
     })
 }
 
@@ -126,11 +126,11 @@ pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
             ErrorCode::OutcomeUnknown,
             format!(
                 "the outcome of the write is unknown ({reason}): it may or may not have happened, or may yet happen; {}",
-                node.raft_node().why_no_quorum()
+                node.why_no_quorum()
             ),
         ),
     };
-    ApiError::new(code, message).with_leader(node.raft_node().leader_elsewhere())
+    ApiError::new(code, message).with_leader(node.leader_elsewhere())
 }
 
 #[cfg(test)]

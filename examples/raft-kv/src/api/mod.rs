@@ -48,7 +48,7 @@ pub(crate) fn for_clients(node: Node<KvState>) -> Router {
 
 /// What monitors may ask for. The orders among the admin routes demand an operator themselves.
 pub(crate) fn for_monitors(node: Node<KvState>) -> Router {
-    let admin = node.raft_node().admin_routes();
+    let admin = node.admin_routes();
     Router::new()
         .route(HEALTH_PATH, get(healthz))
         .route(READY_PATH, get(readyz))
@@ -64,15 +64,15 @@ async fn healthz() -> Json<HealthAnswer> {
 }
 
 async fn metrics(State(node): State<Node<KvState>>) -> impl IntoResponse {
-    ([(CONTENT_TYPE, PROMETHEUS)], node.raft_node().prometheus())
+    ([(CONTENT_TYPE, PROMETHEUS)], node.prometheus())
 }
 
 /// The node can serve reads and writes, its own or by passing them on.
 async fn readyz(State(node): State<Node<KvState>>) -> Result<Json<HealthAnswer>, ApiError> {
-    match node.raft_node().check_ready().await {
+    match node.check_ready().await {
         Ok(()) => Ok(Json(HealthAnswer { status: "ready".to_owned() })),
         Err(reason) => {
-            let leader = node.raft_node().leader_elsewhere();
+            let leader = node.leader_elsewhere();
             Err(ApiError::new(ErrorCode::NotReady, reason).with_leader(leader))
         }
     }

@@ -49,7 +49,7 @@ impl Server {
         // Another member has issued it, and may know a newer key.
         if self.shared.state().head.auth_revision < token.claim.login {
             self.check_state()?;
-            self.node.raft_node().confirm_read(Consistency::Linearizable).await?;
+            self.node.confirm_read(Consistency::Linearizable).await?;
         }
         let (key, ttl) =
             (self.shared.state().head.token_key.clone(), self.shared.settings.token_ttl.as_secs());

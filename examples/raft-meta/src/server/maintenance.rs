@@ -94,7 +94,7 @@ impl Server {
     /// The alarms that clients have raised, and this member's own: while its quota or its disk is used up, and while its state
     /// differs from that of the majority.
     pub(super) fn alarms(&self, head: &Head) -> Vec<AlarmMember> {
-        let is_full = self.shared.is_at_quota(head) || self.node.raft_node().lacks_room();
+        let is_full = self.shared.is_at_quota(head) || self.node.lacks_room();
         let own = [(is_full, AlarmType::NoSpace), (self.check_state().is_err(), AlarmType::Corrupt)];
         let own = own
             .into_iter()
@@ -130,7 +130,7 @@ impl Server {
     async fn await_room(&self) -> Result<(), Error> {
         let swept = self.shared.until(|state| state.head.is_swept_to(state.head.compacted));
         let _ = self.shared.env.timeout(PATIENCE, swept).await;
-        let advice = match (self.has_used_up_quota().await, self.node.raft_node().lacks_room()) {
+        let advice = match (self.has_used_up_quota().await, self.node.lacks_room()) {
             (true, _) => QUOTA_ADVICE,
             (_, true) => "the disk is nearly full: make room, or delete keys and compact",
             _ => return Ok(()),
@@ -154,7 +154,7 @@ impl Server {
         match self.node.transfer_leader(Some(request.target_id)).await {
             Ok(_) => {
                 // The client asks for the status next, and expects the new leader there.
-                drop(self.node.raft_node().confirm_read(Consistency::Linearizable).await);
+                drop(self.node.confirm_read(Consistency::Linearizable).await);
                 Ok(Empty {})
             }
             Err(error @ WriteError::Refused { .. }) => Err(Error::BAD_TRANSFEREE.because(error)),

@@ -167,7 +167,7 @@ impl Server {
             ),
             (member, true) => {
                 let change = MembershipChange::SetNodes([(member.id, BasicNode::new(url.address))].into());
-                unless_done(self.node.raft_node().change_members(change).await, Error::TOO_FEW_MEMBERS)?;
+                unless_done(self.node.change_members(change).await, Error::TOO_FEW_MEMBERS)?;
             }
         }
         Ok(self.after_a_change().await)
@@ -183,7 +183,7 @@ impl Server {
             (_, false) => return Err(Error::LEARNER_NOT_READY.because("it has not joined yet")),
             (_, true) => {}
         }
-        let promoted = self.node.raft_node().change_members(MembershipChange::AddVoters([id].into())).await;
+        let promoted = self.node.change_members(MembershipChange::AddVoters([id].into())).await;
         unless_done(promoted, Error::LEARNER_NOT_READY)?;
         Ok(self.after_a_change().await)
     }

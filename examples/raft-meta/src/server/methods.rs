@@ -385,7 +385,7 @@ impl Server {
 
     /// Completes when this member is stuck, or has known no leader for longer than an election takes.
     pub(super) async fn left_without_leader(&self) -> Error {
-        let (shared, election_ms) = (&self.shared, self.node.raft_node().config().election_timeout_min_ms);
+        let (shared, election_ms) = (&self.shared, self.node.config().election_timeout_min_ms);
         loop {
             shared.until(|state| state.is_stuck || state.deadlines.leaderless_since().is_some()).await;
             let is_decided =
@@ -404,7 +404,7 @@ impl Server {
 
     /// Reads the whole body of a request, within the library's limits on its time and memory.
     pub(super) async fn read_body(&self, body: Body, most_bytes: usize) -> Result<Bytes, Error> {
-        self.node.raft_node().read_body(body, most_bytes as u64).await.map_err(|error| match error {
+        self.node.read_body(body, most_bytes as u64).await.map_err(|error| match error {
             BodyError::TooLarge { size, .. } => too_large(size, most_bytes),
             BodyError::Overloaded { .. } => Error::TOO_MANY_REQUESTS.because(error),
             error => Error::new(Code::Cancelled, error.to_string()),

@@ -66,7 +66,7 @@ impl Server {
         self.show_peers(&mut text);
         self.show_calls(&mut text);
         show_process(&mut text);
-        text.0 + &self.node.raft_node().prometheus()
+        text.0 + &self.node.prometheus()
     }
 
     async fn show_member(&self, text: &mut Text) {

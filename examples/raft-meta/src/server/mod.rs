@@ -119,7 +119,7 @@ impl Server {
     }
 
     fn id(&self) -> u64 {
-        self.node.raft_node().replica().node_id
+        self.node.id()
     }
 
     /// 0 until the cluster is formed.
@@ -154,9 +154,7 @@ impl Server {
     /// Whether this member's quota is used up, also when it has applied all that is committed.
     async fn has_used_up_quota(&self) -> bool {
         let is_at_quota = || self.shared.is_at_quota(&self.shared.state().head);
-        is_at_quota()
-            && self.node.raft_node().confirm_read(Consistency::Linearizable).await.is_ok()
-            && is_at_quota()
+        is_at_quota() && self.node.confirm_read(Consistency::Linearizable).await.is_ok() && is_at_quota()
     }
 
     /// Like [`read`](Self::read), for a client that has said who it is, if it must.
@@ -209,7 +207,7 @@ impl Server {
     /// Fails if this member can learn of no further write.
     async fn check_follows(&self) -> Result<(), Error> {
         self.check_state()?;
-        match self.node.raft_node().why_no_member() {
+        match self.node.why_no_member() {
             Some(reason) => Err(Error::STOPPED.because(reason)),
             None => self.read(Consistency::Stale, |_| Ok(())).await,
         }
@@ -225,7 +223,7 @@ impl Server {
 
     fn check_leader(&self) -> Result<(), Error> {
         match self.shared.state().deadlines.leaderless_since() {
-            Some(_) => Err(Error::NO_LEADER.because(self.node.raft_node().why_no_leader())),
+            Some(_) => Err(Error::NO_LEADER.because(self.node.why_no_leader())),
             None => Ok(()),
         }
     }

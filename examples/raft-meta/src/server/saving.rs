@@ -62,7 +62,7 @@ impl Server {
     }
 
     async fn backup_of_library(&self) -> Result<Pieces, Error> {
-        let backup = self.node.raft_node().backup(Consistency::Linearizable).await;
+        let backup = self.node.backup(Consistency::Linearizable).await;
         let pieces = backup.map_err(|error| Error::TIMED_OUT.because(error))?;
         let pieces = pieces.map_err(|error| Error::TIMED_OUT.because(error));
         Ok(pieces.map_ok(|blob| SnapshotResponse { remaining_bytes: 0, blob }).boxed())

@@ -67,7 +67,7 @@ impl Server {
         consistency: Consistency,
         look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
-        self.node.raft_node().confirm_read(consistency).await.map_err(|error| self.read_failed(error))?;
+        self.node.confirm_read(consistency).await.map_err(|error| self.read_failed(error))?;
         let server = self.clone();
         self.in_turn(
             turns,

@@ -167,7 +167,7 @@ impl Stream {
             // Otherwise a follower could show a write as new that its client has made before, or not know a permission. A
             // member that is cut off watches from what it has, as in etcd.
             if server.check_leader().is_ok() {
-                let confirming = server.node.raft_node().confirm_read(Consistency::Linearizable);
+                let confirming = server.node.confirm_read(Consistency::Linearizable);
                 drop(server.shared.env.timeout(CONFIRMED_WITHIN, confirming).await);
             }
             server.check_follows().await?;

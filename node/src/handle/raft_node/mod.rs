@@ -182,7 +182,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shutdown::run(&self.replica).await
     }
 
-    /// The admin routes: `/status`, `/members` and so on, as in the table of the crate's documentation. The
+    /// The admin routes: `/status`, `/members` and so on, as in `docs/routes.md`. The
     /// node serves them under `/node/v1`. Use this to serve them under another path too: with `routes_for`
     /// and [`Role::Monitor`](crate::Role::Monitor), since each checks the role that it needs itself. On a
     /// server of your own, they check no credentials. They have no fallbacks, and do not keep the node alive.

@@ -160,7 +160,7 @@ async fn replace_if_set_back(members: &Members, id: u64) {
     }
     let address = members.cluster.address(id);
     let order = move |node: Node<Store>| async move {
-        let replaced = node.raft_node().replace_member(id, Some(&address.to_string())).await;
+        let replaced = node.replace_member(id, Some(&address.to_string())).await;
         replaced.is_ok_and(|done| done.node != ReplacedNode::Removed)
     };
     insist(members, id, order).await;
@@ -205,7 +205,7 @@ async fn replace(members: &Members, id: u64, dice: &mut SmallRng) {
     a_moment(dice).await;
     let is = |wanted: ReplacedNode| {
         move |node: Node<Store>| async move {
-            node.raft_node().replace_member(id, None).await.is_ok_and(|done| done.node == wanted)
+            node.replace_member(id, None).await.is_ok_and(|done| done.node == wanted)
         }
     };
     insist(members, id, is(ReplacedNode::Removed)).await;
