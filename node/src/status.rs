@@ -5,7 +5,7 @@
 //! Both may have a [`Role`](crate::Role). `docs/routes.md` in the repository lists all routes. Every error is an `AdminError`.
 
 pub use crate::base::status::{DiskStatus, FoundNode, MemberStatus, NodeStatus, TransferStatus, Verdict};
-pub use crate::cluster::census::health::GroupsHealth;
+pub use crate::cluster::inventory::health::GroupsHealth;
 pub use crate::host::group_info::GroupInfo;
 #[cfg(feature = "routes")]
 pub use crate::http::admin::answers::{

@@ -94,6 +94,7 @@ pub enum TlsMode {
 /// # }
 /// ```
 #[derive(Clone)]
+#[doc(alias = "mTLS")]
 pub struct Tls {
     loaded: Arc<Loaded>,
     plain_text: Arc<PlainText>,

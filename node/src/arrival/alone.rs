@@ -2,7 +2,7 @@
 //!
 //! It needs nobody to form a cluster. But it may be the first node of a cluster that has grown since, and have
 //! lost its directory. It knows no address to ask. So it listens first: the members of that cluster still call
-//! it. If one does, it waits until an operator replaces it. `twins` is for the case that none gets through in time.
+//! it. If one does, it waits until an operator replaces it. `duplicates` is for the case that none gets through in time.
 
 use std::time::Duration;
 

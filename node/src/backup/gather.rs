@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::take::backup_up_to;
 use crate::base::sets::{is_quorum, named};
-use crate::cluster::census::{self, CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
+use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory, duplicate_number};
 use crate::host::counters::Counters;
 use crate::host::replica::Replica;
 use crate::offline::backup::BackupError;
@@ -45,7 +45,7 @@ pub(crate) struct Source {
     nodes: Vec<(u64, String)>,
 }
 
-impl Census {
+impl Inventory {
     /// Whether a node that answers has a group outside a plan.
     pub(crate) fn has_own_groups(&self) -> bool {
         self.living_groups().iter().any(|group| !self.planned.contains_key(&group.number))
@@ -61,8 +61,10 @@ impl Census {
         let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
         let numbers: BTreeSet<u64> =
             groups.iter().map(|it| it.number).chain(self.planned.keys().copied()).collect();
-        if let Some(twin) = number_of_twins(&groups) {
-            return Err(format!("there are two groups with the number {twin}: destroy one of them first"));
+        if let Some(duplicate) = duplicate_number(&groups) {
+            return Err(format!(
+                "there are two groups with the number {duplicate}: destroy one of them first"
+            ));
         }
         let source = |group: &FoundGroup<'_>| Some((group.number, self.source(group, is_stale)?));
         let sources: BTreeMap<u64, Source> = groups.iter().filter_map(source).collect();
@@ -123,7 +125,7 @@ pub(crate) fn backup(
 ) -> BoxFuture<'_, Result<Pieces, BackupError>> {
     Box::pin(async move {
         let taken_at = unix_seconds();
-        // This comes first, so that the census knows the members and the plan.
+        // This comes first, so that the inventory knows the members and the plan.
         let confirmed = replica.confirmed(consistency).await?;
         let sources = find_sources(replica, consistency).await?;
         let own = backup_up_to(replica, confirmed, taken_at).await?;
@@ -164,11 +166,11 @@ async fn find_sources(
     let needs_majority = consistency != Consistency::Stale && node.host.groups().is_some();
     let (end, mut has_own_groups) = (node.host.env.now() + MISSING_FOR, false);
     loop {
-        let census = census::take(node, None, CENSUS_WITHIN).await;
-        // A group that an earlier census has found counts too: its nodes may have fallen silent.
-        has_own_groups |= census.has_own_groups();
-        let sources = census.sources(consistency, has_own_groups || may_have_own_groups(node));
-        let error = match (sources, census.check_majority()) {
+        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        // A group that an earlier inventory has found counts too: its nodes may have fallen silent.
+        has_own_groups |= inventory.has_own_groups();
+        let sources = inventory.sources(consistency, has_own_groups || may_have_own_groups(node));
+        let error = match (sources, inventory.check_majority()) {
             (Err(reason), _) => BackupError::HasGroups { reason },
             (Ok(_), Err(reason)) if needs_majority => BackupError::Read(ReadError::Unavailable { reason }),
             (Ok(sources), _) => return Ok(sources),
@@ -228,9 +230,11 @@ async fn open_anywhere(
             return Err(reason);
         }
         env.sleep(PAUSE).await;
-        let census = census::take(node, None, CENSUS_WITHIN).await;
-        let found = census.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
-        nodes.extend(found.and_then(|found| census.source(&found, true)).into_iter().flat_map(|it| it.nodes));
+        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        let found = inventory.groups().into_iter().find(|it| (it.number, it.id) == (group, Some(group_id)));
+        nodes.extend(
+            found.and_then(|found| inventory.source(&found, true)).into_iter().flat_map(|it| it.nodes),
+        );
     }
 }
 

@@ -1,11 +1,11 @@
-//! The time by which a client needs its answer. Writes, orders and reads that are made for its request end
+//! The time by which a client needs its answer. Writes, changes and reads that are made for its request end
 //! before that, so that the client learns the reason, and not only that its time is over.
 //!
 //! The deadline belongs to the future of the request. So it holds in the application's routes too, but not in
 //! tasks that they start.
 //!
-//! A time counts from the arrival of the request, which may be late. So the caller of an operator's order also
-//! states its end on this node's clock (`client/src/exchange/order.rs`), and the order is not begun after that.
+//! A time counts from the arrival of the request, which may be late. So the caller of an operator's request also
+//! states its end on this node's clock (`client/src/exchange/order.rs`), and the request is not begun after that.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -23,7 +23,7 @@ use tokio::task::futures::TaskLocalFuture;
 
 use super::answers::refusal;
 
-/// Why an order is not begun.
+/// Why a request is not begun.
 pub(crate) const TIME_IS_OVER: &str = "the time of the order was over before it could begin";
 
 /// The pause before the next attempt to reach the leader.

@@ -1,4 +1,4 @@
-//! What nodes send to each other about an order: its receiver, the order itself, and its outcome.
+//! What nodes send to each other about a request: its receiver, the request itself, and its outcome.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -10,42 +10,42 @@ use openraft_core::Config;
 use openraft_engine::{BasicNode, ClusterId, ClusterVersion, LogId, MembershipChange, Replica};
 use serde::{Deserialize, Serialize};
 
-/// The path at which a node receives orders from its peers.
-pub(crate) const ORDER_PATH: &str = "/node/v1/order";
+/// The path at which a node receives requests from its peers.
+pub(crate) const REQUEST_PATH: &str = "/node/v1/order";
 
-/// The query of an order for another group than the node's own, before the number of the group. Release 0.1.0
-/// ignores it, and refuses the order because the group's id is not that of its cluster.
+/// The query of a request for another group than the node's own, before the number of the group. Release 0.1.0
+/// ignores it, and refuses the request because the group's id is not that of its cluster.
 pub(crate) const GROUP_QUERY: &str = "group=";
 
 /// The largest encoded size of an [`Address`], in bytes.
 pub(crate) const MAX_ADDRESS_BYTES: usize = 64;
 
-/// The largest encoded size of an order without the proposal in it: its kind and its client session.
-pub(crate) const ORDER_OVERHEAD_BYTES: usize = 64;
+/// The largest encoded size of a request without the proposal in it: its kind and its client session.
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 64;
 
-/// The largest order besides a write: a change of the members.
+/// The largest request besides a write: a change of the members.
 pub(crate) const MAX_CHANGE_BYTES: usize = 64 * 1024;
 
-/// The largest order that is read, with its address, in bytes.
-pub(crate) fn largest_order(config: &Config) -> usize {
+/// The largest request that is read, with its address, in bytes.
+pub(crate) fn largest_request(config: &Config) -> usize {
     let proposal = usize::try_from(config.max_proposal_bytes).unwrap_or(usize::MAX);
-    proposal.saturating_add(ORDER_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES).saturating_add(MAX_ADDRESS_BYTES)
+    proposal.saturating_add(REQUEST_OVERHEAD_BYTES).max(MAX_CHANGE_BYTES).saturating_add(MAX_ADDRESS_BYTES)
 }
 
-/// The receiver of an order, encoded in postcard before the order itself. A port may meanwhile be used by
-/// another node, or by a node of another cluster. That node must not carry out the order.
+/// The receiver of a request, encoded in postcard before the request itself. A port may meanwhile be used by
+/// another node, or by a node of another cluster. That node must not carry out the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Address {
     /// The node.
     pub(crate) to: u64,
     /// The cluster of this node, or the id of the group.
     pub(crate) cluster_id: ClusterId,
-    /// How long the order may take, in milliseconds.
+    /// How long the request may take, in milliseconds.
     pub(crate) within_ms: u64,
 }
 
 impl Address {
-    /// Decodes the receiver of the order in `body`. Also returns the order, which is still encoded.
+    /// Decodes the receiver of the request in `body`. Also returns the request, which is still encoded.
     ///
     /// # Errors
     /// The error of the decoder, as a text.
@@ -57,7 +57,7 @@ impl Address {
 /// A request that only the leader can carry out. Add variants only at the end, because nodes of different
 /// releases exchange it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Order<D = ()> {
+pub(crate) enum LeaderRequest<D = ()> {
     /// A proposal. Answered with its log id and the state machine's reply.
     Write(D),
     /// A change of the members that may be repeated. Answered with the index of the entry that states it, if
@@ -119,7 +119,7 @@ impl VoterCheck {
     }
 }
 
-/// The answer to [`Order::ChangeIf`].
+/// The answer to [`LeaderRequest::ChangeIf`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Changed {
     /// The index of the entry that states the change, if there was anything to change.
@@ -133,7 +133,7 @@ pub(crate) fn removal(id: u64) -> MembershipChange<u64, BasicNode> {
     MembershipChange::RemoveNodes(BTreeSet::from([id]))
 }
 
-impl<D> Order<D> {
+impl<D> LeaderRequest<D> {
     pub(crate) fn change(change: MembershipChange<u64, BasicNode>, check: VoterCheck) -> Self {
         match check {
             VoterCheck::Ask => Self::Change(change),
@@ -142,35 +142,39 @@ impl<D> Order<D> {
     }
 
     /// The same order, for code that does not know the type of the proposal.
-    pub(crate) fn erased(self) -> Order<Proposal>
+    pub(crate) fn erased(self) -> LeaderRequest<Proposal>
     where
         D: Send + 'static,
     {
         match self {
-            Self::Write(data) => Order::Write(Proposal(Box::new(data))),
-            Self::WriteInSession(session, data) => Order::WriteInSession(session, Proposal(Box::new(data))),
-            Self::Change(change) => Order::Change(change),
-            Self::ForceChange(change) => Order::ForceChange(change),
-            Self::ChangeIf { change, force, membership } => Order::ChangeIf { change, force, membership },
-            Self::Transfer(to) => Order::Transfer(to),
-            Self::RaiseVersion(to) => Order::RaiseVersion(to),
-            Self::OpenSession(client_id) => Order::OpenSession(client_id),
-            Self::IsRemoved(replica) => Order::IsRemoved(replica),
-            Self::SetTokenRequired(required) => Order::SetTokenRequired(required),
-            Self::RaiseAppVersion(to) => Order::RaiseAppVersion(to),
-            Self::ChangePlan(edits) => Order::ChangePlan(edits),
-            Self::Hears(store) => Order::Hears(store),
+            Self::Write(data) => LeaderRequest::Write(Proposal(Box::new(data))),
+            Self::WriteInSession(session, data) => {
+                LeaderRequest::WriteInSession(session, Proposal(Box::new(data)))
+            }
+            Self::Change(change) => LeaderRequest::Change(change),
+            Self::ForceChange(change) => LeaderRequest::ForceChange(change),
+            Self::ChangeIf { change, force, membership } => {
+                LeaderRequest::ChangeIf { change, force, membership }
+            }
+            Self::Transfer(to) => LeaderRequest::Transfer(to),
+            Self::RaiseVersion(to) => LeaderRequest::RaiseVersion(to),
+            Self::OpenSession(client_id) => LeaderRequest::OpenSession(client_id),
+            Self::IsRemoved(replica) => LeaderRequest::IsRemoved(replica),
+            Self::SetTokenRequired(required) => LeaderRequest::SetTokenRequired(required),
+            Self::RaiseAppVersion(to) => LeaderRequest::RaiseAppVersion(to),
+            Self::ChangePlan(edits) => LeaderRequest::ChangePlan(edits),
+            Self::Hears(store) => LeaderRequest::Hears(store),
         }
     }
 
-    /// Whether the order is idempotent, so that it may be sent again if its outcome is unknown.
+    /// Whether the request is idempotent, so that it may be sent again if its outcome is unknown.
     pub(crate) fn is_repeatable(&self) -> bool {
         // A second request to open a session might open it again after it has expired.
         !matches!(self, Self::Write(_) | Self::OpenSession(_))
     }
 }
 
-/// The outcome of an order on the node that received it.
+/// The outcome of a request on the node that received it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     /// It was carried out. Contains the answer, encoded with postcard.
@@ -182,7 +186,7 @@ pub(crate) enum Outcome {
     Overloaded(String),
     /// Certainly not proposed, and asking again does not help.
     Refused(String),
-    /// The outcome is unknown: the order may still take effect.
+    /// The outcome is unknown: the request may still take effect.
     Unknown(String),
     /// A write in a client session, which was not executed because of the session.
     NotInSession(SessionError),
@@ -198,7 +202,7 @@ impl Outcome {
         }
     }
 
-    /// The outcome of an order that has no answer.
+    /// The outcome of a request that has no answer.
     pub(crate) fn failed(effect: Effect, reason: String) -> Self {
         match effect {
             Effect::NotTaken => Self::NotTaken(reason),

@@ -199,6 +199,7 @@ pub struct MemberStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
+#[doc(alias = "health")]
 pub enum Verdict {
     /// Every group has a leader and all its replicas.
     Healthy,

@@ -81,11 +81,12 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
 
     /// Compares the hashes of this node's states with those of the other members, with this pause. A majority of the voters
     /// decides which state is right, and the [verdict](crate::RaftNode::groups_health) names a replica that differs from it.
-    /// Give all nodes the same pause. A state that does not change is hashed once, and a group at rest is not woken.
+    /// Give all nodes the same pause. A state that does not change is hashed once, and a quiescent group is not woken.
     ///
     /// Only programs that know the same [version of the application](Self::app_version) compare. So raise that when you change
     /// the hash. Default: 60 s with [`fence_differing_states`](Self::fence_differing_states) or `Config::state_hash_every`,
     /// and otherwise never.
+    #[doc(alias = "corruption check")]
     pub fn compare_states_every(mut self, pause: std::time::Duration) -> Self {
         self.settings.compares_every = Some(pause);
         self
@@ -186,6 +187,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
     /// Encrypts the connections to the other nodes and those of clients, which must all show a certificate.
     /// Without this, whoever reaches the port can read and change everything. [`TlsMode`](crate::TlsMode)
     /// says how a running cluster changes to it.
+    #[doc(alias = "mTLS")]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.settings.tls = Some(tls);
         self

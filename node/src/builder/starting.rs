@@ -30,7 +30,7 @@ use crate::arrival::waiting::Waiting;
 use crate::base::bodies::room::BodyMemory;
 use crate::base::disk_probe::AnyDisk;
 use crate::base::error::StartError;
-use crate::base::message::largest_order;
+use crate::base::message::largest_request;
 use crate::base::status::NodeStatus;
 use crate::base::{bodies, check};
 use crate::cluster::placement::Placement;
@@ -49,7 +49,7 @@ use crate::http::clients::cluster_id::ClusterHeader;
 use crate::http::service::NodeService;
 use crate::observe::metrics::Certificates;
 use crate::observe::verdicts::Verdicts;
-use crate::peers::budget::OrderBudget;
+use crate::peers::budget::RequestBudget;
 use crate::peers::forward::Forwarder;
 use crate::plan::start_planning;
 use crate::safeguards::app_version::stop_when_too_old;
@@ -60,7 +60,7 @@ use crate::safeguards::room::Capacity;
 use crate::safeguards::token::enforcement::{self, DemandToken};
 use crate::safeguards::token::joining::ToJoin;
 use crate::safeguards::token::requirement::TokenRequirement;
-use crate::safeguards::{succession, twins};
+use crate::safeguards::{duplicates, succession};
 
 /// A node whose ports are bound and whose store is open.
 pub(super) struct Starting {
@@ -206,7 +206,7 @@ impl Starting {
     /// Begins to form or join the cluster, and puts the parts together. From now on, they end when the result
     /// is dropped.
     pub(super) fn assemble(&mut self, running: Running) -> Arc<Replica> {
-        let (dialer, budget) = (running.network.dialer.clone(), OrderBudget::of(&self.settings.config));
+        let (dialer, budget) = (running.network.dialer.clone(), RequestBudget::of(&self.settings.config));
         let token = self.settings.token.clone();
         let forwarder = Forwarder::of_member(self.env.clone(), dialer, token, budget, &*running.raft);
         let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
@@ -249,7 +249,7 @@ impl Starting {
         // On a network of the program's own, an address need not be one that this node can dial.
         if network.is_http {
             start_dialling(&node);
-            twins::start(&node);
+            duplicates::start(&node);
             succession::start(&node, self.resumed_beside);
         }
         if let Some(pause) = self.settings.pause_between_comparisons() {
@@ -381,7 +381,7 @@ impl Settings {
             token: self.token.clone(),
             probes: self.probes.clone(),
             origins: Origins { trusted: self.trusted_origins.clone(), unguarded_at },
-            largest: largest_order(&self.config),
+            largest: largest_request(&self.config),
         })
     }
 }

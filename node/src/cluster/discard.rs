@@ -6,7 +6,7 @@ use openraft_engine::BasicNode;
 use openraft_multi::GroupError;
 use openraft_storage_sled::SledOptions;
 
-use super::holdings;
+use super::node_inventory;
 use crate::directory::discarding::ReplicaCopy;
 use crate::host::DISCARDS_ITSELF;
 use crate::host::replica::Replica;
@@ -38,7 +38,7 @@ pub(crate) async fn drop_replica(node: &Replica, how: Discard) -> Result<PathBuf
         let reason = DISCARDS_ITSELF.to_owned();
         return Err(GroupError::Refused { group, reason });
     };
-    let held = holdings::of(node).groups.into_iter().find(|held| held.info.group == group);
+    let held = node_inventory::of(node).groups.into_iter().find(|held| held.info.group == group);
     let fence =
         Comparisons::on(&node.host).fences.of_fenced(&copy.dir, group, held.and_then(|held| held.store_id));
     copy.fence = fence.map_err(|reason| GroupError::Refused { group, reason })?;

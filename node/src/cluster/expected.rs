@@ -11,7 +11,7 @@ use openraft_adapters::{JoinReply, JoinRequest, JoinServer};
 use openraft_client::ReadError;
 use openraft_engine::BasicNode;
 
-use crate::base::message::{Order, VoterCheck, removal};
+use crate::base::message::{LeaderRequest, VoterCheck, removal};
 use crate::base::requirements::NodeTypeConfig;
 use crate::host::replica::Replica;
 use crate::request::submit;
@@ -67,7 +67,7 @@ async fn objection(
     }
     if node.raft.metrics().membership.membership.knows(&asker)
         && let Err(error) =
-            submit::request::<Option<u64>>(node, Order::change(removal(id), VoterCheck::Ask)).await
+            submit::request::<Option<u64>>(node, LeaderRequest::change(removal(id), VoterCheck::Ask)).await
     {
         return Some(JoinReply::NotNow { reason: format!("node {id} is being removed: {error}") });
     }

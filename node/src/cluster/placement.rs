@@ -1,9 +1,9 @@
-//! `Placement`: what a census and a removal must know of the plan of groups, which is built on them.
+//! `Placement`: what an inventory and a removal must know of the plan of groups, which is built on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::census::{Census, Planned};
+use super::inventory::{Inventory, Planned};
 use crate::host::Host;
 use crate::host::replica::Replica;
 
@@ -19,7 +19,12 @@ pub(crate) trait Placement: Send + Sync {
     fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned>;
 
     /// Refuses to remove nodes that run and may still have replicas of the plan.
-    fn check_drained(&self, own: &Replica, census: &Census, leaving: &BTreeSet<u64>) -> Result<(), String>;
+    fn check_drained(
+        &self,
+        own: &Replica,
+        inventory: &Inventory,
+        leaving: &BTreeSet<u64>,
+    ) -> Result<(), String>;
 }
 
 /// `None` if the node cannot follow a plan.

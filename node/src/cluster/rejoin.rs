@@ -8,17 +8,17 @@ use openraft_client::shared::values;
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::holdings;
+use super::node_inventory;
 use crate::arrival::rejoining::RejoinNote;
-use crate::base::message::{Address, Order};
+use crate::base::message::{Address, LeaderRequest};
 use crate::host::replica::Replica;
 
-/// Where a node takes a [`RejoinOrder`].
+/// Where a node takes a [`RejoinRequest`].
 pub(crate) const REJOIN_PATH: &str = "/node/v1/rejoin";
 
 /// Tells a node that it was removed, and is to join again.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RejoinOrder {
+pub(crate) struct RejoinRequest {
     /// The store on which the node runs.
     pub(crate) store_id: StoreId,
     pub(crate) cluster_id: ClusterId,
@@ -44,19 +44,19 @@ pub enum ReplacedNode {
     Removed,
 }
 
-/// Carries out the order, also if its sender hangs up. An error is the reason why the node stays as it
+/// Carries out the request, also if its sender hangs up. An error is the reason why the node stays as it
 /// is.
-pub(crate) async fn take_rejoin_order(
+pub(crate) async fn take_rejoin_request(
     replica: &Arc<Replica>,
-    order: RejoinOrder,
+    order: RejoinRequest,
 ) -> Result<ReplacedNode, String> {
     let node = replica.clone();
     let taken = replica.host.detached("rejoining", async move { rejoin(&node, order).await });
     taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
 }
 
-async fn rejoin(node: &Replica, order: RejoinOrder) -> Result<ReplacedNode, String> {
-    let (rejoining, own) = (&node.host.rejoining, holdings::of(node));
+async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, String> {
+    let (rejoining, own) = (&node.host.rejoining, node_inventory::of(node));
     if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
         return Err("it runs on another store, or in another cluster, than the order names".to_owned());
     }
@@ -101,11 +101,12 @@ async fn rejoin(node: &Replica, order: RejoinOrder) -> Result<ReplacedNode, Stri
 }
 
 /// Asks whether a committed membership, confirmed by the leader, is without this store. This node may
-/// know no leader, and the leader may run an earlier release, so the sender of the order gets that
+/// know no leader, and the leader may run an earlier release, so the sender of the request gets that
 /// confirmation.
-async fn is_removed(node: &Replica, order: &RejoinOrder) -> Result<bool, String> {
+async fn is_removed(node: &Replica, order: &RejoinRequest) -> Result<bool, String> {
     let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
-    let question = postcard::to_stdvec(&Order::<()>::IsRemoved(node.raft.replica())).unwrap_or_default();
+    let question =
+        postcard::to_stdvec(&LeaderRequest::<()>::IsRemoved(node.raft.replica())).unwrap_or_default();
     let address = Address {
         to: order.sender,
         cluster_id: order.cluster_id,

@@ -8,10 +8,10 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{BasicNode, MembershipChange};
 use tokio::sync::MutexGuard;
 
-use super::census::{self, CENSUS_WITHIN, Census};
+use super::inventory::{self, INVENTORY_WITHIN, Inventory};
 use super::placement;
 use crate::base::deadline::{self, InTime};
-use crate::base::message::{Changed, Order, VoterCheck, removal};
+use crate::base::message::{Changed, LeaderRequest, VoterCheck, removal};
 use crate::base::sets::named;
 use crate::erased::metrics::Metrics;
 use crate::host::Host;
@@ -74,7 +74,7 @@ fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
 pub(crate) async fn remove(node: &Replica, how: Removal) -> Result<Option<u64>, WriteError> {
     let check = VoterCheck::skipped_if(how.force);
     match how.despite_groups {
-        true => submit::request(node, Order::change(removal(how.id), check)).await,
+        true => submit::request(node, LeaderRequest::change(removal(how.id), check)).await,
         false => change_unless_needed(node, removal(how.id), check).await,
     }
 }
@@ -87,27 +87,27 @@ pub(crate) fn change_unless_needed(
 ) -> BoxFuture<'_, Result<Option<u64>, WriteError>> {
     Box::pin(async move {
         if !may_remove(&change) || node.group().is_some() {
-            return submit::request(node, Order::change(change, check)).await;
+            return submit::request(node, LeaderRequest::change(change, check)).await;
         }
         let _turn = turn_to_remove(node).await;
         let changing = async {
             let mut is_repeated = false;
             loop {
-                let census = census::take(node, None, CENSUS_WITHIN).await;
-                let leaving = leaving(&census, &change);
+                let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+                let leaving = leaving(&inventory, &change);
                 if let Some(plan) = placement::on(&node.host) {
-                    plan.check_drained(node, &census, &leaving)
+                    plan.check_drained(node, &inventory, &leaving)
                         .map_err(|reason| WriteError::Refused { reason })?;
                 }
-                check_groups(&census, &leaving)?;
-                let changed = change_as_found(node, &census, change.clone(), check).await;
+                check_groups(&inventory, &leaving)?;
+                let changed = change_as_found(node, &inventory, change.clone(), check).await;
                 if let Changed::Done(index) = changed.map_err(|error| in_doubt_if(is_repeated, error))? {
                     return Ok(index);
                 }
                 is_repeated = true;
             }
         };
-        while_a_census_holds(node, changing).await
+        while_an_inventory_holds(node, changing).await
     })
 }
 
@@ -123,28 +123,30 @@ async fn turn_to_remove(node: &Replica) -> MutexGuard<'_, ()> {
     turn
 }
 
-/// Gives `work` the time for a census and a write. So no change begins by a census that is older, also if this
+/// Gives `work` the time for an inventory and a write. So no change begins by an inventory that is older, also if this
 /// process is paused in between.
-pub(crate) fn while_a_census_holds<F: Future>(node: &Replica, work: F) -> InTime<F> {
-    let limit = CENSUS_WITHIN + Duration::from_millis(node.host.config.write_timeout_ms);
+pub(crate) fn while_an_inventory_holds<F: Future>(node: &Replica, work: F) -> InTime<F> {
+    let limit = INVENTORY_WITHIN + Duration::from_millis(node.host.config.write_timeout_ms);
     deadline::at_most(&node.host.env, limit, work)
 }
 
-/// Changes the members if they are still those of `census`: another node may have removed one since. If
+/// Changes the members if they are still those of `inventory`: another node may have removed one since. If
 /// they are not, waits until this node knows that the other change is finished, or until the deadline.
 pub(crate) async fn change_as_found(
     replica: &Replica,
-    census: &Census,
+    inventory: &Inventory,
     change: MembershipChange<u64, BasicNode>,
     check: VoterCheck,
 ) -> Result<Changed, WriteError> {
-    let is_understood = !census.answers.values().any(|node| node.of_an_earlier_release);
-    let Some(membership) = census.membership.filter(|_| is_understood) else {
-        return submit::request(replica, Order::change(change, check)).await.map(Changed::Done);
+    let is_understood = !inventory.answers.values().any(|node| node.of_an_earlier_release);
+    let Some(membership) = inventory.membership.filter(|_| is_understood) else {
+        return submit::request(replica, LeaderRequest::change(change, check)).await.map(Changed::Done);
     };
-    let changed =
-        submit::request(replica, Order::ChangeIf { change, force: check == VoterCheck::Skip, membership })
-            .await?;
+    let changed = submit::request(
+        replica,
+        LeaderRequest::ChangeIf { change, force: check == VoterCheck::Skip, membership },
+    )
+    .await?;
     if changed != Changed::OtherMembership {
         return Ok(changed);
     }
@@ -158,14 +160,14 @@ pub(crate) async fn change_as_found(
     let knows_others = async { replica.raft.wait_for(has_changed).await.is_some() };
     let end = env.now() + deadline::time_for(replica.host.config.write_timeout_ms);
     if !deadline::before(env, end, knows_others).await.unwrap_or(false) {
-        // An earlier attempt of this order, whose answer was lost, may have made that change.
+        // An earlier attempt of this request, whose answer was lost, may have made that change.
         let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
         return Err(WriteError::OutcomeUnknown { reason });
     }
     Ok(changed)
 }
 
-/// An order `is_repeated` if the members have changed since its census. An attempt of its own, whose answer was lost,
+/// A request `is_repeated` if the members have changed since its inventory. An attempt of its own, whose answer was lost,
 /// may have changed them. So it must not say that nothing was written.
 pub(super) fn in_doubt_if(is_repeated: bool, error: WriteError) -> WriteError {
     match error {
@@ -175,16 +177,16 @@ pub(super) fn in_doubt_if(is_repeated: bool, error: WriteError) -> WriteError {
 }
 
 /// The members that `change` removes.
-fn leaving(census: &Census, change: &MembershipChange<u64, BasicNode>) -> BTreeSet<u64> {
-    let members: BTreeSet<u64> = census.members.keys().copied().collect();
+fn leaving(inventory: &Inventory, change: &MembershipChange<u64, BasicNode>) -> BTreeSet<u64> {
+    let members: BTreeSet<u64> = inventory.members.keys().copied().collect();
     let mut staying = members.clone();
     apply(change, &mut staying);
     &members - &staying
 }
 
 /// Refuses to remove a node which a group needs.
-fn check_groups(census: &Census, leaving: &BTreeSet<u64>) -> Result<(), WriteError> {
-    let endangered = census.endangered_by(leaving);
+fn check_groups(inventory: &Inventory, leaving: &BTreeSet<u64>) -> Result<(), WriteError> {
+    let endangered = inventory.endangered_by(leaving);
     if endangered.is_empty() {
         return Ok(());
     }

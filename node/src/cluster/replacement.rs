@@ -1,4 +1,4 @@
-//! Replaces the store of another node: the one way back for a node that was set back, has lost its vote, or
+//! Replaces the store of another node: the one way back for a node that was rolled back, has lost its vote, or
 //! has lost its disk.
 //!
 //! 1. The cluster commits the removal of the node.
@@ -6,10 +6,10 @@
 //! 3. Each group removes the old replica. This comes last, because a replica that learns of its removal
 //!    deletes its data.
 //!
-//! Nothing is remembered between two calls. Each call finds out from a census which steps are left.
+//! Nothing is remembered between two calls. Each call finds out from an inventory which steps are left.
 //!
 //! The first step belongs to its caller, and is not begun once that has given up. If there is nothing to remove,
-//! the leader confirms the census instead. The other steps go on without the caller.
+//! the leader confirms the inventory instead. The other steps go on without the caller.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{ClusterId, MembershipChange, StoreId};
 use serde::{Deserialize, Serialize};
 
-use super::census::{self, CENSUS_WITHIN, Census, FoundGroup};
-use super::holdings::{HeldReplica, Holdings};
-use super::rejoin::{REJOIN_PATH, RejoinOrder, ReplacedNode};
-use super::removal::{Removing, change_as_found, in_doubt_if, while_a_census_holds};
+use super::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory};
+use super::node_inventory::{HeldReplica, NodeInventory};
+use super::rejoin::{REJOIN_PATH, RejoinRequest, ReplacedNode};
+use super::removal::{Removing, change_as_found, in_doubt_if, while_an_inventory_holds};
 use crate::base::check;
-use crate::base::message::{Address, Changed, Order, Outcome, VoterCheck, removal};
+use crate::base::message::{Address, Changed, LeaderRequest, Outcome, VoterCheck, removal};
 use crate::base::sets::{is_quorum, named};
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
@@ -61,7 +61,7 @@ struct ReplacementPlan {
 
 /// What the leader has confirmed by the first step.
 struct Confirmed {
-    census: Census,
+    inventory: Inventory,
     plan: ReplacementPlan,
     /// That of the node.
     address: Option<String>,
@@ -86,27 +86,28 @@ fn named_store(group: &FoundGroup<'_>, id: u64) -> Option<StoreId> {
 }
 
 /// Decides what is left to do for the node `id`. An error is the reason to do nothing.
-fn plan(census: &Census, id: u64) -> Result<ReplacementPlan, String> {
-    let is_sound = |node: &Holdings| {
-        let is_member = census.members.get(&node.id).is_some_and(|(store_id, _)| *store_id == node.store_id);
-        is_member && !node.stopped && node.unfit.is_none()
+fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
+    let is_sound = |node: &NodeInventory| {
+        let is_member =
+            inventory.members.get(&node.id).is_some_and(|(store_id, _)| *store_id == node.store_id);
+        is_member && !node.stopped && node.quarantine.is_none()
     };
-    let found = census.answers.get(&id);
-    if let Some(reason) = found.and_then(Holdings::why_to_keep) {
+    let found = inventory.answers.get(&id);
+    if let Some(reason) = found.and_then(NodeInventory::why_to_keep) {
         return Err(reason);
     }
-    let member = census.members.get(&id).map(|(store_id, _)| *store_id);
+    let member = inventory.members.get(&id).map(|(store_id, _)| *store_id);
     let takes_part = found.is_some_and(|node| is_sound(node) && node.is_whole());
     if !takes_part {
-        if !is_quorum(&census.voter_sets, |voter| {
-            voter != id && census.answers.get(&voter).is_some_and(is_sound)
+        if !is_quorum(&inventory.voter_sets, |voter| {
+            voter != id && inventory.answers.get(&voter).is_some_and(is_sound)
         }) {
             return Err(format!(
                 "without node {id}, the voters that answer and take part are no majority. Start the others. If they are lost, \
                  keep all directories, and see `raftctl recover`"
             ));
         }
-        let endangered = census.endangered_by(&BTreeSet::from([id]));
+        let endangered = inventory.endangered_by(&BTreeSet::from([id]));
         if !endangered.is_empty() {
             return Err(format!(
                 "without node {id}, {} would have no copy, or no majority of voters that answer. Start the other voters. If they \
@@ -127,21 +128,21 @@ fn plan(census: &Census, id: u64) -> Result<ReplacementPlan, String> {
         takes_part,
         remove: member.is_some() && !takes_part,
         tell: found.filter(|node| node.can_rejoin && !takes_part).map(|node| node.store_id),
-        replicas: old_replicas(census, id, takes_part)?,
+        replicas: old_replicas(inventory, id, takes_part)?,
     })
 }
 
 /// The replicas that groups name for the node `id`. If it `takes_part`, only those that it no longer has.
-fn old_replicas(census: &Census, id: u64, takes_part: bool) -> Result<Vec<OldReplica>, String> {
+fn old_replicas(inventory: &Inventory, id: u64, takes_part: bool) -> Result<Vec<OldReplica>, String> {
     let (mut old, mut unnamed) = (Vec::new(), BTreeSet::new());
     // The leaders of planned groups remove void replicas by themselves.
-    for group in census
+    for group in inventory
         .groups()
         .iter()
-        .filter(|group| group.has_member(id) && !census.planned.contains_key(&group.number))
+        .filter(|group| group.has_member(id) && !inventory.planned.contains_key(&group.number))
     {
         let store_id = named_store(group, id);
-        // A destroyed replica has neither store nor data. The group goes on, so that one was of a twin.
+        // A destroyed replica has neither store nor data. The group goes on, so that one was of a duplicate.
         let held = group.replicas.get(&id).filter(|held| held.store_id.is_some() || held.has_data());
         let still_has = held.is_some_and(|held| match (held.store_id, store_id) {
             (Some(held), Some(named)) => held == named,
@@ -202,75 +203,75 @@ fn remove_unless_sound(
             let mut is_repeated = false;
             loop {
                 let also = address.as_deref().map(|address| (id, address));
-                let census = census::take(node, also, CENSUS_WITHIN).await;
+                let inventory = inventory::take(node, also, INVENTORY_WITHIN).await;
                 if let Some(reason) = node.why_no_member() {
                     return Err(WriteError::NoMember { reason });
                 }
-                let plan = plan(&census, id).map_err(|reason| WriteError::Refused { reason })?;
+                let plan = plan(&inventory, id).map_err(|reason| WriteError::Refused { reason })?;
                 up_to_date.as_ref().map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
-                address = census.members.get(&id).map(|(_, known)| known.clone()).or(address.take());
+                address = inventory.members.get(&id).map(|(_, known)| known.clone()).or(address.take());
                 let is_confirmed = match plan.remove {
-                    true => remove_as_found(node, &census, id).await,
-                    false => is_final(node, &census).await,
+                    true => remove_as_found(node, &inventory, id).await,
+                    false => is_final(node, &inventory).await,
                 };
                 if is_confirmed.map_err(|error| in_doubt_if(is_repeated, error))? {
-                    return Ok(Confirmed { census, plan, address: address.take() });
+                    return Ok(Confirmed { inventory, plan, address: address.take() });
                 }
                 is_repeated |= plan.remove;
             }
         };
-        while_a_census_holds(node, deciding).await
+        while_an_inventory_holds(node, deciding).await
     })
 }
 
-/// Returns `false` if the members are no longer those of `census`.
-async fn remove_as_found(replica: &Replica, census: &Census, id: u64) -> Result<bool, WriteError> {
+/// Returns `false` if the members are no longer those of `inventory`.
+async fn remove_as_found(replica: &Replica, inventory: &Inventory, id: u64) -> Result<bool, WriteError> {
     let is_done =
-        change_as_found(replica, census, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
+        change_as_found(replica, inventory, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
     if is_done {
         tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
     }
     Ok(is_done)
 }
 
-/// Whether the membership of `census` is the leader's, is committed and is not joint. It asks by a change that
+/// Whether the membership of `inventory` is the leader's, is committed and is not joint. It asks by a change that
 /// changes nothing. The leader takes that only when no other change is under way, also none that still waits
 /// for its voters, and answers when a majority has confirmed that it leads.
-async fn is_final(node: &Replica, census: &Census) -> Result<bool, WriteError> {
+async fn is_final(node: &Replica, inventory: &Inventory) -> Result<bool, WriteError> {
     let unchanged =
-        change_as_found(node, census, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
-    Ok(unchanged == Changed::Done(census.membership.map(|stated| stated.index)))
+        change_as_found(node, inventory, MembershipChange::Batch(Vec::new()), VoterCheck::Ask).await?;
+    Ok(unchanged == Changed::Done(inventory.membership.map(|stated| stated.index)))
 }
 
 async fn finish_replacement(own: &Replica, id: u64, confirmed: Confirmed) -> Result<Replacement, WriteError> {
-    let Confirmed { census, plan, address } = confirmed;
+    let Confirmed { inventory, plan, address } = confirmed;
     let node = match plan.tell.zip(address) {
-        Some((store_id, address)) => tell_to_rejoin(own, &census, id, store_id, &address).await?,
+        Some((store_id, address)) => tell_to_rejoin(own, &inventory, id, store_id, &address).await?,
         None if plan.takes_part => ReplacedNode::TakesPart,
         None => ReplacedNode::Removed,
     };
     let groups = plan.replicas.iter().map(|replica| replica.group).collect();
-    remove_replicas(own, census, id, plan.replicas).await?;
+    remove_replicas(own, inventory, id, plan.replicas).await?;
     Ok(Replacement { node, groups })
 }
 
 async fn tell_to_rejoin(
     node: &Replica,
-    census: &Census,
+    inventory: &Inventory,
     id: u64,
     store_id: StoreId,
     address: &str,
 ) -> Result<ReplacedNode, WriteError> {
     // The node asks this one to confirm its removal, and it may have been the leader. Without a new one, its answer says so.
     let _ = node.confirmed(Consistency::Linearizable).await;
-    let others = census.members.iter().filter(|(member, _)| **member != id);
-    let order = RejoinOrder {
+    let others = inventory.members.iter().filter(|(member, _)| **member != id);
+    let order = RejoinRequest {
         store_id,
         cluster_id: node.cluster_id().unwrap_or_default(),
         sender: node.raft.replica().node_id,
         members: others.map(|(member, (_, address))| (*member, address.clone())).collect(),
     };
-    let within = Duration::from_millis(node.host.config.write_timeout_ms) + CENSUS_WITHIN;
+    let within = Duration::from_millis(node.host.config.write_timeout_ms) + INVENTORY_WITHIN;
     let answer: Found<Result<ReplacedNode, String>> =
         node.host.forwarder.tell(address, REJOIN_PATH, &order, within).await;
     let answer = match answer {
@@ -286,7 +287,7 @@ async fn tell_to_rejoin(
 /// of a write.
 async fn remove_replicas(
     node: &Replica,
-    mut census: Census,
+    mut inventory: Inventory,
     id: u64,
     mut left: Vec<OldReplica>,
 ) -> Result<(), WriteError> {
@@ -294,7 +295,7 @@ async fn remove_replicas(
     let mut end = env.now() + patience;
     while !left.is_empty() {
         let before = left.len();
-        left = ask_leaders(node, &census, id, left).await;
+        left = ask_leaders(node, &inventory, id, left).await;
         if left.len() < before {
             end = env.now() + patience;
         } else if env.now() >= end {
@@ -305,15 +306,15 @@ async fn remove_replicas(
         }
         if !left.is_empty() {
             env.sleep(PAUSE).await;
-            census = census::take(node, None, CENSUS_WITHIN).await;
+            inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
         }
     }
     Ok(())
 }
 
 /// Orders the removal once for each replica that its group still names. Returns those that are left.
-async fn ask_leaders(own: &Replica, census: &Census, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
-    let groups = census.groups();
+async fn ask_leaders(own: &Replica, inventory: &Inventory, id: u64, old: Vec<OldReplica>) -> Vec<OldReplica> {
+    let groups = inventory.groups();
     let mut asked = Vec::new();
     for replica in old {
         let place = groups
@@ -324,16 +325,17 @@ async fn ask_leaders(own: &Replica, census: &Census, id: u64, old: Vec<OldReplic
             continue;
         }
         let leader =
-            group.and_then(FoundGroup::leader).and_then(|to| Some((to, &census.members.get(&to)?.1)));
-        // A removal names only the node, and the census may be old when it arrives.
-        let knows_conditions = leader
-            .is_some_and(|(to, _)| census.answers.get(&to).is_some_and(|node| !node.of_an_earlier_release));
+            group.and_then(FoundGroup::leader).and_then(|to| Some((to, &inventory.members.get(&to)?.1)));
+        // A removal names only the node, and the inventory may be old when it arrives.
+        let knows_conditions = leader.is_some_and(|(to, _)| {
+            inventory.answers.get(&to).is_some_and(|node| !node.of_an_earlier_release)
+        });
         let only_of = group.and_then(|group| witness(group, id)?.membership).filter(|_| knows_conditions);
         let ask = async move {
             let Some((to, target)) = leader else { return Some(replica) };
-            let order: Order = match only_of {
-                Some(membership) => Order::ChangeIf { change: removal(id), force: false, membership },
-                None => Order::Change(removal(id)),
+            let order: LeaderRequest = match only_of {
+                Some(membership) => LeaderRequest::ChangeIf { change: removal(id), force: false, membership },
+                None => LeaderRequest::Change(removal(id)),
             };
             let order = postcard::to_stdvec(&order).unwrap_or_default();
             let address =
@@ -352,18 +354,18 @@ async fn ask_leaders(own: &Replica, census: &Census, id: u64, old: Vec<OldReplic
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::census::tests::{cluster, store};
-    use crate::host::misfit::Unfit;
+    use crate::cluster::inventory::tests::{cluster, store};
+    use crate::host::quarantine::Quarantine;
 
-    fn sound() -> Census {
+    fn sound() -> Inventory {
         cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3])
     }
 
-    fn set_back(node: &mut Holdings) {
-        node.unfit = Some(Unfit::SetBack);
+    fn set_back(node: &mut NodeInventory) {
+        node.quarantine = Some(Quarantine::SetBack);
     }
 
-    fn wiped(node: &mut Holdings) {
+    fn wiped(node: &mut NodeInventory) {
         (node.store_id, node.groups) = (store(99), Vec::new());
     }
 
@@ -381,45 +383,51 @@ mod tests {
         removed.voter_sets[0].remove(&3);
         let mut back = sound().changed(3, wiped);
         back.members.get_mut(&3).unwrap().0 = store(99);
-        for (census, expected) in [
+        for (inventory, expected) in [
             (sound(), ReplacementPlan { takes_part: true, ..ReplacementPlan::default() }),
             (sound().changed(3, set_back), steps(true, Some(3))),
-            (sound().changed(3, |node| node.groups[0].unfit = Some(Unfit::LostVote)), steps(true, Some(3))),
+            (
+                sound().changed(3, |node| node.groups[0].quarantine = Some(Quarantine::LostVote)),
+                steps(true, Some(3)),
+            ),
             (sound().changed(3, |node| node.groups[0].info.role = "failed".to_owned()), steps(true, Some(3))),
             (sound().changed(3, wiped), steps(true, Some(99))),
             (cluster(3, &[1, 2]).with(7, &[1, 2, 3]), steps(true, None)),
             (removed, steps(false, Some(3))),
             (back, ReplacementPlan { takes_part: true, ..steps(false, None) }),
         ] {
-            assert_eq!(plan(&census, 3), Ok(expected), "{census:?}");
+            assert_eq!(plan(&inventory, 3), Ok(expected), "{inventory:?}");
         }
     }
 
     #[test]
     fn a_destroyed_twin_on_a_node_that_is_back_does_not_pass_for_its_old_replica() {
-        let census = sound().changed(3, |node| {
+        let inventory = sound().changed(3, |node| {
             node.groups = vec![Default::default()];
             (node.groups[0].info.group, node.groups[0].info.role) = (7, "destroyed".to_owned());
         });
         let old = OldReplica { group: 7, group_id: ClusterId(1), store_id: store(3) };
-        assert_eq!(plan(&census, 3).unwrap().replicas, [old]);
+        assert_eq!(plan(&inventory, 3).unwrap().replicas, [old]);
     }
 
     #[test]
     fn a_node_that_may_be_needed_or_may_be_the_sound_one_is_not_replaced() {
-        let unfit = || sound().changed(3, set_back);
-        for (census, words) in [
-            (sound().changed(3, |node| node.unfit = Some(Unfit::Contradicted)), "only true copy"),
-            (unfit().changed(3, |node| node.groups[0].unfit = Some(Unfit::Contradicted)), "only true copy"),
+        let quarantine = || sound().changed(3, set_back);
+        for (inventory, words) in [
+            (sound().changed(3, |node| node.quarantine = Some(Quarantine::Contradicted)), "only true copy"),
+            (
+                quarantine().changed(3, |node| node.groups[0].quarantine = Some(Quarantine::Contradicted)),
+                "only true copy",
+            ),
             (cluster(3, &[1, 3]).changed(3, set_back), "are no majority"),
-            (unfit().changed(2, set_back), "are no majority"),
-            (unfit().changed(2, wiped), "are no majority"),
-            (unfit().with(8, &[3]), "the group 8 would have no copy"),
-            (unfit().with(9, &[1, 3]), "the group 9 would have no copy, or no majority"),
-            (unfit().changed(3, |node| node.can_rejoin = false), "cannot move its files aside"),
-            (unfit().of_the_earlier_release(), "all on nodes of an earlier release"),
+            (quarantine().changed(2, set_back), "are no majority"),
+            (quarantine().changed(2, wiped), "are no majority"),
+            (quarantine().with(8, &[3]), "the group 8 would have no copy"),
+            (quarantine().with(9, &[1, 3]), "the group 9 would have no copy, or no majority"),
+            (quarantine().changed(3, |node| node.can_rejoin = false), "cannot move its files aside"),
+            (quarantine().of_the_earlier_release(), "all on nodes of an earlier release"),
         ] {
-            let reason = plan(&census, 3).unwrap_err();
+            let reason = plan(&inventory, 3).unwrap_err();
             assert!(reason.contains(words), "{reason}");
         }
     }

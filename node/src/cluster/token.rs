@@ -5,7 +5,7 @@ use openraft_client::WriteError;
 use openraft_engine::ClusterVersion;
 use openraft_multi::Standing;
 
-use crate::base::message::Order;
+use crate::base::message::LeaderRequest;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
 use crate::request::require_token::{EARLIER_RELEASE, not_shown};
@@ -28,6 +28,6 @@ pub(crate) fn set_token_required(node: &Replica, required: bool) -> BoxFuture<'_
                 reason: not_shown(&[format!("node {}: {EARLIER_RELEASE}", leader.id)]),
             });
         }
-        submit::request(node, Order::SetTokenRequired(required)).await
+        submit::request(node, LeaderRequest::SetTokenRequired(required)).await
     })
 }

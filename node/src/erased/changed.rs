@@ -1,4 +1,4 @@
-//! What the result of a change of the membership means for the order that asked for it.
+//! What the result of a change of the membership means for the request that asked for it.
 
 use std::time::Duration;
 

@@ -86,7 +86,7 @@ impl Metrics {
     }
 
     /// Whether the replica has failed, or its store has lost something. [`Misfit::OtherStore`] does not count: one
-    /// message from the leader of a twin causes that.
+    /// message from the leader of a duplicate causes that.
     pub(crate) fn is_broken(&self) -> bool {
         self.fatal.is_some() || self.misfit.is_some_and(|misfit| misfit != Misfit::OtherStore)
     }

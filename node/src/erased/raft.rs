@@ -19,7 +19,7 @@ use openraft_engine::{
 
 use super::error::{CallError, ChangeError, TooManyReads};
 use super::metrics::{Metrics, MetricsReader};
-use crate::base::message::{Order, Outcome, Proposal, VoterCheck};
+use crate::base::message::{LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::requirements::NodeTypeConfig;
 
 /// Gets the leader and its term, or `None` if no leader is known.
@@ -66,10 +66,10 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     async fn until_metrics(&self, condition: Condition<'_>) -> Option<Metrics>;
     async fn until_event(&self, condition: Condition<'_>) -> Result<(), Fatal>;
 
-    /// Decodes an order, which may have a proposal of the application's type.
-    fn decode_order(&self, encoded: &[u8]) -> Result<Order<Proposal>, String>;
+    /// Decodes a request, which may have a proposal of the application's type.
+    fn decode_request(&self, encoded: &[u8]) -> Result<LeaderRequest<Proposal>, String>;
 
-    /// The message for a peer's order that does not decode because of `cause`.
+    /// The message for a peer's request that does not decode because of `cause`.
     fn foreign_command(&self, cause: &str) -> String;
 
     /// Writes `proposal`, which must be of this replica's type. Answers with its log id and the reply.
@@ -201,8 +201,8 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         Raft::wait_for_event(self, |metrics| condition(&Metrics::of(metrics))).await
     }
 
-    fn decode_order(&self, encoded: &[u8]) -> Result<Order<Proposal>, String> {
-        values::decode::<Order<C::D>>(encoded).map(Order::erased)
+    fn decode_request(&self, encoded: &[u8]) -> Result<LeaderRequest<Proposal>, String> {
+        values::decode::<LeaderRequest<C::D>>(encoded).map(LeaderRequest::erased)
     }
 
     fn foreign_command(&self, cause: &str) -> String {
@@ -329,7 +329,7 @@ pub(crate) fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
         WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
         WriteError::Session(error) => Outcome::NotInSession(error),
         WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),
-        // The node has failed, or the error is of a newer kind. The order may still take effect.
+        // The node has failed, or the error is of a newer kind. The request may still take effect.
         _ => Outcome::Unknown(error.to_string()),
     }
 }

@@ -17,6 +17,7 @@ use crate::state::watching::await_applied;
 
 /// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being
 /// removed.
+#[doc(alias = "shard", alias = "partition", alias = "region")]
 pub struct Group<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
     state: SharedState<A>,

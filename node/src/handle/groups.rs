@@ -75,7 +75,7 @@ impl<A: Protocol> Groups<A> {
     /// this waits until another member sends one.
     ///
     /// The node first asks the other members of the cluster whether they have a group with this number. It
-    /// waits at most a second for those that do not answer. If only they have the group, this creates a twin:
+    /// waits at most a second for those that do not answer. If only they have the group, this creates a duplicate:
     /// see [`MultiRaft::lead`].
     ///
     /// # Errors

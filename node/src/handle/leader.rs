@@ -83,7 +83,7 @@ impl<A: Protocol> Leader<A> {
         written.map(|written| written.reply).map_err(|error| failed(not_written(error)))
     }
 
-    /// Answers a query, after a quorum has confirmed that this node leads. That wakes a group that rests.
+    /// Answers a query, after a quorum has confirmed that this node leads. That wakes a quiescent group.
     ///
     /// # Errors
     /// If the term is over, or the state cannot be read.
@@ -101,7 +101,7 @@ impl<A: Protocol> Leader<A> {
     }
 
     /// Waits until an entry after `index` is applied, and returns the index of the last one that is. This sends
-    /// no message, so an idle group can rest while its job waits here.
+    /// no message, so an idle group can quiesce while its job waits here.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.

@@ -8,7 +8,7 @@ use super::group::Group;
 use super::groups::Groups;
 use super::raft_node::RaftNode;
 use crate::base::error::ReadyError;
-use crate::base::message::Order;
+use crate::base::message::LeaderRequest;
 use crate::base::status::NodeStatus;
 use crate::base::types::NodeTypes;
 use crate::request::submit;
@@ -139,6 +139,7 @@ impl<A: Protocol> Node<A> {
     ///
     /// # Errors
     /// Like [`Group::applied_beyond`].
+    #[doc(alias = "watch")]
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
         self.own.applied_beyond(index).await
     }
@@ -193,6 +194,7 @@ impl<A: Protocol> Node<A> {
     ///
     /// # Cancellation
     /// If the future is dropped, the transfer may still take place.
+    #[doc(alias = "failover", alias = "move-leader")]
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
         self.own.transfer_leader(to).await
     }
@@ -208,7 +210,7 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// If the future is dropped, the version may still be raised.
     pub async fn raise_app_version(&self, to: Option<u16>) -> Result<u16, WriteError> {
-        submit::request(&self.raft_node().replica, Order::RaiseAppVersion(to)).await
+        submit::request(&self.raft_node().replica, LeaderRequest::RaiseAppVersion(to)).await
     }
 
     /// The state of this node, and of its cluster as far as this node knows.

@@ -23,9 +23,9 @@ use super::node::Node;
 use super::raft_node::RaftNode;
 use crate::base::bodies::BodyError;
 use crate::base::status::FoundNode;
-use crate::cluster::census::health::GroupsHealth;
 #[cfg(feature = "sled")]
 use crate::cluster::discard::Discard;
+use crate::cluster::inventory::health::GroupsHealth;
 use crate::cluster::removal::Removal;
 use crate::cluster::replacement::Replacement;
 use crate::offline::backup::BackupError;
@@ -66,6 +66,7 @@ impl<A: Protocol> Node<A> {
     ///
     /// # Errors
     /// Like [`RaftNode::change_members`].
+    #[doc(alias = "joint consensus", alias = "conf change")]
     pub async fn change_members(
         &self,
         change: MembershipChange<u64, BasicNode>,
@@ -144,6 +145,7 @@ impl<A: Protocol> Node<A> {
     ///
     /// # Errors
     /// Like [`RaftNode::drain`].
+    #[doc(alias = "decommission")]
     pub async fn drain(&self, id: u64) -> Result<Drain, WriteError> {
         self.raft_node().drain(id).await
     }

@@ -3,7 +3,7 @@
 use openraft_multi::Standing;
 use serde::{Deserialize, Serialize};
 
-use super::misfit;
+use super::quarantine;
 use super::reasons::waits_for_state;
 use super::role::ReplicaRole;
 use crate::erased::groups::{AnyGroupReplica, AnyGroupStatus};
@@ -69,7 +69,7 @@ pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
     let (role, waiting_for) = match failure {
         Some(cause) => (ReplicaRole::Failed, cause.to_string()),
         None => {
-            let awaited = misfit::advice(&metrics, Some(group)).or_else(|| waits_for_state(&*raft));
+            let awaited = quarantine::advice(&metrics, Some(group)).or_else(|| waits_for_state(&*raft));
             (ReplicaRole::of(&metrics), awaited.unwrap_or_default())
         }
     };

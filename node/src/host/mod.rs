@@ -3,14 +3,14 @@
 //! A `replica` is a node's part in one group. It has only the methods that all features need: `reads`, and the `reasons` why it
 //! cannot serve. A feature on a higher floor has functions that take a replica, and keeps its own state in `features`.
 //!
-//! `role`, `misfit` and `group_info` say how a replica is. `counters` and `history` say what the node has done.
+//! `role`, `quarantine` and `group_info` say how a replica is. `counters` and `history` say what the node has done.
 
 mod cluster_ids;
 pub(crate) mod counters;
 pub(crate) mod features;
 pub(crate) mod group_info;
 pub(crate) mod history;
-pub(crate) mod misfit;
+pub(crate) mod quarantine;
 mod reads;
 pub(crate) mod reasons;
 pub(crate) mod replica;

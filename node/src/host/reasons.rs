@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft_adapters::NetworkError;
 use openraft_multi::Standing;
 
-use super::misfit::{self, Unfit, advice_for_groups};
+use super::quarantine::{self, Quarantine, advice_for_groups};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
@@ -18,14 +18,14 @@ pub(crate) fn waits_for_state(raft: &dyn AnyRaft) -> Option<String> {
 impl Replica {
     /// Why this node takes no part in its cluster or group, if it does not, and what to do.
     pub(crate) fn misfit(&self, metrics: &Metrics) -> Option<String> {
-        misfit::advice(metrics, self.group())
+        quarantine::advice(metrics, self.group())
     }
 
     /// The same for the node's other groups.
     pub(crate) fn misfits_in_groups(&self) -> Vec<String> {
         let misfits = self.host.running_groups().filter_map(|(group, raft)| {
             let metrics = raft.metrics();
-            Some((group, Unfit::of(&metrics)?, metrics.votes_alone()))
+            Some((group, Quarantine::of(&metrics)?, metrics.votes_alone()))
         });
         advice_for_groups(self.raft.replica().node_id, misfits)
     }

@@ -20,23 +20,23 @@ use super::access::{Admitted, Denied, Gate};
 use crate::base::answers::{json, only_for_nodes, refusal, unread};
 use crate::base::at_address::{AtAddress, at_address};
 use crate::base::deadline::{Deadline, InTime, in_time};
-use crate::base::message::{MAX_CHANGE_BYTES, ORDER_PATH};
-use crate::cluster::holdings::{self, HOLDINGS_PATH};
-use crate::cluster::rejoin::{REJOIN_PATH, take_rejoin_order};
+use crate::base::message::{MAX_CHANGE_BYTES, REQUEST_PATH};
+use crate::cluster::node_inventory::{self, NODE_INVENTORY_PATH};
+use crate::cluster::rejoin::{REJOIN_PATH, take_rejoin_request};
 use crate::host::replica::Replica;
 use crate::observe::readiness::check_ready;
 use crate::peers::report::DIALS_PATH;
 use crate::plan::recovery::checks::{check_replicas, groups_to_check};
 use crate::plan::recovery::replaced::{REPLACED_PATH, replaced_ids};
-use crate::request::receive::take_order;
+use crate::request::receive::take_request;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, HASHES_PATH};
 use crate::safeguards::dials::report::dial_report;
-use crate::safeguards::twins::{CLAIM_PATH, take_claim};
+use crate::safeguards::duplicates::{CLAIM_PATH, take_claim};
 
 /// The paths that only other nodes use. They need the role node.
 const FOR_NODES: &[&str] =
-    &[ORDER_PATH, DIALS_PATH, HOLDINGS_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH, HASHES_PATH];
+    &[REQUEST_PATH, DIALS_PATH, NODE_INVENTORY_PATH, REJOIN_PATH, CLAIM_PATH, REPLACED_PATH, HASHES_PATH];
 
 /// Checks the credentials of each request. Handles the orders of other nodes, and passes all other requests
 /// to `rest`. It does not keep the node alive.
@@ -121,9 +121,10 @@ impl Service<Request<Incoming>> for NodeService {
         };
         if let Some(Err(denied)) = needed.map(|needed| self.gate.permit(&request, needed)) {
             own_answer(self.refuse(denied, request))
-        } else if request.uri().path() == ORDER_PATH {
+        } else if request.uri().path() == REQUEST_PATH {
             own_answer(
-                in_time(deadline, take_order(self.node.clone(), self.gate.largest, caller, request)).boxed(),
+                in_time(deadline, take_request(self.node.clone(), self.gate.largest, caller, request))
+                    .boxed(),
             )
         } else if needed == Some(Role::Node) {
             own_answer(answer_member(self.node.clone(), request).boxed())
@@ -169,7 +170,7 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
         return json(&check_replicas(&node, &groups).await);
     }
     if !is_order {
-        return json(&holdings::of(&node));
+        return json(&node_inventory::of(&node));
     }
     match node.read_body(request.into_body(), MAX_CHANGE_BYTES as u64).await {
         Ok(body) if is_for_hashes => match serde_json::from_slice::<Vec<u64>>(&body) {
@@ -183,7 +184,7 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
             Err(_) => refusal(Code::BadQuery, "this is no claim of a leader"),
         },
         Ok(body) => match serde_json::from_slice(&body) {
-            Ok(order) => json(&take_rejoin_order(&node, order).await),
+            Ok(order) => json(&take_rejoin_request(&node, order).await),
             Err(_) => refusal(Code::BadQuery, "this is no order to join again"),
         },
         Err(error) => unread(&error, &error.to_string()),

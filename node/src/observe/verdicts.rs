@@ -1,18 +1,18 @@
 //! The verdict on the cluster in the metrics of a node. It needs the answers of all members, and a member that hangs
-//! must not delay the metrics. So a request begins a census, and shows the last one that has ended.
+//! must not delay the metrics. So a request begins an inventory, and shows the last one that has ended.
 
 use std::time::Duration;
 
 use openraft_engine::Timestamp;
 use tokio::sync::watch;
 
-use crate::cluster::census::CENSUS_WITHIN;
-use crate::cluster::census::health::{GroupsHealth, groups_health};
+use crate::cluster::inventory::INVENTORY_WITHIN;
+use crate::cluster::inventory::health::{GroupsHealth, groups_health};
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::plan::guards::has_plan;
 
-/// A verdict of this age is shown without a new census.
+/// A verdict of this age is shown without a new inventory.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long the route waits for a new one.
 #[cfg(feature = "routes")]
@@ -20,7 +20,7 @@ const AWAITED_FOR: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(crate) struct LastVerdict {
-    /// With the time at which its census has ended.
+    /// With the time at which its inventory has ended.
     found: Option<(Timestamp, GroupsHealth)>,
     is_asked: bool,
 }
@@ -33,7 +33,7 @@ impl LastVerdict {
 
 pub(crate) type Verdicts = watch::Sender<LastVerdict>;
 
-/// The last verdict and its age. Begins a census if that is old. `None` on a node that knows of no groups.
+/// The last verdict and its age. Begins an inventory if that is old. `None` on a node that knows of no groups.
 pub(super) fn last_verdict(replica: &Replica) -> Option<(Duration, GroupsHealth)> {
     let (host, now) = (&replica.host, replica.host.env.now());
     if !has_plan(replica) && host.group_statuses().is_empty() {
@@ -49,7 +49,7 @@ pub(super) fn last_verdict(replica: &Replica) -> Option<(Duration, GroupsHealth)
             let found = tokio::select! {
                 biased;
                 () = closing => None,
-                health = groups_health(&node, CENSUS_WITHIN) => Some((node.host.env.now(), health)),
+                health = groups_health(&node, INVENTORY_WITHIN) => Some((node.host.env.now(), health)),
             };
             LastVerdict::on(&node.host).send_replace(LastVerdict { found, is_asked: false });
         });
@@ -57,7 +57,7 @@ pub(super) fn last_verdict(replica: &Replica) -> Option<(Duration, GroupsHealth)
     LastVerdict::on(host).borrow().found.as_ref().map(|(at, health)| (now.since(*at), health.clone()))
 }
 
-/// Gives a new census a short time to end.
+/// Gives a new inventory a short time to end.
 #[cfg(feature = "routes")]
 pub(crate) async fn refresh_verdict(node: &Replica) {
     last_verdict(node);

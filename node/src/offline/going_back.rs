@@ -18,7 +18,7 @@ use crate::directory::fences::{self, why_fenced};
 /// lost. The node can return to this release at any time: it changes the directory again when it starts.
 ///
 /// # Errors
-/// If no earlier release knows the version of the cluster, the store is set back or contradicted, the state
+/// If no earlier release knows the version of the cluster, the store is rolled back or contradicted, the state
 /// is on disk or fenced, the directory is in use, or something cannot be read or written. Then this release can still use the
 /// directory.
 ///

@@ -1,4 +1,4 @@
-//! `OrderBudget`: the memory for forwarded orders that wait for the leader's answer.
+//! `RequestBudget`: the memory for forwarded requests that wait for the leader's answer.
 
 use std::sync::Arc;
 
@@ -9,13 +9,13 @@ use crate::base::bodies::FREE_BYTES;
 
 /// All clones share the memory.
 #[derive(Clone)]
-pub(crate) struct OrderBudget {
+pub(crate) struct RequestBudget {
     limit: u32,
     /// A permit is a byte.
     free: Arc<Semaphore>,
 }
 
-impl OrderBudget {
+impl RequestBudget {
     pub(super) fn new(bytes: u64) -> Self {
         let limit = u32::try_from(bytes).unwrap_or(u32::MAX);
         Self { limit, free: Arc::new(Semaphore::new(limit as usize)) }
@@ -26,12 +26,12 @@ impl OrderBudget {
         Self::new(config.memory_budget_bytes / 2)
     }
 
-    /// How many bytes all orders may take together.
+    /// How many bytes all requests may take together.
     pub(super) fn limit(&self) -> u32 {
         self.limit
     }
 
-    /// Takes the memory for an order of this size, until the result is dropped. A small order takes none, and
+    /// Takes the memory for a request of this size, until the result is dropped. A small request takes none, and
     /// one that is alone may be larger than the limit.
     pub(super) fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         let counted = if bytes > FREE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 };
@@ -39,7 +39,7 @@ impl OrderBudget {
     }
 }
 
-impl Default for OrderBudget {
+impl Default for RequestBudget {
     fn default() -> Self {
         Self::of(&Config::default())
     }

@@ -1,5 +1,5 @@
-//! A node's requests to other nodes: questions, and orders for the leader. It finds out from the answer to an
-//! order, or from the error, whether the leader certainly did not carry it out.
+//! What a node sends to other nodes: questions, and requests for the leader. It finds out from the answer to a forwarded
+//! request, or from the error, whether the leader certainly did not carry it out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,22 +18,22 @@ use openraft_network_http::KNOWN_VERSION_HEADER;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::budget::OrderBudget;
+use super::budget::RequestBudget;
 use super::report::DIALS_PATH;
-use super::stores::NoTwins;
+use super::stores::NoDuplicates;
 use super::whois::{self, Found};
 use crate::base::deadline;
-use crate::base::message::{Address, GROUP_QUERY, ORDER_PATH, Order, Outcome};
+use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome, REQUEST_PATH};
 use crate::erased::raft::AnyRaft;
 
-/// How much longer than the order's own time limit this node waits. The leader answers at that limit at the
+/// How much longer than the request's own time limit this node waits. The leader answers at that limit at the
 /// latest, and its answer needs some time to arrive.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// Sends orders and questions to other nodes.
+/// Sends requests and questions to other nodes.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
-    /// All orders to a node share one connection, which stays open for later ones.
+    /// All forwarded requests to a node share one connection, which stays open for later ones.
     orders: Exchange,
     /// Each question has a connection of its own, because another process may listen at the address by now.
     questions: Exchange,
@@ -42,18 +42,18 @@ pub(crate) struct Forwarder {
     regular: Exchange,
     /// For backups, which must not fill the windows of other requests. Its connection ends if the node falls silent.
     downloads: Exchange,
-    budget: OrderBudget,
+    budget: RequestBudget,
     /// The nodes that have not answered the requests of clients.
     #[cfg(feature = "routes")]
     suspects: Arc<Suspects>,
-    /// For those requests. A connection has a limited number of streams: clients must not take those of orders,
+    /// For those requests. A connection has a limited number of streams: clients must not take those of forwarded ones,
     /// nor long polls those of other clients.
     #[cfg(feature = "routes")]
     passed_on: [Exchange; 2],
 }
 
 impl Forwarder {
-    pub(crate) fn new(env: Env, connect: impl Connect, token: Option<Token>, budget: OrderBudget) -> Self {
+    pub(crate) fn new(env: Env, connect: impl Connect, token: Option<Token>, budget: RequestBudget) -> Self {
         let connect: Arc<dyn Connect> = Arc::new(connect);
         let exchange = |kind| Exchange::new(env.clone(), connect.clone(), kind).with_token(token.clone());
         Self {
@@ -70,17 +70,17 @@ impl Forwarder {
     }
 
     /// Like [`new`](Self::new), for the node whose replica of the group 0 is `raft`. It passes nothing on to a
-    /// twin of a member, and takes no backup from one.
+    /// duplicate of a member, and takes no backup from one.
     pub(crate) fn of_member(
         env: Env,
         connect: impl Connect + Clone,
         token: Option<Token>,
-        budget: OrderBudget,
+        budget: RequestBudget,
         raft: &dyn AnyRaft,
     ) -> Self {
         let (metrics, own) = (raft.metrics_reader(), raft.replica().store_id);
         let plain = Self::new(env.clone(), connect.clone(), token.clone(), budget.clone());
-        let connect = NoTwins { connect: Arc::new(connect), forwarder: plain.clone(), metrics, own };
+        let connect = NoDuplicates { connect: Arc::new(connect), forwarder: plain.clone(), metrics, own };
         Self { questions: plain.questions, regular: plain.regular, ..Self::new(env, connect, token, budget) }
     }
 
@@ -126,7 +126,7 @@ impl Forwarder {
         self.questions.ask_once_connected(address, request, within).await.into()
     }
 
-    /// Sends an order, encoded, to the node that listens at `target`. `group` is set if the order is for
+    /// Sends a request, encoded, to the node that listens at `target`. `group` is set if the request is for
     /// another group than the node's own.
     pub(crate) async fn send(
         &self,
@@ -145,9 +145,10 @@ impl Forwarder {
         let mut body = postcard::to_stdvec(&address).unwrap_or_default();
         body.extend_from_slice(order);
         let query = group.map(|group| format!("?{GROUP_QUERY}{group}")).unwrap_or_default();
-        let request = of_a_peer(Method::POST, format!("{ORDER_PATH}{query}")).body(body);
+        let request = of_a_peer(Method::POST, format!("{REQUEST_PATH}{query}")).body(body);
         let within = Duration::from_millis(address.within_ms);
-        let answer = match postcard::from_bytes::<Order>(order).is_ok_and(|order| order.begins_only_in_time())
+        let answer = match postcard::from_bytes::<LeaderRequest>(order)
+            .is_ok_and(|order| order.begins_only_in_time())
         {
             true => Box::pin(self.orders.order(target, request, deadline::left_of(within), MARGIN)).await,
             false => self.orders.ask(target, request, within + MARGIN).await,
@@ -198,7 +199,7 @@ fn of_a_peer(method: Method, path: impl Into<String>) -> Request {
     Request::new(method, path).header(KNOWN_VERSION_HEADER, ClusterVersion::NEWEST.0.into())
 }
 
-/// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse an order that is too
+/// What an answer other than an [`Outcome`] means. Nodes of earlier releases refuse a request that is too
 /// large or incomplete with a bare status. That cannot be told from a proxy's answer, so its outcome is
 /// unknown too.
 fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
@@ -244,7 +245,7 @@ mod tests {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let target = silent.local_addr().unwrap().to_string();
         let dialer = Dialer::new(None, Duration::from_secs(60));
-        let forwarder = Forwarder::new(Env::tokio(), dialer, None, OrderBudget::new(100_000));
+        let forwarder = Forwarder::new(Env::tokio(), dialer, None, RequestBudget::new(100_000));
         let (address, order) =
             (Address { to: 1, cluster_id: ClusterId(1), within_ms: 60_000 }, vec![0; 200_000]);
         let send = |bytes: usize| forwarder.send(&target, None, address, &order[..bytes]).boxed();

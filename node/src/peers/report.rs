@@ -61,7 +61,7 @@ pub(crate) struct Place {
 
 impl Place {
     /// Whether both are the same node, on different stores.
-    pub(crate) fn is_twin_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
         self.store_id != other.store_id && *self == Self { store_id: self.store_id, ..other.clone() }
     }
 }
@@ -79,14 +79,14 @@ mod tests {
             store_id: StoreId(store),
         };
         let member = place("shop", 1, "a:1", 1);
-        assert!(place("shop", 1, "a:1", 2).is_twin_of(&member));
+        assert!(place("shop", 1, "a:1", 2).is_duplicate_of(&member));
         for other in [
             member.clone(),
             place("bank", 1, "a:1", 2),
             place("shop", 2, "a:1", 2),
             place("shop", 1, "b:1", 2),
         ] {
-            assert!(!other.is_twin_of(&member), "{other:?}");
+            assert!(!other.is_duplicate_of(&member), "{other:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Knows a member by its store, where the id of the cluster cannot tell it from a twin.
+//! Knows a member by its store, where the id of the cluster cannot tell it from a duplicate.
 //!
 //! Release 0.3.0 makes that id from the name and the list, and so does every forming with a store that is not
-//! [marked](openraft_engine::StoreId::marked). A twin of such a cluster has the same id, and would carry out what is passed
+//! [marked](openraft_engine::StoreId::marked). A duplicate of such a cluster has the same id, and would carry out what is passed
 //! on to it. So a node asks for the store behind each new connection that it opens for that.
 
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use super::whois::Found;
 use crate::base::status::NodeStatus;
 use crate::erased::metrics::MetricsReader;
 
-/// Opens no connection to a twin of a member.
-pub(super) struct NoTwins {
+/// Opens no connection to a duplicate of a member.
+pub(super) struct NoDuplicates {
     pub(super) connect: Arc<dyn Connect>,
     /// For the question.
     pub(super) forwarder: Forwarder,
@@ -26,9 +26,9 @@ pub(super) struct NoTwins {
     pub(super) own: StoreId,
 }
 
-impl NoTwins {
-    /// The id of the member at `address`, if a twin answers there. If nobody says who it is, the member is assumed.
-    async fn twin_at(&self, address: &str) -> Option<u64> {
+impl NoDuplicates {
+    /// The id of the member at `address`, if a duplicate answers there. If nobody says who it is, the member is assumed.
+    async fn duplicate_at(&self, address: &str) -> Option<u64> {
         let metrics = (self.metrics)();
         let members = metrics.membership.membership.nodes();
         let (id, member) = members.iter().find(|(_, member)| member.node.addr == address)?;
@@ -47,11 +47,11 @@ impl NoTwins {
 }
 
 #[async_trait]
-impl Connect for NoTwins {
+impl Connect for NoDuplicates {
     async fn connect(&self, address: &str, version: HttpVersion) -> Result<Box<dyn Stream>, String> {
         // First, so that the connection is to the process that answers, or to one that has ended since.
         let stream = self.connect.connect(address, version).await?;
-        match self.twin_at(address).await {
+        match self.duplicate_at(address).await {
             None => Ok(stream),
             Some(id) => Err(format!(
                 "node {id} runs there on another store, in a second cluster: stop it, and run `raftctl member replace {id}`"

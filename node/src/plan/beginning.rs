@@ -10,7 +10,7 @@ use super::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Layout, Seat, Stage};
 use super::view::submit;
 use super::{Planning, Size};
 use crate::base::sets::named;
-use crate::cluster::census::{self, CENSUS_WITHIN, Census, FoundGroup, number_of_twins};
+use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory, duplicate_number};
 use crate::host::replica::Replica;
 
 /// What becomes of groups with the plan's numbers that the program has created.
@@ -67,8 +67,8 @@ async fn first_edits(
             ClusterVersion::PLAN
         ));
     }
-    let census = census::take(node, None, CENSUS_WITHIN).await;
-    let silent = census.unheard();
+    let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+    let silent = inventory.unheard();
     if !silent.is_empty() {
         return Err(format!("{} must answer first", named("node", &silent)));
     }
@@ -77,19 +77,19 @@ async fn first_edits(
     let mut layout = Layout { slots, replicas: size.replicas, begun_by: None, is_adopted };
     let mut edits = Vec::new();
     if is_adopted {
-        for (group, row) in adopted(&census, &layout)? {
+        for (group, row) in adopted(&inventory, &layout)? {
             edits.push(rows::write(table, (GROUP, group), &row).relying_on(table, LAYOUT));
         }
     } else {
-        layout.begun_by = creator(&census, &layout, cluster)?;
+        layout.begun_by = creator(&inventory, &layout, cluster)?;
     }
     edits.push(rows::write(table, LAYOUT, &layout));
     Ok(edits)
 }
 
 /// The cluster that may create the groups of a plan that adopts none.
-fn creator(census: &Census, layout: &Layout, cluster: ClusterId) -> Result<Option<ClusterId>, String> {
-    let held = || census.answers.values().flat_map(|node| &node.groups);
+fn creator(inventory: &Inventory, layout: &Layout, cluster: ClusterId) -> Result<Option<ClusterId>, String> {
+    let held = || inventory.answers.values().flat_map(|node| &node.groups);
     // A recovery may have kept planned groups, and lost the entries of the plan.
     let kept: BTreeSet<u64> = held().filter(|held| held.is_planned).map(|held| held.info.group).collect();
     // With another number of groups, keys would not be found in theirs.
@@ -117,16 +117,16 @@ fn creator(census: &Census, layout: &Layout, cluster: ClusterId) -> Result<Optio
 }
 
 /// The rows of the groups as they are. A group that no member has gets none, and stays down.
-pub(super) fn adopted(census: &Census, layout: &Layout) -> Result<Vec<(u64, GroupRow)>, String> {
-    let mut groups = census.living_groups();
+pub(super) fn adopted(inventory: &Inventory, layout: &Layout) -> Result<Vec<(u64, GroupRow)>, String> {
+    let mut groups = inventory.living_groups();
     groups.retain(|group| layout.groups().contains(&group.number));
-    if let Some(twin) = number_of_twins(&groups) {
-        return Err(format!("there are two groups with the number {twin}: discard one of them first"));
+    if let Some(duplicate) = duplicate_number(&groups) {
+        return Err(format!("there are two groups with the number {duplicate}: discard one of them first"));
     }
-    groups.iter().map(|group| Ok((group.number, row_of(census, group, layout.replicas.into())?))).collect()
+    groups.iter().map(|group| Ok((group.number, row_of(inventory, group, layout.replicas.into())?))).collect()
 }
 
-fn row_of(census: &Census, group: &FoundGroup<'_>, replicas: usize) -> Result<GroupRow, String> {
+fn row_of(inventory: &Inventory, group: &FoundGroup<'_>, replicas: usize) -> Result<GroupRow, String> {
     let number = group.number;
     if let Some((node, _)) =
         group.replicas.iter().find(|(_, held)| held.has_data() && held.store_id.is_none())
@@ -145,7 +145,7 @@ fn row_of(census: &Census, group: &FoundGroup<'_>, replicas: usize) -> Result<Gr
     };
     let seats: Vec<Seat> = newest.stores.iter().map(seat).collect();
     let claim = |seat: &Seat| {
-        let (node_store, _) = census.members.get(&seat.node)?;
+        let (node_store, _) = inventory.members.get(&seat.node)?;
         let runs = group.replicas.get(&seat.node)?.store_id == Some(seat.store);
         runs.then_some(Claim { node: seat.node, node_store: *node_store, store: seat.store })
     };

@@ -9,7 +9,7 @@ use super::Planning;
 use super::rows::{NODE, NodeRow, NodeState};
 use super::view::{View, submit};
 use crate::base::sets::named;
-use crate::cluster::census::{self, CENSUS_WITHIN, Census};
+use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::replica::Replica;
 use crate::request::hears::hears;
 
@@ -73,7 +73,7 @@ pub(crate) async fn set_draining(
             return Ok(progress(&view, node, row.state, answers.await));
         };
         if drains {
-            check(&view, &census::take(replica, None, CENSUS_WITHIN).await, node).map_err(refused)?;
+            check(&view, &inventory::take(replica, None, INVENTORY_WITHIN).await, node).map_err(refused)?;
         }
         let state = if drains { NodeState::Draining } else { NodeState::Up };
         // Two drains must not each count on the other's node.
@@ -92,8 +92,8 @@ fn progress(view: &View, node: u64, state: NodeState, answers: bool) -> Drain {
 }
 
 /// Fails with the reason if the drain of `node` could not end.
-fn check(view: &View, census: &Census, node: u64) -> Result<(), String> {
-    let own = census.groups().into_iter().filter(|group| !view.layout.groups().contains(&group.number));
+fn check(view: &View, inventory: &Inventory, node: u64) -> Result<(), String> {
+    let own = inventory.groups().into_iter().filter(|group| !view.layout.groups().contains(&group.number));
     let own = own
         .filter(|group| group.has_member(node) || group.replicas.get(&node).is_some_and(|it| it.has_data()));
     let own: BTreeSet<u64> = own.map(|group| group.number).collect();
@@ -104,8 +104,8 @@ fn check(view: &View, census: &Census, node: u64) -> Result<(), String> {
         ));
     }
     let takes_replicas = |other: &u64| {
-        let runs = census.answers_with(*other, view.store_of(*other));
-        let shortages = census.answers.get(other).map(|holdings| &holdings.shortages);
+        let runs = inventory.answers_with(*other, view.store_of(*other));
+        let shortages = inventory.answers.get(other).map(|node_inventory| &node_inventory.shortages);
         let has_room = shortages.is_some_and(|it| it.disk_bytes.is_none() && it.waiting.is_empty());
         *other != node && runs && has_room && view.state_of(*other) == Some(NodeState::Up)
     };

@@ -11,7 +11,7 @@ use super::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
 use super::view::View;
 use crate::arrival::waiting::Waiting;
 use crate::base::sets::named;
-use crate::cluster::census::{Census, Planned};
+use crate::cluster::inventory::{Inventory, Planned};
 use crate::cluster::placement::Placement;
 use crate::erased::groups::AnyGroupReplica;
 use crate::erased::metrics::Metrics;
@@ -25,7 +25,7 @@ impl Planning {
     }
 
     /// Whether the application may use this node's replica of `group`, which has this id. A planned group may be
-    /// given up until it is complete, unless the plan has adopted it. Another group with its number is a twin.
+    /// given up until it is complete, unless the plan has adopted it. Another group with its number is a duplicate.
     pub(crate) fn lets_serve(&self, group: u64, group_id: Option<ClusterId>) -> bool {
         let fits = |row: GroupRow| group_id.is_some_and(|id| row.stage == Stage::Complete(id));
         self.is_open(group)
@@ -135,10 +135,15 @@ impl Placement for Planning {
         view.layout.groups().map(|group| (group, planned(group).unwrap_or_default())).collect()
     }
 
-    fn check_drained(&self, own: &Replica, census: &Census, leaving: &BTreeSet<u64>) -> Result<(), String> {
+    fn check_drained(
+        &self,
+        own: &Replica,
+        inventory: &Inventory,
+        leaving: &BTreeSet<u64>,
+    ) -> Result<(), String> {
         let Some(view) = self.present_view(own) else { return Ok(()) };
         let is_in_use = |node: &u64| {
-            let runs = census.answers_with(*node, view.store_of(*node));
+            let runs = inventory.answers_with(*node, view.store_of(*node));
             runs && view.state_of(*node).is_some_and(|state| state != NodeState::Drained)
         };
         let in_use: BTreeSet<u64> = leaving.iter().copied().filter(is_in_use).collect();

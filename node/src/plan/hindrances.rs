@@ -10,7 +10,7 @@ use openraft_engine::{ClusterId, Timestamp};
 
 use super::silence::Presences;
 use super::view::View;
-use crate::cluster::holdings::{self, HeldReplica, Holdings};
+use crate::cluster::node_inventory::{self, HeldReplica, NodeInventory};
 use crate::host::replica::Replica;
 use crate::safeguards::dials::report::dial_report;
 use crate::safeguards::room::shortages::report_of;
@@ -154,16 +154,17 @@ impl Watch {
             }
         }
         let ask = async |id: u64| match id == me {
-            true => Some(holdings::of(node)),
+            true => Some(node_inventory::of(node)),
             false => env
-                .timeout(TOLD_WITHIN, Holdings::at(&node.host.forwarder, view.address_of(id)?))
+                .timeout(TOLD_WITHIN, NodeInventory::at(&node.host.forwarder, view.address_of(id)?))
                 .await
                 .ok()?,
         };
         let asked: Vec<_> = due.keys().map(|id| ask(*id).boxed()).collect();
-        for ((id, groups), holdings) in due.into_iter().zip(join_all(asked).await) {
+        for ((id, groups), node_inventory) in due.into_iter().zip(join_all(asked).await) {
             // Release 0.3.0 does not tell how much of a snapshot it has.
-            let Some(holdings) = holdings.filter(|holdings| holdings.id == id && holdings.tells_transfers)
+            let Some(node_inventory) = node_inventory
+                .filter(|node_inventory| node_inventory.id == id && node_inventory.tells_transfers)
             else {
                 // This time does not count. If the node is down, its silence decides.
                 for (group_id, unwatched) in groups {
@@ -173,7 +174,7 @@ impl Watch {
                 continue;
             };
             for group_id in groups.into_keys() {
-                let held = holdings.groups.iter().find(|held| held.group_id == Some(group_id));
+                let held = node_inventory.groups.iter().find(|held| held.group_id == Some(group_id));
                 self.note_progress((group_id, id), held, env.now());
             }
         }

@@ -86,6 +86,7 @@ impl Size {
 
 /// How many groups a cluster has, and how many replicas each. For [`NodeBuilder::plan`](crate::NodeBuilder::plan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias = "placement", alias = "rebalance", alias = "sharding")]
 pub struct GroupPlan {
     /// `None` if the program begins the plan itself.
     size: Option<Size>,

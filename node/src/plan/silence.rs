@@ -9,7 +9,7 @@ use openraft_client::shared::values;
 use openraft_engine::{Replica as Store, Timestamp};
 
 use super::view::View;
-use crate::base::message::{Address, Order};
+use crate::base::message::{Address, LeaderRequest};
 use crate::base::sets::is_quorum;
 
 use crate::host::replica::Replica;
@@ -149,8 +149,8 @@ impl Silences {
 /// Whether a majority of the voters says that it does not hear `silent`, which the leader `node` does not.
 pub(super) async fn is_unheard(node: &Replica, view: &View, silent: u64) -> bool {
     let (Some(store_id), Some(cluster_id)) = (view.store_of(silent), node.cluster_id()) else { return false };
-    let question =
-        postcard::to_stdvec(&Order::<()>::Hears(Store { node_id: silent, store_id })).unwrap_or_default();
+    let question = postcard::to_stdvec(&LeaderRequest::<()>::Hears(Store { node_id: silent, store_id }))
+        .unwrap_or_default();
     let (me, membership) = (node.raft.replica().node_id, &view.members.membership);
     let agrees = async |to: u64| {
         let address = Address { to, cluster_id, within_ms: 2 * whois::WITHIN.as_millis() as u64 };

@@ -10,7 +10,7 @@ use super::retirement::Retirement;
 use super::rows::{self, OPEN};
 use super::steps::{Held, Step, possible_retirement};
 use super::view::View;
-use crate::base::message::{Address, Order, VoterCheck};
+use crate::base::message::{Address, LeaderRequest, VoterCheck};
 use crate::erased::groups::AnyGroups;
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
@@ -80,7 +80,7 @@ impl Tended<'_> {
         }
     }
 
-    /// A leader at rest does not know who answers. So it writes an entry, and sees who gets that.
+    /// A quiescent leader does not know who answers. So it writes an entry, and sees who gets that.
     async fn retire(&self, retirement: &Retirement) -> Result<(), String> {
         let probe = Some(self.write(&[]).await?);
         let has_it = |metrics: &Metrics, node: u64| {
@@ -111,14 +111,14 @@ impl Tended<'_> {
         let (me, host) = (self.raft.replica().node_id, &self.node.host);
         let in_group = self.held.members.membership.nodes().get(&to).map(|member| member.node.addr.as_str());
         let target = in_group.or(self.view.address_of(to)).ok_or("the leader is no member")?;
-        let order: Order =
+        let order: LeaderRequest =
             match self.held.members.log_id.filter(|_| !self.held.members.membership.is_voter(&me)) {
-                Some(membership) => Order::ChangeIf {
+                Some(membership) => LeaderRequest::ChangeIf {
                     change: MembershipChange::AddVoters([me].into()),
                     force: false,
                     membership,
                 },
-                None => Order::Transfer(Some(me)),
+                None => LeaderRequest::Transfer(Some(me)),
             };
         let order = postcard::to_stdvec(&order).unwrap_or_default();
         let within_ms = CAUGHT_UP_WITHIN.as_millis() as u64;

@@ -20,8 +20,8 @@ use super::silence::{Presence, Presences, Silences};
 use super::steps::{self, Held, Me, Step};
 use super::view::View;
 use super::{placing, voters};
-use crate::cluster::census::tests::cluster;
-use crate::cluster::holdings::{Checked, HeldReplica, Readable};
+use crate::cluster::inventory::tests::cluster;
+use crate::cluster::node_inventory::{Checked, HeldReplica, Readable};
 use crate::{LostGroup, LostState};
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -302,8 +302,11 @@ fn a_store_id_is_claimed_once_and_only_an_incomplete_group_begins_anew() {
     let created = GroupRow { stage: Stage::Created(GROUP_ID), ..on(&[1, 2, 3]) };
     let Some(Step::Record(row)) = steps::without_replica(&bench.view, &created, me(1)) else { panic!() };
     assert_eq!(steps::without_replica(&bench.view, &row, me(1)), Some(Step::Found));
-    let twin = Held { is_open: false, ..held(&created, 2, 1) };
-    assert_eq!(steps::with_replica(&bench.view, &row, me(2), &twin), Some(Step::DropAbandoned(GROUP_ID)));
+    let duplicate = Held { is_open: false, ..held(&created, 2, 1) };
+    assert_eq!(
+        steps::with_replica(&bench.view, &row, me(2), &duplicate),
+        Some(Step::DropAbandoned(GROUP_ID))
+    );
     let other = Held { group_id: Some(ClusterId(8)), ..held(&created, 2, 1) };
     let declines = Some(Step::Record(row.with_declined(2, true)));
     assert_eq!(
@@ -545,14 +548,14 @@ fn a_recovery_whose_heir_has_none_of_the_data_says_so_and_goes_on_only_with_leav
     bench.set_nodes([1], 0);
     // The heir has applied the entry 5.
     let judge = |bench: &Bench, last, is_open, may_be_empty| {
-        let census = cluster(1, &[1]).with(1, &[1]).changed(1, |node| {
+        let inventory = cluster(1, &[1]).with(1, &[1]).changed(1, |node| {
             let held = &mut node.groups[0];
             (held.group_id, held.store_id) = (heir.map(|heir| heir.group_id), Some(store(500)));
             (held.last_log, held.is_planned) = (Some(LogId::new(3, 1, last)), is_open);
         });
         let (view, removed) = (&bench.view, &BTreeMap::new());
         let findings =
-            Findings { view, cluster: CLUSTER, census: &census, removed, lost_nodes_are_off: false };
+            Findings { view, cluster: CLUSTER, inventory: &inventory, removed, lost_nodes_are_off: false };
         let (found, order) = findings.judge_all(&btreeset! { 1 }, may_be_empty).remove(0);
         (found.state, order)
     };
@@ -583,19 +586,19 @@ fn a_survivor_that_reads_more_than_the_heir_says_so_and_keeps_its_group_from_beg
     ] {
         let recovery = row.recovery.clone().map(|recovery| recovery.with_report(store(102), Some(reported)));
         bench.set(1, &GroupRow { recovery, ..row.clone() });
-        let census = cluster(2, &[1, 2]).with(1, &[1]).with(1, &[2]);
-        let census = census.changed(1, |node| {
+        let inventory = cluster(2, &[1, 2]).with(1, &[1]).with(1, &[2]);
+        let inventory = inventory.changed(1, |node| {
             let held = &mut node.groups[0];
             (held.group_id, held.store_id, held.last_log) =
                 (Some(heir.group_id), Some(store(500)), Some(LogId::new(3, 1, 5)));
         });
-        let census = census.changed(2, |node| {
+        let inventory = inventory.changed(2, |node| {
             let held = &mut node.groups[0];
             (held.group_id, held.store_id, held.last_log) = (Some(GROUP_ID), Some(store(102)), Some(last));
         });
         let (view, removed) = (&bench.view, &BTreeMap::new());
         let findings =
-            Findings { view, cluster: CLUSTER, census: &census, removed, lost_nodes_are_off: false };
+            Findings { view, cluster: CLUSTER, inventory: &inventory, removed, lost_nodes_are_off: false };
         assert_eq!(findings.judge_all(&btreeset! { 1 }, true)[0].0.state, state);
     }
     let mended = Halted {
@@ -709,7 +712,7 @@ fn found_with(checked: Checked) -> LostGroup {
     let mut bench = Bench::new(1, 3, 0);
     bench.set(1, &on(&[1, 2, 3]));
     bench.set_nodes([1], 0);
-    let census = cluster(1, &[1]).with(1, &[1, 2, 3]).changed(1, |node| {
+    let inventory = cluster(1, &[1]).with(1, &[1, 2, 3]).changed(1, |node| {
         let held = &mut node.groups[0];
         (held.group_id, held.store_id, held.last_log) =
             (Some(GROUP_ID), Some(store(101)), Some(LogId::new(2, 1, 9)));
@@ -717,7 +720,8 @@ fn found_with(checked: Checked) -> LostGroup {
         held.note(checked);
     });
     let (view, removed) = (&bench.view, &BTreeMap::new());
-    let findings = Findings { view, cluster: CLUSTER, census: &census, removed, lost_nodes_are_off: false };
+    let findings =
+        Findings { view, cluster: CLUSTER, inventory: &inventory, removed, lost_nodes_are_off: false };
     let (found, order) = findings.judge_all(&btreeset! { 1 }, false).remove(0);
     assert_eq!(order.is_some(), found.state == LostState::Recoverable);
     found

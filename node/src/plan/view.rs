@@ -9,7 +9,7 @@ use openraft_engine::{ClusterId, LogId, LogIdOptionExt, StoreId};
 
 use super::Planning;
 use super::rows::{self, GROUP, GroupRow, LAYOUT, Layout, Members, NODE, NodeRow, NodeState, Seat};
-use crate::base::message::Order;
+use crate::base::message::LeaderRequest;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::request::submit;
@@ -149,7 +149,7 @@ pub(super) async fn submit(node: &Replica, edits: Vec<PlanEdit>) -> Result<(), W
             bytes += next.encoded_size();
             some.push(next);
         }
-        let _: LogId<u64> = submit::request(node, Order::ChangePlan(some)).await?;
+        let _: LogId<u64> = submit::request(node, LeaderRequest::ChangePlan(some)).await?;
     }
     Ok(())
 }

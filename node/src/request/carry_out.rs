@@ -1,4 +1,4 @@
-//! Carries out an order on the leader, for its own application or for another node.
+//! Carries out a request on the leader, for its own application or for another node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use openraft_engine::{
 use super::hears::hears;
 use super::require_token;
 use crate::base::deadline::{self, before};
-use crate::base::message::{Changed, Order, Outcome, Proposal, VoterCheck};
+use crate::base::message::{Changed, LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::sets::named;
 use crate::erased::changed::changed;
 use crate::erased::error::CallError;
@@ -24,13 +24,13 @@ use crate::safeguards::app_version::{self, AppVersion};
 use crate::safeguards::room::Capacity;
 use crate::safeguards::room::admission::Addition;
 
-/// How long an order waits for a member that does not answer, before it is refused. The leader tries such a member
+/// How long a request waits for a member that does not answer, before it is refused. The leader tries such a member
 /// only about once a second, so one that has just come back may be ready before the leader knows it.
 const SILENCE_GRACE: Duration = Duration::from_millis(1_500);
 const SILENCE_PAUSE: Duration = Duration::from_millis(50);
 
-impl<D> Order<D> {
-    /// Whether it changes members, leader, settings or plan. Such an order is not begun once its caller has given
+impl<D> LeaderRequest<D> {
+    /// Whether it changes members, leader, settings or plan. Such a request is not begun once its caller has given
     /// up: the caller looks at the cluster next, and acts on what it sees.
     pub(crate) fn begins_only_in_time(&self) -> bool {
         !matches!(
@@ -49,13 +49,13 @@ pub(crate) async fn carry_out(
     raft: &dyn AnyRaft,
     host: &Host,
     group: u64,
-    order: Order<Proposal>,
+    order: LeaderRequest<Proposal>,
     bytes: usize,
     within: Duration,
 ) -> Outcome {
     let Host { env, versions, .. } = host;
     if let Some(fatal) = host.wrong_cluster.get().cloned().or_else(|| raft.end_cause()) {
-        // The core has not seen the order, so it is certainly not proposed.
+        // The core has not seen the request, so it is certainly not proposed.
         return Outcome::NotTaken(fatal.to_string());
     }
     let (mut needed, mut within) = (0, within);
@@ -66,8 +66,9 @@ pub(crate) async fn carry_out(
         }
     }
     let mut addition = None;
-    if let Order::Write(data) | Order::WriteInSession(_, data) = &order {
-        let session = if let Order::WriteInSession(session, _) = &order { Some(*session) } else { None };
+    if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &order {
+        let session =
+            if let LeaderRequest::WriteInSession(session, _) = &order { Some(*session) } else { None };
         let adds_data =
             Capacity::on(host).states.as_ref().is_some_and(|states| states.adds_data(data.as_any()));
         addition = adds_data.then_some(Addition { raft, host, group, session, bytes });
@@ -94,37 +95,37 @@ pub(crate) async fn carry_out(
         }
     }
     match order {
-        Order::Write(data) => write(raft, host, None, data, within).await,
-        Order::OpenSession(client_id) => {
+        LeaderRequest::Write(data) => write(raft, host, None, data, within).await,
+        LeaderRequest::OpenSession(client_id) => {
             let begun = env.now();
             if let Err(reason) = versions.await_sessions(raft, within).await {
                 return Outcome::NotTaken(reason);
             }
             raft.open_client_session(client_id, within.saturating_sub(env.now().since(begun))).await
         }
-        Order::WriteInSession(session, data) => write(raft, host, Some(session), data, within).await,
-        Order::Change(wanted) => change(raft, env, wanted, VoterCheck::Ask, None, within).await,
-        Order::ForceChange(wanted) => change(raft, env, wanted, VoterCheck::Skip, None, within).await,
-        Order::ChangeIf { change: wanted, force, membership } => {
+        LeaderRequest::WriteInSession(session, data) => write(raft, host, Some(session), data, within).await,
+        LeaderRequest::Change(wanted) => change(raft, env, wanted, VoterCheck::Ask, None, within).await,
+        LeaderRequest::ForceChange(wanted) => change(raft, env, wanted, VoterCheck::Skip, None, within).await,
+        LeaderRequest::ChangeIf { change: wanted, force, membership } => {
             change(raft, env, wanted, VoterCheck::skipped_if(force), Some(membership), within).await
         }
         // In a box, so that the future of every write does not grow by this one.
-        Order::SetTokenRequired(required) => {
+        LeaderRequest::SetTokenRequired(required) => {
             require_token::carry_out(raft, host, required, within).boxed().await
         }
-        Order::RaiseAppVersion(to) => app_version::raise(raft, host, to, within).boxed().await,
-        Order::ChangePlan(edits) => raft
+        LeaderRequest::RaiseAppVersion(to) => app_version::raise(raft, host, to, within).boxed().await,
+        LeaderRequest::ChangePlan(edits) => raft
             .change_plan(&edits, within)
             .await
             .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
-        Order::Hears(store) => Outcome::done(&hears(raft, host, store).boxed().await),
-        Order::Transfer(to) => transfer(raft, env, to, within).boxed().await,
-        Order::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
+        LeaderRequest::Hears(store) => Outcome::done(&hears(raft, host, store).boxed().await),
+        LeaderRequest::Transfer(to) => transfer(raft, env, to, within).boxed().await,
+        LeaderRequest::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),
             Ok(Err(reason)) => Outcome::NotTaken(reason),
             Err(_) => Outcome::NotTaken(format!("no leader has answered within {}", HumanTime(within))),
         },
-        Order::RaiseVersion(to) => {
+        LeaderRequest::RaiseVersion(to) => {
             let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
             let raising = despite_silence(env, within, || raft.raise_version(to), is_silence).boxed();
             let raised = before(env, env.now() + within, raising).await;
@@ -169,7 +170,7 @@ async fn write(
     outcome
 }
 
-/// Changes the members; with `only_of`, as [`Order::ChangeIf`] says.
+/// Changes the members; with `only_of`, as [`LeaderRequest::ChangeIf`] says.
 async fn change(
     raft: &dyn AnyRaft,
     env: &Env,
@@ -241,7 +242,7 @@ async fn transfer(raft: &dyn AnyRaft, env: &Env, to: Option<u64>, within: Durati
         }
         Err(error @ CallError::NotLeader { .. }) => Outcome::NotTaken(error.to_string()),
         Err(error @ CallError::Refused(_)) => Outcome::Refused(error.to_string()),
-        // The node has failed, or the error is of a newer kind. The order may still take effect.
+        // The node has failed, or the error is of a newer kind. The request may still take effect.
         Err(error) => Outcome::Unknown(error.to_string()),
     }
 }

@@ -7,7 +7,7 @@ use crate::host::Host;
 use crate::host::role::ReplicaRole;
 use crate::peers::whois::{self, Found};
 
-/// Answers `Order::Hears`. An empty process with the id of the node is not that store.
+/// Answers `LeaderRequest::Hears`. An empty process with the id of the node is not that store.
 pub(crate) async fn hears(raft: &dyn AnyRaft, host: &Host, store: Store<u64>) -> bool {
     let members = raft.metrics().membership;
     let Some(member) = members.membership.nodes().get(&store.node_id) else { return false };

@@ -1,4 +1,4 @@
-//! Receives an order that another node has forwarded, and checks that it is meant for this replica.
+//! Receives a request that another node has forwarded, and checks that it is meant for this replica.
 
 use std::fmt::Display;
 use std::sync::Weak;
@@ -15,13 +15,13 @@ use openraft_engine::ClusterId;
 use super::carry_out::carry_out;
 use crate::base::answers::{only_for_nodes, unread};
 use crate::base::bodies::BodyError;
-use crate::base::message::{Address, GROUP_QUERY, Order, Outcome};
+use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome};
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
 
-/// Carries out an order that another node has forwarded, because it takes this node for the leader.
-pub(crate) async fn take_order(
+/// Carries out a request that another node has forwarded, because it takes this node for the leader.
+pub(crate) async fn take_request(
     node: Weak<Replica>,
     largest: usize,
     caller: impl Display + Sync,
@@ -50,7 +50,7 @@ pub(crate) async fn take_order(
     answer
 }
 
-/// Passes the order in `body` to the replica of `group`, or of the node's own group.
+/// Passes the request in `body` to the replica of `group`, or of the node's own group.
 async fn in_group(
     node: &Replica,
     group: Option<String>,
@@ -69,7 +69,7 @@ async fn in_group(
     }
 }
 
-/// Carries out the order in `body`, if it is meant for this node and for the group with the id `cluster_id`,
+/// Carries out the request in `body`, if it is meant for this node and for the group with the id `cluster_id`,
 /// whose replica is `raft`.
 async fn check_and_carry_out(
     host: &Host,
@@ -95,16 +95,16 @@ async fn check_and_carry_out(
             host.address
         ));
     }
-    match raft.decode_order(order) {
+    match raft.decode_request(order) {
         Ok(order) => {
             if !matches!(
                 order,
-                Order::Write(_)
-                    | Order::WriteInSession(..)
-                    | Order::OpenSession(_)
-                    | Order::IsRemoved(_)
-                    | Order::ChangePlan(_)
-                    | Order::Hears(_)
+                LeaderRequest::Write(_)
+                    | LeaderRequest::WriteInSession(..)
+                    | LeaderRequest::OpenSession(_)
+                    | LeaderRequest::IsRemoved(_)
+                    | LeaderRequest::ChangePlan(_)
+                    | LeaderRequest::Hears(_)
             ) {
                 tracing::info!(id = me, ?order, by = %caller, "another node passes an order on");
             }

@@ -1,4 +1,4 @@
-//! Gets an order to the leader, whichever node that is, and repeats it while that is safe.
+//! Gets a request to the leader, whichever node that is, and repeats it while that is safe.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use serde::de::DeserializeOwned;
 
 use super::carry_out::carry_out;
 use crate::base::deadline::{self, PAUSE};
-use crate::base::message::{Address, ORDER_OVERHEAD_BYTES, Order, Outcome, Proposal};
+use crate::base::message::{Address, LeaderRequest, Outcome, Proposal, REQUEST_OVERHEAD_BYTES};
 use crate::base::requirements::NodeTypeConfig;
 use crate::host::replica::Replica;
 use crate::safeguards::app_version::AppVersion;
 
-/// Nearly all orders are answered sooner, so only a few watch who leads.
+/// Nearly all requests are answered sooner, so only a few watch who leads.
 const WATCHED_AFTER: Duration = Duration::from_millis(250);
 
 /// Writes `data`, in `session` if there is one. `C` must be the types of this replica.
@@ -34,8 +34,8 @@ pub(crate) async fn write<C: NodeTypeConfig>(
         refusal.into_result()?;
     }
     let order = match session {
-        Some(session) => Order::WriteInSession(session, data),
-        None => Order::Write(data),
+        Some(session) => LeaderRequest::WriteInSession(session, data),
+        None => LeaderRequest::Write(data),
     };
     let encoded = encode(&order)?;
     check_write::<C>(&encoded, node.host.config.max_proposal_bytes)?;
@@ -48,21 +48,24 @@ pub(crate) async fn open_session(node: &Replica) -> Result<ClientSession, WriteE
     let drawn = openraft_adapters::system::random()
         .map_err(|error| WriteError::Refused { reason: format!("no random number: {error}") })?;
     let session = ClientSession { client_id: u128::from_le_bytes(drawn), sequence: 0 };
-    let _: LogId<u64> = request(node, Order::OpenSession(session.client_id)).await?;
+    let _: LogId<u64> = request(node, LeaderRequest::OpenSession(session.client_id)).await?;
     Ok(session)
 }
 
-/// Lets the leader carry out an order, and returns its answer.
-pub(crate) async fn request<T: DeserializeOwned>(node: &Replica, order: Order) -> Result<T, WriteError> {
+/// Lets the leader carry out a request, and returns its answer.
+pub(crate) async fn request<T: DeserializeOwned>(
+    node: &Replica,
+    order: LeaderRequest,
+) -> Result<T, WriteError> {
     let encoded = encode(&order)?;
     decode::<T, T>(&submit(node, order.erased(), &encoded).await?)
 }
 
-/// Repeats an order until it is carried out, is refused, may not be repeated, or its time is over.
+/// Repeats a request until it is carried out, is refused, may not be repeated, or its time is over.
 /// Returns the answer.
 fn submit<'a>(
     node: &'a Replica,
-    order: Order<Proposal>,
+    order: LeaderRequest<Proposal>,
     encoded: &'a [u8],
 ) -> BoxFuture<'a, Result<Vec<u8>, WriteError>> {
     Box::pin(async move {
@@ -73,7 +76,7 @@ fn submit<'a>(
         let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
         let mut left = limit;
         loop {
-            let error = match try_order(node, &mut order, encoded, left, repeatable)
+            let error = match try_request(node, &mut order, encoded, left, repeatable)
                 .await
                 .and_then(Outcome::into_result)
             {
@@ -91,11 +94,11 @@ fn submit<'a>(
     })
 }
 
-/// Makes one attempt. If this node leads, it carries out the order itself, otherwise it sends it to the
+/// Makes one attempt. If this node leads, it carries out the request itself, otherwise it sends it to the
 /// leader. The first attempt on this node takes `order`; later ones decode it again from `encoded`.
-async fn try_order(
+async fn try_request(
     node: &Replica,
-    order: &mut Option<Order<Proposal>>,
+    order: &mut Option<LeaderRequest<Proposal>>,
     encoded: &[u8],
     within: Duration,
     is_repeatable: bool,
@@ -110,7 +113,7 @@ async fn try_order(
     if metrics.leads() {
         let order = match order.take() {
             Some(order) => order,
-            None => node.raft.decode_order(encoded).map_err(|cause| WriteError::Refused {
+            None => node.raft.decode_request(encoded).map_err(|cause| WriteError::Refused {
                 reason: format!("it does not decode a second time: {cause}"),
             })?,
         };
@@ -136,7 +139,7 @@ async fn try_order(
     })
 }
 
-/// Completes when another node than `leader` leads. A paused one would keep an order waiting for seconds more.
+/// Completes when another node than `leader` leads. A paused one would keep a request waiting for seconds more.
 async fn is_replaced(node: &Replica, leader: u64) {
     node.host.env.sleep(WATCHED_AFTER).await;
     let replaced =
@@ -153,7 +156,7 @@ fn encode(order: &impl Serialize) -> Result<Vec<u8>, WriteError> {
         .map_err(|error| WriteError::Refused { reason: format!("it does not encode: {error}") })
 }
 
-/// Decodes the answer to an order. An error names the type `Named`.
+/// Decodes the answer to a request. An error names the type `Named`.
 fn decode<T: DeserializeOwned, Named>(answer: &[u8]) -> Result<T, WriteError> {
     values::decode(answer)
         .map_err(|cause| WriteError::OutcomeUnknown { reason: values::foreign_reply::<Named>(&cause) })
@@ -163,11 +166,11 @@ fn decode<T: DeserializeOwned, Named>(answer: &[u8]) -> Result<T, WriteError> {
 /// a proposal must never get into a log.
 fn check_write<C: NodeTypeConfig>(encoded: &[u8], limit: u64) -> Result<(), WriteError> {
     let size = encoded.len() as u64;
-    if size > limit.saturating_add(ORDER_OVERHEAD_BYTES as u64) {
+    if size > limit.saturating_add(REQUEST_OVERHEAD_BYTES as u64) {
         let too_large = openraft_core::WriteError::<C>::TooLarge { size, limit };
         return Err(WriteError::Refused { reason: too_large.to_string() });
     }
-    match values::decode::<Order<C::D>>(encoded) {
+    match values::decode::<LeaderRequest<C::D>>(encoded) {
         Ok(_) => Ok(()),
         Err(cause) => Err(WriteError::Refused { reason: values::unreadable::<C::D>(&cause) }),
     }

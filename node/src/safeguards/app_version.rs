@@ -195,7 +195,7 @@ fn known_by(id: u64, node: &BasicNode, answer: Found) -> Result<u16, String> {
     }
 }
 
-/// Carries out `Order::RaiseAppVersion` on the leader `raft`, in about `within`.
+/// Carries out `LeaderRequest::RaiseAppVersion` on the leader `raft`, in about `within`.
 pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, within: Duration) -> Outcome {
     let (begun, metrics, own) = (host.env.now(), raft.metrics(), AppVersion::on(host).known);
     let (to, stored) = (to.unwrap_or(own), &metrics.membership);

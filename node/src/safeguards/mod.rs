@@ -3,13 +3,13 @@
 //! - `room`: full disks. `dials`: leaders that nobody can reach. `comparison`: states that differ.
 //! - `shutdown`: how a node ends without an outage, also when one of the following stops it.
 //! - `app_version`: programs that are too old for a command. `token`: nodes without the token.
-//! - `twins`: a member that has formed a second cluster. `succession`: a cluster that was replaced.
+//! - `duplicates`: a member that has formed a second cluster. `succession`: a cluster that was replaced.
 
 pub(crate) mod app_version;
 pub(crate) mod comparison;
 pub(crate) mod dials;
+pub(crate) mod duplicates;
 pub(crate) mod room;
 pub(crate) mod shutdown;
 pub(crate) mod succession;
 pub(crate) mod token;
-pub(crate) mod twins;

@@ -67,6 +67,7 @@ pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, 
 ///
 /// # Errors
 /// If the note in the directory cannot be read or written.
+#[doc(alias = "split brain")]
 pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>> {
     let Some(note) = StopNote::read(dir.as_ref())? else { return Ok(None) };
     write_note(dir.as_ref(), FILE, &StopNote { is_undone: true, ..note })?;

@@ -11,7 +11,7 @@ use openraft_engine::{BasicNode, ClusterId, ClusterVersion, LogId, MembershipCha
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::base::message::{Address, Order, Outcome, removal};
+use crate::base::message::{Address, LeaderRequest, Outcome, removal};
 use crate::base::pipe::CHUNK_BYTES;
 #[cfg(feature = "routes")]
 use crate::http::admin::queries;
@@ -102,7 +102,7 @@ const ORDERS: Decoder = Decoder {
     memory_per_byte: 150,
 };
 
-type AnOrder = Order<<Types as RaftTypeConfig>::D>;
+type AnOrder = LeaderRequest<<Types as RaftTypeConfig>::D>;
 
 /// The body of an order between nodes, or of its answer. The first byte selects which.
 fn order(input: &[u8]) -> Result<Vec<u8>, String> {
@@ -126,12 +126,12 @@ fn order_seeds() -> Vec<Vec<u8>> {
     let outcome = |outcome: &Outcome| [&[1], &codec::encode_value(outcome)[..]].concat();
     let new = NewNode { store_id: StoreId(1 << 70), node: BasicNode::new("10.0.0.4:7000"), promote: true };
     vec![
-        order(&Order::Write(("key".to_owned(), vec![1; 50], Some(1)))),
-        order(&Order::Change(removal(300))),
-        order(&Order::ForceChange(removal(3))),
-        order(&Order::ChangeIf { change: removal(3), force: false, membership: Default::default() }),
-        order(&Order::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
-        order(&Order::Transfer(Some(2))),
+        order(&LeaderRequest::Write(("key".to_owned(), vec![1; 50], Some(1)))),
+        order(&LeaderRequest::Change(removal(300))),
+        order(&LeaderRequest::ForceChange(removal(3))),
+        order(&LeaderRequest::ChangeIf { change: removal(3), force: false, membership: Default::default() }),
+        order(&LeaderRequest::Change(MembershipChange::AddLearners(BTreeMap::from([(4, new)])))),
+        order(&LeaderRequest::Transfer(Some(2))),
         outcome(&Outcome::Done(vec![3; 20])),
         outcome(&Outcome::Unknown("no answer came".to_owned())),
     ]

@@ -9,7 +9,7 @@ use openraft_adapters::codec::{decode_value, encode_value};
 use openraft_engine::{BasicNode, ClusterId, LogId, MembershipChange, NewNode, StoreId};
 use openraft_hostile::{Golden, check_golden};
 
-use crate::base::message::{Address, Order, Outcome};
+use crate::base::message::{Address, LeaderRequest, Outcome};
 
 const ABOUT: &str = "What release 0.1.0 sent to /node/v1/order, and what it answered.
 Never changed: hostile/src/golden.rs says why.
@@ -25,10 +25,10 @@ impl<V: Debug> PartialEq for ByDebug<V> {
     }
 }
 
-fn order(name: &str, order: Order<String>) -> Golden {
+fn order(name: &str, order: LeaderRequest<String>) -> Golden {
     let address = Address { to: 3, cluster_id: ClusterId(0xfeed << 100), within_ms: 5_000 };
     let head = encode_value(&address).len();
-    let encode = |ByDebug((address, order)): &ByDebug<(Address, Order<String>)>| {
+    let encode = |ByDebug((address, order)): &ByDebug<(Address, LeaderRequest<String>)>| {
         [encode_value(address), encode_value(order)].concat()
     };
     let decode = |bytes: &[u8]| {
@@ -50,7 +50,7 @@ fn changes() -> Vec<Golden> {
         (id, NewNode { store_id: StoreId(0xabcd << 80), node, promote: id == 4 })
     };
     let (news, ids) = (BTreeMap::from([new(4), new(5)]), btreeset! { 1, 300 });
-    let change = |name: &str, change| order(&format!("order: change: {name}"), Order::Change(change));
+    let change = |name: &str, change| order(&format!("order: change: {name}"), LeaderRequest::Change(change));
     vec![
         change("add learners", AddLearners(news.clone())),
         change("add voters", AddVoters(ids.clone())),
@@ -68,9 +68,9 @@ fn nodes_of_release_0_1_0_give_and_take_orders() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/orders-0.1.0.txt");
     let words = || "why".to_owned();
     let mut values = vec![
-        order("order: write", Order::Write("a proposal".to_owned())),
-        order("order: transfer to the best", Order::Transfer(None)),
-        order("order: transfer", Order::Transfer(Some(2))),
+        order("order: write", LeaderRequest::Write("a proposal".to_owned())),
+        order("order: transfer to the best", LeaderRequest::Transfer(None)),
+        order("order: transfer", LeaderRequest::Transfer(Some(2))),
         outcome("outcome: written", Outcome::Done(encode_value(&(LogId::new(7, 1u64, 300), "a reply")))),
         outcome("outcome: changed", Outcome::Done(encode_value(&Some(300u64)))),
         outcome("outcome: nothing to change", Outcome::Done(encode_value(&None::<u64>))),

@@ -9,7 +9,7 @@ use openraft_engine::{BasicNode, ClusterVersion, MembershipChange};
 use openraft_multi::GroupError;
 
 use super::RaftNode;
-use crate::base::message::{Order, VoterCheck, removal};
+use crate::base::message::{LeaderRequest, VoterCheck, removal};
 use crate::base::requirements::NodeTypeConfig;
 #[cfg(feature = "sled")]
 use crate::cluster::discard::{self, Discard};
@@ -95,7 +95,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         removal::remove(&self.replica, how).await
     }
 
-    /// Lets another node come back with a new store, after its directory was set back, damaged or lost. The
+    /// Lets another node come back with a new store, after its directory was rolled back, damaged or lost. The
     /// cluster and all groups remove the old store. If the node answers, it confirms its removal with the
     /// leader and joins again; if it still has the old store, it first stops with
     /// [`Fatal::Replaced`](openraft_core::Fatal::Replaced), and its next start moves the old files aside. A
@@ -145,7 +145,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the transfer may still take place.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, WriteError> {
-        submit::request(&self.replica, Order::Transfer(to)).await
+        submit::request(&self.replica, LeaderRequest::Transfer(to)).await
     }
 
     /// Raises the version of the cluster, as the last step of an upgrade. With `None`, raises it to the
@@ -159,7 +159,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the version may still be raised.
     pub async fn raise_version(&self, to: Option<ClusterVersion>) -> Result<ClusterVersion, WriteError> {
-        submit::request(&self.replica, Order::RaiseVersion(to)).await
+        submit::request(&self.replica, LeaderRequest::RaiseVersion(to)).await
     }
 
     /// Sets whether nodes demand the [token](crate::NodeBuilder::token) from each other. While they do, a

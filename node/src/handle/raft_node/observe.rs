@@ -8,7 +8,7 @@ use openraft_network_http::{SnapshotTransfers, Traffic};
 use super::RaftNode;
 use crate::base::requirements::NodeTypeConfig;
 use crate::base::status::{FoundNode, NodeStatus};
-use crate::cluster::census::health::{self, GroupsHealth};
+use crate::cluster::inventory::health::{self, GroupsHealth};
 use crate::host::group_info::GroupInfo;
 use crate::observe::{metrics, readiness, status};
 use crate::safeguards::dials::report;

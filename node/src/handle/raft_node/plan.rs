@@ -35,7 +35,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     ///
     /// # Errors
     /// Like [`write`](Self::write). It is refused until the cluster has the version and all members answer, and while a
-    /// group has a twin or a failed replica.
+    /// group has a duplicate or a failed replica.
     ///
     /// # Cancellation
     /// If the future is dropped, the plan may still begin.

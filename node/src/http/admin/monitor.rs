@@ -14,8 +14,8 @@ use super::queries::{WithinQuery, query};
 use super::weak_node::WeakNode;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{FoundNode, MemberStatus, NodeStatus};
-use crate::cluster::census::CENSUS_WITHIN;
-use crate::cluster::census::health::{self, GroupMap, GroupsHealth};
+use crate::cluster::inventory::INVENTORY_WITHIN;
+use crate::cluster::inventory::health::{self, GroupMap, GroupsHealth};
 use crate::host::group_info::GroupInfo;
 use crate::host::history::Recent;
 use crate::observe::metrics::{PROMETHEUS, prometheus};
@@ -59,7 +59,7 @@ pub(super) async fn groups_health(
     uri: Uri,
 ) -> Result<Json<GroupsHealth>, AdminError> {
     let WithinQuery { within_ms } = query(&uri, "?within_ms=MILLISECONDS")?;
-    let within = within_ms.map_or(CENSUS_WITHIN, Duration::from_millis).min(CENSUS_WITHIN);
+    let within = within_ms.map_or(INVENTORY_WITHIN, Duration::from_millis).min(INVENTORY_WITHIN);
     Ok(Json(health::groups_health(&*weak.node()?, within).await))
 }
 

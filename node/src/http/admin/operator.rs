@@ -20,7 +20,7 @@ use super::queries::{
 };
 use super::weak_node::WeakNode;
 use crate::backup::gather::{self, backup_of_group};
-use crate::base::message::{Order, VoterCheck};
+use crate::base::message::{LeaderRequest, VoterCheck};
 
 use crate::cluster::removal::{self, Removal, change_unless_needed};
 use crate::cluster::replacement::{Replacement, replace_member};
@@ -182,7 +182,7 @@ pub(super) async fn transfer(
 ) -> Result<Json<TransferAnswer>, AdminError> {
     let to = transfer_target(&uri)?;
     let node = weak.node()?;
-    match submit::request(&node, Order::Transfer(to)).await {
+    match submit::request(&node, LeaderRequest::Transfer(to)).await {
         Ok(from) => Ok(Json(TransferAnswer { from })),
         Err(error) => Err(admin_error(&node, error, AdminErrorCode::TransferFailed)),
     }
@@ -194,7 +194,7 @@ pub(super) async fn raise_version(
 ) -> Result<Json<VersionAnswer>, AdminError> {
     let to = to(&uri, "VERSION")?.map(ClusterVersion);
     let node = weak.node()?;
-    match submit::request::<ClusterVersion>(&node, Order::RaiseVersion(to)).await {
+    match submit::request::<ClusterVersion>(&node, LeaderRequest::RaiseVersion(to)).await {
         Ok(version) => Ok(Json(VersionAnswer { cluster_version: version.0 })),
         Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
     }
@@ -205,7 +205,7 @@ pub(super) async fn raise_app_version(
     uri: Uri,
 ) -> Result<Json<serde_json::Value>, AdminError> {
     let (to, node) = (to(&uri, "VERSION")?, weak.node()?);
-    match submit::request::<u16>(&node, Order::RaiseAppVersion(to)).await {
+    match submit::request::<u16>(&node, LeaderRequest::RaiseAppVersion(to)).await {
         Ok(version) => Ok(Json(serde_json::json!({ "app_version": version }))),
         Err(error) => Err(admin_error(&node, error, AdminErrorCode::ChangeRefused)),
     }

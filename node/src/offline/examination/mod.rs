@@ -39,6 +39,7 @@ use crate::state::disk::database::StateOpener;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
+#[doc(alias = "corrupt", alias = "fsck", alias = "doctor")]
 pub struct Examination {
     /// The directory.
     pub dir: PathBuf,
@@ -147,7 +148,7 @@ impl Examination {
         })
     }
 
-    /// Whether anything is damaged, missing, set back or contradicted.
+    /// Whether anything is damaged, missing, rolled back or contradicted.
     pub fn is_damaged(&self) -> bool {
         !self.damage.is_empty() || self.groups.iter().any(|group| !group.damage.is_empty())
     }

@@ -30,7 +30,7 @@ pub(crate) async fn examine(
     opener: Option<&StateOpener>,
     heeds_fence: bool,
 ) -> Result<GroupExamination, StorageError> {
-    // The records of a store that is set back may be old: the node may have joined the group again since it
+    // The records of a store that is rolled back may be old: the node may have joined the group again since it
     // has left it. Then it has a log.
     let is_in_doubt = |record: &GroupRecord<_>| {
         let has_log = || store.groups().is_ok_and(|groups| groups.contains(&group));

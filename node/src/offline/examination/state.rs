@@ -91,7 +91,7 @@ impl GroupExamination {
                     if position.applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
                         self.take_members(&position.membership.membership);
                     }
-                    // A start marks the store as set back for the same reason.
+                    // A start marks the store as rolled back for the same reason.
                     if verdict == Verdict::Checkpoint
                         && surroundings.is_outrun_by(position.applied)
                         && !state.lacks_checkpoint

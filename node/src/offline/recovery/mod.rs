@@ -52,6 +52,7 @@ use crate::state::disk::database::StateOpener;
 /// # }
 /// ```
 #[non_exhaustive]
+#[doc(alias = "disaster recovery", alias = "quorum loss", alias = "force-new-cluster")]
 pub struct Survivor {
     /// The directory.
     pub dir: PathBuf,

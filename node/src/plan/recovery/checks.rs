@@ -12,8 +12,8 @@ use openraft_engine::{LogId, StoreId, Timestamp};
 use openraft_multi::{GroupError, ReplicaCheck};
 use parking_lot::Mutex;
 
-use crate::cluster::census::Census;
-use crate::cluster::holdings::{self, Checked, HOLDINGS_PATH, HeldReplica, Readable};
+use crate::cluster::inventory::Inventory;
+use crate::cluster::node_inventory::{self, Checked, HeldReplica, NODE_INVENTORY_PATH, Readable};
 use crate::host::Phase;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
@@ -43,7 +43,7 @@ struct Check {
     done: Option<(Checked, Timestamp)>,
 }
 
-/// The groups that the query of a request for the holdings names, if it asks for a check.
+/// The groups that the query of a request for the inventory names, if it asks for a check.
 pub(crate) fn groups_to_check(query: Option<&str>) -> Option<BTreeSet<u64>> {
     query?.strip_prefix("check=")?.split(',').map(|group| group.parse().ok()).collect()
 }
@@ -53,7 +53,7 @@ pub(crate) async fn check_replicas(node: &Replica, groups: &BTreeSet<u64>) -> BT
     let (Some(planning), env) = (Planning::on(&node.host).cloned(), &node.host.env) else {
         return BTreeMap::new();
     };
-    let (mut held, now) = (holdings::of(node).groups, env.now());
+    let (mut held, now) = (node_inventory::of(node).groups, env.now());
     held.retain(|held| groups.contains(&held.info.group));
     let new: Vec<u64> = {
         let mut checks = planning.checks.0.lock();
@@ -106,13 +106,13 @@ pub(crate) async fn check_replicas(node: &Replica, groups: &BTreeSet<u64>) -> BT
     held.iter().map(result).collect()
 }
 
-/// Lets all members check their replicas of `groups`, and puts the results into `census`.
-pub(super) async fn add_checks(replica: &Replica, census: &mut Census, groups: &BTreeSet<u64>) {
-    let Census { members, answers, .. } = census;
-    let asked = answers.iter_mut().filter_map(|(node, holdings)| {
+/// Lets all members check their replicas of `groups`, and puts the results into `inventory`.
+pub(super) async fn add_checks(replica: &Replica, inventory: &mut Inventory, groups: &BTreeSet<u64>) {
+    let Inventory { members, answers, .. } = inventory;
+    let asked = answers.iter_mut().filter_map(|(node, node_inventory)| {
         let (node, (_, address)) = (*node, members.get(node)?);
         let mut held: Vec<_> =
-            holdings.groups.iter_mut().filter(|it| groups.contains(&it.info.group)).collect();
+            node_inventory.groups.iter_mut().filter(|it| groups.contains(&it.info.group)).collect();
         let asking = async move {
             for some in held.chunks_mut(IN_A_QUESTION) {
                 let numbers = some.iter().map(|held| held.info.group).collect();
@@ -137,7 +137,7 @@ async fn ask_to_check(
     let end = env.now() + ASKED_FOR;
     loop {
         let list: Vec<String> = open.iter().map(u64::to_string).collect();
-        let path = format!("{HOLDINGS_PATH}?check={}", list.join(","));
+        let path = format!("{NODE_INVENTORY_PATH}?check={}", list.join(","));
         let mut answer = match node == replica.raft.replica().node_id {
             true => check_replicas(replica, &open).await,
             false => match replica.host.forwarder.ask(address, &path).await {
@@ -147,7 +147,7 @@ async fn ask_to_check(
                 _ => open.iter().map(|group| (*group, Checked::NotYet)).collect(),
             },
         };
-        // The replica has gone since the census.
+        // The replica has gone since the inventory.
         results.extend(open.iter().map(|group| (*group, answer.remove(group).unwrap_or(Checked::NotYet))));
         open.retain(|group| results[group] == Checked::NotYet);
         if open.is_empty() || env.now() >= end {

@@ -9,9 +9,9 @@ use super::ranking::{self, Candidate};
 use super::removed;
 use super::steps::{Choice, ahead_of_heir, choice, reported_by};
 use crate::base::sets::named;
-use crate::cluster::census::{Census, FoundGroup};
-use crate::cluster::holdings::{Checked, HeldReplica, Holdings};
-use crate::host::misfit::Unfit;
+use crate::cluster::inventory::{FoundGroup, Inventory};
+use crate::cluster::node_inventory::{Checked, HeldReplica, NodeInventory};
+use crate::host::quarantine::Quarantine;
 use crate::host::role::ReplicaRole;
 use crate::plan::rows::{Claim, GroupRow, Recovering, Seat, Stage};
 use crate::plan::view::View;
@@ -19,9 +19,9 @@ use crate::plan::view::View;
 pub(in crate::plan) struct Findings<'a> {
     pub(in crate::plan) view: &'a View,
     pub(in crate::plan) cluster: ClusterId,
-    pub(in crate::plan) census: &'a Census,
+    pub(in crate::plan) inventory: &'a Inventory,
     /// What answers at the addresses of removed nodes. `None` for a process that does not say what it has.
-    pub(in crate::plan) removed: &'a BTreeMap<u64, Option<Holdings>>,
+    pub(in crate::plan) removed: &'a BTreeMap<u64, Option<NodeInventory>>,
     /// The operator's word for those that cannot be asked.
     pub(in crate::plan) lost_nodes_are_off: bool,
 }
@@ -33,7 +33,7 @@ impl Findings<'_> {
         groups: &BTreeSet<u64>,
         may_be_empty: bool,
     ) -> Vec<(LostGroup, Option<GroupRow>)> {
-        let found = self.census.groups();
+        let found = self.inventory.groups();
         let judge = |&group: &u64| {
             let from = found.partition_point(|it| it.number < group);
             self.judge(group, &found[from..found.partition_point(|it| it.number <= group)], may_be_empty)
@@ -284,7 +284,7 @@ impl Findings<'_> {
     }
 
     fn answers(&self, node: u64) -> bool {
-        self.census.answers_with(node, self.view.store_of(node))
+        self.inventory.answers_with(node, self.view.store_of(node))
     }
 
     /// Why a replica that is not among the survivors may still count.
@@ -307,7 +307,7 @@ impl Findings<'_> {
                 return not_ready(*node, held);
             }
             // Such a node neither halts nor discards a replica.
-            if held.unfit == Some(Unfit::SetBack) {
+            if held.quarantine == Some(Quarantine::SetBack) {
                 return Some(format!(
                     "the directory of node {node} was set back, so its replica does not count. Switch the node off, keep its \
                      directory, and remove it with `raftctl member remove {node} --despite-groups`"
@@ -351,9 +351,11 @@ impl Findings<'_> {
     /// The refusal if the cluster has removed `node`, and it may still run a replica of the group with this id.
     fn still_runs(&self, node: u64, group: u64, id: Option<ClusterId>) -> Option<String> {
         let is_it = |held: &HeldReplica| (held.info.group, held.group_id) == (group, id) && held.takes_part();
-        let runs = |holdings: &Holdings| holdings.id == node && holdings.groups.iter().any(is_it);
+        let runs = |node_inventory: &NodeInventory| {
+            node_inventory.id == node && node_inventory.groups.iter().any(is_it)
+        };
         self.removed.get(&node)?.as_ref().is_none_or(runs).then(|| {
-            let address = removed::addresses_of(self.view, self.census, node).join(" or ");
+            let address = removed::addresses_of(self.view, self.inventory, node).join(" or ");
             format!("the removed node {node} still answers at {address}, so the group could go on there. Switch it off for good")
         })
     }

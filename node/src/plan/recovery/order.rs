@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::checks::add_checks;
 use super::findings::Findings;
 use super::removed;
-use crate::cluster::census::{self, CENSUS_WITHIN, Census};
-use crate::cluster::holdings::{HOLDINGS_PATH, Holdings};
+use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
+use crate::cluster::node_inventory::{NODE_INVENTORY_PATH, NodeInventory};
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
 use crate::plan::Planning;
@@ -111,26 +111,26 @@ pub(crate) async fn recover_groups(
             _ => WriteError::OutcomeUnknown { reason },
         };
         let view = planning.confirmed_view(node).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
-        let (mut census, removed) = census_with_removed(node, &view).await;
+        let (mut inventory, removed) = inventory_with_removed(node, &view).await;
         let groups =
             if order.groups.is_empty() { view.layout.groups().collect() } else { order.groups.clone() };
-        let judge = |census: &Census| {
+        let judge = |inventory: &Inventory| {
             Findings {
                 view: &view,
                 cluster,
-                census,
+                inventory,
                 removed: &removed,
                 lost_nodes_are_off: order.lost_nodes_are_off,
             }
             .judge_all(&groups, order.may_be_empty)
         };
-        let mut judged = judge(&census);
+        let mut judged = judge(&inventory);
         let is_open = |it: &&LostGroup| !matches!(it.state, LostState::HasMajority | LostState::UnderWay);
         let open: BTreeSet<u64> =
             judged.iter().map(|(it, _)| it).filter(is_open).map(|it| it.group).collect();
         if !open.is_empty() {
-            add_checks(node, &mut census, &open).await;
-            judged = judge(&census);
+            add_checks(node, &mut inventory, &open).await;
+            judged = judge(&inventory);
         }
         if order.groups.is_empty() {
             let all = judged.into_iter().map(|(it, _)| it);
@@ -154,21 +154,25 @@ pub(crate) async fn recover_groups(
 }
 
 /// Asks the members, and the removed nodes that are still members of groups.
-async fn census_with_removed(node: &Replica, view: &View) -> (Census, BTreeMap<u64, Option<Holdings>>) {
-    let planned = removed::addresses(view, &Census::default());
-    let (census, mut answers) =
-        futures::join!(census::take(node, None, CENSUS_WITHIN), ask_removed(node, planned.clone()));
-    answers.extend(ask_removed(node, &removed::addresses(view, &census) - &planned).await);
-    (census, removed::merged(answers))
+async fn inventory_with_removed(
+    node: &Replica,
+    view: &View,
+) -> (Inventory, BTreeMap<u64, Option<NodeInventory>>) {
+    let planned = removed::addresses(view, &Inventory::default());
+    let (inventory, mut answers) =
+        futures::join!(inventory::take(node, None, INVENTORY_WITHIN), ask_removed(node, planned.clone()));
+    answers.extend(ask_removed(node, &removed::addresses(view, &inventory) - &planned).await);
+    (inventory, removed::merged(answers))
 }
 
 async fn ask_removed(
     node: &Replica,
     removed: BTreeSet<(u64, String)>,
-) -> Vec<Option<(u64, Option<Holdings>)>> {
-    let answers = node.host.forwarder.ask_members(removed.into_iter().collect(), HOLDINGS_PATH, None).await;
+) -> Vec<Option<(u64, Option<NodeInventory>)>> {
+    let answers =
+        node.host.forwarder.ask_members(removed.into_iter().collect(), NODE_INVENTORY_PATH, None).await;
     let answer = |(id, found)| match found {
-        Found::Node(holdings) => Some((id, Some(*holdings))),
+        Found::Node(node_inventory) => Some((id, Some(*node_inventory))),
         // It may hang, or be starting.
         Found::Silent | Found::Closed | Found::Unavailable(_) => Some((id, None)),
         Found::Nobody | Found::Other => None,

@@ -5,31 +5,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_engine::StoreId;
 
-use crate::cluster::census::Census;
-use crate::cluster::holdings::{HeldReplica, Holdings};
+use crate::cluster::inventory::Inventory;
+use crate::cluster::node_inventory::{HeldReplica, NodeInventory};
 use crate::plan::rows::GroupRow;
 use crate::plan::view::View;
 
 /// Where the removed `node` may be. If another node has joined under its id, the plan has the address of that
-/// one, and only the replicas in `census` know earlier ones.
-pub(super) fn addresses_of(view: &View, census: &Census, node: u64) -> Vec<String> {
-    let known = replicas(census).filter_map(|held| held.elsewhere.get(&node)).cloned();
+/// one, and only the replicas in `inventory` know earlier ones.
+pub(super) fn addresses_of(view: &View, inventory: &Inventory, node: u64) -> Vec<String> {
+    let known = replicas(inventory).filter_map(|held| held.elsewhere.get(&node)).cloned();
     let last = view.last_row_of(node).filter(|row| Some(row.store) != view.store_of(node));
     known.chain(last.map(|row| row.address)).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-fn replicas(census: &Census) -> impl Iterator<Item = &HeldReplica> {
-    census.answers.values().flat_map(|holdings| &holdings.groups)
+fn replicas(inventory: &Inventory) -> impl Iterator<Item = &HeldReplica> {
+    inventory.answers.values().flat_map(|node_inventory| &node_inventory.groups)
 }
 
 /// All such nodes, with each of their addresses.
-pub(super) fn addresses(view: &View, census: &Census) -> BTreeSet<(u64, String)> {
+pub(super) fn addresses(view: &View, inventory: &Inventory) -> BTreeSet<(u64, String)> {
     let void = |row: GroupRow| {
         Vec::from_iter(row.seats.iter().filter(|seat| view.is_void(&row, seat)).map(|seat| seat.node))
     };
     let removed: BTreeSet<u64> = view.groups().flat_map(|(_, row)| void(row)).collect();
     let with_addresses =
-        |node| addresses_of(view, census, node).into_iter().map(move |address| (node, address));
+        |node| addresses_of(view, inventory, node).into_iter().map(move |address| (node, address));
     removed.into_iter().flat_map(with_addresses).collect()
 }
 
@@ -49,8 +49,10 @@ pub(super) fn is_in_a_membership(held: &HeldReplica, node: u64, store: StoreId) 
 
 /// Puts together what answers at the addresses of each node. `None` stands for a process that does not say what
 /// it has, and counts before any other answer.
-pub(super) fn merged(answers: Vec<Option<(u64, Option<Holdings>)>>) -> BTreeMap<u64, Option<Holdings>> {
-    let mut merged: BTreeMap<u64, Option<Holdings>> = BTreeMap::new();
+pub(super) fn merged(
+    answers: Vec<Option<(u64, Option<NodeInventory>)>>,
+) -> BTreeMap<u64, Option<NodeInventory>> {
+    let mut merged: BTreeMap<u64, Option<NodeInventory>> = BTreeMap::new();
     for (node, found) in answers.into_iter().flatten() {
         if found.as_ref().is_some_and(|found| found.id != node) {
             continue;

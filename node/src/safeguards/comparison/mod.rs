@@ -1,7 +1,7 @@
 //! Compares the states of a group's replicas by their hashes. A majority of the voters decides which state is right.
 //!
 //! Each replica is judged by its own node, from what the voters tell it. So the leader has no special say, and nothing is
-//! fenced on one node's word. Nothing here sends a message to a core, so a group at rest stays at rest.
+//! fenced on one node's word. Nothing here sends a message to a core, so a quiescent group stays so.
 //!
 //! - `round`: the task that hashes, asks and judges. `judge` is the rule, without I/O.
 //! - `advice`: what an operator is told.

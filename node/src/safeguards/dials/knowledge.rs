@@ -44,7 +44,7 @@ pub(crate) struct DialResults {
     pub(super) heard: BTreeMap<u64, ReportedDials>,
     /// Why this node still leads, although others cannot dial it.
     pub(super) stays: Vec<String>,
-    /// The nodes at whose addresses the last question has found a node that is alone, and so may be a twin.
+    /// The nodes at whose addresses the last question has found a node that is alone, and so may be a duplicate.
     pub(crate) alone: BTreeSet<u64>,
     /// Those that have told it that their disks are slow, or have no room for new data.
     pub(super) with_bad_disks: BTreeSet<u64>,

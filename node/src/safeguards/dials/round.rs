@@ -300,7 +300,7 @@ async fn hand_over(node: Weak<Replica>, group: u64, to: u64) {
     let Some(raft) = raft else { return };
     if let Err(error) = raft.transfer_leader(Some(to)).await {
         tracing::debug!(group, to, %error, "the leadership is not handed over");
-        // The target may lead anyway, and cannot say so. A leader at rest would ask only after minutes.
+        // The target may lead anyway, and cannot say so. A quiescent leader would ask only after minutes.
         let _ = raft.trigger_heartbeat().await;
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Its own log says whether the token is required only from its admission on. But the leader of a cluster that
 //! does not require it may have none. So the node asks the members that it was told to join. It believes only those of
-//! its own cluster, which a new node knows when it is admitted: a twin may answer at one of the addresses.
+//! its own cluster, which a new node knows when it is admitted: a duplicate may answer at one of the addresses.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `Holdings`: the store and the replicas of one node, as it tells them to another member.
+//! `NodeInventory`: the store and the replicas of one node, as it tells them to another member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::placement;
 use crate::erased::groups::AnyGroupStatus;
 use crate::host::group_info::{self, GroupInfo};
-use crate::host::misfit::Unfit;
+use crate::host::quarantine::Quarantine;
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
 use crate::peers::forward::Forwarder;
@@ -18,19 +18,20 @@ use crate::safeguards::comparison::advice::{Differences, differences};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::room::shortages::{self, Shortages};
 
-/// Where a node tells its [`Holdings`]. Releases 0.1.0 and 0.2.0 do not have this path.
-pub(crate) const HOLDINGS_PATH: &str = "/node/v1/holdings";
+/// Where a node tells its [`NodeInventory`]. Releases 0.1.0 and 0.2.0 do not have this path.
+pub(crate) const NODE_INVENTORY_PATH: &str = "/node/v1/holdings";
 
 /// What a node has.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Holdings {
+pub(crate) struct NodeInventory {
     pub(crate) id: u64,
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) store_id: StoreId,
     /// Whether its core has ended.
     pub(crate) stopped: bool,
     /// Why it takes no part in the group 0.
-    pub(crate) unfit: Option<Unfit>,
+    #[serde(rename = "unfit")]
+    pub(crate) quarantine: Option<Quarantine>,
     /// Whether it can move its files aside and join again by itself.
     pub(crate) can_rejoin: bool,
     pub(crate) groups: Vec<HeldReplica>,
@@ -74,7 +75,8 @@ pub(crate) struct HeldReplica {
     pub(crate) plan_size: Option<u16>,
     #[serde(default)]
     pub(crate) last_log: Option<LogId<u64>>,
-    pub(crate) unfit: Option<Unfit>,
+    #[serde(rename = "unfit")]
+    pub(crate) quarantine: Option<Quarantine>,
     /// How many bytes of a snapshot it has received so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) received_bytes: Option<u64>,
@@ -141,7 +143,7 @@ impl HeldReplica {
             held.stores = membership.nodes().iter().map(|(id, member)| (*id, member.store_id)).collect();
             held.voter_sets = membership.voters().to_vec();
             held.last_log = metrics.last_log;
-            held.unfit = Unfit::of(&metrics);
+            held.quarantine = Quarantine::of(&metrics);
         } else if let AnyGroupStatus::Halted { replica, .. } = &status {
             (held.group_id, held.store_id) = (Some(replica.group_id), Some(replica.store_id));
             held.last_log = replica.last_log_id;
@@ -155,7 +157,7 @@ impl HeldReplica {
 
     /// Whether it runs as a member of its group.
     pub(crate) fn takes_part(&self) -> bool {
-        self.unfit.is_none() && self.role().is_member()
+        self.quarantine.is_none() && self.role().is_member()
     }
 
     /// Whether it has applied its whole log, and that does not say that a plan has let the group take data.
@@ -170,11 +172,11 @@ impl HeldReplica {
     }
 }
 
-impl Holdings {
+impl NodeInventory {
     /// Asks the node at `address`. `None` if none answers there, or it has not started yet.
     pub(crate) async fn at(forwarder: &Forwarder, address: &str) -> Option<Self> {
-        match forwarder.ask(address, HOLDINGS_PATH).await {
-            Found::Node(holdings) => Some(*holdings),
+        match forwarder.ask(address, NODE_INVENTORY_PATH).await {
+            Found::Node(node_inventory) => Some(*node_inventory),
             Found::Other => Self::of_an_earlier_release(forwarder, address).await,
             Found::Nobody | Found::Silent | Found::Closed | Found::Unavailable(_) => None,
         }
@@ -202,7 +204,7 @@ impl Holdings {
         })
     }
 
-    /// Whether the node runs, and so does each of its replicas, and none is a misfit or has another state than the majority.
+    /// Whether the node runs, and so does each of its replicas, and none is quarantined or has another state than the majority.
     pub(crate) fn is_whole(&self) -> bool {
         let has_failed =
             |held: &HeldReplica| matches!(held.role(), ReplicaRole::Failed | ReplicaRole::Stopped);
@@ -215,18 +217,19 @@ impl Holdings {
 
     /// If a leader has contradicted the node in some group: why it must stay as it is.
     pub(crate) fn why_to_keep(&self) -> Option<String> {
-        let (group, unfit) = self.misfits().find(|(_, unfit)| *unfit == Unfit::Contradicted)?;
-        Some(unfit.advice(self.id, &format!("the group {group}"), false))
+        let (group, quarantine) =
+            self.misfits().find(|(_, quarantine)| *quarantine == Quarantine::Contradicted)?;
+        Some(quarantine.advice(self.id, &format!("the group {group}"), false))
     }
 
     /// The groups in which the node takes no part, each with the reason. The group 0 is among them.
-    fn misfits(&self) -> impl Iterator<Item = (u64, Unfit)> {
-        let groups = self.groups.iter().filter_map(|held| Some((held.info.group, held.unfit?)));
-        self.unfit.map(|unfit| (0, unfit)).into_iter().chain(groups)
+    fn misfits(&self) -> impl Iterator<Item = (u64, Quarantine)> {
+        let groups = self.groups.iter().filter_map(|held| Some((held.info.group, held.quarantine?)));
+        self.quarantine.map(|quarantine| (0, quarantine)).into_iter().chain(groups)
     }
 }
 
-pub(crate) fn of(node: &Replica) -> Holdings {
+pub(crate) fn of(node: &Replica) -> NodeInventory {
     let groups = node.host.group_statuses().into_iter();
     let plan = placement::on(&node.host);
     let is_planned = |group| plan.is_some_and(|plan| plan.is_open(group));
@@ -247,12 +250,12 @@ pub(crate) fn of(node: &Replica) -> Holdings {
         held.elsewhere
             .retain(|id, address| members.get(id).is_none_or(|member| member.node.addr != *address));
     }
-    Holdings {
+    NodeInventory {
         id: replica.node_id,
         cluster_id,
         store_id: replica.store_id,
         stopped: metrics.fatal.is_some(),
-        unfit: Unfit::of(&metrics),
+        quarantine: Quarantine::of(&metrics),
         can_rejoin: node.host.rejoining.is_possible(),
         groups,
         lost_leaders: Dials::on(&node.host).lock().faults(),
@@ -277,7 +280,7 @@ mod tests {
     use crate::peers::whois::WITHIN;
 
     /// What is found at a node that has only a status with this `role`, and `groups` if its release has them.
-    async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<Holdings> {
+    async fn found(role: &str, groups: Option<Vec<GroupInfo>>) -> Option<NodeInventory> {
         let (role, store_id) = (role.to_owned(), StoreId(0xab).to_string());
         let status = Json(NodeStatus { id: 2, role, store_id, ..NodeStatus::default() });
         let mut node = Router::new().route(STATUS_PATH, get(move || async { status }));
@@ -289,7 +292,7 @@ mod tests {
         tokio::spawn(
             axum::serve(listener, node.fallback(crate::http::admin::error::unknown_route)).into_future(),
         );
-        Holdings::at(
+        NodeInventory::at(
             &Forwarder::new(Env::tokio(), Dialer::new(None, WITHIN), None, Default::default()),
             &address,
         )

@@ -1,6 +1,6 @@
-//! `Census`: the groups of a cluster, put together from what all members that answer say of their replicas.
+//! `Inventory`: the groups of a cluster, put together from what all members that answer say of their replicas.
 //!
-//! No node knows all groups. A group of which only silent nodes have a replica is not in the census, unless the
+//! No node knows all groups. A group of which only silent nodes have a replica is not in the inventory, unless the
 //! plan has it. `health` makes the verdict on the cluster from it.
 
 pub(crate) mod health;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft_engine::{ClusterId, LogId, StoreId};
 
-use super::holdings::{self, HeldReplica, Holdings};
+use super::node_inventory::{self, HeldReplica, NodeInventory};
 use super::placement;
 use crate::base::sets::is_quorum;
 use crate::host::replica::Replica;
@@ -21,11 +21,11 @@ use crate::host::role::ReplicaRole;
 use crate::peers::members::ask_each;
 
 /// How long a member may take to answer, unless the caller has less time.
-pub(crate) const CENSUS_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const INVENTORY_WITHIN: Duration = Duration::from_secs(2);
 
 /// The members of a cluster, and what they have.
 #[derive(Debug, Default)]
-pub(crate) struct Census {
+pub(crate) struct Inventory {
     /// The entry that states the members.
     pub(crate) membership: Option<LogId<u64>>,
     /// The store and the address of each member.
@@ -36,7 +36,7 @@ pub(crate) struct Census {
     /// The groups of the plan. They exist even if none of their nodes answers.
     pub(crate) planned: BTreeMap<u64, Planned>,
     /// By the id of the node.
-    pub(crate) answers: BTreeMap<u64, Holdings>,
+    pub(crate) answers: BTreeMap<u64, NodeInventory>,
 }
 
 /// What the plan says of a group.
@@ -117,7 +117,7 @@ impl<'a> FoundGroup<'a> {
         (voter_sets, working)
     }
 
-    /// The node that says itself that it leads. A leader at rest notices only after minutes that it has lost
+    /// The node that says itself that it leads. A quiescent leader notices only after minutes that it has lost
     /// its majority, so without one it does not count.
     pub(crate) fn leader(&self) -> Option<u64> {
         let leaders =
@@ -128,16 +128,19 @@ impl<'a> FoundGroup<'a> {
 }
 
 /// A number that two of `groups` have. They must be in the order of their numbers.
-pub(crate) fn number_of_twins(groups: &[FoundGroup<'_>]) -> Option<u64> {
-    groups.array_windows().find(|[one, other]| one.number == other.number).map(|[twin, _]| twin.number)
+pub(crate) fn duplicate_number(groups: &[FoundGroup<'_>]) -> Option<u64> {
+    groups
+        .array_windows()
+        .find(|[one, other]| one.number == other.number)
+        .map(|[duplicate, _]| duplicate.number)
 }
 
-impl Census {
+impl Inventory {
     /// The groups that have not ended, by their numbers. Two groups with one number are both there.
     pub(crate) fn groups(&self) -> Vec<FoundGroup<'_>> {
         let mut by_number: BTreeMap<u64, BTreeMap<u64, &HeldReplica>> = BTreeMap::new();
-        for (id, holdings) in &self.answers {
-            for held in &holdings.groups {
+        for (id, node_inventory) in &self.answers {
+            for held in &node_inventory.groups {
                 by_number.entry(held.info.group).or_default().insert(*id, held);
             }
         }
@@ -234,16 +237,16 @@ pub(crate) fn take<'a>(
     node: &'a Replica,
     also: Option<(u64, &'a str)>,
     within: Duration,
-) -> BoxFuture<'a, Census> {
+) -> BoxFuture<'a, Inventory> {
     Box::pin(async move {
-        let own = holdings::of(node);
+        let own = node_inventory::of(node);
         let (me, cluster_id) = (own.id, own.cluster_id);
         let members = members_now(node).members.into_iter().map(|(id, (_, address))| (id, address));
         let also = also.map(|(id, address)| (id, address.to_owned()));
         let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
         addresses.extend(members);
         addresses.remove(&me);
-        let ask = |_, address: String| async move { Holdings::at(&node.host.forwarder, &address).await };
+        let ask = |_, address: String| async move { NodeInventory::at(&node.host.forwarder, &address).await };
         let answers = ask_each(&node.host.env, addresses.into_iter().collect(), Some(within), ask).await;
         let ours = answers.into_iter().filter_map(|(id, found)| {
             let found = found??;
@@ -253,17 +256,17 @@ pub(crate) fn take<'a>(
         });
         let answers = ours.chain([(me, own)]).collect();
         // Read again, so that the membership is not older than an answer.
-        Census { answers, ..members_now(node) }
+        Inventory { answers, ..members_now(node) }
     })
 }
 
-/// A census without answers.
-fn members_now(node: &Replica) -> Census {
+/// An inventory without answers.
+fn members_now(node: &Replica) -> Inventory {
     let metrics = node.raft.metrics();
     let membership = &metrics.membership.membership;
     let members =
         membership.nodes().iter().map(|(id, member)| (*id, (member.store_id, member.node.addr.clone())));
-    Census {
+    Inventory {
         membership: metrics.membership.log_id,
         members: members.collect(),
         voter_sets: membership.voters().to_vec(),

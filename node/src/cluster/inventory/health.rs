@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Census, FoundGroup};
+use super::{FoundGroup, Inventory};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::base::status::Verdict;
-use crate::cluster::census;
-use crate::cluster::holdings::HeldReplica;
-use crate::host::misfit::advice_for_groups;
+use crate::cluster::inventory;
+use crate::cluster::node_inventory::HeldReplica;
+use crate::host::quarantine::advice_for_groups;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
 
@@ -177,7 +177,7 @@ fn spare(voter_sets: &[BTreeSet<u64>], working: &BTreeSet<u64>) -> Option<usize>
     voter_sets.iter().map(of_set).min().flatten()
 }
 
-impl Census {
+impl Inventory {
     pub(super) fn health(&self) -> GroupsHealth {
         let (all, living) = (self.groups(), self.living_groups());
         let (led, leaderless): (Vec<_>, Vec<_>) = living.iter().partition(|group| group.leader().is_some());
@@ -188,12 +188,13 @@ impl Census {
         let spares = led.iter().map(|group| group.voters()).map(|(sets, working)| spare(&sets, &working));
         let thin = led.iter().filter(|group| self.has_too_few(group)).map(|group| group.number);
         let moves = |group: &u64| self.planned.get(group).is_some_and(|planned| !planned.is_settled);
-        let misfits = self.answers.iter().flat_map(|(id, holdings)| {
-            let unfit = |held: &HeldReplica| Some((held.info.group, held.unfit?, held.info.voters == [*id]));
-            advice_for_groups(*id, holdings.groups.iter().filter_map(unfit))
+        let misfits = self.answers.iter().flat_map(|(id, node_inventory)| {
+            let quarantine =
+                |held: &HeldReplica| Some((held.info.group, held.quarantine?, held.info.voters == [*id]));
+            advice_for_groups(*id, node_inventory.groups.iter().filter_map(quarantine))
         });
-        let undialled = self.answers.iter().flat_map(|(id, holdings)| {
-            holdings.lost_leaders.iter().map(move |sentence| format!("node {id} says: {sentence}"))
+        let undialled = self.answers.iter().flat_map(|(id, node_inventory)| {
+            node_inventory.lost_leaders.iter().map(move |sentence| format!("node {id} says: {sentence}"))
         });
         let health = GroupsHealth {
             bears_failures: spares
@@ -214,8 +215,14 @@ impl Census {
             misfits: misfits.collect(),
             silent: self.silent().into_iter().collect(),
             undialled: undialled.collect(),
-            differing: advice(self.answers.iter().map(|(id, holdings)| (*id, &holdings.differences))),
-            refusing: self.answers.iter().flat_map(|(id, holdings)| holdings.shortages.advice(*id)).collect(),
+            differing: advice(
+                self.answers.iter().map(|(id, node_inventory)| (*id, &node_inventory.differences)),
+            ),
+            refusing: self
+                .answers
+                .iter()
+                .flat_map(|(id, node_inventory)| node_inventory.shortages.advice(*id))
+                .collect(),
             ..GroupsHealth::default()
         };
         health.judged(own_spare.is_some())
@@ -227,7 +234,7 @@ impl Census {
             let store = self.members.get(id).map(|(store, _)| *store);
             self.answers
                 .get(id)
-                .is_some_and(|it| Some(it.store_id) == store && !it.stopped && it.unfit.is_none())
+                .is_some_and(|it| Some(it.store_id) == store && !it.stopped && it.quarantine.is_none())
         };
         let voters = || self.voter_sets.iter().flatten().copied();
         let spare = spare(&self.voter_sets, &voters().filter(works).collect());
@@ -246,11 +253,11 @@ impl Census {
 
 /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
 pub(crate) async fn groups_health(node: &Replica, within: Duration) -> GroupsHealth {
-    judge(node, &census::take(node, None, within).await)
+    judge(node, &inventory::take(node, None, within).await)
 }
 
-fn judge(node: &Replica, census: &Census) -> GroupsHealth {
-    let health = census.health();
+fn judge(node: &Replica, inventory: &Inventory) -> GroupsHealth {
+    let health = inventory.health();
     let found = health.verdict.map(|verdict| (verdict, health.bears_failures, health.silent.clone()));
     node.host.counters.history.note_verdict(node.host.env.now(), found, || health.brief());
     health
@@ -258,8 +265,8 @@ fn judge(node: &Replica, census: &Census) -> GroupsHealth {
 
 #[cfg(feature = "routes")]
 pub(crate) async fn group_map(node: &Replica) -> GroupMap {
-    let census = census::take(node, None, super::CENSUS_WITHIN).await;
-    let living = census.living_groups();
+    let inventory = inventory::take(node, None, super::INVENTORY_WITHIN).await;
+    let living = inventory.living_groups();
     let found = living.iter().map(|group| {
         let (voter_sets, working) = group.voters();
         GroupPlace {
@@ -269,12 +276,12 @@ pub(crate) async fn group_map(node: &Replica) -> GroupMap {
             working,
         }
     });
-    let unseen = census.unseen(&living).map(|(group, holders)| GroupPlace {
+    let unseen = inventory.unseen(&living).map(|(group, holders)| GroupPlace {
         group,
         leader: None,
         voters: holders.iter().copied().collect(),
         working: BTreeSet::new(),
     });
-    let health = judge(node, &census);
+    let health = judge(node, &inventory);
     GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }
 }

@@ -11,7 +11,7 @@ use crate::erased::metrics::Metrics;
 /// A [`Misfit`], as nodes tell it to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Unfit {
+pub(crate) enum Quarantine {
     SetBack,
     LostVote,
     OtherStore,
@@ -20,7 +20,7 @@ pub(crate) enum Unfit {
     Contradicted,
 }
 
-impl Unfit {
+impl Quarantine {
     pub(crate) fn of(metrics: &Metrics) -> Option<Self> {
         metrics.misfit.map(|misfit| match misfit {
             Misfit::SetBack => Self::SetBack,
@@ -65,20 +65,24 @@ impl Unfit {
 
 /// Why this node takes no part in its cluster or in `group`, if it does not, and what to do.
 pub(crate) fn advice(metrics: &Metrics, group: Option<u64>) -> Option<String> {
-    let unfit = Unfit::of(metrics)?;
+    let quarantine = Quarantine::of(metrics)?;
     let place = group.map_or("its cluster".to_owned(), |group| format!("the group {group}"));
-    Some(unfit.advice(metrics.id, &place, metrics.votes_alone()))
+    Some(quarantine.advice(metrics.id, &place, metrics.votes_alone()))
 }
 
 /// One sentence for all groups of the node `id` that have the same fault. Each item is a group, its fault,
 /// and whether the node is its only voter.
-pub(crate) fn advice_for_groups(id: u64, misfits: impl Iterator<Item = (u64, Unfit, bool)>) -> Vec<String> {
-    let mut alike: BTreeMap<(Unfit, bool), BTreeSet<u64>> = BTreeMap::new();
-    for (group, unfit, alone) in misfits {
-        alike.entry((unfit, alone)).or_default().insert(group);
+pub(crate) fn advice_for_groups(
+    id: u64,
+    misfits: impl Iterator<Item = (u64, Quarantine, bool)>,
+) -> Vec<String> {
+    let mut alike: BTreeMap<(Quarantine, bool), BTreeSet<u64>> = BTreeMap::new();
+    for (group, quarantine, alone) in misfits {
+        alike.entry((quarantine, alone)).or_default().insert(group);
     }
-    let advice =
-        alike.into_iter().map(|((unfit, alone), groups)| unfit.advice(id, &named("group", &groups), alone));
+    let advice = alike
+        .into_iter()
+        .map(|((quarantine, alone), groups)| quarantine.advice(id, &named("group", &groups), alone));
     advice.collect()
 }
 
@@ -88,16 +92,16 @@ mod tests {
 
     #[test]
     fn a_node_is_sent_to_member_replace_only_if_others_have_the_true_data() {
-        for (unfit, alone, remedy) in [
-            (Unfit::SetBack, false, "member replace 3"),
-            (Unfit::LostVote, false, "member replace 3"),
-            (Unfit::OtherStore, true, "member replace 3"),
-            (Unfit::SetBack, true, "restore a backup"),
-            (Unfit::LostVote, true, "raftctl recover"),
-            (Unfit::Contradicted, false, "only true copy"),
-            (Unfit::Contradicted, true, "only true copy"),
+        for (quarantine, alone, remedy) in [
+            (Quarantine::SetBack, false, "member replace 3"),
+            (Quarantine::LostVote, false, "member replace 3"),
+            (Quarantine::OtherStore, true, "member replace 3"),
+            (Quarantine::SetBack, true, "restore a backup"),
+            (Quarantine::LostVote, true, "raftctl recover"),
+            (Quarantine::Contradicted, false, "only true copy"),
+            (Quarantine::Contradicted, true, "only true copy"),
         ] {
-            let advice = unfit.advice(3, "its cluster", alone);
+            let advice = quarantine.advice(3, "its cluster", alone);
             assert!(advice.contains(remedy) && !advice.contains("empty"), "{advice}");
             assert_eq!(advice.contains("member replace"), remedy.contains("member replace"), "{advice}");
         }
@@ -105,6 +109,6 @@ mod tests {
 
     #[test]
     fn a_misfit_of_a_later_release_is_treated_as_one_that_may_be_sound() {
-        assert_eq!(serde_json::from_str::<Unfit>("\"new_kind\"").unwrap(), Unfit::Contradicted);
+        assert_eq!(serde_json::from_str::<Quarantine>("\"new_kind\"").unwrap(), Quarantine::Contradicted);
     }
 }

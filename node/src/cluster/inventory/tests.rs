@@ -6,14 +6,15 @@ use super::*;
 use crate::base::sets::named;
 use crate::base::status::Verdict;
 use crate::host::group_info::GroupInfo;
-use crate::host::misfit::Unfit;
+use crate::host::quarantine::Quarantine;
 
 /// The members 1 to `count`, of which the `answering` ones answer. The store of each node has its id as its
 /// number.
-pub(crate) fn cluster(count: u64, answering: &[u64]) -> Census {
-    let answer =
-        |id: &u64| (*id, Holdings { id: *id, store_id: store(*id), can_rejoin: true, ..Holdings::default() });
-    Census {
+pub(crate) fn cluster(count: u64, answering: &[u64]) -> Inventory {
+    let answer = |id: &u64| {
+        (*id, NodeInventory { id: *id, store_id: store(*id), can_rejoin: true, ..NodeInventory::default() })
+    };
+    Inventory {
         membership: None,
         members: (1..=count).map(|id| (id, (store(id), format!("host:{id}")))).collect(),
         voter_sets: vec![(1..=count).collect()],
@@ -27,13 +28,13 @@ pub(crate) fn store(number: u64) -> StoreId {
     StoreId(number.into())
 }
 
-impl Census {
+impl Inventory {
     /// Gives each of the `voters` that answers a replica of `group`. All take the first voter for the leader.
     pub(crate) fn with(mut self, group: u64, voters: &[u64]) -> Self {
-        for (id, holdings) in self.answers.iter_mut().filter(|(id, _)| voters.contains(id)) {
+        for (id, node_inventory) in self.answers.iter_mut().filter(|(id, _)| voters.contains(id)) {
             let role = if *id == voters[0] { "leader" } else { "follower" }.to_owned();
             let (leader, applied_index) = (Some(voters[0]), Some(5));
-            holdings.groups.push(HeldReplica {
+            node_inventory.groups.push(HeldReplica {
                 info: GroupInfo {
                     group,
                     role,
@@ -60,14 +61,14 @@ impl Census {
         self
     }
 
-    pub(crate) fn changed(mut self, id: u64, change: impl FnOnce(&mut Holdings)) -> Self {
+    pub(crate) fn changed(mut self, id: u64, change: impl FnOnce(&mut NodeInventory)) -> Self {
         change(self.answers.get_mut(&id).unwrap());
         self
     }
 
     /// As if all nodes ran release 0.2.0.
     pub(crate) fn of_the_earlier_release(mut self) -> Self {
-        for held in self.answers.values_mut().flat_map(|holdings| &mut holdings.groups) {
+        for held in self.answers.values_mut().flat_map(|node_inventory| &mut node_inventory.groups) {
             *held = HeldReplica { info: held.info.clone(), ..HeldReplica::default() };
         }
         self
@@ -80,12 +81,12 @@ impl Census {
 
 #[test]
 fn a_group_needs_a_voter_without_which_the_members_that_answer_are_no_majority() {
-    let census =
+    let inventory =
         cluster(5, &[1, 2, 3, 4]).with(7, &[1, 2, 3]).with(8, &[1, 2, 5]).with(9, &[3]).with(10, &[3, 4]);
-    let needed = |census: &Census| [1, 2, 3, 4, 5].map(|id| census.needs(id));
+    let needed = |inventory: &Inventory| [1, 2, 3, 4, 5].map(|id| inventory.needs(id));
     let expected = [vec![8], vec![8], vec![9, 10], vec![10], vec![]];
-    assert_eq!(needed(&census), expected);
-    assert_eq!(needed(&census.of_the_earlier_release()), expected);
+    assert_eq!(needed(&inventory), expected);
+    assert_eq!(needed(&inventory.of_the_earlier_release()), expected);
 }
 
 #[test]
@@ -94,50 +95,50 @@ fn a_voter_counts_only_in_the_cluster_on_the_named_store_and_while_it_takes_part
     assert!(sound().needs(1).is_empty());
     let mut removed = sound();
     removed.members.remove(&3);
-    for census in [
+    for inventory in [
         removed,
         sound().changed(3, |node| node.groups.clear()),
         sound().changed(3, |node| node.groups[0].store_id = Some(store(99))),
-        sound().changed(3, |node| node.groups[0].unfit = Some(Unfit::SetBack)),
+        sound().changed(3, |node| node.groups[0].quarantine = Some(Quarantine::SetBack)),
         sound().changed(3, |node| node.groups[0].info.role = "stopped".to_owned()),
     ] {
-        assert_eq!(census.needs(1), [7], "{census:?}");
+        assert_eq!(inventory.needs(1), [7], "{inventory:?}");
     }
 }
 
 #[test]
 fn a_group_needs_the_voters_of_its_last_membership_although_a_replica_without_it_has_answered_later() {
-    let mut census = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]);
+    let mut inventory = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]);
     for (id, index, applied) in [(1, 6, 4), (2, 3, 4), (3, 3, 5)] {
-        census = census.changed(id, |node| {
+        inventory = inventory.changed(id, |node| {
             let held = &mut node.groups[0];
             (held.membership, held.info.applied_index) = (Some(LogId::new(1, 1, index)), Some(applied));
         });
     }
-    assert!(census.needs(2).is_empty());
-    let shrinks = |node: &mut Holdings| node.groups[0].voter_sets.push(btreeset! { 1, 2 });
-    assert_eq!(census.changed(1, shrinks).needs(2), [7]);
+    assert!(inventory.needs(2).is_empty());
+    let shrinks = |node: &mut NodeInventory| node.groups[0].voter_sets.push(btreeset! { 1, 2 });
+    assert_eq!(inventory.changed(1, shrinks).needs(2), [7]);
 }
 
 #[test]
 fn during_a_change_a_group_needs_a_majority_of_both_voter_sets() {
-    let joint = |node: &mut Holdings| node.groups[0].voter_sets.insert(0, btreeset! { 1 });
+    let joint = |node: &mut NodeInventory| node.groups[0].voter_sets.insert(0, btreeset! { 1 });
     assert_eq!(cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).changed(1, joint).needs(1), [7]);
 }
 
 #[test]
 fn a_replica_that_does_not_start_is_needed_if_it_is_the_only_copy() {
     let info = GroupInfo { group: 7, role: "failed".to_owned(), ..GroupInfo::default() };
-    let failed = |node: &mut Holdings| node.groups.push(HeldReplica { info, ..HeldReplica::default() });
+    let failed = |node: &mut NodeInventory| node.groups.push(HeldReplica { info, ..HeldReplica::default() });
     assert_eq!(cluster(3, &[1, 2, 3]).changed(2, failed).needs(2), [7]);
 }
 
 #[test]
 fn a_leader_that_is_only_remembered_or_has_lost_its_majority_is_none() {
-    let census = cluster(5, &[1, 2, 3]).with(7, &[1, 2, 4]).with(8, &[4, 1, 2]).with(9, &[1, 4, 5]);
-    let health = census.health();
+    let inventory = cluster(5, &[1, 2, 3]).with(7, &[1, 2, 4]).with(8, &[4, 1, 2]).with(9, &[1, 4, 5]);
+    let health = inventory.health();
     assert_eq!(health.faults(), ["no node leads the groups 8, 9; no answer comes from the nodes 4, 5"]);
-    assert_eq!(census.of_the_earlier_release().health(), health);
+    assert_eq!(inventory.of_the_earlier_release().health(), health);
 }
 
 #[test]
@@ -148,7 +149,7 @@ fn the_leader_of_a_twin_does_not_hide_that_the_first_group_has_none() {
 
 #[test]
 fn a_misfit_in_a_group_is_a_fault_although_the_group_has_a_leader() {
-    let contradicted = |node: &mut Holdings| node.groups[0].unfit = Some(Unfit::Contradicted);
+    let contradicted = |node: &mut NodeInventory| node.groups[0].quarantine = Some(Quarantine::Contradicted);
     let faults = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).changed(3, contradicted).health().faults();
     assert!(
         matches!(&faults[..], [fault] if fault.starts_with("node 3 takes no part in the group 7")),
@@ -158,13 +159,13 @@ fn a_misfit_in_a_group_is_a_fault_although_the_group_has_a_leader() {
 
 #[test]
 fn a_backup_takes_every_group_that_has_not_ended_or_is_refused() {
-    let groups = |census: &Census, consistency| {
-        census.sources(consistency, census.has_own_groups()).map(|all| Vec::from_iter(all.into_keys()))
+    let groups = |inventory: &Inventory, consistency| {
+        inventory.sources(consistency, inventory.has_own_groups()).map(|all| Vec::from_iter(all.into_keys()))
     };
-    let refusal = |census: Census| groups(&census, Consistency::Linearizable).unwrap_err();
-    let census = cluster(2, &[1, 2]).with(7, &[2]).with(8, &[1]);
-    assert_eq!(groups(&census, Consistency::Linearizable), Ok(vec![7, 8]));
-    let ended = census.changed(2, |node| node.groups[0].info.role = "destroyed".to_owned());
+    let refusal = |inventory: Inventory| groups(&inventory, Consistency::Linearizable).unwrap_err();
+    let inventory = cluster(2, &[1, 2]).with(7, &[2]).with(8, &[1]);
+    assert_eq!(groups(&inventory, Consistency::Linearizable), Ok(vec![7, 8]));
+    let ended = inventory.changed(2, |node| node.groups[0].info.role = "destroyed".to_owned());
     assert_eq!(groups(&ended, Consistency::Linearizable), Ok(vec![8]));
 
     let without_majority = || cluster(3, &[1]).with(7, &[1, 2, 3]);
@@ -189,7 +190,7 @@ fn a_backup_does_not_take_the_groups_of_silent_nodes_for_absent() {
 
     assert!(!cluster(5, &[1, 2, 3]).has_own_groups());
     assert_eq!(cluster(5, &[1, 2, 3]).sources(Consistency::Linearizable, false).map(drop), Ok(()));
-    let take = |census: Census| census.sources(Consistency::Linearizable, true).map(drop);
+    let take = |inventory: Inventory| inventory.sources(Consistency::Linearizable, true).map(drop);
     assert!(take(cluster(5, &[1, 2, 3, 4]).with(7, &[4, 5])).is_err());
     assert!(take(cluster(5, &[1, 2, 3])).unwrap_err().contains("only on the nodes 4, 5"));
     let all = || cluster(5, &[1, 2, 3, 4, 5]);
@@ -201,10 +202,10 @@ fn a_backup_does_not_take_the_groups_of_silent_nodes_for_absent() {
 
 #[test]
 fn a_planned_group_without_a_majority_needs_only_the_voters_that_answer() {
-    let census = cluster(5, &[1, 2, 3]).with(7, &[1, 4, 5]);
-    assert_eq!(census.needs(4), [7]);
-    let census = census.planning(7, &[1, 4, 5]);
-    assert_eq!((census.needs(4), census.needs(1)), (vec![], vec![7]));
+    let inventory = cluster(5, &[1, 2, 3]).with(7, &[1, 4, 5]);
+    assert_eq!(inventory.needs(4), [7]);
+    let inventory = inventory.planning(7, &[1, 4, 5]);
+    assert_eq!((inventory.needs(4), inventory.needs(1)), (vec![], vec![7]));
 }
 
 #[test]
@@ -225,10 +226,10 @@ fn the_verdict_is_that_of_the_worst_group() {
 #[test]
 fn a_planned_group_has_too_few_replicas_by_the_number_in_the_plan() {
     let health = |voters: &[u64], answering| {
-        let mut census = cluster(4, answering).with(7, voters).planning(7, voters);
-        census.planned.entry(7).and_modify(|planned| planned.is_settled = false);
-        census.voter_sets = vec![btreeset! { 1, 2, 3 }];
-        let health = census.health();
+        let mut inventory = cluster(4, answering).with(7, voters).planning(7, voters);
+        inventory.planned.entry(7).and_modify(|planned| planned.is_settled = false);
+        inventory.voter_sets = vec![btreeset! { 1, 2, 3 }];
+        let health = inventory.health();
         (health.verdict, health.too_few_replicas, health.moving, health.bears_failures)
     };
     assert_eq!(health(&[1, 2], &[1, 2, 3, 4]), (Some(Verdict::Degraded), vec![7], vec![7], 0));

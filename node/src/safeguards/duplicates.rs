@@ -1,8 +1,8 @@
-//! Stops a twin: a node that has lost its directory, and has formed a second cluster on a new one.
+//! Stops a duplicate: a node that has lost its directory, and has formed a second cluster on a new one.
 //!
 //! The leader of the first cluster asks each member that does not answer its messages who it is. If a node with
 //! that id and address has formed a cluster alone, the leader confirms its own membership, and sends a [`Claim`].
-//! The twin stops serving, writes a [`RejoinNote`], and ends. Its next start moves its files aside, and waits for `member replace`.
+//! The duplicate stops serving, writes a [`RejoinNote`], and ends. Its next start moves its files aside, and waits for `member replace`.
 //!
 //! A node takes a claim only if it has formed its cluster alone on an empty directory, and is still the only voter.
 //! A cluster that has grown, was restored or was recovered may be the one that the operator wants to keep.
@@ -45,30 +45,31 @@ pub(crate) struct Claim {
 
 /// Starts the task. It ends when the node begins to close.
 pub(crate) fn start(replica: &Replica) {
-    replica.run_until_closing("twins", |node| async move { look_for_twins(&node).await });
+    replica.run_until_closing("twins", |node| async move { look_for_duplicates(&node).await });
 }
 
-async fn look_for_twins(node: &Replica) {
+async fn look_for_duplicates(node: &Replica) {
     let leads_others = |m: &Metrics| m.leads() && m.membership.membership.nodes().len() > 1;
     while node.raft.wait_for_event(leads_others).await.is_ok() {
         node.host.env.sleep(PAUSE).await;
-        // A leader at rest sends nothing, and so misses no answer. Its dials go on.
+        // A quiescent leader sends nothing, and so misses no answer. Its dials go on.
         let mut suspects = Dials::on(&node.host).lock().alone.clone();
         suspects
             .extend(node.raft.metrics().followers.iter().filter(|(_, it)| !it.reachable).map(|(id, _)| id));
-        join_all(suspects.into_iter().map(|id| claim_if_twin(node, id).boxed()).collect::<Vec<_>>()).await;
+        join_all(suspects.into_iter().map(|id| claim_if_duplicate(node, id).boxed()).collect::<Vec<_>>())
+            .await;
     }
 }
 
-async fn claim_if_twin(replica: &Replica, id: u64) -> Option<()> {
+async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
     let (host, member) = (&replica.host, place_of(replica, &replica.raft.metrics(), id)?);
     let Found::Node(report) = host.forwarder.ask::<Report>(&member.address, DIALS_PATH).await else {
         return None;
     };
-    let found = report.alone.filter(|found| found.is_twin_of(&member))?;
+    let found = report.alone.filter(|found| found.is_duplicate_of(&member))?;
     let within = Duration::from_millis(host.config.read_timeout_ms);
     let claim = host.env.timeout(within, confirmed_claim(replica, id)).await.ok()??;
-    if found.is_twin_of(&claim.member) {
+    if found.is_duplicate_of(&claim.member) {
         let answer =
             host.forwarder.tell::<Result<(), String>>(&found.address, CLAIM_PATH, &claim, within).await;
         match answer {
@@ -101,7 +102,7 @@ fn place_of(node: &Replica, metrics: &Metrics, id: u64) -> Option<Place> {
     Some(Place { cluster_name, id, address, store_id: member.store_id })
 }
 
-// The part of the twin.
+// The part of the duplicate.
 
 /// Acts on the claim, also if its sender hangs up. An error is the reason why the node stays as it is.
 pub(crate) async fn take_claim(replica: &Arc<Replica>, claim: Claim) -> Result<(), String> {
@@ -112,8 +113,8 @@ pub(crate) async fn take_claim(replica: &Arc<Replica>, claim: Claim) -> Result<(
 
 async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -> Result<(), String> {
     let rejoining = &node.host.rejoining;
-    let is_twin = |me: &Place| me.is_twin_of(&member) && !others.is_empty();
-    let me = place_if_alone(node).filter(is_twin).ok_or("it is no twin of this member")?;
+    let is_duplicate = |me: &Place| me.is_duplicate_of(&member) && !others.is_empty();
+    let me = place_if_alone(node).filter(is_duplicate).ok_or("it is no duplicate of this member")?;
     let waits = |is_confirmed| {
         let waits = FirstStart::Waits { cluster_id, is_confirmed };
         rejoining
