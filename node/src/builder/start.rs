@@ -8,7 +8,7 @@ use futures::{FutureExt, future};
 use openraft_adapters::{IdentityStore, JoinServer};
 use openraft_core::formation::Formation;
 use openraft_core::join::Admission;
-use openraft_core::{Raft, RaftParts};
+use openraft_core::{Raft, RaftParts, StartOptions};
 use openraft_multi::{MultiParts, MultiRaft, OnStart, REST_MS, SharedBudget};
 use openraft_network_http::{Listeners, RaftSlot, ServerLimits, ServerParts, Tls};
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ use super::settings::Settings;
 use super::starting::{Running, Starting};
 use crate::arrival::versions::Versions;
 use crate::base::error::StartError;
-use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
+use crate::base::requirements::{GROUP, NodeNetwork, NodeTypeConfig};
 use crate::cluster::expected::OnlyExpected;
 use crate::erased::bootstrap::Bootstrap;
 use crate::erased::raft::AnyRaft;
@@ -45,6 +45,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     let mut starting = Starting::new(id, settings, addresses, identity.identity().cluster_name, dir)?;
     starting.check_store(&identity.identity())?;
     let network = Network::new(&starting.settings, network, &identity, &starting.addresses.list);
+    let has_groups = groups.is_some() && network.http.is_some();
     let parts = RaftParts {
         config: starting.settings.config.clone(),
         replica: identity.identity().replica,
@@ -53,7 +54,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         log: log.clone(),
         state_machine,
     };
-    let (listeners, raft) = start_core(&mut starting, listeners, &identity, parts).await?;
+    let (listeners, raft) = start_core(&mut starting, listeners, &identity, parts, has_groups).await?;
     raft.refuse_once_set(starting.wrong_cluster.clone());
     let is_set_back = log.is_set_back();
     drop(log);
@@ -101,6 +102,7 @@ async fn start_core<C: NodeTypeConfig>(
     listeners: Listeners,
     identity: &Arc<dyn IdentityStore<C>>,
     parts: RaftParts<C>,
+    has_groups: bool,
 ) -> Result<(Listeners, Raft<C>), StartError> {
     let (listeners, early_listeners) = listeners
         .twice()
@@ -109,9 +111,11 @@ async fn start_core<C: NodeTypeConfig>(
     let (limits, tls) = (starting.settings.limits.clone(), starting.server_tls());
     let answering =
         serve_early(starting.early(cause.clone()), early_listeners, identity.clone(), limits, tls).boxed();
+    let options = StartOptions::default().report_waiting(report);
+    let options = if has_groups { options.group(GROUP) } else { options };
     let raft = tokio::select! {
         biased;
-        started = Raft::start_reporting(parts, report) => started,
+        started = Raft::start_with(parts, options) => started,
         never = answering => match never {},
     };
     let raft = raft.map_err(|error| {

@@ -106,7 +106,7 @@ async fn check_and_carry_out(
                     | LeaderRequest::ChangePlan(_)
                     | LeaderRequest::Hears(_)
             ) {
-                tracing::info!(id = me, ?order, by = %caller, "another node passes an order on");
+                tracing::info!(id = me, group, ?order, by = %caller, "another node passes an order on");
             }
             let within = Duration::from_millis(address.within_ms);
             carry_out(raft, host, group, order, body.len(), within).await

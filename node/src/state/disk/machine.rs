@@ -356,7 +356,8 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
                 view.hash()
             });
             let failed = |error: &StateError| {
-                tracing::warn!(error = %state.read_failed(&opened, error), "the state was not hashed");
+                let (group, error) = (opened.site.owner.group, state.read_failed(&opened, error));
+                tracing::warn!(group, %error, "the state was not hashed");
             };
             hashed.inspect_err(failed).ok()?
         });

@@ -133,7 +133,7 @@ impl Site {
             }),
         };
         if let Err(error) = retired {
-            tracing::warn!(dir = %self.place.state(number).display(), %error, "an old state stays where it is");
+            tracing::warn!(group = self.owner.group, dir = %self.place.state(number).display(), %error, "an old state stays where it is");
         }
     }
 }
