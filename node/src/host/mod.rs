@@ -11,7 +11,7 @@ pub(crate) mod features;
 pub(crate) mod group_info;
 pub(crate) mod history;
 pub(crate) mod quarantine;
-mod reads;
+pub(crate) mod reads;
 pub(crate) mod reasons;
 pub(crate) mod replica;
 pub(crate) mod role;

@@ -1,13 +1,24 @@
 //! Makes sure that a replica is up to date before it is read.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use openraft_client::{Consistency, ReadError};
 use openraft_core::ReadPolicy;
 use openraft_engine::LogId;
 
+use super::Phase;
 use super::replica::Replica;
 use crate::base::deadline::{self, PAUSE};
 use crate::erased::error::CallError;
+
+/// How long a read may take on a node that has closed its port. A leader without a connection to it cannot send it entries any
+/// more, so the client should ask another node.
+const WHILE_DRAINING: Duration = Duration::from_millis(500);
+
+pub(crate) fn shutting_down() -> ReadError {
+    ReadError::Unavailable { reason: "the node is shutting down".to_owned() }
+}
 
 impl Replica {
     /// Waits until the state is as new as `consistency` requires. Returns the entry that had to be applied
@@ -36,7 +47,7 @@ impl Replica {
         Box::pin(async move {
             let env = &self.host.env;
             let within = deadline::time_for(self.host.config.read_timeout_ms);
-            let end = env.now() + within;
+            let (end, patient_until) = (env.now() + within, env.now() + WHILE_DRAINING);
             loop {
                 let metrics = self.raft.metrics();
                 if let Some(reason) = self.why_no_member_by(&metrics) {
@@ -44,8 +55,18 @@ impl Replica {
                 }
                 let by_lease = consistency == Consistency::Lease && metrics.leads();
                 let policy = if by_lease { ReadPolicy::Lease } else { ReadPolicy::Follower };
-                let left = end.since(env.now());
-                let reason = match env.timeout(left, self.raft.ensure_linearizable(policy)).await {
+                let mut confirming = self.raft.ensure_linearizable(policy);
+                let mut confirmed =
+                    env.timeout(end.min(patient_until).since(env.now()), &mut confirming).await;
+                // Nearly all reads are confirmed by now, so only a few watch the phase.
+                if confirmed.is_err() && patient_until < end {
+                    confirmed = tokio::select! {
+                        biased;
+                        () = self.host.reached(Phase::Draining) => return Err(shutting_down()),
+                        confirmed = env.timeout(end.since(env.now()), confirming) => confirmed,
+                    };
+                }
+                let reason = match confirmed {
                     Ok(Ok(log_id)) => return Ok(log_id),
                     Ok(Err(CallError::Fatal(fatal))) => {
                         return Err(ReadError::Stopped(self.host.why_stopped(fatal)));
@@ -56,6 +77,9 @@ impl Replica {
                 };
                 if env.now() + PAUSE >= end {
                     return Err(ReadError::NotConfirmed { within, reason });
+                }
+                if env.now() >= patient_until && *self.host.phase.borrow() >= Phase::Draining {
+                    return Err(shutting_down());
                 }
                 env.sleep(PAUSE).await;
             }

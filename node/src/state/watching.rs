@@ -3,6 +3,7 @@
 use openraft_client::{Consistency, ReadError};
 
 use super::Gauges;
+use crate::host::reads::shutting_down;
 use crate::host::replica::Replica;
 
 /// Waits until the state with these gauges has the entry at `index`, and returns the last one that it has.
@@ -16,7 +17,7 @@ pub(crate) async fn await_applied(node: &Replica, gauges: &Gauges, index: u64) -
             let cut = gauges.cuts().into_iter().find(|cut| cut.has_lost(index.saturating_sub(1)));
             cut.map_or(Ok(applied), |cut| Err(ReadError::HistoryCut(cut)))
         }
-        () = node.closing() => Err(ReadError::Unavailable { reason: "the node is shutting down".to_owned() }),
+        () = node.closing() => Err(shutting_down()),
         error = until_cut_off(node) => Err(error),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft_node::axum::Router;
 use openraft_node::axum::routing::get;
-use openraft_node::{Node, NodeTypes, Raft, RaftMetrics};
+use openraft_node::{Consistency, Node, NodeTypes, Raft, RaftMetrics};
 use openraft_test_support::http::asynchronous::request;
 use openraft_test_support::ports::addresses;
 use tokio::sync::Semaphore;
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::shared::{Words, end, steady};
 
-/// Routes that answer late: `/wait` when the test lets it, `/hold` after a write that follows this, and
+/// Routes that answer late: `/wait` when the test lets it, `/hold` after a write that follows this, `/read` after a read, and
 /// `/watch` when the node closes.
 struct Polls {
     arrived: Semaphore,
@@ -28,6 +28,11 @@ impl Polls {
 
     fn routes(self: Arc<Self>, node: Node<Words>) -> Router {
         let (waiting, polls, watched) = (self.clone(), self.clone(), node.clone());
+        let (reading, reader) = (self.clone(), node.clone());
+        let read = move || async move {
+            reading.until_released().await;
+            reader.read(0, Consistency::Linearizable).await.unwrap_err().to_string()
+        };
         let wait = move || async move { waiting.until_released().await };
         let hold = move || async move {
             polls.until_released().await;
@@ -38,7 +43,11 @@ impl Polls {
             watched.closing().await;
             watched.raft_node().why_not_ready().unwrap()
         };
-        Router::new().route("/wait", get(wait)).route("/hold", get(hold)).route("/watch", get(watch))
+        Router::new()
+            .route("/wait", get(wait))
+            .route("/hold", get(hold))
+            .route("/watch", get(watch))
+            .route("/read", get(read))
     }
 
     async fn until_released(&self) {
@@ -154,4 +163,23 @@ async fn a_leader_does_not_hand_over_to_a_node_that_shuts_down_too() {
         ending.await.unwrap();
     }
     end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_port_is_closed_gives_up_a_read_that_nobody_confirms_and_says_why() {
+    let (dir, polls) = (tempfile::tempdir().unwrap(), Polls::new());
+    let mut nodes = start(dir.path(), 2, &polls).await;
+    nodes[1].write("first".to_owned()).await.unwrap();
+    let reading = polls.begin(&nodes[1], "/read").await;
+    let address = nodes[1].address().to_owned();
+    let ending = tokio::spawn(end(nodes.pop()));
+    while tokio::net::TcpStream::connect(&address).await.is_ok() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    end(nodes).await;
+
+    polls.released.add_permits(1);
+    let (_, error) = reading.await.unwrap();
+    assert!(error.contains("the node is shutting down"), "{error}");
+    ending.await.unwrap();
 }
