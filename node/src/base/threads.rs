@@ -3,33 +3,45 @@
 //! They are not the blocking threads of the program's runtime. A program may fill those with callers that
 //! wait for their writes, and then nothing could be applied.
 
+use std::collections::VecDeque;
+use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{LazyLock, mpsc};
+use std::sync::{Arc, LazyLock, mpsc};
 
 use openraft_adapters::system::simulated;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 /// As much as the main thread of a program has. Only what is used takes memory.
 const LEAST_STACK_BYTES: usize = 8 << 20;
 
-/// How many queries of one group run at the same time. More could take all threads that other groups need.
+/// How many queries of one group run at the same time.
 pub(crate) const QUERIES_AT_ONCE: u32 = 16;
 
-/// A pool starts a thread when all its threads are busy, up to 512, and ends idle ones.
+/// A pool starts a thread when all its threads are busy, up to its limit, and ends idle ones.
 pub(crate) struct Pool(LazyLock<Runtime>);
 
 /// For what changes a state.
-pub(crate) static CHANGES: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply")));
-/// For what looks at a state. If queries keep all of these threads busy, a group stops applying only while it
-/// waits for one itself.
-pub(crate) static LOOKS: Pool = Pool(LazyLock::new(|| runtime_of("raft-query")));
+pub(crate) static CHANGES: Pool = Pool(LazyLock::new(|| runtime_of("raft-apply", 512)));
+/// For snapshots and hashes.
+pub(crate) static LOOKS: Pool = Pool(LazyLock::new(|| runtime_of("raft-look", 512)));
+/// For queries, through the [`Lane`] of each group.
+static QUERIES: Pool = Pool(LazyLock::new(|| runtime_of("raft-query", 2_048)));
+/// How many of those the groups may take together for queries beside their first.
+static FURTHER_THREADS: Semaphore = Semaphore::const_new(512);
+
+type Work = Box<dyn FnOnce() + Send>;
 
 /// Only the blocking threads of this runtime are used.
-fn runtime_of(name: &str) -> Runtime {
+fn runtime_of(name: &str, threads: usize) -> Runtime {
     let asked = std::env::var("RUST_MIN_STACK").ok().and_then(|bytes| bytes.parse().ok());
     let stack_bytes = LEAST_STACK_BYTES.max(asked.unwrap_or(0));
-    let runtime = Builder::new_current_thread().thread_name(name).thread_stack_size(stack_bytes).build();
+    let runtime = Builder::new_current_thread()
+        .thread_name(name)
+        .thread_stack_size(stack_bytes)
+        .max_blocking_threads(threads)
+        .build();
     runtime.expect("a runtime without I/O and workers needs nothing of the system")
 }
 
@@ -41,36 +53,99 @@ impl Pool {
         is_quick: bool,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        if is_quick {
-            return work();
-        }
-        let Ok(runtime) = Handle::try_current() else { return work() };
-        let (tell, told) = oneshot::channel();
-        // The caller may have given up.
-        self.start(runtime, Box::new(move || drop(tell.send(catch_unwind(AssertUnwindSafe(work))))));
-        let done = told.await.expect("the pool is never shut down");
-        done.unwrap_or_else(|panic| resume_unwind(panic))
+        run(&|work| drop(self.0.spawn_blocking(work)), is_quick, work).await
+    }
+}
+
+/// The queries of one group. One of them always gets a thread, so the slow queries of other groups cannot hold this one up.
+/// Further ones get a thread while the process has one to spare, and otherwise wait for those of their own group.
+#[derive(Clone)]
+pub(crate) struct Lane {
+    spare: &'static Semaphore,
+    state: Arc<Mutex<LaneState>>,
+}
+
+#[derive(Default)]
+struct LaneState {
+    /// Whether the thread that the group always gets is in use. It takes all that wait.
+    is_busy: bool,
+    waiting: VecDeque<Work>,
+}
+
+impl Lane {
+    pub(crate) fn new() -> Self {
+        Self { spare: &FURTHER_THREADS, state: Arc::default() }
     }
 
-    /// `work` is in a box, because tokio's code would otherwise be compiled again for every application.
-    fn start(&self, runtime: Handle, work: Box<dyn FnOnce() + Send>) {
-        if let Some(program) = simulated() {
-            return drop(program.start_thread(work));
-        }
-        // A test may have paused the clock of such a runtime. It jumps to the next deadline unless a blocking
-        // task is under way.
-        let holds_clock = (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| {
-            let (working, ended) = mpsc::channel::<()>();
-            runtime.spawn_blocking(move || ended.recv());
-            working
-        });
-        self.0.spawn_blocking(move || {
-            // What the application spawns runs on its own runtime.
-            let _entered = runtime.enter();
+    /// Like [`Pool::run`].
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        is_quick: bool,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        run(&|work| self.start(work), is_quick, work).await
+    }
+
+    fn start(&self, work: Work) {
+        let mut state = self.state.lock();
+        let spare = match mem::replace(&mut state.is_busy, true).then(|| self.spare.try_acquire()) {
+            Some(Err(_)) => return state.waiting.push_back(work),
+            spare => spare,
+        };
+        drop(state);
+        let lane = self.clone();
+        QUERIES.0.spawn_blocking(move || {
             work();
-            drop(holds_clock);
+            while let Some(work) = lane.next(spare.is_none()) {
+                work();
+            }
         });
     }
+
+    /// What a thread does next. Without anything, it leaves the lane.
+    fn next(&self, is_first_thread: bool) -> Option<Work> {
+        let mut state = self.state.lock();
+        let work = state.waiting.pop_front();
+        state.is_busy &= work.is_some() || !is_first_thread;
+        work
+    }
+}
+
+async fn run<T: Send + 'static>(
+    start: &(dyn Fn(Work) + Sync),
+    is_quick: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if is_quick {
+        return work();
+    }
+    let Ok(runtime) = Handle::try_current() else { return work() };
+    let (tell, told) = oneshot::channel();
+    // The caller may have given up.
+    hand_over(start, runtime, Box::new(move || drop(tell.send(catch_unwind(AssertUnwindSafe(work))))));
+    let done = told.await.expect("the pool is never shut down");
+    done.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// `work` is in a box, because tokio's code would otherwise be compiled again for every application.
+fn hand_over(start: &dyn Fn(Work), runtime: Handle, work: Work) {
+    if let Some(program) = simulated() {
+        return drop(program.start_thread(work));
+    }
+    // A test may have paused the clock of such a runtime. It jumps to the next deadline unless a blocking
+    // task is under way.
+    let holds_clock = (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| {
+        let (working, ended) = mpsc::channel::<()>();
+        runtime.spawn_blocking(move || ended.recv());
+        working
+    });
+    start(Box::new(move || {
+        // What the application spawns runs on its own runtime.
+        let _entered = runtime.enter();
+        // An answer that nobody takes is dropped here. If that panics, the thread must still serve its lane.
+        drop(catch_unwind(AssertUnwindSafe(work)));
+        drop(holds_clock);
+    }));
 }
 
 #[cfg(test)]
@@ -103,5 +178,29 @@ mod tests {
     async fn what_the_work_spawns_runs() {
         let (task,) = CHANGES.run(false, || (tokio::spawn(async { 7 }),)).await;
         assert_eq!(timeout(Duration::from_secs(60), task).await.unwrap().unwrap(), 7);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn slow_queries_that_take_all_spare_threads_hold_up_no_other_group() {
+        static SPARE: Semaphore = Semaphore::const_new(2);
+        static BEGUN: Semaphore = Semaphore::const_new(0);
+        static RELEASED: Semaphore = Semaphore::const_new(0);
+        let lane = || Lane { spare: &SPARE, ..Lane::new() };
+        let (slow, other) = (lane(), lane());
+        let query = || {
+            BEGUN.add_permits(1);
+            Handle::current().block_on(RELEASED.acquire()).unwrap().forget();
+        };
+        let held =
+            tokio::spawn(
+                async move { futures::future::join_all((0..5).map(|_| slow.run(false, query))).await },
+            );
+        BEGUN.acquire_many(3).await.unwrap().forget();
+
+        let answers = futures::future::join_all((0..8).map(|number| other.run(false, move || number))).await;
+        assert_eq!(answers, Vec::from_iter(0..8));
+        assert_eq!(BEGUN.available_permits(), 0, "the last two slow ones wait for their own group");
+        RELEASED.add_permits(5);
+        assert_eq!(held.await.unwrap().len(), 5);
     }
 }

@@ -19,7 +19,7 @@ use super::outgoing::{self, Patience};
 use super::sharing::SharedReads;
 use super::site::Opened;
 use super::state::DiskState;
-use crate::base::threads::{LOOKS, QUERIES_AT_ONCE};
+use crate::base::threads::{Lane, QUERIES_AT_ONCE};
 use crate::state::{AnyState, Gauges};
 
 /// How many streams of one group may be open. Each has a thread, a view and 1 MiB.
@@ -30,6 +30,7 @@ const FOR_STREAMS: Patience =
 pub(crate) struct DiskReader<A: DiskApp> {
     pub(super) state: Arc<DiskState>,
     pub(super) queries: Arc<Semaphore>,
+    pub(super) lane: Lane,
     streams: Arc<Semaphore>,
     pub(super) held: Arc<Semaphore>,
     pub(super) shared: SharedReads<A>,
@@ -41,6 +42,7 @@ impl<A: DiskApp> DiskReader<A> {
         Self {
             state: Arc::new(DiskState::new()),
             queries: queries.into(),
+            lane: Lane::new(),
             streams: streams.into(),
             held: Semaphore::new(HELD_AT_ONCE).into(),
             shared: SharedReads::new(),
@@ -82,7 +84,7 @@ impl<A: DiskApp> DiskReader<A> {
             let _turn = turn;
             work(&state)
         };
-        LOOKS.run(false, work).await.map_err(unavailable)
+        self.lane.run(false, work).await.map_err(unavailable)
     }
 
     /// See [`Group::stream`](crate::Group::stream).

@@ -17,7 +17,6 @@ use super::error::StateError;
 use super::reader::{DiskReader, unavailable};
 use super::site::Opened;
 use super::state::DiskState;
-use crate::base::threads::LOOKS;
 
 /// The reads that no thread has taken yet, by the order of their arrival.
 struct Queue<R> {
@@ -168,7 +167,7 @@ impl<A: DiskApp> DiskReader<A> {
                 let _turn = turn;
                 called.arrive().answer_waiting(&of_thread);
             };
-            LOOKS.run(false, work).await;
+            reader.lane.run(false, work).await;
         });
     }
 

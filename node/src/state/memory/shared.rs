@@ -16,7 +16,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::base::threads::{CHANGES, LOOKS, QUERIES_AT_ONCE};
+use crate::base::threads::{CHANGES, Lane, QUERIES_AT_ONCE};
 use crate::state::{AnyState, Gauges, OTHER_KIND, SharedState, downcast};
 
 /// How long [`SharedApp::read_soon`] waits.
@@ -30,6 +30,7 @@ struct LockedState<A> {
     turns: Arc<tokio::sync::RwLock<()>>,
     /// The runtime that applies commands.
     runtime: OnceLock<Handle>,
+    lane: Lane,
     gauges: Gauges,
 }
 
@@ -69,6 +70,7 @@ impl<A: App> SharedApp<A> {
         Self(Arc::new(LockedState {
             state: RwLock::default(),
             turns,
+            lane: Lane::new(),
             runtime: OnceLock::new(),
             gauges: Gauges::default(),
         }))
@@ -120,21 +122,21 @@ impl<A: App> SharedApp<A> {
         // The work holds the turn, because it goes on if the caller gives up.
         let work = move |_turn| look(&shared.read());
         if let Ok(turn) = turns.clone().try_read_owned() {
-            return LOOKS.run(is_quick, move || work(Some(turn))).await;
+            return self.0.lane.run(is_quick, move || work(Some(turn))).await;
         }
         // A task waits for the turn. A caller that is not polled would get it and keep it, and nothing could
         // be applied.
         let Some(runtime) = self.0.runtime.get() else {
-            return LOOKS.run(is_quick, move || work(None)).await;
+            return self.0.lane.run(is_quick, move || work(None)).await;
         };
-        let (mut tell, told) = oneshot::channel();
+        let ((mut tell, told), lane) = (oneshot::channel(), self.0.lane.clone());
         let waiting = async move {
             let turn = tokio::select! {
                 biased;
                 () = tell.closed() => return,
                 turn = turns.read_owned() => turn,
             };
-            let done = LOOKS.run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
+            let done = lane.run(is_quick, move || catch_unwind(AssertUnwindSafe(|| work(Some(turn))))).await;
             drop(tell.send(done));
         };
         runtime.spawn(adopt(waiting.boxed()));
