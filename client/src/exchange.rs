@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::{HeaderMap, Method, Response, StatusCode};
 use hyper_util::client::legacy::Client;
@@ -132,6 +132,9 @@ pub enum NoAnswer {
     /// The request may have arrived, and this time has passed without a whole answer.
     #[error("gave no answer within {}", HumanTime(*.0))]
     Silent(Duration),
+    /// The request has arrived. Its answer has so many bytes, and was not read; see [`Exchange::with_answer_memory`].
+    #[error("has an answer of {0} bytes, and other answers take the memory for it: try again after a pause")]
+    NoRoom(u64),
 }
 
 impl NoAnswer {
@@ -139,7 +142,7 @@ impl NoAnswer {
     pub fn effect(&self) -> Effect {
         match self {
             Self::NotSent(_) => Effect::NotTaken,
-            Self::Broken(_) | Self::Silent(_) => Effect::Unknown,
+            Self::Broken(_) | Self::Silent(_) | Self::NoRoom(_) => Effect::Unknown,
         }
     }
 }
@@ -151,7 +154,11 @@ pub struct Exchange {
     env: Env,
     token: Option<Token>,
     max_answer_bytes: usize,
+    reserve: Option<Arc<Reserve>>,
 }
+
+/// Takes the memory for so many bytes until the result is dropped, if there is enough.
+type Reserve = dyn Fn(usize) -> Option<Box<dyn Send>> + Send + Sync;
 
 impl fmt::Debug for Exchange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -184,7 +191,7 @@ impl Exchange {
             }
         };
         let pool = Arc::new(pool.build(Connector { connect, version, env: env.clone() }));
-        Self { pool, env, token: None, max_answer_bytes: MAX_ANSWER_BYTES }
+        Self { pool, env, token: None, max_answer_bytes: MAX_ANSWER_BYTES, reserve: None }
     }
 
     /// Sends this token with every request.
@@ -197,6 +204,16 @@ impl Exchange {
     #[must_use]
     pub fn with_max_answer_bytes(self, max_answer_bytes: usize) -> Self {
         Self { max_answer_bytes, ..self }
+    }
+
+    /// Calls `reserve` with the size of each answer before it is read, and keeps the result while it is. With `None`, the
+    /// request fails with [`NoAnswer::NoRoom`].
+    #[must_use]
+    pub fn with_answer_memory(
+        self,
+        reserve: impl Fn(usize) -> Option<Box<dyn Send>> + Send + Sync + 'static,
+    ) -> Self {
+        Self { reserve: Some(Arc::new(reserve)), ..self }
     }
 
     /// The clock by which this waits.
@@ -302,6 +319,13 @@ impl Exchange {
 
     async fn whole(&self, request: hyper::Request<Full<Bytes>>) -> Result<Answer, NoAnswer> {
         let (head, body) = self.head(request).await?.into_parts();
+        let most = self.max_answer_bytes as u64;
+        let bytes = body.size_hint().upper().map_or(most, |bytes| bytes.min(most));
+        let _held = self
+            .reserve
+            .as_ref()
+            .map(|reserve| reserve(bytes as usize).ok_or(NoAnswer::NoRoom(bytes)))
+            .transpose()?;
         let body = Limited::new(body, self.max_answer_bytes).collect().await;
         let body = body.map_err(|error| NoAnswer::Broken(format!("it is incomplete: {error}")))?;
         Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })

@@ -52,8 +52,8 @@ impl Suspects {
         let mut suspects = self.0.lock();
         match &answer {
             Ok(_) => drop(suspects.remove(target)),
-            // The time of the call was over, which says little about the node.
-            Err(NoAnswer::Silent(_)) => {}
+            // The time of the call was over, or this side has no memory. That says little about the node.
+            Err(NoAnswer::Silent(_) | NoAnswer::NoRoom(_)) => {}
             Err(_) => {
                 suspects.retain(|_, until| env.now() < *until);
                 suspects.insert(target.to_owned(), env.now() + SUSPECTED_FOR);

@@ -175,3 +175,13 @@ async fn answers_for_callers_that_have_given_up_cost_no_other_caller_its_answer(
     };
     assert_eq!(tokio::join!(patient, impatient).0.unwrap().body, "0");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_is_read_only_if_there_is_memory_for_its_size() {
+    for connections in ALL {
+        let exchange =
+            exchange(connections).with_answer_memory(|bytes| (bytes <= 2).then(|| Box::new(()) as _));
+        assert_eq!(exchange.ask("node:1", post(100), SECOND).await.unwrap_err(), NoAnswer::NoRoom(3));
+        assert_eq!(exchange.ask("node:1", post(99), SECOND).await.unwrap().body, "99");
+    }
+}

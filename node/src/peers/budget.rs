@@ -1,4 +1,4 @@
-//! `RequestBudget`: the memory for forwarded requests that wait for the leader's answer.
+//! `RequestBudget`: the memory for forwarded requests that wait for their answers, and for the answers to reads while they arrive.
 
 use std::sync::Arc;
 
@@ -34,9 +34,18 @@ impl RequestBudget {
     /// Takes the memory for a request of this size, until the result is dropped. A small request takes none, and
     /// one that is alone may be larger than the limit.
     pub(super) fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        let counted = if bytes > FREE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 };
-        self.free.try_acquire_many(counted.min(self.limit)).ok()
+        self.free.try_acquire_many(counted(bytes).min(self.limit)).ok()
     }
+
+    /// The same for the answer to a read. A larger one counts as half of the limit, so that it fits beside its request.
+    #[cfg(feature = "routes")]
+    pub(super) fn take_for_answer(&self, bytes: usize) -> Option<Box<dyn Send>> {
+        Some(Box::new(self.free.clone().try_acquire_many_owned(counted(bytes).min(self.limit / 2)).ok()?))
+    }
+}
+
+fn counted(bytes: usize) -> u32 {
+    if bytes > FREE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 }
 }
 
 impl Default for RequestBudget {

@@ -49,7 +49,18 @@ pub(crate) struct Forwarder {
     /// For those requests. A connection has a limited number of streams: clients must not take those of forwarded ones,
     /// nor long polls those of other clients.
     #[cfg(feature = "routes")]
-    passed_on: [Exchange; 2],
+    passed_on: [Exchange; 3],
+}
+
+/// What a client's request is. This is an index of `Forwarder::passed_on`.
+#[cfg(feature = "routes")]
+#[derive(Clone, Copy)]
+pub(crate) enum Passed {
+    /// It may have taken effect, so its reply is always read.
+    Write,
+    /// Its answer must fit into the budget. It shares the connections of writes.
+    Read,
+    LongPoll,
 }
 
 impl Forwarder {
@@ -61,11 +72,15 @@ impl Forwarder {
             questions: exchange(Connections::Fresh),
             regular: exchange(Connections::Reused),
             downloads: exchange(Connections::Shared),
-            budget,
             #[cfg(feature = "routes")]
             suspects: Arc::default(),
             #[cfg(feature = "routes")]
-            passed_on: [exchange(Connections::Shared), exchange(Connections::Shared)],
+            passed_on: {
+                let (writes, budget) = (exchange(Connections::Shared), budget.clone());
+                let reads = writes.clone().with_answer_memory(move |bytes| budget.take_for_answer(bytes));
+                [writes, reads, exchange(Connections::Shared)]
+            },
+            budget,
         }
     }
 
@@ -180,7 +195,7 @@ impl Forwarder {
         body: bytes::Bytes,
         within: Duration,
         is_short: bool,
-        is_long_poll: bool,
+        kind: Passed,
     ) -> Result<Answer, (Effect, String)> {
         let Some(_held) = self.budget.take(body.len()) else {
             return Err((
@@ -188,9 +203,14 @@ impl Forwarder {
                 "too many requests wait for other nodes: try again after a pause".to_owned(),
             ));
         };
-        let exchange = &self.passed_on[usize::from(is_long_poll)];
+        let exchange = &self.passed_on[kind as usize];
         let answer = self.suspects.ask(exchange, target, request.body(body), within, is_short).await;
-        answer.map_err(|error| (error.effect(), format!("{target} {error}")))
+        answer.map_err(|error| {
+            // A read has no effect.
+            let effect =
+                if matches!(error, NoAnswer::NoRoom(_)) { Effect::Overloaded } else { error.effect() };
+            (effect, format!("{target} {error}"))
+        })
     }
 }
 

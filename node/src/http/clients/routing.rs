@@ -20,6 +20,7 @@ use crate::base::at_address::may_name_peers;
 use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
+use crate::peers::forward::Passed;
 use crate::plan::routes::{holders_of, slot_map};
 
 /// Marks a request that a node has passed on. It has the id of the cluster, because another one may have a node at
@@ -120,7 +121,11 @@ impl Forwarded<'_> {
         let (env, forwarder, limit) =
             (&self.node.host.env, &self.node.host.forwarder, deadline::time_for(limit_ms));
         let (end, mut failure) = (env.now() + limit, no_replica(self.group));
-        let is_long_poll = self.uri.path().ends_with("/applied");
+        let kind = match sent {
+            _ if self.uri.path().ends_with("/applied") => Passed::LongPoll,
+            Sent::Read => Passed::Read,
+            _ => Passed::Write,
+        };
         targets.sort_by_key(|target| forwarder.suspects(target));
         for (tried, target) in (0..).zip(&targets) {
             let left = end.since(env.now());
@@ -129,7 +134,7 @@ impl Forwarded<'_> {
             }
             let is_short = sent != Sent::Write && tried < SHORT_TRIES && targets.len() > 1;
             let (effect, error) = match forwarder
-                .pass_on(target, self.request(left), body.clone(), left, is_short, is_long_poll)
+                .pass_on(target, self.request(left), body.clone(), left, is_short, kind)
                 .await
             {
                 Ok(answer) if answer.status.is_success() => {
