@@ -201,10 +201,10 @@ pub struct MemberStatus {
 #[non_exhaustive]
 #[doc(alias = "health")]
 pub enum Verdict {
-    /// Every group has a leader and all its replicas.
+    /// Every group has a leader and all its replicas, and every member answers.
     Healthy,
     /// Every group has a leader, but one has too few replicas, a node takes no part in one or takes no more data,
-    /// or states differ.
+    /// a member does not answer, or states differ.
     Degraded,
     /// A group has no leader. The others may serve.
     Down,

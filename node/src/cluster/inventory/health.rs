@@ -145,6 +145,7 @@ impl GroupsHealth {
                     || !self.too_few_replicas.is_empty()
                     || !self.differing.is_empty()
                     || !self.refusing.is_empty()
+                    || !self.silent.is_empty()
                 {
                     Verdict::Degraded
                 } else {

@@ -233,7 +233,18 @@ fn a_planned_group_has_too_few_replicas_by_the_number_in_the_plan() {
         (health.verdict, health.too_few_replicas, health.moving, health.bears_failures)
     };
     assert_eq!(health(&[1, 2], &[1, 2, 3, 4]), (Some(Verdict::Degraded), vec![7], vec![7], 0));
-    assert_eq!(health(&[1, 2, 3, 4], &[1, 2, 3]), (Some(Verdict::Healthy), vec![], vec![7], 0));
+    assert_eq!(health(&[1, 2, 3, 4], &[1, 2, 3]), (Some(Verdict::Degraded), vec![], vec![7], 0));
+}
+
+#[test]
+fn a_cluster_with_a_silent_learner_is_degraded() {
+    let verdict = |answering| {
+        Inventory { voter_sets: vec![btreeset! { 1, 2, 3 }], ..cluster(4, answering) }.health().verdict
+    };
+    assert_eq!(
+        [verdict(&[1, 2, 3, 4]), verdict(&[1, 2, 3])],
+        [Some(Verdict::Healthy), Some(Verdict::Degraded)]
+    );
 }
 
 #[test]
