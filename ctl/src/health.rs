@@ -90,7 +90,10 @@ fn probe(options: &HealthOptions) -> (Call, &'static str) {
 }
 
 fn is_whole(health: &GroupsHealth) -> bool {
-    health.verdict == Some(Verdict::Healthy) && health.moving.is_empty() && health.silent.is_empty()
+    health.verdict == Some(Verdict::Healthy)
+        && health.moving.is_empty()
+        && health.silent.is_empty()
+        && !health.awaits_plan
 }
 
 pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Failure> {
@@ -236,6 +239,9 @@ fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope, names: &
     lasted.leaderless = lasting;
     match lasted.faults() {
         faults if !faults.is_empty() => Err(faults.join("; ")),
+        _ if scope == Scope::WholeCluster && health.awaits_plan => {
+            Err("the plan of groups has not begun yet: the status of the leader says why".to_owned())
+        }
         _ if scope == Scope::WholeCluster && !is_whole(health) => {
             Err("not all members answer, or not all groups are whole and in their places".to_owned())
         }

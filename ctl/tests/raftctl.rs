@@ -484,3 +484,17 @@ async fn health_fails_for_a_state_at_its_limit() {
         cluster_with(dir.path(), |builder| builder.state_size(|_| 10).state_limit(10, |_| true)).await;
     comes_to_say(&all, &["health", "--cluster"], 1, "the state has reached its limit").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_strict_check_of_health_waits_for_the_plan() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster_with(dir.path(), |node| node.plan(GroupPlan::deferred())).await;
+    done(&endpoints, &["health", "--cluster", "--wait", "50"]).await;
+    let refused = failed(&endpoints, &["health", "--cluster", "--strict"]).await;
+    assert!(refused.contains("the plan of groups has not begun"), "{refused}");
+    // It is refused until the cluster has its version.
+    while nodes[0].begin_plan(2, 3).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    done(&endpoints, &["health", "--cluster", "--strict", "--wait", "50"]).await;
+}

@@ -15,6 +15,9 @@ pub(crate) trait Placement: Send + Sync {
     /// How many groups the plan had that has made `group`.
     fn size_known_by(&self, group: u64) -> Option<u16>;
 
+    /// Whether the program has asked for a plan, and this node has applied none yet.
+    fn is_awaited(&self, own: &Replica) -> bool;
+
     /// The groups that the plan has.
     fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned>;
 

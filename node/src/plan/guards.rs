@@ -120,6 +120,10 @@ impl Placement for Planning {
         rows::read(&self.tables.table(group), OPEN)
     }
 
+    fn is_awaited(&self, own: &Replica) -> bool {
+        self.settings.wish.is_some() && self.present_view(own).is_none()
+    }
+
     fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned> {
         let Some(view) = self.present_view(own) else { return BTreeMap::new() };
         let replicas = view.node_ids().count().min(view.layout.replicas.into());

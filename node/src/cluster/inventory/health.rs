@@ -10,8 +10,8 @@ use super::{FoundGroup, Inventory};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::base::status::Verdict;
-use crate::cluster::inventory;
 use crate::cluster::node_inventory::HeldReplica;
+use crate::cluster::{inventory, placement};
 use crate::host::quarantine::advice_for_groups;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
@@ -52,6 +52,9 @@ pub struct GroupsHealth {
     /// say what to do. Here the group 0 counts too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refusing: Vec<String>,
+    /// Whether the node that gives this verdict was built with a plan of groups, and that has not begun yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_plan: bool,
 }
 
 /// What `GET cluster/map` answers: the verdict, and each group but the group 0.
@@ -258,7 +261,8 @@ pub(crate) async fn groups_health(node: &Replica, within: Duration) -> GroupsHea
 }
 
 fn judge(node: &Replica, inventory: &Inventory) -> GroupsHealth {
-    let health = inventory.health();
+    let awaits_plan = placement::on(&node.host).is_some_and(|plan| plan.is_awaited(node));
+    let health = GroupsHealth { awaits_plan, ..inventory.health() };
     let found = health.verdict.map(|verdict| (verdict, health.bears_failures, health.silent.clone()));
     node.host.counters.history.note_verdict(node.host.env.now(), found, || health.brief());
     health
