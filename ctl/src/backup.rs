@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use http::Method;
 use openraft_node::{Backup, GroupInfo};
 use serde::Serialize;
@@ -23,6 +25,8 @@ use crate::wire;
 
 /// How long an endpoint may take to list its groups.
 const GROUPS_WITHIN: Duration = Duration::from_secs(2);
+/// How long it may take to note that a backup is stored.
+const TOLD_WITHIN: Duration = Duration::from_secs(2);
 
 /// Writes a backup, and reads it back before it replaces an earlier file.
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
@@ -37,7 +41,23 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     );
     let Some(mut backup) = written.await? else { return Ok(()) };
     backup.file = options.file;
+    if let Some(taken_at) = backup.taken_at.filter(|_| !backup.is_stale) {
+        tell_stored(&options.cluster.client()?, taken_at).await;
+    }
     options.output.show(&BackupSummary::of(&backup), describe(&backup))
+}
+
+/// Tells one node, for its metrics. The backup is good without that, and nodes of release 0.3.0 do not know the call.
+async fn tell_stored(client: &Client, taken_at: u64) {
+    let call = Call::new(Method::POST, format!("{}?stored={taken_at}", wire::BACKUP_PATH));
+    let tell = |endpoint| client.http().call(endpoint, &call, TOLD_WITHIN);
+    let mut answers: FuturesUnordered<_> =
+        client.endpoints().iter().map(|endpoint| tell(endpoint.as_str())).collect();
+    while let Some(answer) = answers.next().await {
+        if answer.is_ok_and(|answer| answer.status.is_success()) {
+            return;
+        }
+    }
 }
 
 /// Fails if `serving` would give a backup without the groups of its cluster, as release 0.2.0 does. A node that does not name

@@ -398,6 +398,7 @@ async fn a_report_has_the_last_backup_and_the_events_and_no_data() {
     let report = done(&format!("{endpoints},127.0.0.1:1"), &["report", "--data", &data]).await;
     for words in [
         &format!("raft_backup_timestamp_seconds {taken_at}"),
+        &format!("raft_backup_stored_timestamp_seconds {taken_at}"),
         "this node has sent a backup",
         "leads, in term",
         &data,

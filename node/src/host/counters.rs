@@ -42,6 +42,8 @@ pub(crate) struct Counters {
     pub(crate) failed_reads: Counter,
     /// When the last backup began that this node has sent to its end, since 1970. 0 if there was none.
     pub(crate) last_backup_s: AtomicU64,
+    /// The same for the last one of which this node was told that it is stored.
+    pub(crate) last_stored_backup_s: AtomicU64,
     pub(crate) history: History,
 }
 
@@ -66,6 +68,7 @@ impl Counters {
             read_duration: Histogram::new(exponential_buckets(SHORTEST, FACTOR, BUCKETS)),
             failed_reads: Counter::default(),
             last_backup_s: AtomicU64::new(0),
+            last_stored_backup_s: AtomicU64::new(0),
             history: History::new(now),
         })
     }

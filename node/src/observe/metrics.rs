@@ -273,6 +273,12 @@ fn show_service(node: &Replica, shown: &mut Exposition) {
     shown.0.register_with_unit("snapshot_build", "How long that took", Unit::Seconds, time);
     let help = "When the last backup began that this node has sent whole, since 1970, or 0";
     shown.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
+    let help = "When the last backup began of which this node was told that it is stored, since 1970, or 0";
+    shown.gauge(
+        "backup_stored_timestamp_seconds",
+        help,
+        counters.last_stored_backup_s.load(Ordering::Relaxed),
+    );
 }
 
 fn show_verdict(node: &Replica, shown: &mut Exposition) {

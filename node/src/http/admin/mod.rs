@@ -47,7 +47,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/raise-app-version", post(operator::raise_app_version))
         .route("/require-token", post(operator::require_token).delete(operator::require_token))
         .route("/snapshot", post(operator::snapshot))
-        .route("/backup", get(operator::backup));
+        .route("/backup", get(operator::backup).post(operator::backup_stored));
     let guarded = |role, routes: Router<WeakNode>| {
         needing(role, Gate::on(&node.host), routes.with_state(WeakNode::of(node)))
     };

@@ -1,6 +1,7 @@
 //! The admin routes that need an operator: those that change something, and backups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use axum::Json;
 use axum::body::Body;
@@ -8,6 +9,7 @@ use axum::extract::State;
 use axum::http::{Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use openraft_adapters::engine::LogIdOptionExt;
+use openraft_adapters::system::unix_seconds;
 use openraft_client::api::{Code, GROUP_HEADER};
 use openraft_client::{Consistency, ReadError, WriteError};
 use openraft_engine::{BasicNode, ClusterId, ClusterVersion, MembershipChange};
@@ -22,6 +24,7 @@ use super::weak_node::WeakNode;
 use crate::backup::gather::{self, backup_of_group};
 use crate::base::message::{LeaderRequest, VoterCheck};
 
+use super::queries::StoredQuery;
 use crate::cluster::removal::{self, Removal, change_unless_needed};
 use crate::cluster::replacement::{Replacement, replace_member};
 use crate::cluster::token::set_token_required;
@@ -263,6 +266,18 @@ pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Res
             Err(AdminError { code, message, leader: leader_elsewhere(&node) })
         }
     }
+}
+
+/// Notes for the metrics that a backup is in its file. Only its receiver knows that.
+pub(super) async fn backup_stored(
+    State(weak): State<WeakNode>,
+    uri: Uri,
+) -> Result<Json<serde_json::Value>, AdminError> {
+    let StoredQuery { stored } = query(&uri, "?stored=SECONDS, the time at which the backup began")?;
+    // A time in the future would hide all later backups that fail.
+    let stored = stored.min(unix_seconds());
+    weak.node()?.host.counters.last_stored_backup_s.fetch_max(stored, Ordering::Relaxed);
+    Ok(Json(serde_json::json!({ "stored": stored })))
 }
 
 /// Starts a snapshot on this node only. Answers at once; the status shows when the snapshot is done.

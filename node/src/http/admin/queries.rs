@@ -78,6 +78,14 @@ pub(super) struct BackupQuery {
     pub(super) group_id: Option<String>,
 }
 
+/// The query string of the note that a backup is stored.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StoredQuery {
+    /// When that backup began, in seconds since 1970.
+    pub(super) stored: u64,
+}
+
 /// The query string of the recovery of groups.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -36,6 +36,7 @@ const ROUTES: &[(&str, Option<Role>)] = &[
     ("POST /node/v1/app/applied", Some(Client)),
     ("POST /node/v1/app/slots", Some(Client)),
     ("GET /node/v1/backup", Some(Operator)),
+    ("POST /node/v1/backup", Some(Operator)),
     ("PUT /node/v1/members/{id}", Some(Operator)),
     ("DELETE /node/v1/members/{id}", Some(Operator)),
     ("POST /node/v1/members/{id}/promote", Some(Operator)),
