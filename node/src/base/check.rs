@@ -101,6 +101,20 @@ pub(crate) fn unused(
     })
 }
 
+/// Describes the settings for a node that joins, which one that is `listed` in `cluster()` has got in vain.
+pub(crate) fn ignored(
+    listed: &BasicNode,
+    advertised: Option<&str>,
+    is_learner: bool,
+) -> impl Iterator<Item = String> + use<> {
+    let address = advertised.filter(|address| *address != listed.addr).map(|address| {
+        format!("the address {address} is not advertised: the list of nodes has this one at {listed}. Correct the list, or let the node join")
+    });
+    let learner =
+        "this node was to be a learner, but all listed nodes vote: take it off the list, and let it join";
+    address.into_iter().chain(is_learner.then(|| learner.to_owned()))
+}
+
 /// Validates the addresses given to `join()`. None may be `own`, the address of this node.
 ///
 /// # Errors
@@ -190,5 +204,16 @@ mod tests {
     #[test]
     fn ids_up_to_2_to_the_53_are_exact_in_json() {
         assert!(is_exact_in_json(9_007_199_254_740_992) && !is_exact_in_json(9_007_199_254_740_993));
+    }
+
+    #[test]
+    fn a_listed_node_is_told_that_it_is_no_learner_and_has_the_listed_address() {
+        let said = |advertised, is_learner| {
+            ignored(&BasicNode::new("a:1"), advertised, is_learner).collect::<Vec<_>>()
+        };
+        assert!(said(None, false).is_empty() && said(Some("a:1"), false).is_empty());
+        assert!(
+            matches!(&said(Some("b:2"), true)[..], [address, learner] if address.contains("b:2") && learner.contains("learner"))
+        );
     }
 }

@@ -40,6 +40,10 @@ impl Settings {
                  with another"
                 );
             }
+            if let Some(listed) = list.get(&id) {
+                check::ignored(listed, self.advertise.as_deref(), !self.promote)
+                    .for_each(|what| tracing::warn!(id, "{what}"));
+            }
             let given = list.get(&id).map(|node| node.addr.clone()).or(self.advertise.take());
             let (listener, listens_at) =
                 listen(self.listener.take(), self.listen.take().or(given.clone())).await?;

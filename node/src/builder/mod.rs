@@ -92,7 +92,8 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
-    /// With [`join`](Self::join): the node stays a learner. It receives the log, and has no vote.
+    /// With [`join`](Self::join): the node stays a learner. It receives the log, and has no vote. Beside
+    /// [`cluster`](Self::cluster) this only causes a warning.
     pub fn learner(mut self) -> Self {
         self.settings.promote = false;
         self
@@ -156,7 +157,7 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
 
     /// With [`join`](Self::join): where the others find this node, `host:port`, if that is not where it
     /// listens, as with `0.0.0.0` or behind a forwarded port. In a list given to [`cluster`](Self::cluster)
-    /// every node has its address.
+    /// every node has its address, and another one here only causes a warning.
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertise = Some(address.into());
         self
