@@ -21,6 +21,9 @@ use crate::options::ServerLimits;
 use crate::task;
 use crate::tls::Tls;
 
+/// How long a server waits for the connections that it has cut. Only one whose thread is blocked takes that long.
+const CUT_WITHIN: Duration = Duration::from_secs(1);
+
 /// A server that has not started yet.
 pub(super) struct Server {
     pub(super) listeners: Listeners,
@@ -91,6 +94,11 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
         tracing::warn!(?drain_timeout, "some requests of clients had not finished when the server stopped");
     }
     let _ = phase.send(Phase::Cut);
-    while connections.join_next().await.is_some() {}
+    if timeout(CUT_WITHIN, async { while connections.join_next().await.is_some() {} }).await.is_err() {
+        tracing::warn!(
+            connections = connections.len(),
+            "the server stops without waiting for handlers that block their threads"
+        );
+    }
     server.intake.clear().await;
 }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{self, BoxFuture};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::sync::{Notify, mpsc, watch};
 
-use super::answer::Answered;
+use super::answer::{Answered, HandlerError};
 use super::application::Application;
 use super::joining::JoinedAnswers;
 use super::origin::Origin;
@@ -78,7 +79,14 @@ pub(super) async fn run(
         in_plain_text: OnceLock::new(),
     });
     let (limits, phase, of_requests) = (server.limits.clone(), server.phase.clone(), origin.clone());
-    let handler = move |request| routing::handle(request, &server, &*app, &of_requests);
+    // The server keeps the node's store open, and a handler that blocks its thread can keep this task alive for
+    // any time. So the task must not own the server.
+    let weak_server = Arc::downgrade(&server);
+    drop(server);
+    let handler = move |request| match weak_server.upgrade() {
+        Some(server) => routing::handle(request, &server, &*app, &of_requests),
+        None => future::ready(Err(HandlerError::of("the server has stopped"))).boxed(),
+    };
     serve(stream, Box::new(handler), limits, phase, origin).await;
 }
 

@@ -87,6 +87,7 @@ impl<C: RaftTypeConfig, S> fmt::Debug for ServerParts<C, S> {
 /// Then it accepts no new connections. Requests of clients may still finish within
 /// [`ServerLimits::drain_timeout`], and peers are still served during this time. After that, the function
 /// closes all connections and returns. Stop the core only then: the last requests of clients need it.
+/// A handler that blocks its thread cannot be cut off. It may outlive this call, but keeps only `app` alive.
 ///
 /// An error on a connection does not end the server. If the future is dropped, all connections are closed at
 /// once.

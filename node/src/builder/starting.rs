@@ -365,7 +365,7 @@ impl Starting {
             let _ = report.send(());
         });
         if let Some(open) = node.host.open().as_mut() {
-            open.server = Some(ServerTask { task, ended });
+            open.server = Some(ServerTask { task, ended: ended.shared() });
         }
         tracing::info!(id, listen = %addresses.listens_at, address = %addresses.advertised, "the node answers");
         tracing::info!(id, "{}", open_to(settings.tls.as_ref(), settings.token.is_some()));

@@ -18,6 +18,7 @@ pub(crate) mod role;
 
 use std::sync::{Arc, OnceLock};
 
+use futures::future::Shared;
 use openraft_adapters::{Env, TaskHandle};
 use openraft_core::{Config, Fatal};
 use openraft_engine::Timestamp;
@@ -95,10 +96,10 @@ pub(crate) struct OpenParts {
     pub(crate) server: Option<ServerTask>,
 }
 
-/// The server's task, and a receiver that completes when the task has ended.
+/// The server's task, and a receiver that completes when the task has ended. Every call of `shutdown` waits for it.
 pub(crate) struct ServerTask {
     pub(crate) task: TaskHandle,
-    pub(crate) ended: oneshot::Receiver<()>,
+    pub(crate) ended: Shared<oneshot::Receiver<()>>,
 }
 
 impl Drop for OpenParts {

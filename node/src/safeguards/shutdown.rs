@@ -16,13 +16,15 @@ use openraft_core::{Fatal, ReadPolicy};
 use super::dials::round::dial_successors;
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
+use crate::host::Phase;
 use crate::host::replica::Replica;
-use crate::host::{Phase, ServerTask};
 
 /// How many groups are handed over at the same time.
 const AT_ONCE: usize = 64;
 /// How long the node hands over before it closes its port anyway. It then goes on handing over.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
+/// How long the replicas may take to stop before the node logs what it waits for.
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// See [`RaftNode::shutdown`](crate::RaftNode::shutdown).
 pub(crate) fn run(node: &Replica) -> BoxFuture<'_, Result<(), Fatal>> {
@@ -32,8 +34,9 @@ pub(crate) fn run(node: &Replica) -> BoxFuture<'_, Result<(), Fatal>> {
         // What is left is handed over below.
         let _ = host.env.timeout(HAND_OVER_WITHIN, hand_over_all(node)).await;
         host.enter(Phase::Draining);
-        let server = host.open().as_mut().and_then(|open| open.server.take());
-        if let Some(ServerTask { ended, .. }) = server {
+        // The server keeps the store open. It stays in its place, because this call may be cancelled.
+        let server = host.open().as_ref().and_then(|open| Some(open.server.as_ref()?.ended.clone()));
+        if let Some(ended) = server {
             tokio::select! {
                 biased;
                 // An error means that the server has panicked. Then it has ended too.
@@ -46,7 +49,12 @@ pub(crate) fn run(node: &Replica) -> BoxFuture<'_, Result<(), Fatal>> {
                 groups.shutdown().await;
             }
         };
-        let (ended, ()) = tokio::join!(node.raft.shutdown(), groups);
+        let replicas = async { tokio::join!(node.raft.shutdown(), groups) };
+        let (ended, ()) = tokio::select! {
+            biased;
+            ended = replicas => ended,
+            never = warn_if_slow(node) => match never {},
+        };
         host.close();
         host.own_cause().map_or(ended, Err)
     })
@@ -60,6 +68,17 @@ pub(crate) async fn stop_all_replicas(node: &Replica) {
     }
     // It may have ended already.
     let _ = node.raft.shutdown().await;
+}
+
+/// A replica stops only when its files are closed, and the application's code cannot be interrupted.
+async fn warn_if_slow(node: &Replica) -> Infallible {
+    node.host.env.sleep(WARN_AFTER).await;
+    tracing::warn!(
+        id = node.raft.replica().node_id,
+        "the shutdown still waits for replicas: a command, a snapshot, or a query or stream of a state on disk may \
+         not have returned, or the disk is slow"
+    );
+    std::future::pending().await
 }
 
 /// A node whose port is closed may still be elected, or get a group from another node that shuts down.

@@ -9,6 +9,8 @@ mod access;
 #[cfg(all(feature = "sled", feature = "routes"))]
 mod admin;
 #[cfg(all(feature = "sled", feature = "routes"))]
+mod blocked_handlers;
+#[cfg(all(feature = "sled", feature = "routes"))]
 mod closing;
 #[cfg(feature = "sled")]
 mod clusters;
