@@ -182,6 +182,11 @@ impl<C: RaftTypeConfig> ReplicationHandle<C> {
         self.signals.snapshot_wanted.store(true, Ordering::Relaxed);
     }
 
+    /// With the next update, the task shortens its own pause and that of its network, if the follower is silent.
+    pub fn retry_soon(&self) {
+        self.signals.retry_wanted.store(true, Ordering::Relaxed);
+    }
+
     /// Tells the task what to replicate.
     pub fn update(&self, update: LeaderUpdate<C>) {
         self.inbox.put(update);

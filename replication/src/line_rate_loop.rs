@@ -291,6 +291,10 @@ impl<C: RaftTypeConfig> LineRate<C> {
         if take_flag(&self.signals.snapshot_wanted) {
             self.sender.on_snapshot_wanted();
         }
+        if take_flag(&self.signals.retry_wanted) && !self.sender.report().reachable {
+            self.ctx.network.retry_soon();
+            self.sender.retry_soon(self.ctx.env.now());
+        }
         self.sender.update(LeaderNews { last, committed, position, heartbeat, state_hash, promise });
     }
 

@@ -10,6 +10,8 @@ pub(crate) struct Signals {
     promise: AtomicU64,
     /// Whether to send a snapshot although the log has all entries that the follower needs.
     pub(crate) snapshot_wanted: AtomicBool,
+    /// Whether to try the follower soon if it is silent.
+    pub(crate) retry_wanted: AtomicBool,
     /// Whether the connection has taken more of the snapshot since the last report.
     pub(crate) snapshot_taken: AtomicBool,
 }

@@ -167,6 +167,11 @@ pub trait RaftNetwork<C: RaftTypeConfig>: Send + Sync + 'static {
         None
     }
 
+    /// A caller waits for the peer, which has not answered lately. A network that pauses after a failure to
+    /// connect may end that pause early. It should keep its shortest pause, because this may be called often.
+    /// Must not block. The default does nothing.
+    fn retry_soon(&self) {}
+
     /// Asks the peer for its vote.
     ///
     /// # Errors

@@ -215,6 +215,12 @@ impl<NID: NodeId> Sender<NID> {
         self.resume_data();
     }
 
+    /// A caller waits for the follower: the next heartbeat leaves after the shortest pause at the latest. Its
+    /// answer shortens the pause of the appends. If it fails, the next pause is as long as without this call.
+    pub fn retry_soon(&mut self, now: Timestamp) {
+        self.timing.heartbeat_pause.shorten(now);
+    }
+
     /// The follower takes data again.
     fn resume_data(&mut self) {
         self.timing.data_pause.clear();

@@ -32,6 +32,8 @@ struct OutageState {
     backoff: Backoff,
     /// Until when there is no new attempt, and the error that callers get until then.
     pause: Option<(Instant, NetworkError)>,
+    /// How early [`Outage::retry_soon`] may end the pause; `None` unless it follows a failure to connect.
+    earliest_retry: Option<Instant>,
     /// The refusal that was logged last in the present outage; empty if only a failure to connect was logged.
     /// `None`: there is no outage.
     reported: Option<String>,
@@ -52,6 +54,7 @@ impl Outage {
             state: Mutex::new(OutageState {
                 backoff: Backoff::new(options.backoff_min, options.backoff_max),
                 pause: None,
+                earliest_retry: None,
                 reported: None,
                 trouble: None,
                 rejected: BTreeMap::new(),
@@ -69,6 +72,15 @@ impl Outage {
         match &self.state.lock().pause {
             Some((until, error)) if now < *until => Err(error.clone()),
             _ => Ok(()),
+        }
+    }
+
+    /// A caller waits for the peer: the pause after a failure to connect becomes the shortest one. That counts
+    /// from the failure, so many calls cause no more attempts than one for each shortest pause.
+    pub(crate) fn retry_soon(&self) {
+        let mut state = self.state.lock();
+        if let (Some(earliest), Some((until, _))) = (state.earliest_retry, &mut state.pause) {
+            *until = earliest.min(*until);
         }
     }
 
@@ -102,6 +114,7 @@ impl Outage {
         let longest = state.backoff.next_pause();
         let pause = longest.mul_f64(state.chance.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
+        state.earliest_retry = Some(now + self.min);
         state.trouble = Some(error.clone());
         if state.reported.is_none() {
             state.reported = Some(String::new());
@@ -118,6 +131,7 @@ impl Outage {
         let shortest = if refusal.lasting { self.refused } else { self.min };
         let pause = shortest.mul_f64(state.chance.random_range(1.0..=2.0));
         state.pause = Some((now + pause, error.clone()));
+        state.earliest_retry = None;
         state.trouble = Some(error.clone());
         if state.reported.as_deref() != Some(&*refusal.reason) {
             tracing::warn!(target = self.target, reason = refusal.reason, "a peer refuses this node");
@@ -160,6 +174,7 @@ impl Outage {
         let mut state = self.state.lock();
         let pause = self.min.mul_f64(state.chance.random_range(0.5..=1.0));
         state.pause = Some((now + pause, error.clone()));
+        state.earliest_retry = None;
         tracing::debug!(target = self.target, %error, "a connection to the peer broke");
     }
 }
@@ -267,6 +282,21 @@ mod tests {
         assert_eq!((outage.trouble_of(0), outage.trouble_of(7)), (None, Some(error)));
         drop(seven);
         assert_eq!(outage.trouble(), None);
+    }
+
+    #[test]
+    fn a_waiting_caller_shortens_one_pause_to_the_shortest_but_not_that_after_a_refusal() {
+        let (outage, now, error) = outage();
+        (0..8).for_each(|_| outage.failed(now, &error));
+        for _ in 0..3 {
+            outage.retry_soon();
+            assert_eq!(pause(&outage, now), HttpOptions::default().backoff_min);
+        }
+        outage.failed(now, &error);
+        assert!(pause(&outage, now) >= Duration::from_millis(250));
+        outage.refused(now, Refusal { reason: "another cluster".to_owned(), lasting: true });
+        outage.retry_soon();
+        assert!(pause(&outage, now) >= Duration::from_secs(1));
     }
 
     #[test]

@@ -124,6 +124,10 @@ impl<C: RaftTypeConfig> RaftNetwork<C> for Peer<C> {
         self.to.route.known_version()
     }
 
+    fn retry_soon(&self) {
+        self.to.route.outage.retry_soon();
+    }
+
     async fn vote(
         &self,
         request: VoteRequest<C::NodeId>,

@@ -103,6 +103,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     async fn transfer_leader(&self, to: Option<u64>) -> Result<(), CallError<TransferRefused<u64>>>;
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
+    async fn retry_followers(&self) -> Result<bool, Fatal>;
     async fn trigger_snapshot(&self) -> Result<bool, Fatal>;
     async fn current_snapshot(&self) -> Result<Option<AnySnapshot>, StorageError>;
     async fn hash_state(&self) -> Option<(Vec<StateHash>, StoredMembership<u64, BasicNode>)>;
@@ -278,6 +279,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal> {
         self.trigger().heartbeat().await
+    }
+
+    async fn retry_followers(&self) -> Result<bool, Fatal> {
+        self.trigger().retry_followers().await
     }
 
     async fn trigger_snapshot(&self) -> Result<bool, Fatal> {

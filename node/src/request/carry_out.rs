@@ -24,8 +24,8 @@ use crate::safeguards::app_version::{self, AppVersion};
 use crate::safeguards::room::Capacity;
 use crate::safeguards::room::admission::Addition;
 
-/// How long a request waits for a member that does not answer, before it is refused. The leader tries such a member
-/// only about once a second, so one that has just come back may be ready before the leader knows it.
+/// How long a request waits for a member that does not answer, before it is refused. One that has just come back
+/// may be ready before the leader knows it.
 const SILENCE_GRACE: Duration = Duration::from_millis(1_500);
 const SILENCE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -127,7 +127,7 @@ pub(crate) async fn carry_out(
         },
         LeaderRequest::RaiseVersion(to) => {
             let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
-            let raising = despite_silence(env, within, || raft.raise_version(to), is_silence).boxed();
+            let raising = despite_silence(raft, env, within, || raft.raise_version(to), is_silence).boxed();
             let raised = before(env, env.now() + within, raising).await;
             match changed(raised, within) {
                 Ok(_) => Outcome::done(&raft.metrics().membership.membership.version()),
@@ -139,6 +139,7 @@ pub(crate) async fn carry_out(
 
 /// Repeats `attempt` for a moment while it is refused only because a member does not answer.
 async fn despite_silence<T, R, F: Future<Output = Result<T, CallError<R>>>>(
+    raft: &dyn AnyRaft,
     env: &Env,
     within: Duration,
     attempt: impl Fn() -> F,
@@ -150,6 +151,9 @@ async fn despite_silence<T, R, F: Future<Output = Result<T, CallError<R>>>>(
         if !matches!(&result, Err(CallError::Refused(refused)) if is_silence(refused)) {
             return result;
         }
+        // By itself, the leader tries a silent member only about once a second. If the node has stopped, the next
+        // attempt says so.
+        let _ = raft.retry_followers().await;
         env.sleep(SILENCE_PAUSE.min(end.since(env.now()))).await;
         if env.now() >= end {
             return result;
@@ -235,7 +239,7 @@ async fn transfer(raft: &dyn AnyRaft, env: &Env, to: Option<u64>, within: Durati
     let voters = raft.metrics().membership.membership.voter_ids();
     let has_target = voters.iter().any(|voter| *voter != me && to.is_none_or(|to| to == *voter));
     let is_silence = |refused: &TransferRefused<u64>| has_target && *refused == TransferRefused::NoTarget;
-    match despite_silence(env, within, || raft.transfer_leader(to), is_silence).await {
+    match despite_silence(raft, env, within, || raft.transfer_leader(to), is_silence).await {
         Ok(()) => Outcome::done(&me),
         Err(CallError::Refused(TransferRefused::NoTarget)) => {
             Outcome::Refused(why_no_target(raft.metrics().membership.membership.voter_ids(), me, to))

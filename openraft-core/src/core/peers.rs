@@ -82,6 +82,15 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
     }
 
+    /// See [`Trigger::retry_followers`](crate::Trigger::retry_followers).
+    pub(super) fn retry_followers(&mut self, now: Timestamp) -> bool {
+        for (_, replication) in self.awake.replications.iter() {
+            replication.handle.retry_soon();
+        }
+        // The heartbeat wakes the tasks, which then read the request.
+        self.engine.trigger_heartbeat(now)
+    }
+
     /// Counts a heartbeat to this group's followers in the node's [limit](crate::host::heartbeat_limit).
     pub(super) fn count_heartbeat(&self, now: Timestamp) {
         if let Some(host) = &self.host {

@@ -194,6 +194,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 let done = match what {
                     Triggered::Elect => self.engine.trigger_elect(now),
                     Triggered::Heartbeat => self.engine.trigger_heartbeat(now),
+                    Triggered::RetryFollowers => self.retry_followers(now),
                     Triggered::Snapshot => self.engine.trigger_snapshot(),
                     Triggered::Purge => self.engine.trigger_purge(now),
                     Triggered::ForgetLeader => self.engine.forget_leader(),

@@ -49,6 +49,17 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.ask(Triggered::Heartbeat).await
     }
 
+    /// Like [`heartbeat`](Self::heartbeat), and shortens the backoff for the followers that do not answer. So
+    /// the leader soon notices one that has just come back. The [shortest
+    /// pause](crate::ReplicationConfig::backoff_min) between two attempts stays, however often this is called.
+    /// It does not wait for answers.
+    ///
+    /// # Errors
+    /// If the node has stopped.
+    pub async fn retry_followers(&self) -> Result<bool, Fatal> {
+        self.ask(Triggered::RetryFollowers).await
+    }
+
     /// Starts a snapshot of what is applied now. Returns `false` if a snapshot is already being built or
     /// installed, or if nothing was applied since the last one.
     ///

@@ -165,6 +165,7 @@ pub(crate) enum VoterCheck {
 pub(crate) enum Triggered {
     Elect,
     Heartbeat,
+    RetryFollowers,
     Snapshot,
     Purge,
     ForgetLeader,

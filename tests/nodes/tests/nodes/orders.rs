@@ -51,6 +51,21 @@ fn members(cluster: &Cluster, id: u64) -> (Option<u64>, Vec<u64>) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transfer_to_a_member_that_has_just_come_back_does_not_wait_for_the_backoff() {
+    // The member returns at different points of the leader's pauses, which last up to a second together.
+    for seed in 0..6 {
+        let cluster = led_by_1(3, seed).await;
+        cluster.shutdown(3).await;
+        sleep(5 * SECOND + Duration::from_millis(170 * seed)).await;
+        cluster.restart(3).await.unwrap();
+        let begun = cluster.world().age();
+        cluster.on(1, async |node| node.transfer_leader(Some(3)).await).await.unwrap().unwrap();
+        let took = cluster.world().age() - begun;
+        assert!(took < Duration::from_millis(300), "seed {seed}: {took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_removal_waits_for_a_slow_disk_is_not_said_to_take_part() {
     let cluster = led_by_1(3, 1).await;
     cluster.shutdown(3).await;
