@@ -21,7 +21,7 @@ load_and_compare() {
 
 # The groups of which node $1 has a replica.
 replicas_of() {
-    "$raftctl" groups --endpoints "$(at "$1")" | awk 'NR > 1 && /^[0-9]/ { print $1 }' | xargs
+    curl -fsS "http://$(at "$1")/node/v1/groups" | grep -o '"group":[0-9]*' | cut -d: -f2 | xargs
 }
 
 has_share() {
