@@ -35,22 +35,20 @@ fn take<'a>(der: &mut &'a [u8], tag: Tag) -> Option<&'a [u8]> {
     (value.class() == Class::Universal && value.tag() == tag).then_some(value.data)
 }
 
-/// The types of strings that Go takes, each with the characters that it allows there.
+/// The types of strings that Go takes. Unlike Go, this takes characters that the type forbids, such as `_` in a
+/// PrintableString: the CA has signed that name, and release 0.3.0 knows its user.
 fn text(value: &Any<'_>) -> Option<String> {
     if value.class() != Class::Universal || value.header.is_constructed() {
         return None;
     }
-    let is_allowed: fn(&u8) -> bool = match value.tag() {
+    match value.tag() {
         // Go has passed the bytes of a TeletexString on as they are. Its newer releases take them for Latin-1.
-        Tag::Utf8String | Tag::TeletexString => |_| true,
-        Tag::PrintableString => |byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte),
-        Tag::Ia5String => u8::is_ascii,
-        Tag::NumericString => |byte| byte.is_ascii_digit() || *byte == b' ',
-        Tag::BmpString => return ucs2(value.data),
-        _ => return None,
-    };
-    let text = str::from_utf8(value.data).ok()?;
-    value.data.iter().all(is_allowed).then(|| text.to_owned())
+        Tag::Utf8String | Tag::TeletexString | Tag::PrintableString | Tag::Ia5String | Tag::NumericString => {
+            str::from_utf8(value.data).ok().map(str::to_owned)
+        }
+        Tag::BmpString => ucs2(value.data),
+        _ => None,
+    }
 }
 
 /// Two bytes for each character, perhaps with a zero at the end. Surrogates and noncharacters are refused.
@@ -98,17 +96,17 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_the_types_and_the_characters_that_go_takes() {
+    fn a_name_has_one_of_the_types_that_go_takes() {
         let cases: [(u8, &[u8], Option<&str>); 16] = [
             (UTF8, "zoë\0x".as_bytes(), Some("zoë\0x")),
             (UTF8, b"zo\xeb", None),
             (18, b"47 11", Some("47 11")),
-            (18, b"ada", None),
+            (18, b"ada", Some("ada")),
             (19, b"*.a&b", Some("*.a&b")),
-            (19, b"a_b", None),
+            (19, b"a_b", Some("a_b")),
             (20, b"a_b", Some("a_b")),
             (22, b"a@b", Some("a@b")),
-            (22, "zoë".as_bytes(), None),
+            (22, b"zo\xeb", None),
             (30, b"\0z\0o\0\xeb\0\0", Some("zoë")),
             (30, b"\0z\0", None),
             (30, b"\xd8\x3d\xde\x00", None),
