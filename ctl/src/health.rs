@@ -190,26 +190,27 @@ pub(crate) fn warn_of(health: &GroupsHealth, names: &Names) {
 
 /// The line with the verdict on a cluster that has groups. Prints what is wrong with them on standard error.
 pub(crate) async fn verdict_on_groups(client: &Client, found: &[Found]) -> String {
-    let (health, names) = (health_soon(client, found, false).await, names_of(found));
+    let (health, names) = (health_soon(client, found, None).await, names_of(found));
     warn_of(&health, &names);
     if health.groups > 0 { verdict(&health, &names) } else { String::new() }
 }
 
 /// The same without the warnings.
 pub(crate) async fn verdict_now(client: &Client, found: &[Found]) -> String {
-    Some(health_soon(client, found, false).await)
+    Some(health_soon(client, found, None).await)
         .filter(|it| it.groups > 0)
         .map(|health| verdict(&health, &names_of(found)))
         .unwrap_or_default()
 }
 
-/// Waits for slow members only if the verdict is shown: on a cluster with groups, or `always`.
-pub(crate) async fn health_soon(client: &Client, found: &[Found], always: bool) -> GroupsHealth {
+/// Waits for slow members only if the verdict is shown: on a cluster with groups, or `always` for that time at most.
+pub(crate) async fn health_soon(client: &Client, found: &[Found], always: Option<Duration>) -> GroupsHealth {
     let mut health = groups_health(client, found, WARNING_TIMEOUT).await.unwrap_or_default();
     // A member may only be slow, unless it is one of the endpoints that have given no status.
     let failed = found.iter().filter(|(_, status)| status.is_err()).count();
-    if health.verdict.is_none() || ((always || health.groups > 0) && health.silent.len() > failed) {
-        health = groups_health(client, found, CHECK_TIMEOUT).await.unwrap_or(health);
+    if health.verdict.is_none() || ((always.is_some() || health.groups > 0) && health.silent.len() > failed) {
+        let within = always.map_or(CHECK_TIMEOUT, |patience| patience.min(CHECK_TIMEOUT));
+        health = groups_health(client, found, within).await.unwrap_or(health);
     }
     health
 }
