@@ -26,6 +26,7 @@ use crate::base::error::ReadyError;
 use crate::base::requirements::NodeTypeConfig;
 use crate::erased::bootstrap::Bootstrap;
 use crate::host::replica::Replica;
+#[cfg(feature = "routes")]
 use crate::http::admin;
 use crate::observe::readiness;
 use crate::plan::guards::serving_replica;
