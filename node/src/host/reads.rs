@@ -62,7 +62,7 @@ impl Replica {
                 if confirmed.is_err() && patient_until < end {
                     confirmed = tokio::select! {
                         biased;
-                        () = self.host.reached(Phase::Draining) => return Err(shutting_down()),
+                        () = self.host.reached(Phase::Draining), if !metrics.leads() => return Err(shutting_down()),
                         confirmed = env.timeout(end.since(env.now()), confirming) => confirmed,
                     };
                 }

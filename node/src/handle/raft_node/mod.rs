@@ -172,7 +172,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
 
     /// Stops the node. First [`closing`](Self::closing) returns, and the node hands over every group that it
     /// leads. Then it accepts no new connections, and finishes the present requests within `drain_timeout`.
-    /// When this returns, the store may be opened again.
+    /// A follower then gives up a read after half a second, because its leader may no longer
+    /// reach it. When this returns, the store may be opened again.
     ///
     /// # Errors
     /// If the node had already stopped for another reason.
