@@ -37,7 +37,7 @@ impl RequestBudget {
         self.free.try_acquire_many(counted(bytes).min(self.limit)).ok()
     }
 
-    /// The same for the answer to a read. A larger one counts as half of the limit, so that it fits beside its request.
+    /// The same for the answer to a read. Both count as half of the limit at most, so that they fit together.
     #[cfg(feature = "routes")]
     pub(super) fn take_for_answer(&self, bytes: usize) -> Option<Box<dyn Send>> {
         Some(Box::new(self.free.clone().try_acquire_many_owned(counted(bytes).min(self.limit / 2)).ok()?))

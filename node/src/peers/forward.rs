@@ -197,7 +197,11 @@ impl Forwarder {
         is_short: bool,
         kind: Passed,
     ) -> Result<Answer, (Effect, String)> {
-        let Some(_held) = self.budget.take(body.len()) else {
+        let counted = match kind {
+            Passed::Read => body.len().min(self.budget.limit() as usize / 2),
+            Passed::Write | Passed::LongPoll => body.len(),
+        };
+        let Some(_held) = self.budget.take(counted) else {
             return Err((
                 Effect::Overloaded,
                 "too many requests wait for other nodes: try again after a pause".to_owned(),
