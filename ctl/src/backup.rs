@@ -32,8 +32,10 @@ const TOLD_WITHIN: Duration = Duration::from_secs(2);
 pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     let path = if options.stale { wire::STALE_BACKUP_PATH } else { wire::BACKUP_PATH };
     let call = Call::new(Method::GET, path);
+    let client = options.cluster.client()?;
     let written = download_checked(
-        &options.cluster,
+        &client,
+        options.cluster.timeout(),
         &call,
         Some(&options.file),
         |client, serving| Box::pin(refuse_groups(client, serving)),
@@ -42,7 +44,7 @@ pub async fn backup(options: BackupOptions) -> Result<(), Failure> {
     let Some(mut backup) = written.await? else { return Ok(()) };
     backup.file = options.file;
     if let Some(taken_at) = backup.taken_at.filter(|_| !backup.is_stale) {
-        tell_stored(&options.cluster.client()?, taken_at).await;
+        tell_stored(&client, taken_at).await;
     }
     options.output.show(&BackupSummary::of(&backup), describe(&backup))
 }

@@ -32,31 +32,38 @@ type Vet = for<'a> fn(&'a Client, &'a str) -> BoxFuture<'a, Result<(), String>>;
 /// which only its owner can read. Without `output`, or with `-`, it goes to standard output. If the transfer
 /// breaks, this fails: another node cannot continue it, because its state may be that of another log index.
 pub async fn download(cluster: &ClusterOptions, call: &Call, output: Option<&Path>) -> Result<(), Failure> {
-    download_checked(cluster, call, output, |_, _| Box::pin(async { Ok(()) }), |_| Box::pin(async { Ok(()) }))
-        .await
-        .map(drop)
+    download_checked(
+        &cluster.client()?,
+        cluster.timeout(),
+        call,
+        output,
+        |_, _| Box::pin(async { Ok(()) }),
+        |_| Box::pin(async { Ok(()) }),
+    )
+    .await
+    .map(drop)
 }
 
 /// Like [`download`], and a new file replaces the earlier one only if it passes `check`. Returns what `check`
 /// has found; `None` if the output is no file, and so cannot be read again.
 pub(crate) async fn download_checked<T>(
-    cluster: &ClusterOptions,
+    client: &Client,
+    patience: Duration,
     call: &Call,
     output: Option<&Path>,
     vet: Vet,
     check: Check<T>,
 ) -> Result<Option<T>, Failure> {
     let output = output.filter(|file| file.as_os_str() != "-");
-    let client = cluster.client()?;
-    let patience = cluster.timeout();
+
     // A line of progress would be mixed into the data on the same terminal.
     let visible = output.is_some() || !std::io::stdout().is_terminal();
     let progress = Progress::begin_if(visible, "copying the state of a node");
     let mut reasons = Vec::new();
-    for endpoint in silent_ones_last(&client).await {
+    for endpoint in silent_ones_last(client).await {
         match open(client.http(), endpoint, call, patience).await {
             Ok(response) if response.status().is_success() => {
-                if let Err(reason) = vet(&client, endpoint).await {
+                if let Err(reason) = vet(client, endpoint).await {
                     reasons.push(reason);
                     continue;
                 }
