@@ -46,7 +46,12 @@ fn every_page_of_the_repository_can_be_walked_or_says_why_not() {
     pages::check_prose(&root()).unwrap();
     for page in pages::WALKED {
         let steps = steps(page, &pages::read(&root(), page).unwrap()).unwrap();
-        assert!(steps.iter().any(|step| matches!(step, Step::Run { .. } | Step::Start { .. })), "{page}");
+        assert!(
+            steps
+                .iter()
+                .any(|step| matches!(step, Step::Run { .. } | Step::Start { .. } | Step::Program { .. })),
+            "{page}"
+        );
     }
 }
 
