@@ -70,7 +70,10 @@ async fn a_follower_that_answers_heartbeats_but_no_appends_is_logged_once() {
     let before = lines.text().len();
     let logged = || {
         let lines = lines.text().split_off(before);
-        ["the follower does not answer", "the follower answers again"].map(|line| lines.matches(line).count())
+        // A change of the faults breaks the stream to the other follower too.
+        let lines = || lines.lines().filter(|line| line.contains(&format!("target={draining}@")));
+        ["the follower does not answer", "the follower answers again"]
+            .map(|words| lines().filter(|line| line.contains(words)).count())
     };
 
     cluster.router.set_faults(move |message: &Transit<u64>| match message.kind {
