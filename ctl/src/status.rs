@@ -77,7 +77,7 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
         found = join_all(asked).await;
         // Endpoints of different clusters have no common verdict.
         let health = match check_one_cluster(&found) {
-            Ok(()) => health::health_soon(&client, &found, Some(patience)).await,
+            Ok(()) => health::health_soon(&client, &found, Some(options.cluster.timeout())).await,
             Err(_) => GroupsHealth::default(),
         };
         say(pretty(&found.iter().map(|node| json_of(node, &health)).collect::<Vec<_>>())?)?;
