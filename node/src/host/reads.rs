@@ -42,6 +42,14 @@ impl Replica {
         }
     }
 
+    /// Never completes if this replica leads when the port is closed: a leader needs no connection from another node.
+    async fn until_it_drains_as_a_follower(&self) {
+        self.host.reached(Phase::Draining).await;
+        if self.raft.metrics().leads() {
+            std::future::pending().await
+        }
+    }
+
     /// The wait alone, for the node's own reads. It is not counted, and does not ask whether the node may serve clients.
     pub(crate) fn confirm(&self, consistency: Consistency) -> BoxFuture<'_, Result<LogId<u64>, ReadError>> {
         Box::pin(async move {
@@ -62,7 +70,7 @@ impl Replica {
                 if confirmed.is_err() && patient_until < end {
                     confirmed = tokio::select! {
                         biased;
-                        () = self.host.reached(Phase::Draining), if !metrics.leads() => return Err(shutting_down()),
+                        () = self.until_it_drains_as_a_follower() => return Err(shutting_down()),
                         confirmed = env.timeout(end.since(env.now()), confirming) => confirmed,
                     };
                 }
@@ -78,7 +86,8 @@ impl Replica {
                 if env.now() + PAUSE >= end {
                     return Err(ReadError::NotConfirmed { within, reason });
                 }
-                if env.now() >= patient_until && *self.host.phase.borrow() >= Phase::Draining {
+                let drains = || *self.host.phase.borrow() >= Phase::Draining && !self.raft.metrics().leads();
+                if env.now() >= patient_until && drains() {
                     return Err(shutting_down());
                 }
                 env.sleep(PAUSE).await;
