@@ -203,14 +203,24 @@ pub(crate) async fn verdict_now(client: &Client, found: &[Found]) -> String {
         .unwrap_or_default()
 }
 
-/// Waits for slow members only if the verdict is shown: on a cluster with groups, or `always` for that time at most.
-pub(crate) async fn health_soon(client: &Client, found: &[Found], always: Option<Duration>) -> GroupsHealth {
-    let mut health = groups_health(client, found, WARNING_TIMEOUT).await.unwrap_or_default();
-    // A member may only be slow, unless it is one of the endpoints that have given no status.
+/// Waits for slow members only if the verdict is shown: on a cluster with groups, or `always` until that moment.
+pub(crate) async fn health_soon(client: &Client, found: &[Found], always: Option<Instant>) -> GroupsHealth {
     let failed = found.iter().filter(|(_, status)| status.is_err()).count();
-    if health.verdict.is_none() || ((always.is_some() || health.groups > 0) && health.silent.len() > failed) {
-        let within = always.map_or(CHECK_TIMEOUT, |patience| patience.min(CHECK_TIMEOUT));
-        health = groups_health(client, found, within).await.unwrap_or(health);
+    patiently(async |within| groups_health(client, found, within).await, failed, always).await
+}
+
+/// A member may only be slow, unless it is one of the `failed` endpoints that have given no status.
+async fn patiently(
+    look: impl AsyncFn(Duration) -> Result<GroupsHealth, String>,
+    failed: usize,
+    always: Option<Instant>,
+) -> GroupsHealth {
+    let health = look(WARNING_TIMEOUT).await.unwrap_or_default();
+    let is_shown = always.is_some() || health.groups > 0;
+    let within = always.map_or(CHECK_TIMEOUT, |end| CHECK_TIMEOUT.min(end - Instant::now()));
+    // A look with less time than the first would only take more members for silent.
+    if within > WARNING_TIMEOUT && (health.verdict.is_none() || (is_shown && health.silent.len() > failed)) {
+        return look(within).await.unwrap_or(health);
     }
     health
 }
@@ -265,6 +275,22 @@ mod tests {
         };
         let (health, lasting) = settled(look).await?;
         check_groups(&health, lasting, Scope::Cluster, &Names::default())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_second_look_ends_with_the_command_and_is_never_shorter_than_the_first() {
+        for (timeout_ms, expected_ms) in
+            [(100, &[300][..]), (500, &[300]), (1_000, &[300, 700]), (10_000, &[300, 2_000])]
+        {
+            let looks = std::sync::Mutex::new(Vec::new());
+            let hanging = async |within: Duration| {
+                looks.lock().unwrap().push(within.as_millis());
+                sleep(within).await;
+                Ok(GroupsHealth::default())
+            };
+            patiently(hanging, 0, Some(Instant::now() + Duration::from_millis(timeout_ms))).await;
+            assert_eq!(*looks.lock().unwrap(), expected_ms, "{timeout_ms}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

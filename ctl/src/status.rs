@@ -74,10 +74,11 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     });
     let mut found = Vec::new();
     if options.output.json {
+        let end = tokio::time::Instant::now() + options.cluster.timeout();
         found = join_all(asked).await;
         // Endpoints of different clusters have no common verdict.
         let health = match check_one_cluster(&found) {
-            Ok(()) => health::health_soon(&client, &found, Some(options.cluster.timeout())).await,
+            Ok(()) => health::health_soon(&client, &found, Some(end)).await,
             Err(_) => GroupsHealth::default(),
         };
         say(pretty(&found.iter().map(|node| json_of(node, &health)).collect::<Vec<_>>())?)?;
