@@ -305,7 +305,10 @@ impl Upgrade<'_> {
         self.cluster.stop(1)?;
         self.cluster.set_program(1, &self.settings.from, Vec::new());
         self.cluster.start(1)?;
-        self.expect_refusal(Err(self.cluster.refused(1, PATIENCE)?), "run the newer version");
+        // The format of the directory refuses it, or else the version in the log.
+        let has_new_format = format_of(&self.cluster.data(1))? != self.first_format;
+        let advice = if has_new_format { "run the newer version" } else { "run the newer release" };
+        self.expect_refusal(Err(self.cluster.refused(1, PATIENCE)?), advice);
         self.start(1, to, &require)
     }
 
