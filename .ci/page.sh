@@ -66,6 +66,13 @@ soon "node 2 leads on the page" led_by_2
 holds "document.title.includes('<i') && !document.getElementById('html')" || { echo "page: a name became HTML"; exit 1; }
 "$program" put --endpoints "$nodes" city Oslo >/dev/null
 soon "the write is on a curve" holds "document.querySelector('#times path').getAttribute('d')"
+# raft-kv has no groups, so the page is given some. Its next look takes them away again.
+place="state: 'healthy', leader: 1, voters: [1], working: [1], reads_per_s: 0"
+places="{group: 7, $place, bytes: 3145728, writes_per_s: 0}, {group: 8, $place, bytes: null, writes_per_s: 40}"
+draw="seen.map = {...seen.map, groups: [$places]}, pointAt(7)"
+soon "a group has its size" holds "($draw, byId('place').textContent.includes('3 MiB; 0 writes'))"
+soon "the largest and the busiest group are named" \
+    holds "($draw, /^Largest: group 7 .3 MiB.Busiest: group 8 .40 requests a second.$/.test(byId('loads').textContent))"
 
 disown -a
 kill -9 "${started[1]}"

@@ -20,7 +20,7 @@
 //! - `recovery`: ends the log of a replica with a membership of itself alone. `cut`: [`HistoryCut`], the gap in
 //!   terms and indexes that follows.
 //! - `fence`: [`StateFence`], for a state that differs from that of the majority.
-//! - `slots`: the slot of a key.
+//! - `slots`: the slot of a key, and sets of slots.
 //! - `runtime`: [`Env`], [`Clock`] and [`Spawn`], for time and tasks.
 //! - `system`: files, threads and sockets of the shipped parts, which a simulation can replace.
 //! - `sessions`: [`ClientSessions`], with which a state machine executes a write once that a client repeats.

@@ -14,6 +14,9 @@ pub const MAX_PLAN_BYTES: usize = 16 << 20;
 /// The weight of a row in addition to its value. It is more than its key and its generation take when encoded.
 const ROW_OVERHEAD_BYTES: usize = 32;
 
+/// An edit of this row is an [attachment](PlanEdit::attachment). No table has the row.
+const ATTACHMENT: PlanKey = (u8::MAX, u64::MAX);
+
 /// The kind of a row, and its number.
 pub type PlanKey = (u8, u64);
 
@@ -50,6 +53,14 @@ impl PlanEdit {
     pub fn relying_on(mut self, table: &PlanTable, key: PlanKey) -> Self {
         self.seen.push((key, table.generation(key)));
         self
+    }
+
+    /// Bytes for the state machine, which [gets them](PlanTable::attachment) if the conditions of this edit hold. Put the
+    /// result first in its entry. Only in clusters of [`ClusterVersion::SLOTS`](openraft_engine::ClusterVersion::SLOTS).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn attachment(&self, bytes: Vec<u8>) -> Self {
+        Self { seen: self.seen.clone(), key: ATTACHMENT, value: Some(bytes.into()) }
     }
 
     /// The content of an [entry](crate::Entry::changing_plan) with these edits. Each takes effect or fails by
@@ -121,12 +132,23 @@ impl PlanTable {
         edits.into_iter().filter_map(|edit| self.apply_edit(index, edit)).collect()
     }
 
+    /// The [attachment](PlanEdit::attachment) in the content of the next entry, if its conditions hold.
+    #[doc(hidden)]
+    pub fn attachment(&self, change: &[u8]) -> Option<Arc<[u8]>> {
+        let ((_count, first), _) = postcard::take_from_bytes::<(usize, PlanEdit)>(change).ok()?;
+        first.value.filter(|_| first.key == ATTACHMENT && !self.has_changed(&first.seen))
+    }
+
+    fn has_changed(&self, seen: &[(PlanKey, Option<u64>)]) -> bool {
+        seen.iter().any(|(key, seen)| self.generation(*key) != *seen)
+    }
+
     fn apply_edit(&mut self, generation: u64, edit: PlanEdit) -> Option<PlanKey> {
         let PlanEdit { seen, key, value } = edit;
         let new = value.map(|value| PlanRow { key, generation, value });
         let others = self.0.as_ref().map_or(0, |rows| rows.weight) - self.get(key).map_or(0, PlanRow::weight);
         let weight = others + new.as_ref().map_or(0, PlanRow::weight);
-        if weight > MAX_PLAN_BYTES || seen.iter().any(|(key, seen)| self.generation(*key) != *seen) {
+        if weight > MAX_PLAN_BYTES || key == ATTACHMENT || self.has_changed(&seen) {
             return None;
         }
         let place = self.find(key).map_or_else(|at| at..at, |at| at..at + 1);
@@ -180,6 +202,17 @@ mod tests {
                 tables.push(table);
             }
         }
+    }
+
+    #[test]
+    fn an_attachment_is_not_stored_and_counts_only_with_its_edit() {
+        let mut table = PlanTable::default();
+        let edit = table.edit((5, 0), Some(vec![1]));
+        assert_eq!(table.attachment(&PlanEdit::encode(std::slice::from_ref(&edit))), None);
+        let change = PlanEdit::encode(&[edit.attachment(vec![7]), edit]);
+        assert_eq!(table.attachment(&change).as_deref(), Some(&[7][..]));
+        assert_eq!(table.apply(1, &change), [(5, 0)]);
+        assert_eq!((table.attachment(&change), table.apply(2, &change)), (None, Vec::new()));
     }
 
     #[test]

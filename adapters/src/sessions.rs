@@ -36,7 +36,10 @@ pub const MAX_KEPT_REPLY_BYTES: usize = 16 << 20;
 /// The largest encoded table that is read. It has room for all sessions and replies that there may be, and the plan.
 const MAX_TABLE_BYTES: u64 = 64 << 20;
 
-/// Why a write in a session was not executed.
+/// No entry has this term. A session has it in the place of the true one if its last write was refused.
+const REFUSED: u64 = u64::MAX;
+
+/// Why a write in a session was not executed, or why a group that checks keys has refused any write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
@@ -54,6 +57,14 @@ pub enum SessionError {
     /// The write was executed before, and its reply is no longer kept.
     #[error("the write was executed before, and its reply is no longer kept")]
     ReplyDropped,
+    /// The group does not serve the slot of its key now. No repetition in its session is executed either.
+    #[error("the group does not serve the slot of the key: that is moving, or belongs to another group")]
+    Moved,
+    /// The command has used rows of a slot that it may not use, and has no effect. The same holds for its repetitions.
+    #[error(
+        "the command has used rows of another slot than that of its key, or of a slot that its group does not serve"
+    )]
+    OtherSlot,
 }
 
 /// What became of a proposal: the log id of the entry with which it was executed, and the reply. If the
@@ -221,11 +232,31 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         entry: &Entry<C>,
         execute: impl FnOnce(&C::D) -> Result<C::R, E>,
     ) -> Result<Option<SessionResult<C>>, E> {
+        self.apply_or_refuse(entry, |proposal| execute(proposal).map(Ok))
+    }
+
+    /// Like [`try_apply`](Self::try_apply), if `execute` may refuse a proposal with [`SessionError::Moved`] or
+    /// [`SessionError::OtherSlot`]. The session answers first, and keeps a refusal like a reply: the slot may come back
+    /// before a late copy of the write arrives.
+    ///
+    /// # Errors
+    /// That of `execute`. The sessions are unchanged then.
+    #[doc(hidden)]
+    pub fn apply_or_refuse<E>(
+        &mut self,
+        entry: &Entry<C>,
+        execute: impl FnOnce(&C::D) -> Result<Result<C::R, SessionError>, E>,
+    ) -> Result<Option<SessionResult<C>>, E> {
         Ok(match (&entry.payload, entry.session.as_deref()) {
-            (EntryPayload::Normal(proposal), None) => Some(Ok((entry.log_id, execute(proposal)?))),
+            (EntryPayload::Normal(proposal), None) => {
+                Some(execute(proposal)?.map(|reply| (entry.log_id, reply)))
+            }
             (EntryPayload::Normal(proposal), Some(write)) => Some(match self.earlier_result(write) {
                 Some(result) => result,
-                None => Ok((entry.log_id, self.note_write(entry.log_id, write, execute(proposal)?))),
+                None => match execute(proposal)? {
+                    Ok(reply) => Ok((entry.log_id, self.note_write(entry.log_id, write, reply))),
+                    Err(refusal) => Err(self.note_refusal(entry.log_id, write, refusal)),
+                },
             }),
             (EntryPayload::Blank, Some(&ClientSession { client_id: ClientSession::TIME, sequence })) => {
                 self.pass(sequence);
@@ -256,6 +287,13 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             return Some(Err(SessionError::Superseded));
         }
         if write.sequence == last.sequence {
+            if last.log_id.leader_id.term == REFUSED {
+                return Some(Err(if last.reply.is_some() {
+                    SessionError::OtherSlot
+                } else {
+                    SessionError::Moved
+                }));
+            }
             let reply = last.reply.as_deref().and_then(self.replies.decode);
             return Some(reply.map(|reply| (last.log_id, reply)).ok_or(SessionError::ReplyDropped));
         }
@@ -277,6 +315,20 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
         });
         self.drop_old_replies();
         reply
+    }
+
+    fn note_refusal(
+        &mut self,
+        mut log_id: LogIdOf<C>,
+        write: &ClientSession,
+        refusal: SessionError,
+    ) -> SessionError {
+        let ClientSession { client_id, sequence } = *write;
+        self.forget(self.by_client[&client_id]);
+        log_id.leader_id.term = REFUSED;
+        let reply = (refusal == SessionError::OtherSlot).then(Bytes::new);
+        self.insert(Session { client_id, used_ms: self.time_ms, sequence, log_id, reply });
+        refusal
     }
 
     fn open(&mut self, log_id: LogIdOf<C>, client_id: u128) {

@@ -19,6 +19,8 @@ pub const CLUSTER_PATH: &str = "/node/v1/cluster";
 pub const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
 /// The plan of groups.
 pub const PLAN_PATH: &str = "/node/v1/plan";
+/// `POST` changes the number of groups, `DELETE` stops that, and `GET` shows the progress.
+pub const RESIZE_PATH: &str = "/node/v1/plan/resize";
 /// Looks at groups that have lost their majority, and recovers them.
 pub const RECOVER_GROUPS_PATH: &str = "/node/v1/recover-groups";
 /// A member: this path, then the id of the node.
@@ -37,7 +39,7 @@ pub const SNAPSHOT_PATH: &str = "/node/v1/snapshot";
 pub const BACKUP_PATH: &str = "/node/v1/backup";
 /// The same, but the node does not ask the leader first, so the state may be old.
 pub const STALE_BACKUP_PATH: &str = "/node/v1/backup?stale=true";
-/// The application: this path, then `session`, `write`, `read`, `applied` or `slots`.
+/// The application: this path, then `session`, `write`, `read`, `applied`, `slots` or `list`.
 pub const APP_PATH: &str = "/node/v1/app/";
 
 /// The type of a body in postcard. Any other body is JSON.
@@ -57,6 +59,9 @@ pub const REPLACES_HEADER: &str = "openraft-replaces";
 /// In the refusal of `applied`, if a restore or a recovery has lost the entry that the client has seen: the index of the
 /// last entry that was kept, a hyphen, and the index at which the history goes on.
 pub const HISTORY_CUT_HEADER: &str = "openraft-history-cut";
+/// In a refusal with [`Code::Moved`], if the group itself has refused the write: no attempt with this session and number has
+/// taken effect, or ever will.
+pub const FINAL_HEADER: &str = "openraft-final";
 /// How many milliseconds the client still waits. A node that finds no leader says so before that.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
 /// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status
@@ -120,7 +125,7 @@ pub enum Code {
     ReplyDropped,
     /// The cluster has no client sessions.
     NoSessions,
-    /// The request names a slot and a group, and the slot belongs to another one.
+    /// The slot of the request belongs to another group, or is on its way to one.
     Moved,
 }
 

@@ -9,7 +9,7 @@ use openraft_engine::LogId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::values;
+use crate::{Keys, values};
 
 /// A replicated application. The value that implements this trait is its state.
 ///
@@ -67,6 +67,11 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// This is called on the only member, before it serves. The others get the result in a snapshot.
     fn history_was_cut(&mut self, cut: HistoryCut) {
         let _ = cut;
+    }
+
+    /// Tells the library the key of each command and query; see [`Protocol::keys`].
+    fn keys() -> Option<Keys<Self>> {
+        None
     }
 
     /// Answers a query. Commands wait until this returns.
@@ -142,6 +147,16 @@ pub trait Protocol: Send + Sync + 'static {
     type Query: Send + 'static;
     /// See [`App::Answer`].
     type Answer: Send + 'static;
+
+    /// Tells the library the key of each command and query. In a cluster with a plan of groups, clients and nodes then find
+    /// the group by themselves, and a group refuses the keys of others. If the state is in slotted tables, slots can also move
+    /// between groups. Once a cluster has run with keys, every later program needs them. Default: none.
+    fn keys() -> Option<Keys<Self>>
+    where
+        Self: Sized,
+    {
+        None
+    }
 }
 
 impl<A: App> Protocol for A {
@@ -149,6 +164,10 @@ impl<A: App> Protocol for A {
     type Reply = A::Reply;
     type Query = A::Query;
     type Answer = A::Answer;
+
+    fn keys() -> Option<Keys<Self>> {
+        <A as App>::keys()
+    }
 }
 
 /// How new the state must be for a query.

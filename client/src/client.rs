@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,16 +16,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::api::{
-    CLUSTER_ID_HEADER, Code, Effect, ErrorBody, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD,
-    WITHIN_HEADER,
+    CLUSTER_ID_HEADER, Code, Effect, ErrorBody, FINAL_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER,
+    LEADER_HEADER, POSTCARD, WITHIN_HEADER,
 };
 use crate::attempts::{self, Attempts, Next, Sent};
 use crate::cluster::{Epoch, Known};
 use crate::exchange::{Answer, Connect, Connections, Exchange, NoAnswer, Request, env_of_caller};
+use crate::keys::one_slot;
 use crate::routes::{Route, Routes};
 use crate::sessions::SessionInUse;
 use crate::suspects::SHORT_TRIES;
-use crate::{Consistency, HistoryCut, Protocol, ReadError, SlotMap, Token, WriteError, slot_of, values};
+use crate::{
+    Consistency, HistoryCut, Key, Listing, Page, Protocol, ReadError, SlotMap, Token, WriteError, slot_of,
+    values,
+};
 
 /// How long a call may take, unless [`Client::within`] says otherwise.
 const WITHIN: Duration = Duration::from_secs(10);
@@ -75,6 +80,8 @@ pub struct Client<A: Protocol> {
     route: Arc<Route>,
     /// If it was given a key: the slot of that. Then each call looks for the group first.
     slot: Option<u16>,
+    /// Whether it was given a group. Then the keys of the application choose none.
+    names_group: bool,
     routes: Arc<Routes>,
     requires_sessions: bool,
     /// An address begins with `https://`, and the connections would be in plain text.
@@ -91,6 +98,7 @@ impl<A: Protocol> Clone for Client<A> {
             within: self.within,
             route: self.route.clone(),
             slot: self.slot,
+            names_group: self.names_group,
             routes: self.routes.clone(),
             requires_sessions: self.requires_sessions,
             lacks_tls: self.lacks_tls,
@@ -121,6 +129,7 @@ impl<A: Protocol> Client<A> {
             connect: dialer,
             route: routes.of(0),
             slot: None,
+            names_group: false,
             routes,
             token: None,
             within: WITHIN,
@@ -155,11 +164,12 @@ impl<A: Protocol> Client<A> {
     #[doc(alias = "shard")]
     #[must_use]
     pub fn group(&self, group: u64) -> Self {
-        Self { route: self.routes.of(group), slot: None, ..self.clone() }
+        Self { route: self.routes.of(group), slot: None, names_group: true, ..self.clone() }
     }
 
     /// A client of the group that the cluster's plan gives the [slot](crate::slot_of) of `key`. This is as cheap as
-    /// [`group`](Self::group). In a cluster without a plan, its calls are refused.
+    /// [`group`](Self::group). In a cluster without a plan, its calls are refused. If the application [has keys](Protocol::keys),
+    /// writes and reads find their group without this.
     ///
     /// ```no_run
     /// # use openraft_client::{Client, Protocol, WriteError};
@@ -170,11 +180,12 @@ impl<A: Protocol> Client<A> {
     /// ```
     #[must_use]
     pub fn key(&self, key: impl AsRef<[u8]>) -> Self {
-        Self { slot: Some(slot_of(key.as_ref())), ..self.clone() }
+        Self { slot: Some(slot_of(key.as_ref())), names_group: false, ..self.clone() }
     }
 
     /// The group of each slot: for work on all groups, and to sort many keys by their groups. The client asks a node
-    /// once, and again when one says that a slot has moved.
+    /// once, and again when one says that a slot has moved. If the application has [keys](Protocol::keys), each call asks: groups may
+    /// split at any time, so prefer [`list`](Self::list) to asking each group.
     ///
     /// # Errors
     /// If no node answers in time, or the cluster has no plan.
@@ -182,6 +193,9 @@ impl<A: Protocol> Client<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn slots(&self) -> Result<SlotMap, ReadError> {
+        if A::keys().is_some() {
+            self.routes.forget_slots();
+        }
         self.slots_until(self.env().now() + self.within).await
     }
 
@@ -194,14 +208,55 @@ impl<A: Protocol> Client<A> {
         Ok(self.routes.slots.lock().insert(slots).clone())
     }
 
-    /// This client, with the route to the group that `slot` belongs to.
-    async fn routed(&self, slot: u16, end: Timestamp) -> Result<Self, ReadError> {
-        Ok(Self { route: self.routes.of(self.slots_until(end).await?.group_of(slot)), ..self.clone() })
+    /// The slot by which a request with this `key` finds its group. `None` if it goes to the group of this client.
+    fn slot_for(&self, key: Option<Key>) -> Result<Option<u16>, String> {
+        one_slot(self.slot, key).map(|slot| slot.filter(|_| !self.names_group))
     }
 
-    /// Whether a node has said since that the slot of this client is not in its group.
-    fn has_moved(&self) -> bool {
-        self.slot.is_some_and(|slot| self.routes.group_of(slot) != Some(self.route.group))
+    /// This client, with the route to the group that `slot` belongs to.
+    async fn routed(&self, slot: u16, end: Timestamp) -> Result<Self, ReadError> {
+        let (is_optional, lacks_plan) = (self.slot.is_none(), &self.routes.lacks_plan);
+        if is_optional && lacks_plan.load(Ordering::Relaxed) {
+            return Ok(self.clone());
+        }
+        match self.slots_until(end).await {
+            Ok(slots) => {
+                Ok(Self { route: self.routes.of(slots.group_of(slot)), slot: Some(slot), ..self.clone() })
+            }
+            // A cluster with a plan answers such a request with "moved".
+            Err(ReadError::Refused { .. }) if is_optional => {
+                lacks_plan.store(true, Ordering::Relaxed);
+                Ok(self.clone())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// One page of the rows of a slotted table, over all groups. The application must [allow it](crate::Keys::listed).
+    /// The pages are [no single instant](Page).
+    ///
+    /// ```no_run
+    /// # use openraft_client::{Client, Listing, Protocol, ReadError};
+    /// # async fn run<A: Protocol>(client: Client<A>) -> Result<(), ReadError> {
+    /// let mut next = Some(Listing::of("objects"));
+    /// while let Some(listing) = next {
+    ///     let page = client.list(&listing).await?;
+    ///     page.rows.iter().for_each(|row| println!("{:?}", row.key));
+    ///     next = page.next;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Like [`read`](Self::read). The same page may be asked for again.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
+        let body = postcard::to_stdvec(listing).unwrap_or_default().into();
+        let answer = self.group(0).look_here("list", body, self.env().now() + self.within).await?;
+        values::decode(&answer).map_err(|reason| ReadError::Refused { reason })
     }
 
     /// Sends this token, as the nodes require it with `NodeBuilder::token`.
@@ -241,8 +296,12 @@ impl<A: Protocol> Client<A> {
             reason: format!("the command cannot be encoded: {error}"),
         })?;
         let (body, end) = (Bytes::from(encoded), self.env().now() + self.within);
-        let reply = match self.slot {
-            None => self.repeat(body, end).await?,
+        let key = A::keys().and_then(|keys| keys.of_command(&command));
+        let reply = match self.slot_for(key).map_err(|reason| WriteError::Refused { reason })? {
+            None => self.repeat(body, end).await.map_err(|error| match error {
+                WriteError::Moved { reason } if !self.names_group => WriteError::Refused { reason },
+                error => error,
+            })?,
             Some(slot) => Box::pin(self.write_to_slot(slot, body, end)).await?,
         };
         values::decode(&reply)
@@ -258,7 +317,7 @@ impl<A: Protocol> Client<A> {
                 error => WriteError::NotWritten { reason: error.to_string() },
             })?;
             match routed.repeat(body.clone(), end).await {
-                Err(WriteError::Refused { reason }) if routed.has_moved() => {
+                Err(WriteError::Moved { reason }) => {
                     if !attempts::has_time(Sent::Write, self.within, self.pause(end).await) {
                         return Err(WriteError::NotWritten { reason });
                     }
@@ -276,7 +335,8 @@ impl<A: Protocol> Client<A> {
         let (mut attempts, mut tries) = (Attempts::new(self.within), Tries::default());
         loop {
             (tries.may_repeat, tries.session_epoch) = (session.is_open(), session.epoch());
-            match self.ask(&path, body.clone(), end, &mut tries).await.map_err(WriteError::from) {
+            let answer = self.ask(&path, body.clone(), end, &mut tries).await;
+            match answer.map_err(|error| write_error(error, tries.is_final || !attempts.in_doubt())) {
                 Ok(reply) => return Ok(reply),
                 // Nothing was written. Another session will do, or none if the cluster has none any more.
                 Err(WriteError::SessionOver { reason } | WriteError::NoSessions { reason })
@@ -317,7 +377,7 @@ impl<A: Protocol> Client<A> {
                     continue;
                 }
                 // If a session was opened without an answer, it expires.
-                Err(error) => match WriteError::from(error) {
+                Err(error) => match write_error(error, true) {
                     WriteError::NotWritten { reason } | WriteError::OutcomeUnknown { reason } => reason,
                     error => return Err(error),
                 },
@@ -347,7 +407,8 @@ impl<A: Protocol> Client<A> {
             Consistency::Lease => "read?consistency=lease",
             Consistency::Stale => "read?consistency=stale",
         };
-        let answer = self.look(path, encoded.into()).await?;
+        let slot = self.slot_for(A::keys().and_then(|keys| keys.of_query(&query))).map_err(refused)?;
+        let answer = self.look(slot, path, encoded.into()).await?;
         values::decode(&answer).map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)))
     }
 
@@ -369,7 +430,8 @@ impl<A: Protocol> Client<A> {
     /// # }
     /// ```
     ///
-    /// This may take any time. It goes on with another node if one is cut off or shuts down.
+    /// This may take any time. It goes on with another node if one is cut off or shuts down. A client of a [`key`](Self::key) follows
+    /// its slot, and then gets numbers that go on rising, in the place of the indexes of one group.
     ///
     /// # Errors
     /// If no node with a leader answers for as long as [a call may take](Self::within). It is
@@ -380,7 +442,7 @@ impl<A: Protocol> Client<A> {
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
         let path = format!("applied?beyond={index}");
         loop {
-            let answer = self.look(&path, Bytes::new()).await?;
+            let answer = self.look(self.slot, &path, Bytes::new()).await?;
             match values::decode(&answer).map_err(|reason| ReadError::Refused { reason })? {
                 applied if applied > index => return Ok(applied),
                 _ => {}
@@ -389,13 +451,13 @@ impl<A: Protocol> Client<A> {
     }
 
     /// Repeats a request that changes nothing, until a node answers or refuses it.
-    async fn look(&self, path: &str, body: Bytes) -> Result<Bytes, ReadError> {
+    async fn look(&self, slot: Option<u16>, path: &str, body: Bytes) -> Result<Bytes, ReadError> {
         let end = self.env().now() + self.within;
-        let Some(slot) = self.slot else { return self.look_here(path, body, end).await };
+        let Some(slot) = slot else { return self.look_here(path, body, end).await };
         loop {
             let routed = Box::pin(self.routed(slot, end)).await?;
             match Box::pin(routed.look_here(path, body.clone(), end)).await {
-                Err(ReadError::Refused { reason }) if routed.has_moved() => {
+                Err(ReadError::Moved { reason }) => {
                     if !attempts::has_time(Sent::Read, self.within, self.pause(end).await) {
                         return Err(ReadError::NotConfirmed { within: self.within, reason });
                     }
@@ -411,6 +473,9 @@ impl<A: Protocol> Client<A> {
         loop {
             let reason = match self.ask(path, body.clone(), end, &mut tries).await {
                 Ok(answer) => return Ok(answer),
+                Err(ErrorBody { code: Code::Moved, message, .. }) => {
+                    return Err(ReadError::Moved { reason: message });
+                }
                 Err(error) => match attempts::next(Sent::Read, error.code.effect()) {
                     Next::Again | Next::AgainInDoubt | Next::Later | Next::LaterOrStop => error.message,
                     Next::Stop | Next::StopInDoubt => {
@@ -459,7 +524,8 @@ impl<A: Protocol> Client<A> {
             return Err(ErrorBody::new(Code::SessionOver, message));
         }
         let left = end.since(self.env().now());
-        let request = Request::new(Method::POST, self.route.path(path, self.slot))
+        let names_0 = self.names_group && A::keys().is_some();
+        let request = Request::new(Method::POST, self.route.path(path, self.slot, names_0))
             .header("content-type", HeaderValue::from_static(POSTCARD))
             .header(WITHIN_HEADER, HeaderValue::from(left.as_millis() as u64))
             .body(body);
@@ -487,8 +553,14 @@ impl<A: Protocol> Client<A> {
                     return Ok(answer.body);
                 }
                 if let Some(mut error) = refusal(&target, &answer) {
-                    if (path, error.code) == ("slots", Code::UnknownRoute) {
-                        error.message += ". If its program does, it needs release 0.3.0 or later for keys";
+                    match (path, error.code) {
+                        ("slots", Code::UnknownRoute) => {
+                            error.message += ". If its program does, it needs release 0.3.0 or later for keys"
+                        }
+                        ("list", Code::UnknownRoute) => {
+                            error.message += ". If its program does, it needs release 0.4.0 or later to list"
+                        }
+                        _ => {}
                     }
                     self.routes.cluster.refused(&answer.headers);
                     // A node that has made the client follow serves it now.
@@ -496,8 +568,12 @@ impl<A: Protocol> Client<A> {
                         self.route.targets.failed(&target);
                     }
                     if error.code == Code::Moved {
-                        *self.routes.slots.lock() = None;
+                        self.routes.forget_slots();
+                        // The node that has told the slots may be cut off.
+                        let of_plan = self.routes.of(0);
+                        of_plan.targets.current().inspect(|asked| of_plan.targets.failed(asked));
                     }
+                    tries.is_final = answer.headers.contains_key(FINAL_HEADER);
                     tries.cut = answer.headers.get(HISTORY_CUT_HEADER).and_then(history_cut);
                     tries.refusal = Some(format!("{target} answered: {}", error.message));
                     return Err(error);
@@ -562,11 +638,30 @@ struct Tries {
     refusal: Option<String>,
     /// The cut that this refusal has named.
     cut: Option<HistoryCut>,
+    /// Whether it holds for all attempts; see [`FINAL_HEADER`].
+    is_final: bool,
 }
 
 impl Default for Tries {
     fn default() -> Self {
-        Self { may_repeat: true, session_epoch: None, unanswered: 0, refusal: None, cut: None }
+        Self {
+            may_repeat: true,
+            session_epoch: None,
+            unanswered: 0,
+            refusal: None,
+            cut: None,
+            is_final: false,
+        }
+    }
+}
+
+/// What `error` means for a write. A node may say "moved" by its plan alone, which tells nothing of an earlier attempt. So unless
+/// that `is_certain`, the write is repeated in the same group.
+fn write_error(error: ErrorBody, is_certain: bool) -> WriteError {
+    match error.code {
+        Code::Moved if is_certain => WriteError::Moved { reason: error.message },
+        Code::Moved => WriteError::NotWritten { reason: error.message },
+        _ => error.into(),
     }
 }
 

@@ -62,6 +62,13 @@ pub enum WriteError {
     /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Fatal),
+    /// Certainly not written, also by no earlier call with the same number in a session: the group that was named does not serve
+    /// the [key](crate::Protocol::keys) now. A call that names no group follows the key by itself.
+    #[error("nothing was written: {reason}")]
+    Moved {
+        /// Why.
+        reason: String,
+    },
 }
 
 impl WriteError {
@@ -78,6 +85,7 @@ impl WriteError {
             Self::NoSessions { .. } => Code::NoSessions,
             Self::NoMember { .. } => Code::NotReady,
             Self::Stopped(_) => Code::Stopped,
+            Self::Moved { .. } => Code::Moved,
         }
     }
 
@@ -90,18 +98,20 @@ impl WriteError {
             | Self::OutcomeUnknown { reason }
             | Self::SessionOver { reason }
             | Self::NoSessions { reason }
-            | Self::NoMember { reason } => reason,
+            | Self::NoMember { reason }
+            | Self::Moved { reason } => reason,
             Self::ReplyDropped | Self::Stopped(_) => self.to_string(),
         }
     }
 
     /// The error for a write that was tried before, if the outcome of that attempt is unknown because of
-    /// `earlier`. That this attempt had no effect says nothing about the earlier one.
+    /// `earlier`. That this attempt had no effect says nothing about the earlier one, unless the session has answered for both.
     #[doc(hidden)]
     #[must_use]
     pub fn after(self, earlier: Option<String>) -> Self {
         match (earlier, self) {
-            (None, error) | (_, error @ (Self::ReplyDropped | Self::OutcomeUnknown { .. })) => error,
+            (None, error)
+            | (_, error @ (Self::ReplyDropped | Self::OutcomeUnknown { .. } | Self::Moved { .. })) => error,
             (Some(earlier), error) => {
                 let then = error.into_reason();
                 let reason = if then == earlier { earlier } else { format!("{earlier}; and then: {then}") };
@@ -148,7 +158,7 @@ pub enum ReadError {
         /// Why, and what to do.
         reason: String,
     },
-    /// A [`Client`](crate::Client) only: the nodes refuse the query, or the client. Trying again does not
+    /// The nodes refuse the query, or the [`Client`](crate::Client). Trying again does not
     /// help.
     #[error("the read was refused: {reason}")]
     Refused {
@@ -171,6 +181,13 @@ pub enum ReadError {
     /// This node cannot answer now, for example because it fetches its state. Another one may.
     #[error("this node cannot answer now: {reason}")]
     Unavailable {
+        /// Why.
+        reason: String,
+    },
+    /// The group that was named does not serve the [key](crate::Protocol::keys) now. A call that names no group follows the
+    /// key by itself.
+    #[error("{reason}")]
+    Moved {
         /// Why.
         reason: String,
     },

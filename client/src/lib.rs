@@ -40,7 +40,7 @@
 //!   for a query.
 //! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, `attempts`
 //!   decides what may be sent again, `targets` and `suspects` to which node, and `cluster` whose answers count.
-//! - [`slot_of`], [`SlotMap`]: the group of a key.
+//! - [`Keys`]: the key of a request. [`slot_of`], [`SlotMap`]: the group of a key. [`Listing`]: the rows of all groups.
 //! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
 //! - [`Token`], [`Tls`]: how a client shows that it may ask.
 //! - [`api`]: paths, headers and error codes. [`exchange`]: one request and its answer. `values`: how
@@ -55,6 +55,8 @@ mod client;
 mod cluster;
 mod error;
 pub mod exchange;
+mod keys;
+mod listing;
 mod routes;
 mod sessions;
 mod slots;
@@ -66,7 +68,10 @@ mod values;
 pub use app::{App, Consistency, Protocol};
 pub use client::Client;
 pub use error::{ReadError, WriteError};
+pub use keys::{Key, Keys};
+pub use listing::{ListedRow, Listing, Page};
 pub use openraft_adapters::HistoryCut;
+pub use openraft_adapters::slots::SlotSet;
 pub use openraft_engine::LogId;
 pub use openraft_network_http::{Dns, Resolver, Role, Tls, TlsError, TlsFiles, TlsMode, TokenHolder};
 pub use slots::{SLOTS, SlotMap, slot_of};
@@ -75,6 +80,7 @@ pub use token::{Token, TokenError};
 /// What `openraft-node` and `openraft-ctl` need besides. It may change with every release.
 #[doc(hidden)]
 pub mod shared {
+    pub use crate::keys::{Codec, one_slot};
     pub use crate::suspects::{SHORT_TRIES, Suspects};
     pub use crate::targets::Targets;
     pub mod attempts {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
@@ -18,6 +19,8 @@ pub(crate) struct Routes {
     groups: Mutex<BTreeMap<u64, Arc<Route>>>,
     /// Once a node has told it.
     pub(crate) slots: Mutex<Option<SlotMap>>,
+    /// Whether the nodes have said that there is no plan. Then the keys of the application choose no group.
+    pub(crate) lacks_plan: AtomicBool,
     pub(crate) suspects: Suspects,
     pub(crate) cluster: Cluster,
 }
@@ -37,13 +40,16 @@ impl Routes {
             addresses,
             groups: Mutex::default(),
             slots: Mutex::default(),
+            lacks_plan: AtomicBool::new(false),
             suspects: Suspects::default(),
             cluster: Cluster::default(),
         }
     }
 
-    pub(crate) fn group_of(&self, slot: u16) -> Option<u64> {
-        self.slots.lock().as_ref().map(|slots| slots.group_of(slot))
+    /// A node has said that a slot is not where this client has looked for it.
+    pub(crate) fn forget_slots(&self) {
+        *self.slots.lock() = None;
+        self.lacks_plan.store(false, Ordering::Relaxed);
     }
 
     pub(crate) fn of(&self, group: u64) -> Arc<Route> {
@@ -69,12 +75,12 @@ impl Route {
         }
     }
 
-    /// The whole path of `call`, which may have a query. The group 0 is not named, because release 0.2.0 refuses
-    /// that.
-    pub(crate) fn path(&self, call: &str, slot: Option<u16>) -> String {
+    /// The whole path of `call`, which may have a query. It has the group 0 only if it `names_0`, because release 0.2.0
+    /// refuses that.
+    pub(crate) fn path(&self, call: &str, slot: Option<u16>, names_0: bool) -> String {
         let separator = if call.contains('?') { '&' } else { '?' };
         match (self.group, slot) {
-            (0, _) => format!("{APP_PATH}{call}"),
+            (0, _) if !names_0 => format!("{APP_PATH}{call}"),
             (group, None) => format!("{APP_PATH}{call}{separator}group={group}"),
             (group, Some(slot)) => format!("{APP_PATH}{call}{separator}group={group}&slot={slot}"),
         }

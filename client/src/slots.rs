@@ -1,6 +1,8 @@
 //! How a key finds its group: a hash gives its slot, and the cluster's plan gives each slot a group.
 
-use openraft_adapters::slots;
+use std::collections::BTreeMap;
+
+use openraft_adapters::slots::{self, SlotSet};
 use serde::{Deserialize, Serialize};
 
 /// How many slots there are: 16,384. This never changes.
@@ -23,7 +25,7 @@ pub struct SlotMap {
     /// The slots are divided evenly among the groups 1 to this: a slot belongs to the group
     /// `1 + slot * groups / 16384`, rounded down.
     pub groups: u16,
-    /// The exceptions: the first and the last slot of a range, and its group. This release moves no slot.
+    /// The exceptions: the first and the last slot of a range, and its group.
     pub moved: Vec<(u16, u16, u64)>,
 }
 
@@ -38,6 +40,39 @@ impl SlotMap {
         let moved = self.moved.iter().find(|(first, last, _)| (*first..=*last).contains(&slot));
         moved.map_or(1 + u64::from(slot) * u64::from(self.groups) / u64::from(SLOTS), |(_, _, group)| *group)
     }
+
+    /// The slots of each group. A group that is new, or is about to be removed, has none.
+    pub fn owners(&self) -> BTreeMap<u64, SlotSet> {
+        let moved: SlotSet = self.moved.iter().map(|(first, last, _)| *first..=*last).collect();
+        let mut owners: BTreeMap<_, _> =
+            (1..=self.groups.into()).map(|group| (group, &self.share(group) - &moved)).collect();
+        for (first, last, group) in &self.moved {
+            let slots = owners.entry(*group).or_default();
+            *slots = &*slots | &SlotSet::from(*first..=*last);
+        }
+        owners
+    }
+
+    /// The map of the groups 1 to `groups` that has these [`owners`](Self::owners). They must have each slot once.
+    #[doc(hidden)]
+    pub fn of_owners(groups: u16, owners: &BTreeMap<u64, SlotSet>) -> Self {
+        let mut map = Self::even(groups);
+        for (group, slots) in owners {
+            let others = slots - &map.share(*group);
+            map.moved.extend(others.ranges().map(|range| (*range.start(), *range.end(), *group)));
+        }
+        map.moved.sort_unstable();
+        map
+    }
+
+    /// The slots that `group` has if there are no exceptions.
+    fn share(&self, group: u64) -> SlotSet {
+        let end = |group: u64| (group * u64::from(SLOTS)).div_ceil(self.groups.into()) as u16;
+        match (1..=self.groups.into()).contains(&group) {
+            true => (end(group - 1)..=end(group) - 1).into(),
+            false => SlotSet::default(),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -48,6 +83,19 @@ mod tests {
     fn the_slots_of_these_keys_never_change() {
         let keys: [&[u8]; 4] = [b"", b"a", "Zürich".as_bytes(), &[0, 255]];
         assert_eq!(keys.map(slot_of), [0, 15939, 10558, 15730]);
+    }
+
+    #[test]
+    fn every_slot_keeps_its_group_in_a_map_of_more_groups() {
+        let map = SlotMap { moved: vec![(5, 6, 3), (9_000, 16_383, 1)], ..SlotMap::even(3) };
+        let (owners, larger) = (map.owners(), SlotMap::of_owners(7, &map.owners()));
+        for slot in 0..SLOTS {
+            assert!(
+                owners[&map.group_of(slot)].contains(slot) && larger.group_of(slot) == map.group_of(slot)
+            );
+        }
+        assert_eq!(larger.owners().values().map(SlotSet::len).sum::<u16>(), SLOTS);
+        assert_eq!(SlotMap::of_owners(7, &SlotMap::even(7).owners()), SlotMap::even(7));
     }
 
     #[test]

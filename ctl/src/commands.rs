@@ -14,6 +14,7 @@ use crate::doctor::entries;
 use crate::drain::{self, DrainOptions};
 use crate::exit::Failure;
 use crate::health::{self, Scope};
+use crate::move_group::{self, MoveOptions};
 use crate::options::{
     BackupOptions, ClusterOptions, DoctorOptions, ForceOption, GoBackOptions, GroupsOptions, HealthOptions,
     MemberCommand, RaiseOptions, RecoverOptions, RestoreOptions, SnapshotOptions, StatusOptions,
@@ -24,11 +25,12 @@ use crate::recover_groups::{self, RecoverGroupsOptions};
 use crate::replace::ReplaceOptions;
 use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
+use crate::resize::{self, ResizeOptions};
 use crate::resume::{self, ResumeOptions};
 use crate::{Command, Program, backup, doctor, go_back, groups, members, orders, recover, status};
 
 /// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
-/// `resume-cluster`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
+/// `resume-cluster`, `groups resize`, `groups move`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
 /// `health --cluster` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(Tree);
@@ -52,7 +54,13 @@ enum Tree {
         #[arg(long, requires = "whole_cluster")]
         strict: bool,
     },
-    Groups(GroupsOptions),
+    #[command(args_conflicts_with_subcommands = true)]
+    Groups {
+        #[command(flatten)]
+        options: GroupsOptions,
+        #[command(subcommand)]
+        change: Option<Box<GroupsTree>>,
+    },
     /// Show and change who is in the cluster.
     ///
     /// A new node needs no command: it is added when it joins.
@@ -94,6 +102,13 @@ enum Tree {
     Report(ReportOptions),
     RecoverGroups(RecoverGroupsOptions),
     Discard(DiscardOptions),
+}
+
+// The commands of `groups`. At the top, such common words would take the place of a program's own commands.
+#[derive(Debug, Subcommand)]
+enum GroupsTree {
+    Resize(ResizeOptions),
+    Move(MoveOptions),
 }
 
 /// The commands of `member`.
@@ -190,7 +205,11 @@ impl Tree {
                 };
                 health::check_within(options, scope, Duration::from_secs(wait.unwrap_or(0).into())).await
             }
-            Self::Groups(options) => groups::groups(options).await,
+            Self::Groups { options, change } => match change.map(|change| *change) {
+                None => groups::groups(options).await,
+                Some(GroupsTree::Resize(options)) => resize::resize(options).await,
+                Some(GroupsTree::Move(options)) => move_group::move_group(options).await,
+            },
             Self::Member(command) => members::run(command).await,
             Self::TransferLeader(options) => orders::transfer_leader(options).await,
             Self::RaiseVersion { options, of_app: false } => orders::raise_version(options).await,
@@ -226,7 +245,7 @@ impl From<Command> for Commands {
             Command::Health(options) => {
                 Tree::Health { options, wait: None, whole_cluster: false, strict: false }
             }
-            Command::Groups(options) => Tree::Groups(options),
+            Command::Groups(options) => Tree::Groups { options, change: None },
             Command::Member(command) => Tree::Member(command.into()),
             Command::TransferLeader(options) => Tree::TransferLeader(options),
             Command::RaiseVersion(options) => Tree::RaiseVersion { options, of_app: false },
@@ -316,6 +335,39 @@ mod tests {
             let converted = Commands::from(parse::<Command>(line));
             assert_eq!(format!("{converted:?}"), format!("{:?}", parse::<Commands>(line)));
         }
+    }
+
+    #[test]
+    fn a_move_and_a_resize_take_one_order_at_a_time() {
+        for line in [
+            "move 1",
+            "move 1 --from 2",
+            "move 1 --to 2",
+            "move 1 --leader 2 --to 3",
+            "move 1 --leader 2 --release",
+            "resize 0",
+            "resize 16385",
+            "resize 2 --stop",
+            "--json resize 2",
+        ] {
+            let words = ["shop", "groups"].into_iter().chain(line.split(' '));
+            assert!(parser::<Commands>().try_get_matches_from(words).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_program_keeps_its_own_move_and_resize() {
+        #[derive(Debug, Subcommand)]
+        enum Shop {
+            #[command(flatten)]
+            Operate(Box<Commands>),
+            Move,
+            Resize,
+        }
+        assert!(matches!(parse("move"), Shop::Move));
+        assert!(matches!(parse("resize"), Shop::Resize));
+        let Shop::Operate(command) = parse("groups resize 2") else { panic!("not an operator's command") };
+        assert!(matches!(command.0, Tree::Groups { change: Some(_), .. }));
     }
 
     #[test]

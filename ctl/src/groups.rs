@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use http::Method;
+use openraft_client::api::PLAN_PATH;
 use openraft_node::api::AT_OTHER_ADDRESS;
-use openraft_node::{GroupInfo, MemberStatus, NodeStatus};
+use openraft_node::{GroupInfo, MemberStatus, NodeStatus, PlanStatus};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -18,6 +20,9 @@ use crate::output::say;
 use crate::status::{ANSWER_WITHIN, answering, node_status};
 use crate::wire::{ErrorBody, GROUPS_PATH, MAP_PATH};
 
+/// Scripts count the columns, so a new one goes to the end, and no cell has a space.
+const HEADINGS: [&str; 8] = ["group", "leader", "voters", "learners", "size", "writes/s", "reads/s", "slots"];
+
 /// What the nodes say of a group, together.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct Group {
@@ -27,6 +32,18 @@ struct Group {
     learners: Vec<u64>,
     /// What is wrong, by the nodes that say so.
     notes: Vec<String>,
+    #[serde(flatten)]
+    load: Load,
+    /// How many slots it has. `None` outside a plan.
+    slots: Option<u16>,
+}
+
+/// Release 0.3.0 tells none of this, and an application need not tell its size.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Load {
+    bytes: Option<u64>,
+    writes_per_s: Option<u64>,
+    reads_per_s: Option<u64>,
 }
 
 /// What one node has gathered from all members. It has neither learners nor notes.
@@ -41,6 +58,8 @@ struct Place {
     group: u64,
     leader: Option<u64>,
     voters: Vec<u64>,
+    #[serde(flatten)]
+    load: Load,
 }
 
 /// What is known of the members that are no endpoints.
@@ -49,6 +68,7 @@ struct Others {
     /// Their replicas, each with the address of its node.
     replicas: Vec<(String, GroupInfo)>,
     places: Vec<Place>,
+    plan: Option<PlanStatus>,
     warnings: Vec<String>,
 }
 
@@ -70,9 +90,11 @@ pub async fn groups(options: GroupsOptions) -> Result<(), Failure> {
     found.extend(others.replicas.iter().map(|(address, group)| (address.as_str(), group.clone())));
     let mut said = Vec::new();
     if !options.output.json {
-        said.extend(line("group", "leader", "voters", "learners").into_bytes());
+        said.extend(line(HEADINGS.map(str::to_owned)).into_bytes());
     }
-    for group in merged(found, others.places) {
+    let owners = others.plan.map(|plan| plan.slots.owners()).unwrap_or_default();
+    for mut group in merged(found, others.places) {
+        group.slots = owners.get(&group.group).map(|slots| slots.len());
         let text = describe(&group);
         said.extend(options.output.form(&group, text)?);
     }
@@ -95,7 +117,11 @@ async fn ask_others(client: &Client) -> Others {
     };
     let members: Vec<_> = status.members.iter().filter(|member| !is_endpoint(member)).collect();
     let asked = members.iter().map(|member| timeout(ANSWER_WITHIN, groups_of_member(client, member, status)));
-    let (answers, map) = tokio::join!(join_all(asked), map_of(client, endpoint));
+    let (answers, map, plan) = tokio::join!(
+        join_all(asked),
+        get::<ClusterMap>(client, endpoint, MAP_PATH),
+        get::<PlanStatus>(client, endpoint, PLAN_PATH)
+    );
     let (mut others, names) = (Others::default(), names_of(&found));
     for (MemberStatus { id, address, .. }, answer) in members.into_iter().zip(answers) {
         let problem = match answer {
@@ -110,7 +136,7 @@ async fn ask_others(client: &Client) -> Others {
         };
         others.warnings.push(names.annotate(&format!("node {id} {problem}")));
     }
-    Others { places: map.map(|map| map.places).unwrap_or_default(), ..others }
+    Others { places: map.map(|map| map.places).unwrap_or_default(), plan, ..others }
 }
 
 /// `None` unless this very member answers. `named_by` is the status of the endpoint that has named it.
@@ -131,9 +157,9 @@ async fn groups_of_member(
         .and(groups.ok())
 }
 
-/// `None` before release 0.3.0, too.
-async fn map_of(client: &Client, endpoint: &str) -> Option<ClusterMap> {
-    let answer = client.ask(endpoint, &Call::new(Method::GET, MAP_PATH)).await.ok()?;
+/// `None` also if the endpoint has no such thing, as before release 0.3.0.
+async fn get<T: DeserializeOwned>(client: &Client, endpoint: &str, path: &'static str) -> Option<T> {
+    let answer = client.ask(endpoint, &Call::new(Method::GET, path)).await.ok()?;
     serde_json::from_slice(&answer.body).ok()
 }
 
@@ -166,6 +192,7 @@ fn merged(found: Vec<(&str, GroupInfo)>, places: Vec<Place>) -> Vec<Group> {
     }
     for place in places {
         let (_, group) = groups.entry(place.group).or_default();
+        group.load = place.load;
         if group.leader.is_none() {
             (group.group, group.leader, group.voters) = (place.group, place.leader, place.voters);
         }
@@ -173,8 +200,18 @@ fn merged(found: Vec<(&str, GroupInfo)>, places: Vec<Place>) -> Vec<Group> {
     groups.into_values().map(|(_, group)| group).collect()
 }
 
-fn line(group: &str, leader: &str, voters: &str, learners: &str) -> String {
-    format!("{group:<8}  {leader:<6}  {voters:<20}  {learners}").trim_end().to_owned() + "\n"
+fn line([group, leader, voters, learners, size, writes, reads, slots]: [String; 8]) -> String {
+    format!(
+        "{group:<8}  {leader:<6}  {voters:<20}  {learners:<8} {size:>7} {writes:>8} {reads:>7} {slots:>5}\n"
+    )
+}
+
+/// In the smallest unit that needs four digits at most.
+fn size(bytes: u64) -> String {
+    let units = [(0, "B"), (10, "KiB"), (20, "MiB"), (30, "GiB")];
+    let (shift, unit) =
+        units.into_iter().find(|&(shift, _)| (bytes >> shift) < 10_000).unwrap_or((40, "TiB"));
+    format!("{}{unit}", bytes >> shift)
 }
 
 fn describe(group: &Group) -> String {
@@ -183,7 +220,17 @@ fn describe(group: &Group) -> String {
         ids => ids.iter().map(u64::to_string).collect::<Vec<_>>().join(","),
     };
     let leader = group.leader.map_or("none".to_owned(), |leader| leader.to_string());
-    let first = line(&group.group.to_string(), &leader, &list(&group.voters), &list(&group.learners));
+    let number = |value: Option<u64>| value.map_or("-".to_owned(), |value| value.to_string());
+    let first = line([
+        group.group.to_string(),
+        leader,
+        list(&group.voters),
+        list(&group.learners),
+        group.load.bytes.map_or("-".to_owned(), size),
+        number(group.load.writes_per_s),
+        number(group.load.reads_per_s),
+        number(group.slots.map(u64::from)),
+    ]);
     group.notes.iter().fold(first, |text, note| format!("{text}  {note}\n"))
 }
 
@@ -215,13 +262,24 @@ mod tests {
         ];
         let groups = merged(found, Vec::new());
         let text: String = groups.iter().map(describe).collect();
-        assert_eq!(text, "7         2       1,2                   -\n  d:1 is joining: for the leader\n");
+        let first = "7         2       1,2                   -              -        -       -     -";
+        assert_eq!(text, format!("{first}\n  d:1 is joining: for the leader\n"));
+    }
+
+    #[test]
+    fn size_and_load_follow_the_members_and_each_is_one_word() {
+        let place =
+            r#"{"group":7,"leader":1,"voters":[1],"bytes":52428800,"writes_per_s":30,"reads_per_s":0}"#;
+        let text = describe(&merged(Vec::new(), vec![serde_json::from_str(place).unwrap()])[0]);
+        assert!(text.split_whitespace().eq(["7", "1", "1", "-", "50MiB", "30", "0", "-"]), "{text}");
+        assert_eq!([9_999, 10_000, 1 << 50].map(size), ["9999B", "9KiB", "1024TiB"]);
     }
 
     #[test]
     fn the_map_adds_only_what_no_replica_has_told() {
         let own = GroupInfo { group: 1, leader: Some(1), voters: vec![1], ..GroupInfo::default() };
-        let places = [1, 2].map(|group| Place { group, leader: Some(3), voters: vec![3] });
+        let places =
+            [1, 2].map(|group| Place { group, leader: Some(3), voters: vec![3], load: Load::default() });
         let groups = merged(vec![("a:1", own)], places.into());
         let shown: Vec<_> =
             groups.into_iter().map(|group| (group.group, group.leader, group.voters)).collect();

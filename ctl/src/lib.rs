@@ -54,8 +54,8 @@
 //!
 //! - `status`, with the `table` of nodes, and `health`. `members`: who is in the cluster; `replace` brings
 //!   one back.
-//! - `groups`: the groups; `discard` drops a replica of one. `orders`: transfer of leadership, snapshots, the
-//!   version. `require_token`: the token between nodes.
+//! - `groups`: the groups; `resize` changes their number, `move_group` places one, and `discard` drops a replica of one.
+//!   `orders`: transfer of leadership, snapshots, the version. `require_token`: the token between nodes.
 //! - `backup`: a backup and its restoring; `download` copies it. `report`: what a bug report needs.
 //! - `doctor`, `recover`, `go_back`: for directories of nodes that do not run: corruption, disaster
 //!   recovery, and downgrades.
@@ -88,6 +88,7 @@ pub mod http;
 pub mod input;
 #[doc(hidden)]
 pub mod members;
+mod move_group;
 mod names;
 pub mod options;
 #[doc(hidden)]
@@ -102,6 +103,7 @@ mod recover_groups;
 mod replace;
 mod report;
 mod require_token;
+mod resize;
 mod resume;
 pub mod serve;
 #[doc(hidden)]

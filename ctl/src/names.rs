@@ -15,13 +15,16 @@ use crate::status::{answering, check_one_cluster};
 use crate::table::Found;
 
 /// The commands that take the id of a member, each with that argument.
-const TAKE_AN_ID: [(&[&str], &str); 6] = [
+const TAKE_AN_ID: [(&[&str], &str); 9] = [
     (&["transfer-leader"], "to"),
     (&["member", "remove"], "id"),
     (&["member", "promote"], "id"),
     (&["member", "replace"], "id"),
     (&["drain"], "id"),
     (&["discard"], "node"),
+    (&["groups", "move"], "from"),
+    (&["groups", "move"], "to"),
+    (&["groups", "move"], "leader"),
 ];
 /// Those of them for which a name may mean a node that is no member any more.
 const TAKE_A_REMOVED_NODE: [&[&str]; 2] = [&["member", "replace"], &["discard"]];
@@ -73,15 +76,16 @@ pub async fn with_ids(command: &Command, arguments: Vec<OsString>) -> Result<Vec
     // The program's own parser would blame the name for whatever else is wrong.
     let matches = lenient.clone().try_get_matches_from(&arguments).unwrap_or_else(|error| error.exit());
     let may_be_removed = TAKE_A_REMOVED_NODE.iter().any(|path| matches_of(&matches, path).is_some());
-    let Some((word, matches)) = member_in(&matches).filter(|(word, _)| !is_decimal(word)) else {
-        return Ok(arguments);
-    };
+    let named: Vec<_> = members_in(&matches).filter(|(word, _)| !is_decimal(word)).collect();
+    let Some(&(_, matches)) = named.first() else { return Ok(arguments) };
     let cluster =
         ClusterOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
     let found = answering(&cluster.client()?).await;
     check_one_cluster(&found)?;
-    let id = id_of(word, &found, may_be_removed)?;
-    Ok(replaced(&lenient, &arguments, word, id).unwrap_or(arguments))
+    named.into_iter().try_fold(arguments, |arguments, (word, _)| {
+        let id = id_of(word, &found, may_be_removed)?;
+        Ok(replaced(&lenient, &arguments, word, id).unwrap_or(arguments))
+    })
 }
 
 /// The arguments of the subcommand at `path`, if that one was chosen.
@@ -109,9 +113,9 @@ fn with_any_word(command: Command, path: &[&str], id: &str) -> Command {
     }
 }
 
-/// The word for a member, and the arguments of its command.
-fn member_in(matches: &ArgMatches) -> Option<(&str, &ArgMatches)> {
-    TAKE_AN_ID.into_iter().find_map(|(path, id)| {
+/// Each word for a member, with the arguments of its command.
+fn members_in(matches: &ArgMatches) -> impl Iterator<Item = (&str, &ArgMatches)> {
+    TAKE_AN_ID.into_iter().filter_map(move |(path, id)| {
         let matches = matches_of(matches, path)?;
         // A program may have a command of its own with such a name.
         matches.try_get_raw("timeout_ms").ok()??;
@@ -121,13 +125,17 @@ fn member_in(matches: &ArgMatches) -> Option<(&str, &ArgMatches)> {
 
 /// The word may also be a command or the value of another option. So the parser says which place is the right one.
 fn replaced(lenient: &Command, arguments: &[OsString], word: &str, id: u64) -> Option<Vec<OsString>> {
-    let id = id.to_string();
+    let members = |arguments: &[OsString]| -> Option<Vec<String>> {
+        let matches = lenient.clone().try_get_matches_from(arguments).ok()?;
+        Some(members_in(&matches).map(|(word, _)| word.to_owned()).collect())
+    };
+    let mut expected = members(arguments)?;
+    *expected.iter_mut().find(|member| member.as_str() == word)? = id.to_string();
     (0..arguments.len()).find_map(|at| {
         let flag = arguments[at].to_str()?.strip_suffix(word)?;
         let mut changed = arguments.to_vec();
         changed[at] = format!("{flag}{id}").into();
-        let matches = lenient.clone().try_get_matches_from(&changed).ok()?;
-        (member_in(&matches)?.0 == id).then_some(changed)
+        (members(&changed)? == expected).then_some(changed)
     })
 }
 
@@ -243,6 +251,12 @@ pub(crate) mod tests {
             ("member replace member", "member", "member replace 7"),
             ("drain drain --cancel", "drain", "drain 7 --cancel"),
             ("discard --node b 3", "b", "discard --node 7 3"),
+            (
+                "groups move 3 --from 7 --token-file b --to b",
+                "b",
+                "groups move 3 --from 7 --token-file b --to 7",
+            ),
+            ("groups move 3 --leader b", "b", "groups move 3 --leader 7"),
         ] {
             let changed = replaced(&lenient(&command()), &words(line), word, 7);
             assert_eq!(changed, Some(words(expected)));

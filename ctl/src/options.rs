@@ -140,7 +140,7 @@ impl RecoverOptions {
     }
 }
 
-/// Show the groups of all nodes: who leads each, and its members.
+/// Show all groups, with leader, members, size and load.
 #[derive(Args, Debug)]
 pub struct GroupsOptions {
     #[command(flatten)]

@@ -85,6 +85,7 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     };
     let (requested, mut left): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| goes_on(group.state));
     left.retain(|group| lost.contains(&group.group));
+    let at_risk: Vec<_> = requested.iter().filter(|group| !group.slots.is_empty()).cloned().collect();
     let (recoverable, others): (Vec<_>, Vec<_>) =
         requested.into_iter().partition(|group| group.state == LostState::Recoverable);
     let mut under_way = Vec::new();
@@ -94,6 +95,11 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
         }
     }
     left.extend(follow(&cluster, under_way).await?);
+    for LostGroup { group, slots, .. } in &at_risk {
+        if left.iter().all(|other| other.group != *group) {
+            in_words(&format!("group {group} is recovered: the slots {slots} may have lost writes"))?;
+        }
+    }
     let done = lost.len() - left.len();
     match left.first() {
         None => {
@@ -209,7 +215,9 @@ fn numbers(groups: &[LostGroup], fits: impl Fn(LostState) -> bool) -> Vec<u64> {
     groups.iter().filter(|group| fits(group.state)).map(|group| group.group).collect()
 }
 
-fn describe(LostGroup { group, state, detail, .. }: &LostGroup) -> String {
+fn describe(LostGroup { group, state, detail, slots, .. }: &LostGroup) -> String {
     let refused = if *state == LostState::Refused { " is refused" } else { "" };
-    format!("group {group}{refused}: {detail}\n")
+    let at_risk =
+        if slots.is_empty() { String::new() } else { format!("; the slots {slots} may lose writes") };
+    format!("group {group}{refused}: {detail}{at_risk}\n")
 }

@@ -11,7 +11,11 @@ use openraft_node::axum::routing::get;
 use openraft_node::axum::{Json, Router};
 use openraft_node::compiled_once::Sum;
 use openraft_node::exchange::{Connections, Dialer, Env, Exchange, Request};
-use openraft_node::{Client, GroupPlan, Node, NodeBuilder, NodeTypes, OfApp, RaftMetrics};
+use openraft_node::tables::{SlottedTable, Table, TableApp, View, Writer};
+use openraft_node::{
+    Client, Consistency, GroupPlan, Key, Keys, LogId, Node, NodeBuilder, NodeTypes, OfApp, Protocol,
+    RaftMetrics, StateError,
+};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
@@ -31,13 +35,18 @@ async fn cluster(dir: &Path) -> (Vec<Node<Sum>>, String) {
     .await
 }
 
-async fn cluster_with(dir: &Path, build: fn(Builder) -> Builder) -> (Vec<Node<Sum>>, String) {
+/// Three listeners, and their addresses.
+async fn listeners() -> (Vec<TcpListener>, Vec<String>) {
     let mut bound = Vec::new();
     for _ in 0..3 {
         bound.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
     }
     let addresses: Vec<String> = bound.iter().map(|bound| bound.local_addr().unwrap().to_string()).collect();
-    let mut nodes = Vec::new();
+    (bound, addresses)
+}
+
+async fn cluster_with(dir: &Path, build: fn(Builder) -> Builder) -> (Vec<Node<Sum>>, String) {
+    let ((bound, addresses), mut nodes) = (listeners().await, Vec::new());
     for (id, listener) in (1..).zip(bound) {
         let node = Node::<Sum>::builder(id, dir.join(id.to_string())).cluster((1..).zip(addresses.clone()));
         nodes.push(build(node).listener(listener).start().await.unwrap());
@@ -95,7 +104,7 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     comes_to_say(&endpoints, &["health"], 0, "is ready").await;
     comes_to_say(&endpoints, &["status", "--json"], 0, r#""verdict": "healthy""#).await;
     let groups = done(&endpoints, &["groups"]).await;
-    assert!(groups.lines().any(|line| line.split_whitespace().eq(["7", "1", "1", "-"])), "{groups}");
+    assert!(groups.lines().any(|line| line.split_whitespace().take(4).eq(["7", "1", "1", "-"])), "{groups}");
     let from_another = raftctl(nodes[1].address(), &["groups"]).await;
     assert_eq!(text(&from_another.stdout), groups, "one address is enough, also of a node without the group");
     let said = done(&endpoints, &["transfer-leader"]).await;
@@ -135,7 +144,7 @@ async fn the_doctor_reads_directories_and_finds_one_changed_byte() {
         nodes[0].write(pattern).await.unwrap();
     }
     // The other two are a majority without it.
-    nodes[0].raft_node().confirm_read(openraft_node::Consistency::Linearizable).await.unwrap();
+    nodes[0].raft_node().confirm_read(Consistency::Linearizable).await.unwrap();
     let running = raftctl("", &["doctor", &dir.path().join("1").display().to_string()]).await;
     assert!(!running.status.success() && text(&running.stdout).contains("another process"), "{running:?}");
     assert!(text(&running.stderr).contains("not examined: "), "nothing is known to be damaged: {running:?}");
@@ -311,7 +320,7 @@ async fn a_directory_without_snapshots_is_recovered_whole_unless_the_program_has
     let raft = nodes[0].raft();
     // No membership stays in the log.
     nodes[0].raft_node().raise_version(None).await.unwrap();
-    nodes[0].raft_node().confirm_read(openraft_node::Consistency::Linearizable).await.unwrap();
+    nodes[0].raft_node().confirm_read(Consistency::Linearizable).await.unwrap();
     raft.trigger().snapshot().await.unwrap();
     while raft.metrics().borrow().purged.is_none() {
         raft.trigger().purge().await.unwrap();
@@ -454,7 +463,7 @@ async fn health_waits_for_a_cluster_that_forms_and_the_doctor_lists_its_entries(
 async fn recover_groups_waits_while_the_survivors_read_their_replicas() {
     let lost = |state: &str, is_pending: bool| {
         let group = format!(r#""group":7,"state":"{state}","detail":"it is {state}","survivors":{{}}"#);
-        format!(r#"[{{{group},"is_pending":{is_pending}}}]"#)
+        format!(r#"[{{{group},"is_pending":{is_pending},"slots":[[0,99]]}}]"#)
     };
     // Two answers each for the look, the order and the progress.
     let answers =
@@ -475,6 +484,7 @@ async fn recover_groups_waits_while_the_survivors_read_their_replicas() {
     tokio::spawn(openraft_node::axum::serve(listener, node).into_future());
     let said = done(&address, &["recover-groups", "--accept-loss"]).await;
     assert!(said.contains("ok, recovered groups: 1") && !said.contains("refused"), "{said}");
+    assert!(said.contains("0-99 may lose writes") && said.contains("0-99 may have lost writes"), "{said}");
     assert_eq!(*asked.lock().unwrap(), "GGPPGG");
 }
 
@@ -498,4 +508,121 @@ async fn a_strict_check_of_health_waits_for_the_plan() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     done(&endpoints, &["health", "--cluster", "--strict", "--wait", "50"]).await;
+}
+
+const NAMES: SlottedTable = Table::slotted("names");
+
+/// A set of names, each of which is its own key.
+struct Register;
+
+impl Protocol for Register {
+    type Command = String;
+    type Reply = ();
+    type Query = String;
+    type Answer = bool;
+
+    fn keys() -> Option<Keys<Self>> {
+        Some(Keys::new(|name| Some(Key::of(name)), |name| Some(Key::of(name))))
+    }
+}
+
+impl TableApp for Register {
+    fn apply(&self, tables: &mut Writer, _: LogId<u64>, name: &Self::Command) -> Result<(), StateError> {
+        tables.put(NAMES.of(name), "known", "yes");
+        Ok(())
+    }
+
+    fn query(tables: &View, name: String) -> Result<bool, StateError> {
+        Ok(tables.get(NAMES.of(&name), "known")?.is_some())
+    }
+}
+
+async fn until(holds: impl AsyncFn() -> bool) {
+    let end = tokio::time::Instant::now() + LONG;
+    while !holds().await {
+        assert!(tokio::time::Instant::now() < end, "the condition never holds");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_are_split_and_merged_and_keep_their_rows() {
+    let (dir, (bound, addresses), mut nodes) = (tempfile::tempdir().unwrap(), listeners().await, Vec::new());
+    for (id, listener) in (1..).zip(bound) {
+        let node = Node::builder_on_tables(id, dir.path().join(id.to_string()), |_| Register);
+        let node = node.cluster((1..).zip(addresses.clone())).listener(listener);
+        nodes.push(node.plan(GroupPlan::new(1, 3)).start().await.unwrap());
+    }
+    let (endpoints, node) = (addresses.join(","), &nodes[0]);
+    until(async || node.resize_progress().await.is_ok_and(|state| state.obstacle.is_none())).await;
+    let names: Vec<String> = (0..8).map(|number| format!("name-{number}")).collect();
+    for name in &names {
+        until(async || node.write(name.clone()).await.is_ok()).await;
+    }
+
+    assert_eq!(done(&endpoints, &["groups", "resize", "2"]).await, "ok, groups with slots: 2\n");
+    comes_to_say(&endpoints, &["groups", "--json"], 0, r#""slots":8192"#).await;
+    let merged: serde_json::Value =
+        serde_json::from_str(&done(&endpoints, &["groups", "resize", "1", "--json"]).await).unwrap();
+    assert!(merged["groups"] == 1 && merged["goal"].is_null(), "{merged}");
+    assert_eq!(
+        done(&endpoints, &["groups", "resize"]).await,
+        "groups with slots: 1\ngroups without slots: [2]\n"
+    );
+    assert!(done(&endpoints, &["groups", "resize", "--stop"]).await.starts_with("ok, groups with slots: 1"));
+    for name in names {
+        assert!(node.read(name, Consistency::Linearizable).await.unwrap());
+    }
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_group_of_an_application_without_keys_is_moved_but_not_split() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster_with(dir.path(), |node| node.plan(GroupPlan::new(1, 2))).await;
+    // It changes nothing, and is refused until the cluster has its plan and its version.
+    comes_to_say(&endpoints, &["groups", "move", "1", "--release"], 0, "the plan places the group 1 again")
+        .await;
+    assert!(
+        failed(&endpoints, &["groups", "resize", "2"]).await.contains("does not tell the library its keys")
+    );
+
+    until(async || nodes[0].plan().is_some_and(|plan| plan.nodes.len() == 3 && plan.groups[0].is_settled))
+        .await;
+    let planned = || nodes[0].plan().unwrap().groups.remove(0);
+    let before = planned().wanted;
+    let free = (1..=3).find(|id| !before.contains(id)).unwrap();
+    let (from, to) = (before[0].to_string(), free.to_string());
+    assert!(failed(&endpoints, &["groups", "move", "1", "--leader", &to]).await.contains("is no voter"));
+    done(&endpoints, &["groups", "move", "1", "--from", &from, "--to", &to]).await;
+    let moved = planned();
+    assert!(
+        moved.is_pinned && moved.voters.contains(&free) && !moved.voters.contains(&before[0]),
+        "{moved:?}"
+    );
+
+    done(&endpoints, &["groups", "move", "1", "--leader", &to]).await;
+    comes_to_say(&endpoints, &["groups", "--json"], 0, &format!(r#""group":1,"leader":{to}"#)).await;
+    done(&endpoints, &["groups", "move", "1", "--release"]).await;
+    assert!(!planned().is_pinned);
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn resize_and_move_say_that_a_node_of_an_earlier_release_cannot_do_them() {
+    let unknown = async || {
+        (http::StatusCode::NOT_FOUND, r#"{"code":"unknown_route","message":"there is no such route"}"#)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(openraft_node::axum::serve(listener, Router::new().fallback(unknown)).into_future());
+    for arguments in
+        [&["groups", "resize", "2"][..], &["groups", "resize"], &["groups", "move", "1", "--release"]]
+    {
+        assert!(failed(&address, arguments).await.contains("earlier release"), "{arguments:?}");
+    }
 }

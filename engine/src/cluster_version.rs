@@ -29,6 +29,8 @@ impl ClusterVersion {
     pub const APP_VERSION: Self = Self::STREAMS;
     /// Entries and snapshots can hold a plan of groups.
     pub const PLAN: Self = Self(9);
+    /// Groups can check the keys of commands, slots can move between groups, and the plan can name a group's leader.
+    pub const SLOTS: Self = Self(10);
     /// A made-up release after this one, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -36,7 +38,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::PLAN;
+    pub const NEWEST: Self = Self::SLOTS;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;

@@ -69,6 +69,9 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// has led them for five minutes. Set it on all nodes. Default: no. See also
     /// [`MultiRaft::spread_leaders`](crate::MultiRaft::spread_leaders).
     pub spread_leaders: bool,
+    /// Returns the node that should lead a group when leaders are spread. With `None`, or a node that is no voter, that is
+    /// the [preferred one](crate::preferred_leader). It must not block. Default: `None`.
+    pub chosen_leader: Arc<dyn Fn(u64) -> Option<C::NodeId> + Send + Sync>,
     /// Returns the nodes to which others cannot connect. When leaders are spread, these get no group, and all
     /// replicas [avoid them](openraft_core::Raft::avoid_as_leaders). It must not block. Default: none.
     pub undialled: Arc<dyn Fn() -> BTreeSet<C::NodeId> + Send + Sync>,
@@ -125,6 +128,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             campaigns_at_once: Sleepers::CAMPAIGNS_AT_ONCE,
             heartbeats_per_second: Sleepers::HEARTBEATS_PER_SECOND,
             spread_leaders: false,
+            chosen_leader: Arc::new(|_| None),
             undialled: Arc::new(BTreeSet::new),
             version: Arc::new(|| ClusterVersion::FIRST),
             members: Arc::new(|| Some(BTreeMap::new())),

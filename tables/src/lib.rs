@@ -28,15 +28,18 @@
 //! - `worker`: folds, and the other work on the file. `rewrite`: copies the rows into a smaller file (compaction).
 //! - `pool`: the threads and the budget that stores share.
 //! - `stream`: all tables as one stream of bytes.
+//! - `slots`: limits a view to some slots, and reads the rows of slots. `moving`: carries those to another store.
 
 mod budget;
 mod error;
 mod file;
 mod layer;
+mod moving;
 mod pool;
 mod rewrite;
 mod rows;
 mod shared;
+mod slots;
 mod span;
 mod store;
 mod stream;

@@ -22,6 +22,8 @@ pub struct Rows<'a> {
     prefix_bytes: usize,
     /// `None` after the end.
     span: Option<Span>,
+    /// Why the caller may not read the table.
+    refusal: Option<Error>,
     /// By [`Direction`], once it is used: its scan, and the last row of that.
     ends: [Option<(Scan<'a>, Option<Row<'a>>)>; 2],
 }
@@ -119,12 +121,13 @@ where
 }
 
 impl<'a> Rows<'a> {
-    pub(crate) fn new(layers: &'a Layers, table: Table<'a>, span: Span) -> Self {
+    pub(crate) fn new(layers: &'a Layers, table: Table<'a>, span: Span, refusal: Option<Error>) -> Self {
         Self {
             layers,
             name: table.name,
             prefix_bytes: table.prefix().len(),
             span: Some(span),
+            refusal,
             ends: [None, None],
         }
     }
@@ -140,7 +143,7 @@ impl<'a> Rows<'a> {
     #[allow(clippy::type_complexity)]
     fn find(&mut self, direction: Direction) -> Result<Option<(Vec<u8>, Vec<u8>)>, Error> {
         let Some(span) = &self.span else { return Ok(None) };
-        self.layers.base.check()?;
+        self.refusal.take().map_or_else(|| self.layers.base.check(), Err)?;
         let [up, down] = &mut self.ends;
         let (own, other) = if direction == Direction::Up { (up, down) } else { (down, up) };
         let (scan, last) =

@@ -102,7 +102,7 @@ impl Shared {
         let layers =
             Layers { active: Layer::new(pool.budget().clone()), frozen: None, base: base.into(), hash };
         let state = Mutex::new(State {
-            view: View(layers.into(), Origin::Store),
+            view: View(layers.into(), Origin::Store, None),
             last: 0,
             frozen: None,
             durable: 0,
@@ -198,7 +198,7 @@ impl Shared {
             Ok(()) if state.is_writing || state.is_full(self.budget()) => None,
             Ok(()) => {
                 state.is_writing = true;
-                Some(Ok(View(state.view.0.clone(), Origin::Writer)))
+                Some(Ok(View(state.view.0.clone(), Origin::Writer, None)))
             }
         })
     }

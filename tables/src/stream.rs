@@ -15,9 +15,9 @@ use crate::writer::Writer;
 const FORMAT: u8 = 1;
 const END: u8 = 0;
 /// Its name. The rows after it are its own.
-const TABLE: u8 = 1;
+pub(crate) const TABLE: u8 = 1;
 /// Its key, and its value.
-const ROW: u8 = 2;
+pub(crate) const ROW: u8 = 2;
 
 impl View {
     /// Writes all tables and the [hash](Self::hash_of_writes), for [`Writer::import`].
@@ -45,7 +45,7 @@ impl View {
     }
 }
 
-fn write_item(out: &mut dyn Write, kind: &[u8], parts: &[&[u8]]) -> io::Result<()> {
+pub(crate) fn write_item(out: &mut dyn Write, kind: &[u8], parts: &[&[u8]]) -> io::Result<()> {
     out.write_all(kind)?;
     for part in parts {
         out.write_all(&u32::try_from(part.len()).map_err(io::Error::other)?.to_le_bytes())?;
@@ -119,6 +119,6 @@ fn unreadable(cause: io::Error) -> Error {
     Error::of_io("reading the stream of the tables", &cause)
 }
 
-fn invalid(reason: &str) -> Error {
+pub(crate) fn invalid(reason: &str) -> Error {
     Error::other(format_args!("this is no valid stream of tables: {reason}"))
 }

@@ -74,6 +74,11 @@ impl SlottedTable {
 }
 
 impl Table<'_> {
+    /// `None` unless it has a routing key.
+    pub(crate) fn slot(&self) -> Option<u16> {
+        (self.name.0 == Kind::Slotted).then(|| slot_of(self.routing_key))
+    }
+
     /// What all stored keys of this table begin with. With a routing key, that is its slot in two bytes, big-endian, its
     /// length in LEB128, and its bytes. So a range of slots is one range of keys. This never changes.
     pub(crate) fn prefix(&self) -> Vec<u8> {
@@ -97,6 +102,15 @@ impl Table<'_> {
             Kind::Local | Kind::Plain => key.into(),
         }
     }
+}
+
+/// The routing key and the author's key in the stored key of a slotted row.
+pub(crate) fn split_key(stored: &[u8]) -> Option<(&[u8], &[u8])> {
+    let behind_slot = stored.get(2..)?;
+    let (digits, rest) = behind_slot.split_at(behind_slot.iter().take(5).position(|byte| *byte < 0x80)? + 1);
+    rest.split_at_checked(
+        digits.iter().rev().fold(0, |length, digit| length << 7 | usize::from(digit & 0x7f)),
+    )
 }
 
 impl<'a> Name<'a> {
@@ -138,6 +152,12 @@ mod tests {
         assert_eq!(&*table.of("a").stored_key(b"key"), b"\x3e\x43\x01akey");
         assert_eq!(&*table.of("").stored_key(b""), [0, 0, 0]);
         assert_eq!(table.of(&[7; 300]).prefix()[2..5], [0xac, 0x02, 7]);
+        for length in [0, 1, 127, 128, 20_000] {
+            let routing_key = vec![0x80; length];
+            let stored = table.of(&routing_key).stored_key(b"key");
+            assert_eq!(split_key(&stored), Some((&routing_key[..], &b"key"[..])));
+            assert_eq!(split_key(&stored[..stored.len() - 4]), None);
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::file::Base;
 use crate::layer::Layer;
 use crate::rows::Rows;
+use crate::slots::Limit;
 use crate::span::{KeyRange, Span};
 use crate::table::{Name, Table};
 
@@ -15,7 +16,7 @@ use crate::table::{Name, Table};
 /// While it lives, the file cannot use the pages of its rows again, and up to two layers stay in memory.
 #[derive(Clone)]
 #[doc(alias("snapshot", "read transaction", "MVCC"))]
-pub struct View(pub(crate) Arc<Layers>, pub(crate) Origin);
+pub struct View(pub(crate) Arc<Layers>, pub(crate) Origin, pub(crate) Option<Arc<Limit>>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
@@ -55,8 +56,10 @@ impl View {
     /// The value of `key`, if it has one.
     ///
     /// # Errors
-    /// If the file is damaged or has failed.
+    /// If the file is damaged or has failed. In a group that checks keys, also for a routing key of another slot than that of
+    /// the command or query.
     pub fn get(&self, table: Table<'_>, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        self.check_slot(table)?;
         self.find(table.name, &table.stored_key(key.as_ref()))
     }
 
@@ -71,7 +74,7 @@ impl View {
     /// The keys of a range with their values, in the order of their bytes. [`rev`](Iterator::rev) goes from the end.
     #[doc(alias = "scan")]
     pub fn range<'a>(&'a self, table: Table<'a>, keys: impl KeyRange) -> Rows<'a> {
-        Rows::new(&self.0, table, Span::of(table, keys.ends()))
+        Rows::new(&self.0, table, Span::of(table, keys.ends()), self.check_slot(table).err())
     }
 
     /// A hash of all writes so far, in their order. It does not depend on the borders of batches, and an export carries it.

@@ -4,10 +4,12 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use openraft_adapters::slots::SlotSet;
 use twox_hash::XxHash3_64;
 
 use crate::error::Error;
 use crate::shared::Shared;
+use crate::slots::Limit;
 use crate::span::{End, KeyRange, Span};
 use crate::table::{Name, Table};
 use crate::view::{Layers, View};
@@ -21,6 +23,7 @@ pub struct Writer {
     shared: Arc<Shared>,
     mode: Mode,
     has_changes: bool,
+    version: u64,
 }
 
 enum Mode {
@@ -57,17 +60,50 @@ impl fmt::Debug for Writer {
 impl Writer {
     /// Sets the value of `key`. Key and value may have up to 1 GiB each.
     pub fn put(&mut self, table: Table<'_>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.view.note_slot(table);
         self.set(table.name, &table.stored_key(key.as_ref()), Some(value.as_ref()));
     }
 
     /// Deletes `key`, if it is there.
     pub fn delete(&mut self, table: Table<'_>, key: impl AsRef<[u8]>) {
+        self.view.note_slot(table);
         self.set(table.name, &table.stored_key(key.as_ref()), None);
     }
 
     /// Deletes all keys of a range. This reads nothing from the disk, however many there are.
     pub fn delete_range(&mut self, table: Table<'_>, keys: impl KeyRange) {
+        self.view.note_slot(table);
         self.delete_span(table.name, Span::of(table, keys.ends()));
+    }
+
+    /// A number for the command that is being applied, such as the version of an object that it writes. It is greater than that
+    /// of every earlier command for the same key, also if the key's slot has come from another group. Log indexes are not.
+    /// It is 0 outside a command.
+    #[doc(alias("revision", "etag"))]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Runs a command that has this `version`. If it uses slotted rows outside `slots`, its writes are taken back, and the
+    /// result is `None`.
+    #[doc(hidden)]
+    pub fn command<T>(
+        &mut self,
+        version: u64,
+        slots: Option<SlotSet>,
+        work: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
+        let before = slots.is_some().then(|| self.view.0.clone());
+        (self.version, self.view.2) = (version, slots.map(Limit::new));
+        let done = work(self);
+        self.version = 0;
+        match self.view.2.take().zip(before) {
+            Some((limit, before)) if limit.was_crossed() => {
+                self.view.0 = before;
+                None
+            }
+            _ => Some(done),
+        }
     }
 
     pub(crate) fn set(&mut self, name: Name<'_>, key: &[u8], value: Option<&[u8]>) {
@@ -77,7 +113,7 @@ impl Writer {
         }
     }
 
-    fn delete_span(&mut self, name: Name<'_>, span: Span) {
+    pub(crate) fn delete_span(&mut self, name: Name<'_>, span: Span) {
         let layers = match &span.end {
             _ if span.is_empty() => None,
             End::Before(end) => self.change(Action::DeleteRange, name, &span.from, end),
@@ -116,7 +152,13 @@ impl Writer {
     }
 
     pub(crate) fn for_batch(shared: &Arc<Shared>) -> Result<Self, Error> {
-        Ok(Self { view: shared.begin()?, shared: shared.clone(), mode: Mode::Batch, has_changes: false })
+        Ok(Self {
+            view: shared.begin()?,
+            shared: shared.clone(),
+            mode: Mode::Batch,
+            has_changes: false,
+            version: 0,
+        })
     }
 
     pub(crate) fn for_load(shared: &Arc<Shared>) -> Result<Self, Error> {

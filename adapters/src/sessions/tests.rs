@@ -198,3 +198,24 @@ fn a_restored_machine_continues_like_the_one_that_was_stored() {
         }
     }
 }
+
+#[test]
+fn a_refusal_is_kept_like_a_reply_also_in_a_snapshot() {
+    for refusal in [SessionError::Moved, SessionError::OtherSlot] {
+        let entry = |index, payload, sequence| {
+            Entry::<crate::T>::new(openraft_engine::LogId::new(1, 1, index), payload)
+                .in_session(ClientSession { client_id: 7, sequence })
+        };
+        let write = |index, sequence| entry(index, EntryPayload::Normal(Bytes::new()), sequence);
+        let (mut sessions, mut read) = (ClientSessions::new(), ClientSessions::new());
+        sessions.apply(&entry(1, EntryPayload::Blank, 0), |_| ());
+        let refused = sessions.apply_or_refuse(&write(2, 1), |_| Ok::<_, ()>(Err(refusal)));
+        assert_eq!(refused, Ok(Some(Err(refusal))));
+        read.read(ClusterVersion::SLOTS, &mut &sessions.encode(ClusterVersion::SLOTS)[..]).unwrap();
+        assert_eq!(read.apply(&write(3, 1), |_| panic!("a late copy is executed")), Some(Err(refusal)));
+        let (executed, _) = read.apply(&write(4, 2), |_| ()).unwrap().unwrap();
+        // The session answers before the slot is checked.
+        let repeated = read.apply_or_refuse(&write(5, 2), |_| Ok::<_, ()>(Err(refusal)));
+        assert_eq!(repeated, Ok(Some(Ok((executed, ())))));
+    }
+}

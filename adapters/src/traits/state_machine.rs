@@ -257,6 +257,13 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         false
     }
 
+    /// Whether the next batch may have a proposal that it refuses. Then [`apply_in_sessions`](Self::apply_in_sessions) gets
+    /// the batch, even if no session concerns it.
+    #[doc(hidden)]
+    fn may_refuse(&self) -> bool {
+        false
+    }
+
     /// Whether the state machine implements [`pass_cut`](Self::pass_cut). `false`, the default: then a restore or a
     /// recovery raises only the term, and the log indexes go on from those of the data.
     fn passes_cuts(&self) -> bool {

@@ -61,7 +61,8 @@ fn find_misplaced<C: RaftTypeConfig>(replicas: &Replicas<C>) -> Vec<Misplaced<C>
         let ([voters], true) = (membership.voters(), metrics.current_leader == Some(metrics.id)) else {
             return None;
         };
-        let to = preferred_leader(*group, voters).filter(|to| !undialled.contains(to))?;
+        let chosen = (replicas.parts.chosen_leader)(*group).filter(|to| voters.contains(to));
+        let to = chosen.or_else(|| preferred_leader(*group, voters)).filter(|to| !undialled.contains(to))?;
         let ready = |follower: &openraft_core::FollowerMetrics<C>| {
             follower.reachable && follower.matched >= metrics.committed
         };

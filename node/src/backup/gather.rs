@@ -24,6 +24,7 @@ use crate::offline::backup::BackupError;
 use crate::offline::backup::bundle::{self, EMPTY_LINE, Pieces};
 use crate::plan::guards::serving_replica;
 use crate::plan::own_groups::may_have_own_groups;
+use crate::plan::slots::hold::Hold;
 
 /// How long a group may be without a node that gives its backup. An election or a move takes less.
 const MISSING_FOR: Duration = Duration::from_secs(10);
@@ -59,8 +60,7 @@ impl Inventory {
         has_own_groups: bool,
     ) -> Result<BTreeMap<u64, Source>, String> {
         let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
-        let numbers: BTreeSet<u64> =
-            groups.iter().map(|it| it.number).chain(self.planned.keys().copied()).collect();
+        let numbers: BTreeSet<u64> = groups.iter().map(|it| it.number).chain(self.needed_groups()).collect();
         if let Some(duplicate) = duplicate_number(&groups) {
             return Err(format!(
                 "there are two groups with the number {duplicate}: destroy one of them first"
@@ -126,7 +126,12 @@ pub(crate) fn backup(
     Box::pin(async move {
         let taken_at = unix_seconds();
         // This comes first, so that the inventory knows the members and the plan.
-        let confirmed = replica.confirmed(consistency).await?;
+        let mut confirmed = replica.confirmed(consistency).await?;
+        let hold =
+            Hold::take(replica, consistency).await.map_err(|reason| BackupError::HasGroups { reason })?;
+        if hold.is_some() {
+            confirmed = replica.confirmed(consistency).await?;
+        }
         let sources = find_sources(replica, consistency).await?;
         let own = backup_up_to(replica, confirmed, taken_at).await?;
         let counts_from = confirmed.map(|_| taken_at);
@@ -139,9 +144,19 @@ pub(crate) fn backup(
             .flat_map(move |(group, source)| {
                 part(node.borrowed(), group, source, consistency, failed.clone())
             })
+            .chain(checking(replica.borrowed(), hold))
             .inspect_err(|error| tracing::warn!(%error, "a backup is incomplete"));
         Ok(noting_its_end(replica, bundle::encoded(parts, own.chain(others).boxed()), counts_from))
     })
+}
+
+/// Has no piece, and an error if slots have moved in spite of the `hold`.
+fn checking(node: Replica, hold: Option<Hold>) -> Pieces {
+    let check = async move { hold?.check(&node).await.err() };
+    let failure = |reason| {
+        futures::future::ready(Option::map(reason, |it| Err(StorageError::message("ending the backup", it))))
+    };
+    stream::once(check).filter_map(failure).boxed()
 }
 
 /// When all `pieces` are read without an error, they count as this node's last backup. A stale one has no `taken_at`.

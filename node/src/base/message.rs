@@ -89,6 +89,8 @@ pub(crate) enum LeaderRequest<D = ()> {
     ChangePlan(Vec<PlanEdit>),
     /// Asks whether this store answers the member that is asked. Only in clusters with a plan.
     Hears(Replica<u64>),
+    /// An encoded call that any replica of a planned group answers, for a node that has none. Earlier releases than 0.4.0 refuse it.
+    ForReplica(bytes::Bytes),
 }
 
 /// A proposal of the application's type.
@@ -164,13 +166,14 @@ impl<D> LeaderRequest<D> {
             Self::RaiseAppVersion(to) => LeaderRequest::RaiseAppVersion(to),
             Self::ChangePlan(edits) => LeaderRequest::ChangePlan(edits),
             Self::Hears(store) => LeaderRequest::Hears(store),
+            Self::ForReplica(call) => LeaderRequest::ForReplica(call),
         }
     }
 
     /// Whether the request is idempotent, so that it may be sent again if its outcome is unknown.
     pub(crate) fn is_repeatable(&self) -> bool {
         // A second request to open a session might open it again after it has expired.
-        !matches!(self, Self::Write(_) | Self::OpenSession(_))
+        !matches!(self, Self::Write(_) | Self::OpenSession(_) | Self::ForReplica(_))
     }
 }
 
@@ -188,7 +191,7 @@ pub(crate) enum Outcome {
     Refused(String),
     /// The outcome is unknown: the request may still take effect.
     Unknown(String),
-    /// A write in a client session, which was not executed because of the session.
+    /// A write that was not executed, because of its client session or of its key.
     NotInSession(SessionError),
     /// There are no client sessions.
     NoSessions(String),
@@ -221,6 +224,12 @@ impl Outcome {
             Self::Refused(reason) => WriteError::Refused { reason },
             Self::Unknown(reason) => WriteError::OutcomeUnknown { reason },
             Self::NotInSession(SessionError::ReplyDropped) => WriteError::ReplyDropped,
+            Self::NotInSession(error @ SessionError::Moved) => {
+                WriteError::Moved { reason: error.to_string() }
+            }
+            Self::NotInSession(error @ SessionError::OtherSlot) => {
+                WriteError::Refused { reason: error.to_string() }
+            }
             Self::NotInSession(error) => WriteError::SessionOver { reason: error.to_string() },
             Self::NoSessions(reason) => WriteError::NoSessions { reason },
         })

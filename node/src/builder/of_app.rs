@@ -335,7 +335,9 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         if self.network.is_none()
             && !matches!(&self.machine.place, Storage::Store(Store { groups: None, .. }))
         {
-            return Ok(Some(Planning::new(self.machine.states.clone(), settings.clone())));
+            let states = &self.machine.states;
+            let keyed = A::keys().map(|_| Box::new(states.clone()) as _);
+            return Ok(Some(Planning::new(states.clone(), keyed, settings.clone())));
         }
         let reason = "a plan needs a store for groups, and the library's own network";
         settings.wish.map_or(Ok(None), |_| Err(StartError::Incomplete(reason.to_owned())))

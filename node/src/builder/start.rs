@@ -178,7 +178,8 @@ async fn start_groups<C: NodeTypeConfig>(
     if let Some(planning) = starting.settings.planning.clone() {
         let (own, of_history) = (AnyRaft::metrics_reader(raft), planning.clone());
         parts.may_have_history = Arc::new(move |group| of_history.may_have_history(own().vote.term, group));
-        let own = AnyRaft::metrics_reader(raft);
+        let (own, of_leaders) = (AnyRaft::metrics_reader(raft), planning.clone());
+        parts.chosen_leader = Arc::new(move |group| of_leaders.chosen_leader(group));
         parts.admits = Arc::new(move |group, group_id, new| planning.admits(&own(), group, group_id, new));
     }
     let metrics = raft.metrics();

@@ -52,6 +52,7 @@ use crate::observe::verdicts::Verdicts;
 use crate::peers::budget::RequestBudget;
 use crate::peers::forward::Forwarder;
 use crate::plan::start_planning;
+use crate::request::carry_out::Calls;
 use crate::safeguards::app_version::stop_when_too_old;
 use crate::safeguards::comparison::round::start_comparing;
 use crate::safeguards::dials::knowledge::Dials;
@@ -268,6 +269,7 @@ impl Starting {
         features
             .with(planning.clone())
             .with(planning.clone().map(|planning| planning as Arc<dyn Placement>))
+            .with(planning.clone().map(|planning| planning as Arc<dyn Calls>))
             .with(self.dials.clone())
             .with(comparisons.clone())
             .with(token)

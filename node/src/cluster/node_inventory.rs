@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::placement;
 use crate::erased::groups::AnyGroupStatus;
-use crate::host::group_info::{self, GroupInfo};
+use crate::host::group_info::{self, GroupInfo, GroupLoad};
 use crate::host::quarantine::Quarantine;
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
@@ -16,6 +16,7 @@ use crate::peers::forward::Forwarder;
 use crate::peers::whois::Found;
 use crate::safeguards::comparison::advice::{Differences, differences};
 use crate::safeguards::dials::knowledge::Dials;
+use crate::safeguards::room::Capacity;
 use crate::safeguards::room::shortages::{self, Shortages};
 
 /// Where a node tells its [`NodeInventory`]. Releases 0.1.0 and 0.2.0 do not have this path.
@@ -46,6 +47,9 @@ pub(crate) struct NodeInventory {
     /// Whether its replicas have [`received_bytes`](HeldReplica::received_bytes). Those of release 0.3.0 do not.
     #[serde(default)]
     pub(crate) tells_transfers: bool,
+    /// Whether its application has keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_keys: bool,
     /// Whether it runs release 0.1.0 or 0.2.0.
     #[serde(skip)]
     pub(crate) of_an_earlier_release: bool,
@@ -80,6 +84,12 @@ pub(crate) struct HeldReplica {
     /// How many bytes of a snapshot it has received so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) received_bytes: Option<u64>,
+    /// Release 0.3.0 does not tell it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) load: Option<GroupLoad>,
+    /// Whether it refuses its slots, until it is reconciled with the plan.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) awaits_slots: bool,
     /// Only a recovery asks for this.
     #[serde(skip)]
     pub(crate) checked: Checked,
@@ -235,12 +245,20 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
     let is_planned = |group| plan.is_some_and(|plan| plan.is_open(group));
     let incoming = node.host.transfers.list().into_iter().filter(|transfer| !transfer.sends);
     let received: BTreeMap<u64, u64> = incoming.map(|transfer| (transfer.group, transfer.bytes)).collect();
+    let loads = Capacity::loads(&node.host);
     let held = |(group, status)| {
         // In this order, the plan's table has at least the entries that are reported as applied.
         let held = HeldReplica::of(group, status);
         let plan_size = plan.and_then(|plan| plan.size_known_by(group));
         let received_bytes = received.get(&group).copied();
-        HeldReplica { is_planned: is_planned(group), plan_size, received_bytes, ..held }
+        HeldReplica {
+            is_planned: is_planned(group),
+            plan_size,
+            received_bytes,
+            load: loads.get(&group).copied(),
+            awaits_slots: plan.is_some_and(|plan| plan.awaits_slots(group)),
+            ..held
+        }
     };
     let mut groups: Vec<HeldReplica> = groups.map(held).collect();
     let (replica, cluster_id) = (node.raft.replica(), node.cluster_id());
@@ -262,6 +280,7 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         differences: differences(node),
         shortages: shortages::of(node),
         tells_transfers: true,
+        has_keys: plan.is_some_and(|plan| plan.has_keys()),
         of_an_earlier_release: false,
     }
 }

@@ -21,6 +21,12 @@ pub(crate) trait Placement: Send + Sync {
     /// The groups that the plan has.
     fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned>;
 
+    /// Whether this node's replica of `group` refuses its slots, until it is reconciled with the plan.
+    fn awaits_slots(&self, group: u64) -> bool;
+
+    /// Whether the application has keys.
+    fn has_keys(&self) -> bool;
+
     /// Refuses to remove nodes that run and may still have replicas of the plan.
     fn check_drained(
         &self,

@@ -12,6 +12,7 @@ use crate::base::error::ReadyError;
 use crate::base::status::NodeStatus;
 use crate::base::types::NodeTypes;
 use crate::state::SharedState;
+use crate::state::keyed::write_in;
 use crate::state::memory::shared;
 use crate::state::watching::await_applied;
 
@@ -55,7 +56,7 @@ impl<A: Protocol> Group<A> {
     }
 
     /// Writes a command, like [`Node::write`](crate::Node::write): every member accepts it and sends it to
-    /// the leader.
+    /// the leader. A command whose [key](Protocol::keys) belongs to another group is refused.
     ///
     /// # Errors
     /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
@@ -63,7 +64,7 @@ impl<A: Protocol> Group<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.node.write(command).await.map(|written| written.reply)
+        self.submit(None, command).await.map(|written| written.reply)
     }
 
     /// Like [`write`](Self::write), and also waits until this replica has applied the command. So a read with
@@ -76,7 +77,7 @@ impl<A: Protocol> Group<A> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.applied_here(self.node.write(command).await?).await
+        self.applied_here(self.submit(None, command).await?).await
     }
 
     /// [`write_and_apply`](Self::write_and_apply) in a client session; see [`RaftNode::write_in_session`].
@@ -91,7 +92,15 @@ impl<A: Protocol> Group<A> {
         session: ClientSession,
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
-        self.applied_here(self.node.write_in_session(session, command).await?).await
+        self.applied_here(self.submit(Some(session), command).await?).await
+    }
+
+    async fn submit(
+        &self,
+        session: Option<ClientSession>,
+        command: A::Command,
+    ) -> Result<WriteReply<NodeTypes<A>>, WriteError> {
+        write_in::<A>(&self.node.replica, session, command).await
     }
 
     async fn applied_here(&self, written: WriteReply<NodeTypes<A>>) -> Result<A::Reply, WriteError> {
@@ -120,7 +129,8 @@ impl<A: Protocol> Group<A> {
 
     pub(crate) async fn confirm(&self, consistency: Consistency) -> Result<(), ReadError> {
         self.state.check()?;
-        self.node.confirm_read(consistency).await
+        self.node.confirm_read(consistency).await?;
+        A::keys().map_or(Ok(()), |_| self.state.gauges().check_slot(None))
     }
 
     /// Waits until this replica has applied an entry after `index`, and returns the index of the last one. Every
@@ -164,7 +174,7 @@ impl<A: Protocol> Group<A> {
         session: ClientSession,
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
-        self.node.write_in_session(session, command).await.map(|written| written.reply)
+        self.submit(Some(session), command).await.map(|written| written.reply)
     }
 
     /// Waits until this replica is a member and knows a leader.

@@ -27,6 +27,7 @@ pub struct Leader<A: Protocol> {
     raft: Raft<NodeTypes<A>>,
     state: SharedState<A>,
     app_version: Arc<AppVersion>,
+    planning: Option<Arc<Planning>>,
     group: u64,
     term: u64,
 }
@@ -37,6 +38,7 @@ impl<A: Protocol> Clone for Leader<A> {
             raft: self.raft.clone(),
             state: self.state.clone(),
             app_version: self.app_version.clone(),
+            planning: self.planning.clone(),
             ..*self
         }
     }
@@ -62,6 +64,8 @@ impl<A: Protocol> Leader<A> {
     /// After a restore or a recovery, the term goes on from the wall clock in microseconds, or from the data if that
     /// is further. So it rises then too, unless that clock is behind the one of an earlier restore or recovery. It
     /// needs 53 bits.
+    ///
+    /// Tokens of different groups cannot be compared. So the token for a key may fall when its slot moves to another group.
     pub fn token(&self) -> u64 {
         self.term
     }
@@ -70,12 +74,18 @@ impl<A: Protocol> Leader<A> {
     /// [limit](crate::NodeBuilder::state_limit) on the state does not hold for it.
     ///
     /// # Errors
-    /// See [`WriteError`]. It is `NotWritten` if the term is over.
+    /// See [`WriteError`]. It is `NotWritten` if the term is over. A command whose [key](Protocol::keys) belongs to another group is
+    /// refused.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect, but not after a write of a later term.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         let failed = |outcome: Outcome| outcome.into_result().expect_err("a failure has no reply");
+        if let Some((planning, key)) =
+            self.planning.as_ref().zip(A::keys().and_then(|keys| keys.of_command(&command)))
+        {
+            planning.check_key(self.group, key)?;
+        }
         if let needed @ 1.. = self.app_version.needed_by(&command) {
             self.app_version.admit(&self.raft, needed).await.map_err(failed)?;
         }
@@ -152,6 +162,7 @@ impl<A: Protocol> Jobs<A> {
                 raft: raft.unscreened(),
                 state: state.clone(),
                 app_version: self.app_version.clone(),
+                planning: self.planning.clone(),
                 group,
                 term: 0,
             };

@@ -13,3 +13,4 @@ pub(crate) mod node;
 mod on_disk;
 mod operating;
 pub(crate) mod raft_node;
+mod resizing;

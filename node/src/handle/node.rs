@@ -1,7 +1,7 @@
 //! `Node`: a running node for an application, with its state in memory or on disk.
 
 use openraft_adapters::ClientSession;
-use openraft_client::{App, Consistency, Protocol, ReadError, WriteError};
+use openraft_client::{App, Consistency, Listing, Page, Protocol, ReadError, WriteError};
 use openraft_core::{Fatal, Raft};
 
 use super::group::Group;
@@ -11,9 +11,13 @@ use crate::base::error::ReadyError;
 use crate::base::message::LeaderRequest;
 use crate::base::status::NodeStatus;
 use crate::base::types::NodeTypes;
+use crate::host::replica::Replica;
+use crate::plan::slots::calls;
+use crate::plan::slots::keyed::routes_by_key;
 use crate::request::submit;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
+use crate::state::keyed::{read_by_key, write_by_key};
 
 /// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and
 /// does not wait for unfinished requests; [`shutdown`](Node::shutdown) does.
@@ -69,7 +73,8 @@ impl<A: Protocol> Node<A> {
         Groups::of(self.raft_node().clone(), self.states.clone())
     }
 
-    /// The part of the node that does not depend on the application. It has a few rare calls that `Node` lacks.
+    /// The part of the node that does not depend on the application. It has a few rare calls that `Node` lacks. It knows no
+    /// [keys](Protocol::keys): its writes, and those through [`raft`](Self::raft), always go to the group 0.
     pub fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
         self.own.raft_node()
     }
@@ -92,13 +97,30 @@ impl<A: Protocol> Node<A> {
     /// time limit is `write_timeout_ms`. Until then, the node tries again if the command was certainly not
     /// proposed, but never if it may have been.
     ///
+    /// With [keys](Protocol::keys) and a plan, the command goes to the group of its key, wherever that is. One without a key is
+    /// refused: give it to a [`group`](Self::group).
+    ///
     /// # Errors
     /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.own.write(command).await
+        match self.by_key() {
+            Some(node) => Box::pin(write_by_key::<A>(node, None, command)).await.map(|(_, reply)| reply),
+            None => self.own.write(command).await,
+        }
+    }
+
+    /// The replica of the group 0, if requests go to the groups of their keys.
+    fn by_key(&self) -> Option<&Replica> {
+        Some(&*self.raft_node().replica).filter(|node| A::keys().is_some() && routes_by_key(node))
+    }
+
+    /// The group 0, for a call that only this one takes.
+    fn unless_by_key(&self) -> Result<&Group<A>, WriteError> {
+        let reason = "with keys and a plan, make this call on the replica that `Node::group` returns, or use a `Client`";
+        self.by_key().map_or(Ok(&self.own), |_| Err(WriteError::Refused { reason: reason.to_owned() }))
     }
 
     /// Like [`write`](Self::write), and also waits until this node has applied the command; see
@@ -107,7 +129,7 @@ impl<A: Protocol> Node<A> {
     /// # Errors
     /// Like [`Group::write_and_apply`].
     pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
-        self.own.write_and_apply(command).await
+        self.unless_by_key()?.write_and_apply(command).await
     }
 
     /// [`write_and_apply`](Self::write_and_apply) in a client session; see [`Group::write_and_apply_in_session`].
@@ -119,11 +141,11 @@ impl<A: Protocol> Node<A> {
         session: ClientSession,
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
-        self.own.write_and_apply_in_session(session, command).await
+        self.unless_by_key()?.write_and_apply_in_session(session, command).await
     }
 
     /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires.
-    /// Every node can do this.
+    /// Every node can do this. With [keys](Protocol::keys) and a plan, a replica of the key's group answers.
     ///
     /// # Errors
     /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
@@ -132,7 +154,24 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
-        self.own.read(query, consistency).await
+        match self.by_key() {
+            Some(node) => {
+                Box::pin(read_by_key::<A>(node, None, query, consistency)).await.map(|(_, answer)| answer)
+            }
+            None => self.own.read(query, consistency).await,
+        }
+    }
+
+    /// One page of the rows of any slotted table, over all groups; see [`Client::list`](crate::Client::list). The pages are
+    /// [no single instant](Page).
+    ///
+    /// # Errors
+    /// Like [`read`](Self::read). It is refused without keys, a plan or tables.
+    ///
+    /// # Cancellation
+    /// The future may be dropped at any time.
+    pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
+        calls::list(&self.raft_node().replica, listing.clone()).await
     }
 
     /// Waits until this node has applied an entry after `index`; see [`Group::applied_beyond`].
@@ -167,7 +206,7 @@ impl<A: Protocol> Node<A> {
         session: ClientSession,
         command: A::Command,
     ) -> Result<A::Reply, WriteError> {
-        self.own.write_in_session(session, command).await
+        self.unless_by_key()?.write_in_session(session, command).await
     }
 
     /// Removes the node `id` from the cluster; see [`RaftNode::remove_member`].

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft_adapters::Env;
+use openraft_adapters::SessionError;
 use openraft_engine::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -84,6 +85,7 @@ impl Counters {
                 &self.done
             }
             Outcome::NotTaken(_) | Outcome::Refused(_) | Outcome::NoSessions(_) => &self.not_proposed,
+            Outcome::NotInSession(SessionError::Moved | SessionError::OtherSlot) => &self.not_proposed,
             Outcome::Overloaded(_) => &self.overloaded,
             Outcome::Unknown(_) | Outcome::NotInSession(_) => &self.unknown,
         };

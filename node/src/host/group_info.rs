@@ -82,3 +82,13 @@ pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
         ..of_role(role, waiting_for)
     }
 }
+
+/// The size of a group's state, and its requests. The rates are averages since an earlier look, at least ten seconds ago.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct GroupLoad {
+    /// `None` if the application does not tell it.
+    pub(crate) bytes: Option<u64>,
+    pub(crate) writes_per_s: u64,
+    pub(crate) reads_per_s: u64,
+}

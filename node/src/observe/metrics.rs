@@ -1,5 +1,7 @@
 //! The metrics of a node in the text form of Prometheus. `docs/monitoring.md` lists them.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -21,6 +23,7 @@ use super::verdicts::last_verdict;
 use crate::base::status::Verdict;
 use crate::erased::metrics::Follower;
 use crate::host::counters::{Label, label};
+use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::{self, replaced_states};
 use crate::safeguards::dials::knowledge::Dials;
@@ -28,6 +31,9 @@ use crate::safeguards::room::Capacity;
 
 /// The form of [`RaftNode::prometheus`](crate::RaftNode::prometheus), for the header `content-type`.
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
+
+/// How many of the largest replicas have series of their own, and how many of the busiest. A node may have thousands.
+const TOP_REPLICAS: usize = 10;
 
 /// The certificates whose ends the metrics show.
 pub(crate) struct Certificates {
@@ -204,6 +210,9 @@ pub(crate) fn prometheus(node: &Replica) -> String {
         "Those of them whose replica could not start, or has stopped",
         failed.count(),
     );
+    if !groups.is_empty() {
+        show_loads(node, &mut shown);
+    }
     show_verdict(node, &mut shown);
     let Certificates { of_node, of_server } = node.host.features.get();
     if of_node.is_some() || of_server.is_some() {
@@ -281,6 +290,30 @@ fn show_service(node: &Replica, shown: &mut Exposition) {
     );
 }
 
+fn show_loads(node: &Replica, shown: &mut Exposition) {
+    let loads = Capacity::loads(&node.host);
+    let top = largest_and_busiest(&loads);
+    let series = |value: fn(&GroupLoad) -> u64| -> Vec<(Label, u64)> {
+        top.iter().map(|group| (label("group", group), value(&loads[group]))).collect()
+    };
+    let help = "For the largest and the busiest replicas of the node: the size of the state, or 0";
+    shown.gauges("group_state_bytes", help, series(|load| load.bytes.unwrap_or(0)));
+    let help = "The commands that such a replica applies in a second";
+    shown.gauges("group_writes_per_second", help, series(|load| load.writes_per_s));
+    let help = "The queries that such a replica answers in a second";
+    shown.gauges("group_reads_per_second", help, series(|load| load.reads_per_s));
+}
+
+/// Among equals, the lower numbers come first, so that an idle node keeps its series.
+fn largest_and_busiest(loads: &BTreeMap<u64, GroupLoad>) -> BTreeSet<u64> {
+    let top = |measure: fn(&GroupLoad) -> u64| {
+        let mut ranked: Vec<_> = loads.iter().map(|(group, load)| (Reverse(measure(load)), *group)).collect();
+        ranked.sort_unstable();
+        ranked.into_iter().take(TOP_REPLICAS).map(|(_, group)| group)
+    };
+    top(|load| load.bytes.unwrap_or(0)).chain(top(|load| load.writes_per_s + load.reads_per_s)).collect()
+}
+
 fn show_verdict(node: &Replica, shown: &mut Exposition) {
     let Some((age, health)) = last_verdict(node) else { return };
     let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
@@ -315,4 +348,21 @@ fn show_states(node: &Replica, shown: &mut Exposition) {
     );
     let limit = states.and_then(|states| states.limit()).unwrap_or(0);
     shown.gauge("state_limit_bytes", "A state of this size takes no more data; 0 without a limit", limit);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_ten_largest_and_the_ten_busiest_of_a_thousand_replicas_have_series() {
+        let load = |group: u64| GroupLoad {
+            bytes: Some(group),
+            writes_per_s: u64::from(group == 500),
+            reads_per_s: u64::from(group == 600),
+        };
+        let loads: BTreeMap<_, _> = (1..=1_000).map(|group| (group, load(group))).collect();
+        let expected: BTreeSet<u64> = (1..=8).chain([500, 600]).chain(991..=1_000).collect();
+        assert_eq!(largest_and_busiest(&loads), expected);
+    }
 }

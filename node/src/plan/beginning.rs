@@ -74,7 +74,7 @@ async fn first_edits(
     }
     let cluster = node.cluster_id().ok_or("the node has ended")?;
     let (slots, is_adopted) = (SlotMap::even(size.groups), existing == Existing::Adopted);
-    let mut layout = Layout { slots, replicas: size.replicas, begun_by: None, is_adopted };
+    let mut layout = Layout { slots, replicas: size.replicas, begun_by: None, is_adopted, moves: None };
     let mut edits = Vec::new();
     if is_adopted {
         for (group, row) in adopted(&inventory, &layout)? {
@@ -99,7 +99,10 @@ fn creator(inventory: &Inventory, layout: &Layout, cluster: ClusterId) -> Result
             "the groups are of a plan of {size} groups, and this program asks for {asked}: start it with {size}"
         ));
     }
-    if let Some(last) = kept.last().filter(|last| !layout.groups().contains(last)) {
+    // A group that states the size of this plan was added to it later.
+    let of_any_size =
+        held().filter(|held| held.is_planned && held.plan_size.is_none()).map(|held| held.info.group);
+    if let Some(last) = of_any_size.max().filter(|last| !layout.groups().contains(last)) {
         return Err(format!(
             "the group {last} was in a larger plan: run the program that asked for that one"
         ));

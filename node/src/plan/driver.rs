@@ -14,7 +14,7 @@ use super::pace::pause_of_a_round;
 use super::rows::NODE;
 use super::silence::{Presence, Presences, Silences, is_unheard};
 use super::view::{View, submit};
-use super::{GroupPlan, Planning, placing, voters};
+use super::{GroupPlan, Planning, balancing, placing, slots, voters};
 use crate::base::message::VoterCheck;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
@@ -30,6 +30,8 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
             biased;
             _ = node.raft.wait_for_event(|metrics| !metrics.leads() || metrics.vote != vote) => {}
             () = lead(node, planning).boxed() => {}
+            () = slots::drive(node, planning).boxed() => {}
+            () = balancing::run(node, planning).boxed() => {}
         }
         *planning.obstacle.lock() = None;
         node.host.env.sleep(pause_of_a_round(0)).await;
@@ -87,9 +89,7 @@ impl Driver<'_> {
         let Self { node, planning, .. } = *self;
         let hint = planning.present_view(node).ok_or("there is no plan")?;
         self.listen(&hint).await;
-        let is_idle = self.idle_at.as_ref().is_some_and(|idle| {
-            idle.table.is_same_as(&hint.table) && idle.members.log_id == hint.members.log_id
-        });
+        let is_idle = self.idle_at.as_ref().is_some_and(|idle| idle.is_same_as(&hint));
         if !is_idle {
             self.watch.note_moves(&hint, &self.presences, node.host.env.now());
         }

@@ -8,6 +8,7 @@ use openraft_multi::GroupError;
 
 use super::Planning;
 use super::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
+use super::slots::holdings::{Gate, HOLDINGS};
 use super::view::View;
 use crate::arrival::waiting::Waiting;
 use crate::base::sets::named;
@@ -37,6 +38,9 @@ impl Planning {
     pub(crate) async fn until_it_serves(&self, group: u64, group_id: Option<ClusterId>) {
         if !self.lets_serve(group, group_id) {
             self.tables.until_row(group, OPEN).await;
+        }
+        if self.lacks_holdings(group) {
+            self.tables.until_row(group, HOLDINGS).await;
         }
     }
 
@@ -80,8 +84,9 @@ pub(crate) fn has_plan(node: &Replica) -> bool {
 pub(crate) fn check_not_planned(node: &Replica, group: u64) -> Result<(), GroupError> {
     let Some(planning) = Planning::on(&node.host) else { return Ok(()) };
     let wished = planning.settings.size().map(|size| size.groups);
-    match present_plan(node).map(|view| view.layout.slots.groups).or(wished) {
-        Some(last) if (1..=last.into()).contains(&group) => Err(GroupError::Refused {
+    let last = |view: View| view.former_groups().last().unwrap_or(*view.layout.groups().end());
+    match present_plan(node).map(last).or(wished.map(u64::from)) {
+        Some(last) if (1..=last).contains(&group) => Err(GroupError::Refused {
             group,
             reason: format!(
                 "the plan places the groups 1 to {last} by itself: give your own ones greater numbers"
@@ -103,8 +108,23 @@ pub(crate) fn check_may_create(node: &Replica, group: u64) -> Result<(), GroupEr
 
 /// The replica of `group` on `host`, if one runs and the application may use it.
 pub(crate) fn serving_replica(host: &Arc<Host>, group: u64) -> Option<Replica> {
+    replica_if(host, group, |planning, id| {
+        planning.lets_serve(group, id) && planning.knows_its_slots(group, id)
+    })
+}
+
+/// The same, but it need not know its slots.
+pub(super) fn open_replica(host: &Arc<Host>, group: u64) -> Option<Replica> {
+    replica_if(host, group, |planning, id| planning.lets_serve(group, id))
+}
+
+fn replica_if(
+    host: &Arc<Host>,
+    group: u64,
+    allows: impl Fn(&Planning, Option<ClusterId>) -> bool,
+) -> Option<Replica> {
     let AnyGroupReplica { raft, standing, waiting, named_group, .. } = host.groups()?.replica(group)?;
-    if Planning::on(host).is_some_and(|planning| !planning.lets_serve(group, named_group)) {
+    if Planning::on(host).is_some_and(|planning| !allows(planning, named_group)) {
         return None;
     }
     let (arrival, of) = (Waiting::Joining(waiting), WhichGroup::Other(group));
@@ -127,16 +147,40 @@ impl Placement for Planning {
     fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned> {
         let Some(view) = self.present_view(own) else { return BTreeMap::new() };
         let replicas = view.node_ids().count().min(view.layout.replicas.into());
+        let (owners, cluster) =
+            (view.layout.moves.as_ref().map(|_| view.layout.slots.owners()), own.cluster_id());
+        let has_slots = |group| {
+            owners.as_ref().is_none_or(|owners| owners.get(&group).is_some_and(|slots| !slots.is_empty()))
+        };
         let planned = |group| {
-            let row = view.group(group).filter(|row| row.is_complete())?;
+            let row =
+                view.group(group).filter(|row| row.is_complete() && view.layout.groups().contains(&group))?;
             Some(Planned {
                 id: row.id(),
                 holders: view.holders(&row),
                 replicas,
                 is_settled: view.is_settled(&row),
+                is_spare: false,
+                abandoned: Vec::new(),
+                awaits_slots: view.awaits_slots(group, cluster) && has_slots(group),
             })
         };
-        view.layout.groups().map(|group| (group, planned(group).unwrap_or_default())).collect()
+        let unfinished = |group| Planned {
+            is_spare: !has_slots(group),
+            abandoned: view.group(group).unwrap_or_default().abandoned,
+            ..Planned::default()
+        };
+        let groups = view.layout.groups().chain(view.former_groups());
+        groups.map(|group| (group, planned(group).unwrap_or_else(|| unfinished(group)))).collect()
+    }
+
+    fn awaits_slots(&self, group: u64) -> bool {
+        Gate::of(&self.tables.table(group), || self.tables.cuts(group))
+            .is_some_and(|gate| !gate.is_reconciled)
+    }
+
+    fn has_keys(&self) -> bool {
+        self.keyed.is_some()
     }
 
     fn check_drained(

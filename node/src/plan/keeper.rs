@@ -56,10 +56,8 @@ async fn follow_plan(node: &Replica, planning: &Planning) {
     let (mut seen, mut rounds_left) = (None::<(View, u64)>, 0_u32);
     while let Some((hint, groups)) = planning.present_view(node).zip(node.host.groups()) {
         let (revision, pause) = (groups.revision(), pause_of_a_round(hint.layout.slots.groups));
-        let is_unchanged = seen.as_ref().is_some_and(|(view, of_groups)| {
-            view.table.is_same_as(&hint.table)
-                && (view.members.log_id, *of_groups) == (hint.members.log_id, revision)
-        });
+        let is_unchanged =
+            seen.as_ref().is_some_and(|(view, of_groups)| view.is_same_as(&hint) && *of_groups == revision);
         rounds_left = rounds_left.saturating_sub(1);
         if !is_unchanged || rounds_left == 0 {
             let is_done = keeper.round(&hint, &*groups).await.unwrap_or_else(|reason| {
@@ -228,11 +226,14 @@ impl Keeper<'_> {
         };
         let mut joins = self.waiting_since.iter().filter(catches_up).count();
         let (mut due, mut is_done) = (Vec::new(), true);
-        let (first, last) = (self.last_group + 1, *view.layout.groups().end());
-        for group in (first..=last).chain(1..first) {
+        let last = *view.layout.groups().end();
+        let first = self.last_group.min(last) + 1;
+        for group in (first..=last).chain(1..first).chain(view.former_groups()) {
             // After a recovery, a row may be missing although this node has the group.
             let row = view.group(group).unwrap_or_default();
             let step = match locals.get(&group) {
+                Some(Local::Runs(held, _)) if group > last => steps::of_removed_group(view, &row, held),
+                _ if group > last => None,
                 None => steps::without_replica(view, &row, me),
                 Some(Local::Runs(held, _)) => steps::with_replica(view, &row, me, held),
                 Some(Local::Useless) => steps::with_useless_replica(view, &row, me),

@@ -5,6 +5,7 @@
 //! belongs to a [slot](crate::slot_of), and a slot to a group.
 //!
 //! [`Node::plan`](crate::Node::plan) shows the plan, and [`Node::drain`](crate::Node::drain) empties a node before it is removed.
+//! With [keys](crate::Protocol::keys) and slotted tables, [`Node::resize`](crate::Node::resize) splits and merges groups while they serve.
 //! `docs/groups.md` in the repository is the guide.
 
 // `docs/internals/plan.md` has the rules of the plan and the reasons for them.
@@ -17,9 +18,12 @@
 //   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
 // - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
 //   `earlier_history`: which new groups must begin above the terms of a lost one.
+// - `balancing` evens out bytes and requests, and `pins` keeps a group where an operator has put it.
+// - `slots`: checks keys, and moves slots between groups.
 // - `own_groups`: which nodes have groups outside the plan.
 // - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
 
+mod balancing;
 pub(crate) mod beginning;
 pub(crate) mod drain;
 mod driver;
@@ -29,6 +33,7 @@ mod hindrances;
 mod keeper;
 pub(crate) mod own_groups;
 mod pace;
+pub(crate) mod pins;
 mod placing;
 pub(crate) mod recovery;
 mod retirement;
@@ -36,6 +41,7 @@ mod retirement;
 pub(crate) mod routes;
 mod rows;
 mod silence;
+pub(crate) mod slots;
 pub(crate) mod status;
 mod steps;
 mod tending;
@@ -49,17 +55,23 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use openraft_adapters::{PlanKey, PlanTable};
+use openraft_adapters::{HistoryCut, PlanKey, PlanTable, SESSION_LIFETIME};
 use openraft_client::SLOTS;
+
 use parking_lot::Mutex;
 
 pub use self::drain::Drain;
+pub use self::pins::GroupMove;
 pub use self::rows::NodeState;
 #[cfg(any(feature = "sled", feature = "routes"))]
 pub(crate) use self::rows::generation;
+pub use self::slots::moves::SlotMove;
+pub use self::slots::orders::Resize;
 pub use self::status::{PlanStatus, PlannedGroup, PlannedNode};
 
+use self::slots::keyed::Keyed;
 use crate::host::Host;
+
 use crate::host::replica::Replica;
 
 /// The most replicas of one group. More would only make writes slower.
@@ -91,11 +103,16 @@ pub struct GroupPlan {
     /// `None` if the program begins the plan itself.
     size: Option<Size>,
     repair_after: Duration,
+    split_above: Option<u64>,
+    move_bytes: u64,
+    move_rate: u64,
+    keep_empty_for: Duration,
 }
 
 impl GroupPlan {
     /// The groups 1 to `groups`, at most 16,384. Each has `replicas` replicas, at most 9, or one on every node if
-    /// there are fewer nodes. Neither number can be changed later.
+    /// there are fewer nodes. The number of replicas cannot be changed later, and that of groups only by
+    /// [`Node::resize`](crate::Node::resize). Go on giving the first one then.
     pub fn new(groups: u16, replicas: u8) -> Self {
         Self { size: Some(Size { groups, replicas }), ..Self::deferred() }
     }
@@ -103,7 +120,14 @@ impl GroupPlan {
     /// A plan whose numbers the program gives later, with [`RaftNode::begin_plan`](crate::RaftNode::begin_plan) or
     /// [`adopt_groups`](crate::RaftNode::adopt_groups).
     pub fn deferred() -> Self {
-        Self { size: None, repair_after: Duration::from_secs(600) }
+        Self {
+            size: None,
+            repair_after: Duration::from_secs(600),
+            split_above: None,
+            move_bytes: 2 << 20,
+            move_rate: 16 << 20,
+            keep_empty_for: SESSION_LIFETIME,
+        }
     }
 
     /// After this time of silence, the replicas of a node are made again on other nodes. Default: ten minutes. It
@@ -111,6 +135,33 @@ impl GroupPlan {
     #[must_use]
     pub fn repair_after(self, repair_after: Duration) -> Self {
         Self { repair_after, ..self }
+    }
+
+    /// A group whose state has more than `bytes` gives half of its slots to a new group, unless it has only one. This needs what
+    /// [`Node::resize`](crate::Node::resize) does. Default: no group is split by itself.
+    #[must_use]
+    pub fn split_above(self, bytes: u64) -> Self {
+        Self { split_above: Some(bytes), ..self }
+    }
+
+    /// Slots move in ranges that have about so many `bytes`, from 1 KiB on. Their keys wait meanwhile. A single slot may have
+    /// eight times as much; a larger one stays in its group. Default: 2 MiB.
+    #[must_use]
+    pub fn move_at_once(self, bytes: u64) -> Self {
+        Self { move_bytes: bytes.max(1 << 10), ..self }
+    }
+
+    /// How many bytes of slots move in a second, on average and at most; from 1 KiB on. Default: 16 MiB.
+    #[must_use]
+    pub fn move_rate(self, bytes: u64) -> Self {
+        Self { move_rate: bytes.max(1 << 10), ..self }
+    }
+
+    /// How long a group without slots stays. Only its sessions know what has become of a write in doubt: afterwards the outcome
+    /// of a repetition is unknown. Default: an hour, the life of a session.
+    #[must_use]
+    pub fn keep_empty_for(self, time: Duration) -> Self {
+        Self { keep_empty_for: time, ..self }
     }
 }
 
@@ -145,12 +196,19 @@ pub(crate) trait Tables: Send + Sync {
 
     /// Waits until that of a group has this row.
     async fn until_row(&self, group: u64, key: PlanKey);
+
+    fn cuts(&self, group: u64) -> Vec<HistoryCut>;
+
+    fn size(&self, group: u64) -> Option<u64>;
 }
 
 /// A node's part in the plan. Every node with an application and a store for groups has one, so that it follows
 /// the plan of its cluster whatever its own settings are.
 pub(crate) struct Planning {
     tables: Box<dyn Tables>,
+    /// `None` if the application has no keys.
+    keyed: Option<Box<dyn Keyed>>,
+    failures: slots::calls::Failures,
     settings: PlanSettings,
     /// Why this node has not begun the plan, as the leader or at the program's call.
     obstacle: Mutex<Option<String>>,
@@ -166,9 +224,15 @@ impl Planning {
         host.features.get::<Option<Arc<Self>>>().as_ref()
     }
 
-    pub(crate) fn new(tables: impl Tables + 'static, settings: PlanSettings) -> Arc<Self> {
+    pub(crate) fn new(
+        tables: impl Tables + 'static,
+        keyed: Option<Box<dyn Keyed>>,
+        settings: PlanSettings,
+    ) -> Arc<Self> {
         Arc::new(Self {
             tables: Box::new(tables),
+            keyed,
+            failures: Default::default(),
             settings,
             obstacle: Mutex::default(),
             replaced: Mutex::default(),

@@ -11,7 +11,7 @@ use openraft_client::Consistency;
 use openraft_engine::{ClusterVersion, StoreId};
 
 use super::Planning;
-use super::rows::{self, LAYOUT, Layout, OWN_GROUPS};
+use super::rows::{self, GROUP, Layout, OWN_GROUPS};
 use super::view::submit;
 use crate::erased::groups::AnyGroupStatus;
 use crate::host::replica::Replica;
@@ -112,10 +112,15 @@ async fn ensure_row(node: &Replica, planning: &Planning) -> Result<(), String> {
 }
 
 fn has_own_groups(node: &Replica, table: &PlanTable) -> bool {
-    let layout: Option<Layout> = rows::read(table, LAYOUT);
+    let layout = Layout::of(table);
+    // A replica of a removed group is about to be deleted.
+    let was_planned =
+        |layout: &Layout, group: u64| layout.moves.is_some() && table.get((GROUP, group)).is_some();
     node.host.group_statuses().iter().any(|(group, status)| {
         !matches!(status, AnyGroupStatus::Destroyed)
-            && layout.as_ref().is_none_or(|layout| !layout.groups().contains(group))
+            && layout
+                .as_ref()
+                .is_none_or(|layout| !layout.groups().contains(group) && !was_planned(layout, *group))
     })
 }
 

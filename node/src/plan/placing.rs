@@ -43,7 +43,9 @@ pub(super) fn decide(
         rows.retain(|group, row| !placer.mend(*group, row, reason));
     }
     if !placer.is_busy && placer.silent.is_empty() {
-        for (group, row) in rows.iter().filter(|(_, row)| view.is_settled(row)) {
+        for (group, row) in
+            rows.iter().filter(|(group, row)| view.is_settled(row) && !view.pin(**group).is_by_operator)
+        {
             placer.balance(*group, row);
         }
     }

@@ -4,13 +4,13 @@ use openraft_client::SlotMap;
 use openraft_client::api::{Code, ErrorBody};
 
 use super::Planning;
-use super::rows::{self, LAYOUT, Layout};
+
 use crate::host::replica::Replica;
 
 /// The group of each slot, or the answer for a client if this node has no plan.
 pub(crate) fn slot_map(node: &Replica) -> Result<SlotMap, ErrorBody> {
     let planning = Planning::on(&node.host);
-    match planning.and_then(|planning| rows::read::<Layout>(&planning.tables.table(0), LAYOUT)) {
+    match planning.and_then(|planning| planning.layout()) {
         Some(layout) => Ok(layout.slots),
         None if planning.is_some_and(|planning| planning.settings.wish.is_some()) => {
             Err(ErrorBody::new(Code::NotReady, "this node has no plan of groups yet"))
@@ -25,10 +25,7 @@ pub(crate) fn holders_of(replica: &Replica, group: u64) -> Vec<String> {
     let Some((row, view)) = view.and_then(|view| Some((view.group(group)?, view))) else {
         return Vec::new();
     };
-    let mut holders = view.holders(&row);
+    let mut holders = view.holders_in_order(group, &row);
     holders.retain(|node| *node != replica.raft.replica().node_id);
-    // The node that should lead usually does, and the groups do not all begin with the same one.
-    let first = openraft_multi::preferred_leader(group, &row.seats.iter().map(|seat| seat.node).collect());
-    holders.sort_by_key(|node| (!view.is_in_place(&row, *node), Some(*node) != first));
     holders.into_iter().filter_map(|node| view.address_of(node).map(str::to_owned)).collect()
 }

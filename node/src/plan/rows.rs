@@ -6,6 +6,8 @@ use openraft_engine::{BasicNode, ClusterId, LogId, StoreId, StoredMembership};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::slots::moves::Moves;
+
 pub(super) const LAYOUT: PlanKey = (0, 0);
 /// The kinds of rows whose number is that of a node, or of a group.
 pub(super) const NODE: u8 = 1;
@@ -16,6 +18,12 @@ pub(super) const OPEN: PlanKey = (3, 0);
 /// The kind of a row whose number is that of a node. While that has groups outside the plan, the row has its store in the
 /// group 0, and later `None`: a table never loses its last row. Release 0.3.0 keeps such rows, and does not read them.
 pub(super) const OWN_GROUPS: u8 = 4;
+// The kind 5 is `HOLDINGS`.
+/// The kinds of rows whose number is that of a group: the id under which it has learned its slots, and its `Pin`.
+pub(super) const RECONCILED: u8 = 6;
+pub(super) const PIN: u8 = 7;
+/// While backups write this row, no slots move.
+pub(super) const HOLD: PlanKey = (8, 0);
 
 /// The id of a group that the plan creates has these low bits. So a replica knows without the plan that it must
 /// take no data before its group is [`OPEN`].
@@ -66,9 +74,26 @@ pub(super) struct Layout {
     pub(super) begun_by: Option<ClusterId>,
     /// Whether the groups existed before the plan. Then one that is not [`OPEN`] yet may have data.
     pub(super) is_adopted: bool,
+    /// `None` unless keys are checked. It follows the other fields, so that the row keeps its earlier form without it.
+    #[serde(skip)]
+    pub(super) moves: Option<Moves>,
 }
 
 impl Layout {
+    pub(super) fn of(table: &PlanTable) -> Option<Self> {
+        match postcard::take_from_bytes(&table.get(LAYOUT)?.value).ok()? {
+            (layout, []) => Some(layout),
+            (layout, moves) => Some(Self { moves: Some(codec::decode_value(moves).ok()?), ..layout }),
+        }
+    }
+
+    pub(super) fn edit(&self, table: &PlanTable) -> PlanEdit {
+        match &self.moves {
+            None => write(table, LAYOUT, self),
+            Some(moves) => write(table, LAYOUT, &(self, moves)),
+        }
+    }
+
     pub(super) fn groups(&self) -> std::ops::RangeInclusive<u64> {
         1..=self.slots.groups.into()
     }
@@ -111,14 +136,14 @@ pub(super) struct GroupRow {
     pub(super) seats: Vec<Seat>,
     /// The index of the entry that states them.
     pub(super) stated: u64,
-    /// The ids of earlier attempts to create the group. They have taken no data.
+    /// The ids of earlier attempts to create the group, and of removed groups with its number. They have no data.
     pub(super) abandoned: Vec<ClusterId>,
     /// The nodes that cannot join the group, because they have a replica with its number that is of no use.
     pub(super) declined: Vec<u64>,
     /// The ids that recoveries have replaced. Their replicas may have data, and must not run.
     pub(super) replaced: Vec<ClusterId>,
     pub(super) recovery: Option<Recovering>,
-    /// The cluster whose operator has let the group begin empty. It may create the group.
+    /// The cluster that has added the group, or whose operator has let it begin empty. It may create the group.
     pub(super) emptied_by: Option<ClusterId>,
 }
 
@@ -235,6 +260,30 @@ impl GroupRow {
         let Self { wanted, declined, replaced, emptied_by, .. } = self.clone();
         let abandoned = with_id(&self.abandoned, self.id());
         Self { wanted, abandoned, declined, replaced, emptied_by, ..Self::default() }
+    }
+
+    pub(super) fn with_replica_moved(mut self, from: u64, to: u64) -> Self {
+        self.wanted.retain(|node| *node != from);
+        self.wanted.push(to);
+        self
+    }
+
+    /// The row of a group that has no slots and no rows, and whose replicas are to be deleted.
+    pub(super) fn removed(&self) -> Self {
+        Self {
+            abandoned: with_id(&self.abandoned, self.id()),
+            replaced: self.replaced.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// The row that lets `cluster` create the group again. A replica that its recovery has kept was never open, and is deleted.
+    pub(super) fn made_anew(&self, cluster: ClusterId) -> Self {
+        Self {
+            abandoned: with_id(&self.abandoned, Some(cluster)),
+            emptied_by: Some(cluster),
+            ..self.replaced()
+        }
     }
 
     /// What a recovery keeps of the row: only its ids.

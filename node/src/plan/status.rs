@@ -48,6 +48,9 @@ pub struct PlannedGroup {
     pub voters: Vec<u64>,
     /// Whether it has exactly the wanted nodes as members, and all vote.
     pub is_settled: bool,
+    /// Whether an operator has [moved it](crate::Node::move_group), so that only a repair or a drain does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pinned: bool,
 }
 
 impl View {
@@ -58,7 +61,14 @@ impl View {
             let voters =
                 row.seats.iter().map(|seat| seat.node).filter(|node| self.is_in_place(&row, *node)).collect();
             let (is_complete, is_settled) = (row.is_complete(), self.is_settled(&row));
-            PlannedGroup { group, is_complete, wanted: row.wanted, voters, is_settled }
+            PlannedGroup {
+                group,
+                is_complete,
+                wanted: row.wanted,
+                voters,
+                is_settled,
+                is_pinned: self.pin(group).is_by_operator,
+            }
         };
         PlanStatus {
             slots: self.layout.slots.clone(),
@@ -85,7 +95,7 @@ pub(crate) fn waits_for_plan(node: &Replica) -> Option<String> {
             .map(|reason| format!("to begin the plan of groups: {reason}"));
     };
     let wish = planning.settings.size()?;
-    let (groups, replicas) = (layout.slots.groups, layout.replicas);
+    let (groups, replicas) = (layout.first_groups(), layout.replicas);
     ((groups, replicas) != (wish.groups, wish.replicas)).then(|| {
         format!(
             "for a program that asks for the plan that the cluster has and keeps: {groups} groups of {replicas} replicas, and \

@@ -118,6 +118,9 @@ pub(super) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> 
     if let Some(step) = recovery::steps::of_running(view, row, me, held) {
         return Some(step);
     }
+    if let Some(step) = of_removed_group(view, row, held) {
+        return Some(step);
+    }
     if row.abandoned.contains(&group_id) && !held.is_open {
         return Some(Step::DropAbandoned(group_id));
     }
@@ -153,6 +156,13 @@ pub(super) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> 
             (!stays(leader) && is_wanted && may_lead).then_some(Step::AskToLead(leader))
         }
     }
+}
+
+/// Only a plan in which slots move gives up a group that was open, and only an empty one.
+pub(super) fn of_removed_group(view: &View, row: &GroupRow, held: &Held) -> Option<Step> {
+    held.group_id
+        .filter(|id| view.layout.moves.is_some() && row.abandoned.contains(id))
+        .map(Step::DropAbandoned)
 }
 
 /// A recovery has made this node the only member of a new cluster, and of each group that it had. These have the

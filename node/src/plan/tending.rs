@@ -38,7 +38,7 @@ impl Tended<'_> {
             }
             Step::DropEmpty => groups.drop_empty(group).await.map_err(|error| error.to_string()),
             Step::Open => self
-                .write(&[rows::write(&PlanTable::default(), OPEN, &self.view.layout.slots.groups)])
+                .write(&[rows::write(&PlanTable::default(), OPEN, &self.view.layout.first_groups())])
                 .await
                 .map(drop),
             Step::DropIfRemoved => {

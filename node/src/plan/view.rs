@@ -8,7 +8,7 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{ClusterId, LogId, LogIdOptionExt, StoreId};
 
 use super::Planning;
-use super::rows::{self, GROUP, GroupRow, LAYOUT, Layout, Members, NODE, NodeRow, NodeState, Seat};
+use super::rows::{self, GROUP, GroupRow, Layout, Members, NODE, NodeRow, NodeState, Seat};
 use crate::base::message::LeaderRequest;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
@@ -27,7 +27,19 @@ pub(super) struct View {
 impl View {
     /// `None` if there is no plan.
     pub(super) fn of(table: PlanTable, members: Arc<Members>) -> Option<Self> {
-        Some(Self { layout: rows::read(&table, LAYOUT)?, table, members })
+        Some(Self { layout: Layout::of(&table)?, table, members })
+    }
+
+    /// Whether neither the rows nor the members have changed. This compares no rows.
+    pub(super) fn is_same_as(&self, other: &Self) -> bool {
+        self.table.is_same_as(&other.table) && self.members.log_id == other.members.log_id
+    }
+
+    /// The numbers beyond the layout that have a row: of groups that were removed, or are about to be added.
+    pub(super) fn former_groups(&self) -> impl Iterator<Item = u64> {
+        let (rows, last) = (self.table.rows(), *self.layout.groups().end());
+        let beyond = rows[rows.partition_point(|row| row.key <= (GROUP, last))..].iter();
+        beyond.take_while(|row| row.key.0 == GROUP && self.layout.moves.is_some()).map(|row| row.key.1)
     }
 
     /// `None` until the driver has placed it.
@@ -82,6 +94,13 @@ impl View {
         row.seats.iter().filter(|seat| !self.is_void(row, seat)).map(|seat| seat.node).collect()
     }
 
+    /// The same in the order in which they are asked: voters first, and among them the one that should lead.
+    pub(super) fn holders_in_order(&self, group: u64, row: &GroupRow) -> Vec<u64> {
+        let (mut holders, first) = (self.holders(row), self.leader_of(group, row));
+        holders.sort_by_key(|node| (!self.is_in_place(row, *node), Some(*node) != first));
+        holders
+    }
+
     /// Whether `cluster` may create the group while it is not complete.
     pub(super) fn may_create(&self, row: &GroupRow, cluster: ClusterId) -> bool {
         self.layout.begun_by == Some(cluster) || row.emptied_by == Some(cluster)
@@ -107,6 +126,10 @@ impl View {
     /// The groups in which a replica of `node` is a member, or may become one.
     pub(super) fn groups_on(&self, node: u64) -> impl Iterator<Item = u64> {
         self.groups().filter(move |(_, row)| self.claimed(row, node).is_some()).map(|(group, _)| group)
+    }
+
+    pub(super) fn set_layout(&self, layout: &Layout) -> PlanEdit {
+        layout.edit(&self.table)
     }
 
     pub(super) fn set_group(&self, group: u64, row: &GroupRow) -> PlanEdit {

@@ -1,11 +1,14 @@
 //! Carries out a request on the leader, for its own application or for another node.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::FutureExt;
 use openraft_adapters::{ClientSession, Env};
 use openraft_core::ReadPolicy;
+use openraft_engine::ClusterId;
 use openraft_engine::{
     BasicNode, ChangePrecondition, ChangeRefused, HumanTime, InvalidChange, LogId, MembershipChange, Replica,
     TransferRefused,
@@ -40,8 +43,22 @@ impl<D> LeaderRequest<D> {
                 | Self::OpenSession(_)
                 | Self::IsRemoved(_)
                 | Self::Hears(_)
+                | Self::ForReplica(_)
         )
     }
+}
+
+/// What answers [`LeaderRequest::ForReplica`], on a higher floor.
+#[async_trait]
+pub(crate) trait Calls: Send + Sync {
+    async fn answer(
+        &self,
+        host: &Arc<Host>,
+        group: u64,
+        group_id: ClusterId,
+        call: &[u8],
+        within: Duration,
+    ) -> Outcome;
 }
 
 /// Carries `order` out here, if this node leads `group`, in about `within`. It has so many `bytes` when it is encoded.
@@ -119,6 +136,7 @@ pub(crate) async fn carry_out(
             .await
             .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
         LeaderRequest::Hears(store) => Outcome::done(&hears(raft, host, store).boxed().await),
+        LeaderRequest::ForReplica(_) => Outcome::Refused("only a group of a plan takes this call".to_owned()),
         LeaderRequest::Transfer(to) => transfer(raft, env, to, within).boxed().await,
         LeaderRequest::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),

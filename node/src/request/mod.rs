@@ -3,7 +3,7 @@
 //! A call hands its request to `submit`. If another node leads, the forwarder sends it there, and `receive` takes it. On the
 //! leader, `carry_out` calls Raft.
 
-mod carry_out;
+pub(crate) mod carry_out;
 pub(crate) mod hears;
 pub(crate) mod receive;
 pub(crate) mod require_token;

@@ -1,7 +1,7 @@
 //! Receives a request that another node has forwarded, and checks that it is meant for this replica.
 
 use std::fmt::Display;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use hyper::{Method, Request, Response};
 use openraft_client::api::POSTCARD;
 use openraft_engine::ClusterId;
 
-use super::carry_out::carry_out;
+use super::carry_out::{Calls, carry_out};
 use crate::base::answers::{only_for_nodes, unread};
 use crate::base::bodies::BodyError;
 use crate::base::message::{Address, GROUP_QUERY, LeaderRequest, Outcome};
@@ -72,7 +72,7 @@ async fn in_group(
 /// Carries out the request in `body`, if it is meant for this node and for the group with the id `cluster_id`,
 /// whose replica is `raft`.
 async fn check_and_carry_out(
-    host: &Host,
+    host: &Arc<Host>,
     raft: &dyn AnyRaft,
     group: u64,
     cluster_id: Option<ClusterId>,
@@ -96,6 +96,13 @@ async fn check_and_carry_out(
         ));
     }
     match raft.decode_request(order) {
+        Ok(LeaderRequest::ForReplica(call))
+            if let Some(calls) = host.features.get::<Option<Arc<dyn Calls>>>() =>
+        {
+            calls
+                .answer(host, group, address.cluster_id, &call, Duration::from_millis(address.within_ms))
+                .await
+        }
         Ok(order) => {
             if !matches!(
                 order,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use litemap::LiteMap;
-use openraft_adapters::{PlanKey, PlanTable};
+use openraft_adapters::{HistoryCut, PlanKey, PlanTable};
 use openraft_client::Protocol;
 use openraft_multi::StateMachines;
 use parking_lot::Mutex;
@@ -72,5 +72,13 @@ impl<A: Protocol> Tables for GroupStates<A> {
             Some(state) => state.gauges().until_row(key).await,
             None => std::future::pending().await,
         }
+    }
+
+    fn cuts(&self, group: u64) -> Vec<HistoryCut> {
+        self.get(group).map(|state| state.gauges().cuts()).unwrap_or_default()
+    }
+
+    fn size(&self, group: u64) -> Option<u64> {
+        self.get(group)?.gauges().size()
     }
 }

@@ -4,15 +4,17 @@
 //! `apply` must not depend on them. Writes that are under way can take the state beyond the limit.
 
 use std::any::Any;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft_client::Protocol;
 use openraft_core::{Objection, Raft};
+use openraft_engine::Timestamp;
 
-use super::StateSettings;
 use super::groups::GroupStates;
+use super::{Gauges, StateSettings};
 use crate::base::types::NodeTypes;
+use crate::host::group_info::GroupLoad;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::room::StateSizes;
 
@@ -51,6 +53,14 @@ impl<A: Protocol> Sizes<A> {
 impl<A: Protocol> StateSizes for Sizes<A> {
     fn sizes(&self) -> Vec<u64> {
         self.states.all().iter().filter_map(|(_, state)| state.gauges().size()).collect()
+    }
+
+    fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad> {
+        let load = |gauges: &Gauges| {
+            let [writes_per_s, reads_per_s] = gauges.traffic.rates(started, now);
+            GroupLoad { bytes: gauges.size(), writes_per_s, reads_per_s }
+        };
+        self.states.all().iter().map(|(group, state)| (*group, load(state.gauges()))).collect()
     }
 
     fn limit(&self) -> Option<u64> {

@@ -1,12 +1,15 @@
 //! The state of an application, in `memory` or on `disk`. This file has what handles and builder need of both kinds.
 //!
-//! `groups` has the states of all groups, `limit` their sizes, and `watching` waits until one has applied an entry.
+//! `groups` has the states of all groups, `limit` their sizes, and `traffic` their requests. `watching` waits until one has
+//! applied an entry. `keyed` writes and reads by the keys of the application.
 
 #[cfg(feature = "sled")]
 pub(crate) mod disk;
 pub(crate) mod groups;
+pub(crate) mod keyed;
 pub(crate) mod limit;
 pub(crate) mod memory;
+mod traffic;
 pub(crate) mod watching;
 
 use std::any::Any;
@@ -17,12 +20,15 @@ use async_trait::async_trait;
 use openraft_adapters::{
     Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SnapshotStore, StateFence,
 };
-use openraft_client::{Protocol, ReadError};
+use openraft_client::{Key, Protocol, ReadError};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::base::types::NodeTypes;
+use crate::plan::slots::holdings::Gate;
+use crate::plan::slots::keyed::{moved, without_tables};
+use crate::plan::slots::messages::Look;
 use crate::safeguards::comparison::Comparisons;
 
 /// The state of one replica, as its readers see it.
@@ -34,6 +40,14 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
     fn check(&self) -> Result<(), ReadError>;
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError>;
+
+    fn has_tables(&self) -> bool {
+        false
+    }
+
+    async fn look_at_slots(self: Arc<Self>, look: Look) -> Result<Vec<u8>, ReadError> {
+        without_tables(&look)
+    }
 }
 
 pub(crate) type SharedState<A> = Arc<dyn AnyState<A>>;
@@ -77,9 +91,26 @@ pub(crate) struct Gauges {
     cuts: Mutex<Box<[HistoryCut]>>,
     /// Unset if the node fences nothing.
     fence: OnceLock<Arc<StateFence<u64>>>,
+    pub(crate) traffic: traffic::Traffic,
 }
 
 impl Gauges {
+    /// `None` unless the group checks keys.
+    pub(crate) fn gate(&self) -> Option<Gate> {
+        Gate::of(&self.plan(), || self.cuts())
+    }
+
+    /// Fails if the group checks keys, and would refuse a command with this `key`.
+    pub(crate) fn check_slot(&self, key: Option<Key>) -> Result<(), ReadError> {
+        self.gate().map_or(Ok(()), |gate| gate.slots_for(key).map(drop).ok_or_else(moved))
+    }
+
+    /// The same for a query, whose key it returns. Call this after the read is confirmed.
+    pub(crate) fn admit<A: Protocol>(&self, query: &A::Query) -> Result<Option<Key>, ReadError> {
+        let Some(key) = A::keys().map(|keys| keys.of_query(query)) else { return Ok(None) };
+        self.check_slot(key).map(|()| key)
+    }
+
     /// Gives the state its fence, when its replica starts.
     pub(crate) fn make_fence(
         &self,

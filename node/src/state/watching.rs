@@ -5,6 +5,8 @@ use openraft_client::{Consistency, ReadError};
 use super::Gauges;
 use crate::host::reads::shutting_down;
 use crate::host::replica::Replica;
+#[cfg(feature = "routes")]
+use crate::plan::slots::{holdings::Gate, keyed::moved};
 
 /// Waits until the state with these gauges has the entry at `index`, and returns the last one that it has.
 /// Fails if this node should no longer be waited for: another one may have the entry long before. Also fails
@@ -31,5 +33,16 @@ async fn until_cut_off(node: &Replica) -> ReadError {
         if let Err(error) = node.confirmed(Consistency::Linearizable).await {
             return error;
         }
+    }
+}
+
+/// The gate of the group, if a watcher names a `slot` and keys are checked. Fails unless the group serves the slot.
+#[cfg(feature = "routes")]
+pub(crate) fn watched_slot(gauges: &Gauges, slot: Option<u16>) -> Result<Option<(Gate, u16)>, ReadError> {
+    match gauges.gate().zip(slot) {
+        Some((gate, slot)) if gate.slots_for(None).is_none_or(|served| !served.contains(slot)) => {
+            Err(moved())
+        }
+        watched => Ok(watched),
     }
 }

@@ -10,9 +10,9 @@ use openraft_adapters::system::fs::{self, Entry};
 use openraft_storage_sled::StatePlace;
 use openraft_tables::{Error, ErrorKind as TableErrorKind, Pool, Store, Writer};
 
-use super::store::RECORDS;
 use crate::state::disk::app::Opening;
 use crate::state::disk::error::StateError;
+use crate::state::disk::records::RECORDS;
 
 const UNFINISHED: &str = "migrating";
 const MIGRATED: &str = "migrated";

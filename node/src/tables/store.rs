@@ -8,17 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::future::BoxFuture;
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
-use openraft_client::Protocol;
-use openraft_tables::{Error, Observer, Sizes, Table, View};
+use openraft_client::{Keys, Protocol, SlotSet};
+use openraft_tables::{Error, Observer, Sizes, View, Writer};
 
 use super::TableApp;
 use super::migration::check_nothing_is_left;
+use crate::plan::slots::holdings::{HOLDINGS, RowChange, Scope};
 use crate::state::disk::app::{DiskApp, Opening};
 use crate::state::disk::batch::Batch;
 use crate::state::disk::error::StateError;
+use crate::state::disk::records::{RECORDS, key_of_row};
 use crate::state::disk::reporter::StateReporter;
-
-pub(super) const RECORDS: Table = Table::local("records");
+use crate::state::disk::slots::holdings_in;
 
 /// The caches of the group 0 and of each other group. The system's page cache is the one that they share.
 const CACHE_BYTES: [usize; 2] = [32 << 20, 512 << 10];
@@ -30,8 +31,17 @@ pub struct Store<A> {
     tables: openraft_tables::Store,
     reporter: StateReporter,
     is_in_service: AtomicBool,
-    /// Whether the application has been shown these tables. It is locked from a commit until the application has seen that.
-    is_published: SlowMutex<bool>,
+    /// It is locked from a commit until the application has seen that.
+    shown: SlowMutex<Shown>,
+}
+
+/// What goes with the last commit.
+#[derive(Default)]
+struct Shown {
+    /// Whether the application has been shown these tables.
+    is_published: bool,
+    /// The slots that the group serves, if it checks keys. `None` until they are read.
+    served: Option<Option<SlotSet>>,
 }
 
 impl<A> fmt::Debug for Store<A> {
@@ -62,8 +72,8 @@ impl<A: TableApp> Store<A> {
     }
 
     pub(super) fn on(app: A, opening: &Opening, tables: openraft_tables::Store) -> Self {
-        let (is_in_service, is_published) = (AtomicBool::new(false), SlowMutex::new(false));
-        Self { app, tables, reporter: opening.reporter(), is_in_service, is_published }
+        let (is_in_service, shown) = (AtomicBool::new(false), SlowMutex::new(Shown::default()));
+        Self { app, tables, reporter: opening.reporter(), is_in_service, shown }
     }
 
     /// Like [`with_cache`](Self::with_cache), for an application without settings.
@@ -96,17 +106,24 @@ impl<A: TableApp> Store<A> {
     where
         B: Protocol<Command = A::Command, Reply = A::Reply>,
     {
-        let mut is_published = self.tables.write(|tables| {
+        let execute = |tables: &mut Writer, log_id, command: &_, Scope { slots, version }| {
+            tables.command(version, slots, |tables| self.app.apply(tables, log_id, command)).transpose()
+        };
+        let (mut shown, has_holdings) = self.tables.write(|tables| {
             batch.history_cut().map_or(Ok(()), |cut| self.app.pass_cut(tables, cut))?;
-            for (key, value) in batch.run(|log_id, command| self.app.apply(tables, log_id, command))? {
+            let records = batch.run_on(tables, execute, change_rows)?;
+            let holdings = key_of_row(HOLDINGS);
+            let has_holdings = records.iter().any(|(key, _)| *key == holdings);
+            for (key, value) in records {
                 match value {
                     Some(value) => tables.put(RECORDS, key, value),
                     None => tables.delete(RECORDS, key),
                 }
             }
-            Ok::<_, StateError>(self.is_published.lock())
+            Ok::<_, StateError>((self.shown.lock(), has_holdings))
         })?;
-        self.publish(&mut is_published)
+        shown.served.take_if(|_| has_holdings);
+        self.publish(&mut shown.is_published)
     }
 
     /// Shows the tables to the application, if they are in service.
@@ -122,6 +139,20 @@ impl<A: TableApp> Store<A> {
     }
 }
 
+fn change_rows(
+    tables: &mut Writer,
+    RowChange { needs_all_slotted, deleted, piece }: RowChange,
+) -> Result<bool, StateError> {
+    if needs_all_slotted && tables.plain_table()?.is_some() {
+        return Ok(false);
+    }
+    if !deleted.is_empty() {
+        tables.delete_slots(&deleted)?;
+    }
+    piece.map_or(Ok(()), |(bytes, is_last)| tables.import_piece(&bytes, is_last))?;
+    Ok(true)
+}
+
 /// Damage counts, whatever `read` has made of its error.
 fn checked<T>(view: &View, read: impl FnOnce(&View) -> Result<T, StateError>) -> Result<T, StateError> {
     let result = read(view);
@@ -134,12 +165,17 @@ impl<A: TableApp> Protocol for Store<A> {
     type Reply = A::Reply;
     type Query = A::Query;
     type Answer = A::Answer;
+
+    fn keys() -> Option<Keys<Self>> {
+        A::keys().map(Keys::for_type)
+    }
 }
 
 impl<A: TableApp> DiskApp for Store<A> {
     type View = View;
 
     const USES_SIMULATED_FILES: bool = true;
+    const TABLES: Option<fn(&View) -> &View> = Some(|view| view);
 
     fn apply(&self, batch: Batch<'_, Self>) -> Result<(), StateError> {
         self.apply_for(batch)
@@ -159,11 +195,15 @@ impl<A: TableApp> DiskApp for Store<A> {
     }
 
     fn view(&self) -> Result<View, StateError> {
-        let mut is_published = self.is_published.lock();
-        if !*is_published {
-            self.publish(&mut is_published)?;
+        let mut shown = self.shown.lock();
+        if !shown.is_published {
+            self.publish(&mut shown.is_published)?;
         }
-        Ok(self.tables.view())
+        let view = self.tables.view();
+        if shown.served.is_none() && A::keys().is_some() {
+            shown.served = Some(holdings_in(&view)?.map(|holdings| holdings.served));
+        }
+        Ok(view.limited_to(shown.served.clone().flatten()))
     }
 
     fn records(view: &View) -> Result<Vec<(Vec<u8>, Vec<u8>)>, StateError> {
@@ -171,11 +211,13 @@ impl<A: TableApp> DiskApp for Store<A> {
     }
 
     fn query(view: &View, query: A::Query) -> Result<A::Answer, StateError> {
-        checked(view, |view| A::query(view, query))
+        let key = view.slots().and(A::keys()).and_then(|keys| keys.of_query(&query));
+        let of_key = key.map(|key| view.limited_to(Some((key.slot()..=key.slot()).into())));
+        checked(of_key.as_ref().unwrap_or(view), |view| A::query(view, query))
     }
 
     fn snapshot(view: &View, out: &mut dyn Write) -> Result<(), StateError> {
-        checked(view, |view| A::snapshot(view, out))
+        checked(&view.limited_to(None), |view| A::snapshot(view, out))
     }
 
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {
@@ -183,11 +225,11 @@ impl<A: TableApp> DiskApp for Store<A> {
     }
 
     fn size(view: &View) -> Result<Option<u64>, StateError> {
-        checked(view, A::size).map(Some)
+        checked(&view.limited_to(None), A::size).map(Some)
     }
 
     fn hash(view: &View) -> Result<Option<u64>, StateError> {
-        checked(view, A::hash)
+        checked(&view.limited_to(None), A::hash)
     }
 
     fn verify(&self) -> Result<(), StateError> {

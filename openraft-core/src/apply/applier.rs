@@ -301,7 +301,10 @@ impl<C: RaftTypeConfig> Applier<C> {
         self.check_follows(&entries)?;
         self.check_version(&entries)?;
         let content = Content::of(&entries);
-        let at_once = Tuning::ApplyNow.is_on() && self.chunks.is_one(&entries) && !content.in_sessions;
+        let at_once = Tuning::ApplyNow.is_on()
+            && self.chunks.is_one(&entries)
+            && !content.in_sessions
+            && !self.machine.may_refuse();
         let at_once = at_once && self.hashed_within(&entries).is_none() && self.check_fence().is_ok();
         let replies = if at_once { self.machine.apply_now(&entries) } else { None };
         let Some(replies) = replies else { return Ok(entries) };
@@ -320,7 +323,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         if content.in_sessions {
             check_plan_changes(&entries)?;
         }
-        let replies = match content.in_sessions {
+        let replies = match content.in_sessions || self.machine.may_refuse() {
             true => Replies::InSessions(self.machine.apply_in_sessions(entries.clone()).await?.into_iter()),
             false => Replies::Plain(self.machine.apply(entries.clone()).await?.into_iter()),
         };

@@ -55,6 +55,9 @@ pub struct GroupsHealth {
     /// Whether the node that gives this verdict was built with a plan of groups, and that has not begun yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_plan: bool,
+    /// The groups that serve none of their slots yet after a restore or a recovery, because the plan has not confirmed them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaiting_slots: Vec<u64>,
 }
 
 /// What `GET cluster/map` answers: the verdict, and each group but the group 0.
@@ -76,6 +79,8 @@ struct GroupPlace {
     voters: BTreeSet<u64>,
     /// Those of them that take part.
     working: BTreeSet<u64>,
+    #[serde(flatten)]
+    load: Option<crate::host::group_info::GroupLoad>,
 }
 
 fn groups(numbers: &[u64]) -> String {
@@ -95,8 +100,11 @@ impl GroupsHealth {
     pub fn faults(&self) -> Vec<String> {
         let leaderless = (!self.leaderless.is_empty())
             .then(|| format!("no node leads {}{}", groups(&self.leaderless), self.of_silent_nodes()));
+        let awaiting = (!self.awaiting_slots.is_empty())
+            .then(|| format!("{}{}", self.of_slots(), self.of_silent_nodes()));
         leaderless
             .into_iter()
+            .chain(awaiting)
             .chain(
                 self.misfits
                     .iter()
@@ -112,6 +120,7 @@ impl GroupsHealth {
     pub(crate) fn brief(&self) -> String {
         let share = |which: &[u64]| which.iter().filter(|group| **group != GROUP).count();
         let lead = match (self.verdict, self.leaderless.len()) {
+            (Some(Verdict::Down), 0) if !self.awaiting_slots.is_empty() => self.of_slots(),
             (Some(Verdict::Down), 0) => "no node leads the cluster".to_owned(),
             (Some(Verdict::Down), count) => format!("no node leads {count} of {} groups", self.groups),
             _ => bearing(self.bears_failures),
@@ -121,6 +130,13 @@ impl GroupsHealth {
         let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: "));
         let (verdict, thin) = (verdict.unwrap_or_default(), thin.unwrap_or_default());
         format!("{verdict}{lead}{thin}{}{}", self.of_refusals(), self.of_silent_nodes())
+    }
+
+    fn of_slots(&self) -> String {
+        format!(
+            "the plan has not confirmed the slots of {} since the recovery: `raftctl groups resize` says why",
+            groups(&self.awaiting_slots)
+        )
     }
 
     fn of_refusals(&self) -> &'static str {
@@ -143,6 +159,7 @@ impl GroupsHealth {
         let has_faults = !(self.misfits.is_empty() && self.undialled.is_empty());
         let (verdict, mut summary) = match (leaderless.is_empty(), self.bears_failures) {
             (false, _) => (Verdict::Down, format!("no node leads {}", groups(&leaderless))),
+            (true, _) if !self.awaiting_slots.is_empty() => (Verdict::Down, self.of_slots()),
             (true, bears) => (
                 if has_faults
                     || !self.too_few_replicas.is_empty()
@@ -192,6 +209,10 @@ impl Inventory {
         let spares = led.iter().map(|group| group.voters()).map(|(sets, working)| spare(&sets, &working));
         let thin = led.iter().filter(|group| self.has_too_few(group)).map(|group| group.number);
         let moves = |group: &u64| self.planned.get(group).is_some_and(|planned| !planned.is_settled);
+        let awaits_slots = |group: &FoundGroup<'_>| {
+            self.planned.get(&group.number).is_some_and(|planned| planned.awaits_slots)
+                || group.newest(|_, _| true).is_some_and(|held| held.awaits_slots)
+        };
         let misfits = self.answers.iter().flat_map(|(id, node_inventory)| {
             let quarantine =
                 |held: &HeldReplica| Some((held.info.group, held.quarantine?, held.info.voters == [*id]));
@@ -207,7 +228,12 @@ impl Inventory {
                 .flatten()
                 .filter(|_| leaderless.is_empty())
                 .unwrap_or(0),
-            groups: own.count() + self.planned.len(),
+            groups: own.count() + self.planned.values().filter(|planned| !planned.is_spare).count(),
+            awaiting_slots: led
+                .iter()
+                .filter(|group| awaits_slots(group))
+                .map(|group| group.number)
+                .collect(),
             leaderless: leaderless.into_iter().collect(),
             too_few_replicas: own_spare
                 .filter(|_| !is_whole)
@@ -279,6 +305,7 @@ pub(crate) async fn group_map(node: &Replica) -> GroupMap {
             leader: group.leader(),
             voters: voter_sets.into_iter().flatten().collect(),
             working,
+            load: group.load(),
         }
     });
     let unseen = inventory.unseen(&living).map(|(group, holders)| GroupPlace {
@@ -286,6 +313,7 @@ pub(crate) async fn group_map(node: &Replica) -> GroupMap {
         leader: None,
         voters: holders.iter().copied().collect(),
         working: BTreeSet::new(),
+        load: None,
     });
     let health = judge(node, &inventory);
     GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }

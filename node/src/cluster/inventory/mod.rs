@@ -16,6 +16,7 @@ use openraft_engine::{ClusterId, LogId, StoreId};
 use super::node_inventory::{self, HeldReplica, NodeInventory};
 use super::placement;
 use crate::base::sets::is_quorum;
+use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 use crate::host::role::ReplicaRole;
 use crate::peers::members::ask_each;
@@ -49,6 +50,12 @@ pub(crate) struct Planned {
     /// How many voters it should have in this cluster.
     pub(crate) replicas: usize,
     pub(crate) is_settled: bool,
+    /// It has no slots, and is being created or removed. Nothing is missing without it.
+    pub(crate) is_spare: bool,
+    /// The ids that had no data when the plan gave them up.
+    pub(crate) abandoned: Vec<ClusterId>,
+    /// It refuses its slots until it is reconciled with the plan.
+    pub(crate) awaits_slots: bool,
 }
 
 /// One group, and its replicas by the ids of their nodes. There is at least one.
@@ -115,6 +122,13 @@ impl<'a> FoundGroup<'a> {
         };
         let working = voter_sets.iter().flatten().copied().filter(votes).collect();
         (voter_sets, working)
+    }
+
+    /// Size and writes are those of the replica that has applied most. Each replica answers reads of its own.
+    pub(crate) fn load(&self) -> Option<GroupLoad> {
+        let reads_per_s =
+            self.replicas.values().filter_map(|held| held.load).map(|load| load.reads_per_s).sum();
+        Some(GroupLoad { reads_per_s, ..self.newest(|_, held| held.load.is_some())?.load? })
     }
 
     /// The node that says itself that it leads. A quiescent leader notices only after minutes that it has lost
@@ -199,6 +213,7 @@ impl Inventory {
         let seen: BTreeSet<u64> = seen.map(|group| group.number).collect();
         self.planned
             .iter()
+            .filter(|(_, planned)| !planned.is_spare)
             .map(|(group, planned)| (*group, &planned.holders))
             .filter(move |(group, _)| !seen.contains(group))
     }
@@ -212,6 +227,22 @@ impl Inventory {
             group.has_data() && self.planned.get(&group.number).is_none_or(is_current)
         });
         groups
+    }
+
+    /// The planned groups that may have data. A plan that lags may take one for spare that is open by now.
+    pub(crate) fn needed_groups(&self) -> BTreeSet<u64> {
+        let is_in_use = |group: &FoundGroup<'_>| {
+            let is_current = |planned: &Planned| group.id.is_some_and(|id| !planned.abandoned.contains(&id));
+            self.planned.get(&group.number).is_some_and(is_current)
+                && group.replicas.values().any(|held| held.is_planned)
+        };
+        let planned = self.planned.iter().filter(|(_, planned)| !planned.is_spare).map(|(group, _)| *group);
+        planned.chain(self.groups().into_iter().filter(is_in_use).map(|group| group.number)).collect()
+    }
+
+    /// The load of each group of which a replica tells it.
+    pub(crate) fn loads(&self) -> BTreeMap<u64, GroupLoad> {
+        self.living_groups().iter().filter_map(|group| Some((group.number, group.load()?))).collect()
     }
 
     /// Whether `node` answers with `store`. One with an empty directory may only lack its volume.

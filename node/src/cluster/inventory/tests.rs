@@ -57,7 +57,10 @@ impl Inventory {
     /// Lets the plan have a group that [`with`](Self::with) has made, with three replicas.
     fn planning(mut self, group: u64, voters: &[u64]) -> Self {
         let id = Some(ClusterId(voters[0].into()));
-        self.planned.insert(group, Planned { id, holders: voters.to_vec(), replicas: 3, is_settled: true });
+        self.planned.insert(
+            group,
+            Planned { id, holders: voters.to_vec(), replicas: 3, is_settled: true, ..Planned::default() },
+        );
         self
     }
 

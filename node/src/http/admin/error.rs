@@ -42,7 +42,7 @@ pub enum AdminErrorCode {
     ReplyDropped,
     /// The cluster has no client sessions. Nothing was done.
     NoSessions,
-    /// The request names a slot and a group, and the slot belongs to another one. Nothing was done.
+    /// The slot of the request belongs to another group, or is on its way to one. Nothing was done.
     Moved,
 }
 
@@ -102,7 +102,7 @@ same_codes! {
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
         "there is no {method} {}; the routes are GET ui, status, cluster, cluster/groups, members, groups, plan, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
-         members/ID/promote, members/ID/replace, groups/GROUP/discard, transfer-leader, raise-version, raise-app-version and snapshot, POST and DELETE require-token and members/ID/drain, GET and POST recover-groups",
+         members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, transfer-leader, raise-version, raise-app-version and snapshot, POST and DELETE require-token and members/ID/drain, GET and POST recover-groups, GET, POST and DELETE plan/resize",
         uri.path()
     );
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()

@@ -26,6 +26,7 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/groups", get(monitor::groups))
         .route("/members/{id}/drain", get(operator::drain))
         .route("/plan", get(monitor::plan))
+        .route("/plan/resize", get(operator::resize))
         .route("/cluster", get(monitor::cluster))
         .route("/cluster/groups", get(monitor::groups_health))
         .route("/cluster/map", get(monitor::group_map))
@@ -37,6 +38,8 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/ready", get(monitor::ready));
     let orders = Router::new()
         .route("/groups/{group}/discard", post(operator::discard))
+        .route("/groups/{group}/move", post(operator::move_group))
+        .route("/plan/resize", post(operator::resize).delete(operator::resize))
         .route("/recover-groups", get(operator::recover_groups).post(operator::recover_groups))
         .route("/members/{id}", put(operator::add).delete(operator::remove))
         .route("/members/{id}/promote", post(operator::promote))

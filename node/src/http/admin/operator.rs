@@ -17,8 +17,8 @@ use openraft_engine::{BasicNode, ClusterId, ClusterVersion, MembershipChange};
 use super::answers::{MembersAnswer, SnapshotAnswer, TokenAnswer, TransferAnswer, VersionAnswer};
 use super::error::{AdminError, AdminErrorCode};
 use super::queries::{
-    BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, group_recovery, id_of, new_node, query, to,
-    transfer_target,
+    BackupQuery, ForceQuery, Id, RemoveQuery, ReplaceQuery, ResizeQuery, group_move, group_recovery, id_of,
+    new_node, query, to, transfer_target,
 };
 use super::weak_node::WeakNode;
 use crate::backup::gather::{self, backup_of_group};
@@ -32,7 +32,10 @@ use crate::host::replica::Replica;
 use crate::observe::status::leader_elsewhere;
 use crate::offline::backup::BackupError;
 use crate::plan::drain::{Drain, set_draining};
+use crate::plan::pins;
 use crate::plan::recovery::order::{self, LostGroup};
+use crate::plan::slots::orders::{self, Resize, ResizeOrder};
+use crate::plan::status::{PlannedGroup, plan_status};
 use crate::request::submit;
 
 /// Converts the error of a membership change or a leader transfer into an answer of the admin routes.
@@ -105,6 +108,37 @@ pub(super) async fn drain(
     let drains = (!method.is_safe()).then_some(method == Method::POST);
     let progress = set_draining(&node, id, drains).await;
     progress.map(Json).map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
+}
+
+/// Changes the number of groups, stops that, or only shows the progress.
+pub(super) async fn resize(
+    State(weak): State<WeakNode>,
+    method: Method,
+    uri: Uri,
+) -> Result<Json<Resize>, AdminError> {
+    let order = match method {
+        Method::POST => ResizeOrder::To(query::<ResizeQuery>(&uri, "?groups=N, from 1 to 16384")?.groups),
+        _ => check_no_query(&uri)
+            .map(|()| if method.is_safe() { ResizeOrder::Look } else { ResizeOrder::Stop })?,
+    };
+    let node = weak.node()?;
+    orders::resize(&node, order)
+        .await
+        .map(Json)
+        .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))
+}
+
+/// Moves a replica or the leadership of one group, and shows the group as the plan has it then.
+pub(super) async fn move_group(
+    State(weak): State<WeakNode>,
+    group: Id,
+    uri: Uri,
+) -> Result<Json<Option<PlannedGroup>>, AdminError> {
+    let ((group, order), node) = (group_move(group, &uri)?, weak.node()?);
+    pins::move_group(&node, group, order)
+        .await
+        .map_err(|error| admin_error(&node, error, AdminErrorCode::ChangeRefused))?;
+    Ok(Json(plan_status(&node).and_then(|plan| plan.groups.into_iter().find(|it| it.group == group))))
 }
 
 /// Recovers groups that have lost their majority. With `GET`, it only looks.

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::{AdminError, AdminErrorCode};
 use crate::base::check;
+use crate::plan::pins::GroupMove;
 use crate::plan::recovery::order::GroupRecovery;
 
 /// The query string of `uri`. `usage` describes it in the error.
@@ -84,6 +85,35 @@ pub(super) struct BackupQuery {
 pub(super) struct StoredQuery {
     /// When that backup began, in seconds since 1970.
     pub(super) stored: u64,
+}
+
+/// The query string of a change of the number of groups.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ResizeQuery {
+    pub(super) groups: u16,
+}
+
+/// The query string of the move of a group.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct MoveQuery {
+    from: Option<u64>,
+    to: Option<u64>,
+    leader: Option<u64>,
+    release: bool,
+}
+
+/// The group in the path, and what is to become of it.
+pub(super) fn group_move(group: Id, uri: &Uri) -> Result<(u64, GroupMove), AdminError> {
+    let usage = "groups/GROUP/move with ?from=ID&to=ID, ?leader=ID or ?release=true";
+    let MoveQuery { from, to, leader, release } = query(uri, usage)?;
+    match (group, from, to, leader, release) {
+        (Ok(Path(group)), Some(from), Some(to), None, false) => Ok((group, GroupMove::Replica { from, to })),
+        (Ok(Path(group)), None, None, Some(leader), false) => Ok((group, GroupMove::Leader(leader))),
+        (Ok(Path(group)), None, None, None, true) => Ok((group, GroupMove::Release)),
+        _ => Err(AdminError::new(AdminErrorCode::BadQuery, format!("use {usage}"))),
+    }
 }
 
 /// The query string of the recovery of groups.

@@ -1,6 +1,7 @@
 //! The routes through which programs that are no nodes use the application. [`Client`](crate::Client) is the
 //! other side, and `docs/clients.md` describes them for other languages.
 
+mod by_key;
 pub(crate) mod cluster_id;
 mod group_id;
 mod routing;
@@ -18,8 +19,8 @@ use bytes::Bytes;
 use openraft_adapters::{ClientSession, HistoryCut};
 use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER, LEADER_HEADER, POSTCARD};
 use openraft_client::shared::attempts::Sent;
-use openraft_client::shared::values;
-use openraft_client::{Consistency, Protocol, ReadError, WriteError};
+use openraft_client::shared::{one_slot, values};
+use openraft_client::{Consistency, Listing, Protocol, ReadError, WriteError};
 use openraft_engine::ClusterId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -29,18 +30,21 @@ use self::routing::{Forwarded, Named};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
 use crate::base::deadline;
-use crate::base::types::NodeTypes;
+
 use crate::host::replica::Replica;
 use crate::observe::status::leader_elsewhere;
 use crate::plan::guards::serving_replica;
 use crate::plan::routes::slot_map;
+use crate::plan::slots::calls;
+use crate::plan::slots::keyed::{NAMES_NO_GROUP, slots_may_move};
 use crate::request::submit;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
-use crate::state::watching::await_applied;
+use crate::state::keyed::{read_by_key, write_by_key, write_in};
+use crate::state::watching::{await_applied, watched_slot};
 
-/// The part of these routes that knows the application's types. Both methods take a body, and return that of
-/// the answer.
+/// The part of these routes that knows the application's types. A write or read takes a body and the slot that its client has
+/// named, and returns the body of the answer.
 #[async_trait]
 pub(crate) trait ServedApp: Send + Sync {
     async fn write(
@@ -48,6 +52,7 @@ pub(crate) trait ServedApp: Send + Sync {
         node: &Replica,
         form: Encoding,
         session: Option<ClientSession>,
+        slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
 
@@ -56,12 +61,31 @@ pub(crate) trait ServedApp: Send + Sync {
         node: &Replica,
         form: Encoding,
         consistency: Consistency,
+        slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
 
+    /// A write in the group of its key, or with a `consistency` a read. Also returns that group.
+    async fn by_key(
+        &self,
+        node: &Replica,
+        form: Encoding,
+        consistency: Option<Consistency>,
+        slot: Option<u16>,
+        body: Bytes,
+    ) -> Result<(u64, Vec<u8>), AdminError>;
+
+    /// Whether clients may list the table with this name.
+    fn is_listed(&self, table: &str) -> bool;
+
     /// Waits until an entry after `index` is applied, or a while has passed. Returns the last one that is, or the cut
-    /// that has lost the entry at `index`.
-    async fn applied(&self, node: &Replica, index: u64) -> Result<Result<u64, HistoryCut>, AdminError>;
+    /// that has lost the entry at `index`. For a `slot`, it counts in versions, which go on rising when the slot moves.
+    async fn applied(
+        &self,
+        node: &Replica,
+        slot: Option<u16>,
+        index: u64,
+    ) -> Result<Result<u64, HistoryCut>, AdminError>;
 }
 
 /// The longest time for which `/applied` waits for an entry. It waits at most half of the client's time, so that
@@ -88,17 +112,15 @@ where
         node: &Replica,
         form: Encoding,
         session: Option<ClientSession>,
+        slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
         let command: A::Command = form.decode(&body)?;
         drop(body);
-        let written = submit::write::<NodeTypes<A>>(node, session, command)
-            .await
-            .map_err(|error| write_failed(node, error))?;
-        form.encode(&written.reply).map_err(|cause| {
-            let message = format!("the write took effect, but its reply cannot be encoded: {cause}");
-            AdminError::new(AdminErrorCode::OutcomeUnknown, message)
-        })
+        check_slot::<A>(node, slot, &command)?;
+        let written =
+            write_in::<A>(node, session, command).await.map_err(|error| write_failed(node, error))?;
+        form.encode_reply(&written.reply)
     }
 
     async fn read(
@@ -106,10 +128,12 @@ where
         node: &Replica,
         form: Encoding,
         consistency: Consistency,
+        slot: Option<u16>,
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError> {
         let query: A::Query = form.decode(&body)?;
         drop(body);
+        one_slot(slot, A::keys().and_then(|keys| keys.of_query(&query))).map_err(refused)?;
         let state = self.readable(node)?;
         node.confirmed(consistency).await.map_err(|error| read_failed(node, &error))?;
         let answer = state.query(query).await.map_err(|error| read_failed(node, &error))?;
@@ -118,21 +142,73 @@ where
         })
     }
 
-    async fn applied(&self, node: &Replica, index: u64) -> Result<Result<u64, HistoryCut>, AdminError> {
+    async fn by_key(
+        &self,
+        node: &Replica,
+        form: Encoding,
+        consistency: Option<Consistency>,
+        slot: Option<u16>,
+        body: Bytes,
+    ) -> Result<(u64, Vec<u8>), AdminError> {
+        let Some(consistency) = consistency else {
+            let command = form.decode(&body)?;
+            check_slot::<A>(node, slot, &command)?;
+            let written = write_by_key::<A>(node, slot, command).await;
+            let (group, reply) =
+                written.map_err(|error| AdminError::new(error.code().into(), error.into_reason()))?;
+            return Ok((group, form.encode_reply(&reply)?));
+        };
+        let read = read_by_key::<A>(node, slot, form.decode(&body)?, consistency).await;
+        let (group, answer) =
+            read.map_err(|error| AdminError { leader: None, ..read_failed(node, &error) })?;
+        Ok((group, form.encode_answer(&answer)?))
+    }
+
+    fn is_listed(&self, table: &str) -> bool {
+        A::keys().is_some_and(|keys| keys.is_listed(table))
+    }
+
+    async fn applied(
+        &self,
+        node: &Replica,
+        slot: Option<u16>,
+        index: u64,
+    ) -> Result<Result<u64, HistoryCut>, AdminError> {
         let (state, within) = (self.readable(node)?, deadline::time_for(LONG_POLL_MS) / 2);
-        let waiting = await_applied(node, state.gauges(), index.saturating_add(1));
+        let (gauges, failed) = (state.gauges(), |error| read_failed(node, &error));
+        let watched = || watched_slot(gauges, slot).map_err(failed);
+        let lead = watched()?.map_or(0, |(gate, _)| gate.lead_of_versions());
+        let waiting = await_applied(node, gauges, index.saturating_sub(lead).saturating_add(1));
         let applied = match node.host.env.timeout(within, waiting).await {
             Ok(applied) => applied,
             // "Nothing new" must not come from a node that is cut off.
-            Err(_) => {
-                node.confirmed(Consistency::Linearizable).await.map(|_| state.gauges().applied().unwrap_or(0))
-            }
+            Err(_) => node.confirmed(Consistency::Linearizable).await.map(|_| gauges.applied().unwrap_or(0)),
         };
-        match applied {
-            Err(ReadError::HistoryCut(cut)) => Ok(Err(cut)),
-            applied => applied.map(Ok).map_err(|error| read_failed(node, &error)),
-        }
+        let (applied, cut) = match applied {
+            Err(ReadError::HistoryCut(cut)) => (gauges.applied().unwrap_or(0), Some(cut)),
+            applied => (applied.map_err(failed)?, None),
+        };
+        let Some((gate, slot)) = watched()? else { return Ok(cut.map_or(Ok(applied), Err)) };
+        // The client may have its number from another group.
+        let cut = gauges.cuts().into_iter().find(|cut| gate.had_at_cut(slot) && cut.has_lost(index));
+        Ok(cut.map_or(Ok(applied + gate.lead_of_versions()), Err))
     }
+}
+
+/// The log has only the command. So its own key must say what the client has `named`, or `apply` could not check that.
+fn check_slot<A: Protocol>(
+    node: &Replica,
+    named: Option<u16>,
+    command: &A::Command,
+) -> Result<(), AdminError> {
+    match A::keys().map(|keys| keys.of_command(command)) {
+        Some(None) if named.is_some() && slots_may_move(node) => Err(refused(NAMES_NO_GROUP.to_owned())),
+        key => one_slot(named, key.flatten()).map(drop).map_err(refused),
+    }
+}
+
+fn refused(reason: String) -> AdminError {
+    AdminError::new(AdminErrorCode::Refused, reason)
 }
 
 fn no_replica(group: u64) -> AdminError {
@@ -206,7 +282,7 @@ fn not_understood(uri: &Uri, usage: &str) -> AdminError {
 
 type Serving = State<(WeakNode, Arc<dyn ServedApp>)>;
 
-/// `/session`, `/write`, `/read`, `/applied` and `/slots`. They do not keep the node alive.
+/// `/session`, `/write`, `/read`, `/applied`, `/slots` and `/list`. They do not keep the node alive.
 pub(crate) fn router(node: &Arc<Replica>, app: Arc<dyn ServedApp>) -> Router {
     Router::new()
         .route("/session", post(open_session))
@@ -214,6 +290,7 @@ pub(crate) fn router(node: &Arc<Replica>, app: Arc<dyn ServedApp>) -> Router {
         .route("/read", post(read))
         .route("/applied", post(applied))
         .route("/slots", post(slots))
+        .route("/list", post(list))
         .with_state((WeakNode::of(node), app))
 }
 
@@ -246,6 +323,17 @@ impl Encoding {
             Self::Json => serde_json::to_vec(value).map_err(|error| error.to_string()),
             Self::Postcard => postcard::to_stdvec(value).map_err(|error| error.to_string()),
         }
+    }
+
+    fn encode_reply(self, reply: &impl Serialize) -> Result<Vec<u8>, AdminError> {
+        self.encode(reply).map_err(|cause| {
+            let message = format!("the write took effect, but its reply cannot be encoded: {cause}");
+            AdminError::new(AdminErrorCode::OutcomeUnknown, message)
+        })
+    }
+
+    fn encode_answer(self, answer: &impl Serialize) -> Result<Vec<u8>, AdminError> {
+        self.encode(answer).map_err(|cause| refused(format!("the answer cannot be encoded: {cause}")))
     }
 
     /// The answer of `node` with this body. It names the leader, so that the client may go there the next
@@ -303,7 +391,10 @@ async fn open_session(
     };
     let form = Encoding::of(&headers);
     let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error))?;
-    let in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
+    let mut in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
+    if let Some(group) = node.group().filter(|_| !in_group.is_empty() && slots_may_move(&node)) {
+        in_group += &format!(".{group}");
+    }
     let encoded = form.encode(&SessionAnswer { session: format!("{:032x}{in_group}", opened.client_id) });
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
@@ -316,25 +407,49 @@ struct WriteQuery {
     number: Option<u64>,
 }
 
-/// The group in the query of a write, and its session with the number of the write in it, if there is one. The session
-/// of a planned group also has the id of that.
-fn session(uri: &Uri) -> Result<(Named, Option<ClientSession>, Option<ClusterId>), AdminError> {
+/// The session of a write, with the number of the write in it.
+#[derive(Clone, Copy)]
+struct InSession {
+    write: ClientSession,
+    /// For a planned group: its id, and its number if slots may move.
+    group_id: Option<ClusterId>,
+    group: Option<u64>,
+}
+
+/// The group in the query of a write, and its session if it has one.
+fn session(uri: &Uri) -> Result<(Named, Option<InSession>), AdminError> {
     let usage = "?session=SESSION&number=N, with a session from POST session and the number of the write in it, from 1 on";
     let (named, WriteQuery { session, number }) = query(uri, usage)?;
     let parse = |session: &str, sequence| {
-        let (client_id, opened_in) = match session.split_once('.') {
-            Some((client_id, opened_in)) => (client_id, Some(group_id::parse(opened_in)?)),
-            None => (session, None),
-        };
-        let client_id = u128::from_str_radix(client_id, 16).ok().filter(|id| *id != ClientSession::TIME)?;
-        Some((Some(ClientSession { client_id, sequence }), opened_in))
+        let mut parts = session.splitn(3, '.');
+        let client_id =
+            u128::from_str_radix(parts.next()?, 16).ok().filter(|id| *id != ClientSession::TIME)?;
+        let group_id = parts.next().map_or(Some(None), |id| group_id::parse(id).map(Some))?;
+        let group = parts.next().map(str::parse).transpose().ok()?;
+        Some(InSession { write: ClientSession { client_id, sequence }, group_id, group })
     };
     let parsed = match (session, number) {
-        (None, None) => Some((None, None)),
-        (Some(session), Some(sequence @ 1..)) => parse(&session, sequence),
+        (None, None) => Some(None),
+        (Some(session), Some(sequence @ 1..)) => parse(&session, sequence).map(Some),
         _ => None,
     };
-    parsed.map(|(session, opened_in)| (named, session, opened_in)).ok_or_else(|| not_understood(uri, usage))
+    parsed.map(|session| (named, session)).ok_or_else(|| not_understood(uri, usage))
+}
+
+/// Serves a request that [is left](Named::is_left_to) to `node`. In a box, like [`pass_on`].
+fn serve_by_key<'a>(
+    node: Arc<Replica>,
+    app: &'a dyn ServedApp,
+    headers: &'a HeaderMap,
+    consistency: Option<Consistency>,
+    slot: Option<u16>,
+    body: Body,
+) -> futures::future::BoxFuture<'a, Result<Response, AdminError>> {
+    Box::pin(async move {
+        routing::check_cluster(&node, headers)?;
+        let (form, body) = (Encoding::of(headers), whole(&node, body).await?);
+        Ok(by_key::answer(form, &node, app.by_key(&node, form, consistency, slot, body).await?))
+    })
 }
 
 fn write_failed(node: &Replica, error: WriteError) -> AdminError {
@@ -348,7 +463,15 @@ async fn write(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (named, session, opened_in) = session(&uri)?;
+    let ((named, session), own) = (session(&uri)?, weak.node()?);
+    let slot = named.slot;
+    let named = match session {
+        None if named.is_left_to(&own, &headers) => {
+            return serve_by_key(own, &*app, &headers, None, slot, body).await;
+        }
+        None => named,
+        Some(session) => named.for_session(&own, session.group).await?,
+    };
     let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
         Place::Here(alive, replica) => (alive, replica),
         Place::Elsewhere(forwarded, targets) => {
@@ -358,9 +481,11 @@ async fn write(
     };
     let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
-    group_id::check_session(&node, opened_in)?;
-    let reply = app.write(&node, form, session, body).await?;
-    Ok(form.answer(&node, reply))
+    group_id::check_session(&node, session.and_then(|session| session.group_id))?;
+    match app.write(&node, form, session.map(|session| session.write), slot, body).await {
+        Err(error) if error.code == AdminErrorCode::Moved => Ok(routing::final_refusal(error)),
+        written => Ok(form.answer(&node, written?)),
+    }
 }
 
 /// The query string of a read.
@@ -386,7 +511,8 @@ fn consistency(uri: &Uri) -> Result<(Named, Consistency), AdminError> {
 fn read_failed(node: &Replica, error: &ReadError) -> AdminError {
     let code = match error {
         ReadError::LeasesOff => AdminErrorCode::BadQuery,
-        ReadError::HistoryCut(_) => AdminErrorCode::Refused,
+        ReadError::HistoryCut(_) | ReadError::Refused { .. } => AdminErrorCode::Refused,
+        ReadError::Moved { .. } => AdminErrorCode::Moved,
         ReadError::Stopped(_) => AdminErrorCode::Stopped,
         _ => AdminErrorCode::NotReady,
     };
@@ -400,7 +526,10 @@ async fn read(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
-    let (named, consistency) = consistency(&uri)?;
+    let ((named, consistency), own) = (consistency(&uri)?, weak.node()?);
+    if named.is_left_to(&own, &headers) {
+        return serve_by_key(own, &*app, &headers, Some(consistency), named.slot, body).await;
+    }
     let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
         Place::Here(alive, replica) => (alive, replica),
         Place::Elsewhere(forwarded, targets) => {
@@ -410,7 +539,7 @@ async fn read(
     };
     let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
-    let answer = app.read(&node, form, consistency, body).await?;
+    let answer = app.read(&node, form, consistency, named.slot, body).await?;
     Ok(form.answer(&node, answer))
 }
 
@@ -435,7 +564,7 @@ async fn applied(
         }
     };
     let form = Encoding::of(&headers);
-    let encoded = match app.applied(&node, beyond).await? {
+    let encoded = match app.applied(&node, named.slot, beyond).await? {
         Ok(applied) => form.encode(&applied),
         Err(cut) => {
             let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
@@ -454,6 +583,24 @@ async fn slots(
     let slots = slot_map(&node).map_err(|error| AdminError::new(error.code.into(), error.message))?;
     Ok(form
         .answer(&node, form.encode(&slots).map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
+}
+
+async fn list(
+    State((weak, app)): Serving,
+    _: OfThisCluster,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, AdminError> {
+    let (node, form) = (weak.node()?, Encoding::of(&headers));
+    let listing: Listing = form.decode(&whole(&node, body).await?)?;
+    if !app.is_listed(&listing.table) {
+        return Err(refused(format!(
+            "the application lets no client list the table {:?} (`Keys::listed`)",
+            listing.table
+        )));
+    }
+    let page = calls::list(&node, listing).await.map_err(|error| read_failed(&node, &error))?;
+    Ok(form.answer(&node, form.encode_answer(&page)?))
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use openraft_client::api::{
-    APP_PATH, CLUSTER_ID_HEADER, Effect, ErrorBody, GROUP_HEADER, GROUP_ID_HEADER, HISTORY_CUT_HEADER,
-    LEADER_HEADER, WITHIN_HEADER,
+    APP_PATH, CLUSTER_ID_HEADER, Effect, ErrorBody, FINAL_HEADER, GROUP_HEADER, GROUP_ID_HEADER,
+    HISTORY_CUT_HEADER, LEADER_HEADER, WITHIN_HEADER,
 };
 use openraft_client::exchange::{Answer, Request};
 use openraft_client::shared::SHORT_TRIES;
@@ -32,8 +32,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// What the query of a request says about its group.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Named {
-    group: Option<u64>,
-    slot: Option<u16>,
+    pub(super) group: Option<u64>,
+    pub(super) slot: Option<u16>,
 }
 
 impl Named {
@@ -142,6 +142,10 @@ impl Forwarded<'_> {
                     cluster_id::name(&self.node.host, &mut answer);
                     return Ok(answer);
                 }
+                // It holds for the attempts before it too.
+                Ok(answer) if answer.headers.contains_key(FINAL_HEADER) => {
+                    return Ok(final_refusal(refusal(target, &answer).1));
+                }
                 Ok(answer) => match answer.headers.get(HISTORY_CUT_HEADER).cloned() {
                     Some(cut) => {
                         return Ok(([(HISTORY_CUT_HEADER, cut)], refusal(target, &answer).1).into_response());
@@ -178,6 +182,11 @@ impl Forwarded<'_> {
             .filter_map(|name| Some((name, self.headers.get(name)?)));
         passed.fold(request, |request, (name, value)| request.header(name, value.clone()))
     }
+}
+
+/// The answer for a write that its group has refused; see [`FINAL_HEADER`].
+pub(super) fn final_refusal(error: AdminError) -> Response {
+    ([(FINAL_HEADER, "true")], error).into_response()
 }
 
 fn failed(effect: Effect, reason: String) -> AdminError {

@@ -33,7 +33,7 @@ const colour = name => getComputedStyle(document.body).getPropertyValue(name);
 
 const amount = value => value.toLocaleString("en", { maximumSignificantDigits: value < 100 ? 2 : 21, maximumFractionDigits: 2 });
 const whole = value => amount(value < 100 ? value : Math.round(value));
-const size = bytes => bytes < 2 ** 30 ? `${whole(bytes / 2 ** 20)} MiB` : `${whole(bytes / 2 ** 30)} GiB`;
+const size = bytes => bytes < 2 ** 20 ? `${whole(bytes / 2 ** 10)} KiB` : bytes < 2 ** 30 ? `${whole(bytes / 2 ** 20)} MiB` : `${whole(bytes / 2 ** 30)} GiB`;
 const clock = time => new Date(time).toLocaleTimeString([], { hourCycle: "h23" });
 /** The digits of an id. A number has lost the last ones of a large id, which the key of its name still has. */
 const digits = id => [...names.keys()].find(key => Number(key) === id) ?? String(id);
@@ -155,12 +155,20 @@ function sortedGroups({ places, leaderless, too_few_replicas, moving }) {
   return groups.sort((one, other) => order.indexOf(one.state) - order.indexOf(other.state) || one.group - other.group);
 }
 
-function describe({ group, state, leader, voters, working }) {
+function describe({ group, state, leader, voters, working, bytes, writes_per_s, reads_per_s }) {
   const missing = voters.filter(id => !working.includes(id));
   const parts = [leader === null ? "no leader" : `node ${called(leader)} leads`, `voters ${voters.map(called).join(", ") || "unknown"}`];
   if (missing.length) parts.push(`${named(missing)} missing`);
   if (state === "moving") parts.push("a replica moves");
+  if (Number.isFinite(bytes)) parts.push(size(bytes));
+  if (Number.isFinite(writes_per_s)) parts.push(`${whole(writes_per_s)} writes and ${whole(reads_per_s)} reads a second`);
   return `Group ${group}: ${parts.join("; ")}`;
+}
+
+/** A line that names the groups with the greatest `measure`, or none if that is zero or unknown for all. */
+function ranking(groups, title, measure, inWords) {
+  const first = groups.filter(it => measure(it) > 0).sort((one, other) => measure(other) - measure(one)).slice(0, LISTED_GROUPS);
+  return first.length ? [html("li", {}, `${title}: ${first.map(it => `group ${it.group} (${inWords(measure(it))})`).join(", ")}`)] : [];
 }
 
 function drawMap(groups) {
@@ -204,6 +212,8 @@ function showGroups() {
   drawMap(groups);
   const chosen = groups.find(it => it.group === pointed.group);
   byId("place").textContent = chosen ? describe(chosen) : pointed.group === null ? "Point at a group, or type its number." : "There is no such group.";
+  byId("loads").replaceChildren(...ranking(groups, "Largest", it => it.bytes, size),
+    ...ranking(groups, "Busiest", it => it.writes_per_s + it.reads_per_s, rate => `${whole(rate)} requests a second`));
   const broken = groups.filter(it => it.state === "down");
   const rest = broken.length > LISTED_GROUPS ? [html("li", {}, `and ${amount(broken.length - LISTED_GROUPS)} more`)] : [];
   byId("broken").replaceChildren(...broken.slice(0, LISTED_GROUPS).map(it => html("li", { "data-state": it.state }, describe(it))), ...rest);

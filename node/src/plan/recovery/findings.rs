@@ -69,8 +69,10 @@ impl Findings<'_> {
         let survivors = self.survivors(&row, found);
         let is_pending = state == LostState::Refused && replicas(found).any(|(_, held)| is_busy(held));
         let named = best(&survivors).map(|(_, last)| last);
+        let is_at_risk = self.view.layout.moves.is_some() && state != LostState::HasMajority;
+        let slots = if is_at_risk { self.view.layout.slots_at_risk(group) } else { Default::default() };
         (
-            LostGroup { group, state, detail, survivors, is_pending },
+            LostGroup { group, state, detail, survivors, is_pending, slots },
             self.ordered(row, state, may_be_empty, named).filter(|row| *row != stored),
         )
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_client::WriteError;
+use openraft_client::{SlotSet, WriteError};
 use openraft_engine::LogId;
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +78,9 @@ pub struct LostGroup {
     /// ask again soon.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pending: bool,
+    /// The slots that may lose writes in its recovery: its own, and those on their way to it. Empty unless slots can move.
+    #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
+    pub slots: SlotSet,
 }
 
 /// Whether a [`LostGroup`] can be recovered.

@@ -9,18 +9,23 @@ pub(crate) mod known;
 pub(crate) mod shortages;
 
 use std::any::Any;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
 use self::known::Rooms;
 use crate::host::Host;
+use crate::host::group_info::GroupLoad;
 
 /// The states of a node, without the application's types.
 pub(crate) trait StateSizes: Send + Sync {
     /// The size of each state that knows it, in bytes.
     fn sizes(&self) -> Vec<u64>;
+
+    /// The load of each replica on this node, which has `started` then.
+    fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad>;
 
     fn limit(&self) -> Option<u64>;
 
@@ -49,6 +54,15 @@ pub(crate) struct Capacity {
 impl Capacity {
     pub(crate) fn on(host: &Host) -> &Self {
         host.features.get()
+    }
+
+    /// The load of each replica on this node, by its group.
+    pub(crate) fn loads(host: &Host) -> BTreeMap<u64, GroupLoad> {
+        Self::on(host)
+            .states
+            .as_ref()
+            .map(|states| states.loads(host.started, host.env.now()))
+            .unwrap_or_default()
     }
 
     pub(crate) fn new(states: Option<Arc<dyn StateSizes>>) -> Self {

@@ -144,6 +144,11 @@ pub trait DiskApp: Protocol + Sized {
     #[allow(clippy::type_complexity)]
     const AFTER_ENTERING_SERVICE: Option<fn(&Self) -> Result<(), StateError>> = None;
 
+    /// The library's tables in a view, if the state is nothing else. They must be limited to the slots that the group serves.
+    #[doc(hidden)]
+    #[allow(clippy::type_complexity)]
+    const TABLES: Option<fn(&Self::View) -> &openraft_tables::View> = None;
+
     /// Whether the files are opened through `adapters::system::fs`, which a simulation replaces.
     #[doc(hidden)]
     const USES_SIMULATED_FILES: bool = false;

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use openraft_adapters::{ClientSessions, EntryPayload, EntryRange, HistoryCut, SessionResult};
+use openraft_adapters::{
+    ClientSessions, EntryPayload, EntryRange, HistoryCut, SessionError, SessionResult, codec,
+};
 use openraft_client::Protocol;
 use openraft_engine::{LogId, StoredMembership};
 
@@ -10,6 +12,7 @@ use super::app::DiskApp;
 use super::error::StateError;
 use super::records::{Meta, Position, Record};
 use crate::base::types::NodeTypes;
+use crate::plan::slots::holdings::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
 use crate::state::memory::machine::{execute_with, note_cut};
 
 /// The commands that [`DiskApp::apply`] gets. There may be none.
@@ -72,14 +75,51 @@ impl<A: Protocol> Batch<'_, A> {
         self,
         mut execute: impl FnMut(LogId<u64>, &A::Command) -> Result<A::Reply, StateError>,
     ) -> Result<Vec<(Vec<u8>, Option<Vec<u8>>)>, StateError> {
+        self.run_on(
+            &mut (),
+            |(), log_id, command, scope| match scope.slots {
+                None => execute(log_id, command).map(Some),
+                Some(_) => Err(StateError::new(NEEDS_TABLES)),
+            },
+            |(), _| Err(StateError::new(NEEDS_TABLES)),
+        )
+    }
+
+    /// The same for `tables` whose slots can move. `execute` returns `None` for a command that it has taken back, because that
+    /// has left its scope. `change_rows` returns whether the edit that has brought the change may take effect.
+    pub(crate) fn run_on<T>(
+        self,
+        tables: &mut T,
+        mut execute: impl FnMut(&mut T, LogId<u64>, &A::Command, Scope) -> Result<Option<A::Reply>, StateError>,
+        change_rows: impl Fn(&mut T, RowChange) -> Result<bool, StateError>,
+    ) -> Result<Vec<Record>, StateError> {
         let records = match self.content {
             Content::Records(records, _) => records,
             Content::Entries { entries, ledger: Ledger { position, sessions }, results, probe } => {
                 let stated = position.membership.log_id;
+                let mut gate = Gate::of(sessions.plan(), || sessions.cuts());
                 for entry in entries.iter() {
                     let log_id = entry.log_id;
-                    let execute = |command: &_| execute_with("DiskApp", log_id, command, &mut execute);
-                    results.extend(sessions.try_apply(entry, execute)?);
+                    let counts =
+                        match entry.plan_change().and_then(|change| sessions.plan().attachment(change)) {
+                            Some(change) => {
+                                change_rows(tables, codec::decode_value(&change).map_err(StateError::new)?)?
+                            }
+                            None => true,
+                        };
+                    let execute = |command: &_| match admit::<A>(gate.as_ref(), log_id.index, command) {
+                        Ok(scope) => execute_with("DiskApp", log_id, command, |log_id, command| {
+                            execute(tables, log_id, command, scope)
+                        })
+                        .map(|reply| reply.ok_or(SessionError::OtherSlot)),
+                        Err(refusal) => Ok(Err(refusal)),
+                    };
+                    if counts {
+                        results.extend(sessions.apply_or_refuse(entry, execute)?);
+                    }
+                    if entry.plan_change().is_some() {
+                        gate = Gate::of(sessions.plan(), || sessions.cuts());
+                    }
                     if let EntryPayload::Membership(membership) = &entry.payload {
                         position.membership = StoredMembership::new(log_id, (**membership).clone());
                     }

@@ -36,6 +36,7 @@ use super::syncing::{CheckpointBuilder, Unsynced};
 use crate::base::disk_probe::Purpose;
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
+use crate::plan::slots::holdings::HOLDINGS;
 use crate::state::{Context, SharedState, StateKind, downcast};
 
 /// The states of a node are the databases of `A`.
@@ -131,7 +132,7 @@ impl<A: DiskApp> DiskMachine<A> {
     async fn apply_batch(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Results<A>, StorageError> {
         let applied = self.apply_patiently(&entries).await;
         self.end_waiting();
-        applied
+        applied.inspect(|results| self.state.gauges.traffic.note_commands(results.len()))
     }
 
     async fn apply_patiently(
@@ -291,8 +292,9 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
     }
 
     async fn apply(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Vec<A::Reply>, StorageError> {
-        let reply =
-            |result: SessionResult<NodeTypes<A>>| result.expect("only a write in a session is refused").1;
+        let reply = |result: SessionResult<NodeTypes<A>>| {
+            result.expect("a batch in which a write may be refused is applied in sessions").1
+        };
         Ok(self.apply_batch(entries).await?.into_iter().map(reply).collect())
     }
 
@@ -314,6 +316,11 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     fn keeps_plan(&self) -> bool {
         true
+    }
+
+    fn may_refuse(&self) -> bool {
+        // Without a ledger, the state is opened again before the batch.
+        self.ledger.as_ref().is_none_or(|ledger| ledger.sessions.plan().get(HOLDINGS).is_some())
     }
 
     fn passes_cuts(&self) -> bool {

@@ -9,6 +9,7 @@
 //! - `outgoing` streams from a read view, and `incoming` into a new database.
 //! - `checkpoint` is what stands in the store in the place of a snapshot.
 //! - `reader` answers queries, `sharing` lets them share a view, and `held` keeps one between them.
+//!   `slots` reads the rows that are listed or moved.
 //! - `offline` reads the state of a node that does not run.
 
 pub(crate) mod app;
@@ -29,6 +30,7 @@ pub(crate) mod reporter;
 mod room;
 mod sharing;
 mod site;
+pub(crate) mod slots;
 mod start;
 mod state;
 mod syncing;

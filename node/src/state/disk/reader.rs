@@ -20,6 +20,8 @@ use super::sharing::SharedReads;
 use super::site::Opened;
 use super::state::DiskState;
 use crate::base::threads::{Lane, QUERIES_AT_ONCE};
+use crate::plan::slots::keyed::{moved, without_tables};
+use crate::plan::slots::messages::Look;
 use crate::state::{AnyState, Gauges};
 
 /// How many streams of one group may be open. Each has a thread, a view and 1 MiB.
@@ -66,7 +68,26 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
     }
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
-        self.look(|view| A::query(view, query)).await
+        let key = self.state.gauges.admit::<A>(&query)?;
+        // The slot may have left since. Only the view itself can tell.
+        let has_left = move |view: &A::View| {
+            let served = A::TABLES.and_then(|tables| tables(view).slots());
+            key.zip(served).is_some_and(|(key, served)| !served.contains(key.slot()))
+        };
+        self.look(move |view| if has_left(view) { Ok(Err(moved())) } else { A::query(view, query).map(Ok) })
+            .await?
+    }
+
+    fn has_tables(&self) -> bool {
+        A::TABLES.is_some()
+    }
+
+    async fn look_at_slots(self: Arc<Self>, look: Look) -> Result<Vec<u8>, ReadError> {
+        let Some(tables) = A::TABLES else { return without_tables(&look) };
+        if matches!(look, Look::List(_)) {
+            self.state.gauges.check_slot(None)?;
+        }
+        self.look(move |view| super::slots::look::<A>(view, tables(view), look)).await?
     }
 }
 

@@ -9,13 +9,17 @@
 //!
 //! A value is in postcard. A byte for the format comes before it, and the CRC-32 of key and value after it.
 
-use openraft_adapters::{ClientSessions, PlanKey, RaftTypeConfig, codec};
+use openraft_adapters::{ClientSessions, PlanKey, PlanRow, RaftTypeConfig, codec};
 use openraft_engine::{BasicNode, LogId, SnapshotMeta, StoredMembership};
 use openraft_storage_sled::StateOwner;
+use openraft_tables::Table;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::error::StateError;
+
+/// Where the library's own tables keep them.
+pub(crate) const RECORDS: Table = Table::local("records");
 
 const FORMAT: u8 = 1;
 const HEAD: &[u8] = b"h";
@@ -71,9 +75,7 @@ impl Position {
             rows => codec::encode_value(&(head, rows)),
         };
         let mut records = vec![(HEAD.to_vec(), Some(head))];
-        let of_plan =
-            |((kind, number), row): (PlanKey, _)| ([&[PLAN, kind], &number.to_be_bytes()[..]].concat(), row);
-        records.extend(sessions.take_plan_rows().into_iter().map(of_plan));
+        records.extend(sessions.take_plan_rows().into_iter().map(|(key, row)| (key_of_row(key), row)));
         records.extend(
             with_membership.then(|| (MEMBERSHIP.to_vec(), Some(codec::encode_value(&self.membership)))),
         );
@@ -144,6 +146,16 @@ impl Stored {
         sessions.read_plan_rows(self.plan.iter().map(Vec::as_slice)).map_err(StateError::damaged)?;
         Ok(sessions)
     }
+}
+
+/// The key of the record for a row of the plan.
+pub(crate) fn key_of_row((kind, number): PlanKey) -> Vec<u8> {
+    [&[PLAN, kind], &number.to_be_bytes()[..]].concat()
+}
+
+/// The row in such a record.
+pub(super) fn row_in(key: &[u8], value: &[u8]) -> Result<PlanRow, StateError> {
+    decode(unseal(key, value)?)
 }
 
 fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {

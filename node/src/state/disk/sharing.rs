@@ -129,6 +129,7 @@ impl<A: DiskApp> DiskReader<A> {
         self: Arc<Self>,
         look: impl FnOnce(&A::View) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, ReadError> {
+        self.state.gauges.traffic.note_query();
         let under_way = self.shared.under_way.clone();
         // A read that is alone would only lose time in the queue.
         if Arc::strong_count(&under_way) <= 2 || !Tuning::ShareViews.is_on() {

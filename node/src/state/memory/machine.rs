@@ -8,6 +8,7 @@
 //! knows them.
 
 use std::any::Any;
+use std::convert::Infallible;
 use std::fmt::{Debug, Display};
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -31,6 +32,7 @@ use super::shared::SharedApp;
 use super::snapshots::{self, CheckContent, WriteContent};
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
+use crate::plan::slots::holdings::{Gate, HOLDINGS, NEEDS_TABLES, admit};
 use crate::state::{Context, SharedState, StateKind};
 
 /// The whole content of a snapshot that is a checkpoint of a state on disk.
@@ -179,6 +181,7 @@ impl<A: App> AppMachine<A> {
         (results, self.sessions, self.last_applied, size) = applying.await;
         self.state.gauges().note_plan(self.sessions.plan());
         self.state.gauges().note(self.last_applied.next_index(), size);
+        self.state.gauges().traffic.note_commands(results.len());
         results
     }
 }
@@ -199,6 +202,24 @@ pub(crate) fn note_cut<C: RaftTypeConfig>(
 
 /// Applies one entry, and returns its result if it has one.
 type Apply<A, T> = fn(&mut ClientSessions<NodeTypes<A>>, &mut A, &Entry<NodeTypes<A>>) -> Option<T>;
+
+/// Applies one entry, unless its session or the check of its key speaks against that.
+fn apply_in_session<A: App>(
+    sessions: &mut ClientSessions<NodeTypes<A>>,
+    state: &mut A,
+    entry: &Entry<NodeTypes<A>>,
+) -> Option<SessionResult<NodeTypes<A>>> {
+    let moves_rows = entry.plan_change().is_some_and(|change| sessions.plan().attachment(change).is_some());
+    assert!(!moves_rows, "{NEEDS_TABLES}");
+    let (gate, log_id) = (Gate::of(sessions.plan(), || sessions.cuts()), entry.log_id);
+    let Ok(result) = sessions.apply_or_refuse(entry, |command| {
+        Ok::<_, Infallible>(admit::<A>(gate.as_ref(), log_id.index, command).map(|scope| {
+            assert!(scope.slots.is_none(), "{NEEDS_TABLES}");
+            execute(state, log_id, command)
+        }))
+    });
+    result
+}
 
 /// Calls `App::apply`.
 fn execute<A: App>(state: &mut A, log_id: LogIdOf<NodeTypes<A>>, command: &A::Command) -> A::Reply {
@@ -299,6 +320,10 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         true
     }
 
+    fn may_refuse(&self) -> bool {
+        self.sessions.plan().get(HOLDINGS).is_some()
+    }
+
     fn passes_cuts(&self) -> bool {
         self.of_node.as_ref().is_none_or(|(context, _)| context.settings.passes_cuts)
     }
@@ -330,9 +355,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         &mut self,
         entries: EntryRange<NodeTypes<A>>,
     ) -> Result<Vec<SessionResult<NodeTypes<A>>>, StorageError> {
-        let apply: Apply<A, _> =
-            |sessions, state, entry| sessions.apply(entry, |command| execute(state, entry.log_id, command));
-        Ok(self.apply_by(entries, apply).await)
+        Ok(self.apply_by(entries, apply_in_session::<A>).await)
     }
 
     async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
@@ -441,7 +464,7 @@ impl<A: App> SnapshotAccess<NodeTypes<A>> for Access<A> {
         attach(&self.of_node, &mut state);
         let applying = CHANGES.run(false, move || {
             for entry in entries.iter() {
-                sessions.apply(entry, |command| execute(&mut state, entry.log_id, command));
+                apply_in_session(&mut sessions, &mut state, entry);
                 if let EntryPayload::Membership(membership) = &entry.payload {
                     meta.membership = StoredMembership::new(entry.log_id, (**membership).clone());
                 }

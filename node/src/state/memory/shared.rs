@@ -52,6 +52,8 @@ impl<A: App> AnyState<A> for LockedState<A> {
 
     async fn query(self: Arc<Self>, query: A::Query) -> Result<A::Answer, ReadError> {
         self.gauges.check_fence()?;
+        self.gauges.admit::<A>(&query)?;
+        self.gauges.traffic.note_query();
         Ok(SharedApp(self).look(A::QUERY_IS_QUICK, |state| state.query(query)).await)
     }
 }

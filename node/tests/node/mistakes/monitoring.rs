@@ -67,6 +67,7 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         "raft_snapshots_built_total 1",
         "raft_read_confirm_seconds_count 1",
         "raft_backup_timestamp_seconds 0",
+        "raft_group_writes_per_second{group=\"7\"} 0",
     ] {
         assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
     }

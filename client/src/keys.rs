@@ -1,0 +1,138 @@
+//! `Keys`: how the library finds the key in a command or a query, and so its group.
+
+use std::fmt;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::{Protocol, slot_of, values};
+
+/// The key by which a command or a query is routed: its bucket, directory or tenant, for example. Only its
+/// [slot](slot_of) is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias("shard key", "partition key", "routing key"))]
+pub struct Key(u16);
+
+impl Key {
+    /// The key with these bytes.
+    pub fn of(bytes: impl AsRef<[u8]>) -> Self {
+        Self(slot_of(bytes.as_ref()))
+    }
+
+    /// Its slot.
+    pub fn slot(self) -> u16 {
+        self.0
+    }
+}
+
+/// What [`Protocol::keys`] returns: the key of each command and of each query.
+///
+/// ```
+/// use openraft_client::{Key, Keys, Protocol};
+///
+/// struct Accounts;
+///
+/// impl Protocol for Accounts {
+///     /// An account, and an amount.
+///     type Command = (String, i64);
+///     type Reply = ();
+///     type Query = String;
+///     type Answer = i64;
+///
+///     fn keys() -> Option<Keys<Self>> {
+///         Some(Keys::new(|(account, _)| Some(Key::of(account)), |account| Some(Key::of(account))))
+///     }
+/// }
+/// ```
+pub struct Keys<A: Protocol> {
+    of_command: fn(&A::Command) -> Option<Key>,
+    of_query: fn(&A::Query) -> Option<Key>,
+    listed: &'static [&'static str],
+    queries: Codec<A::Query>,
+    answers: Codec<A::Answer>,
+}
+
+/// Encodes values for another node, where generic code does not know that serde can.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Codec<T> {
+    pub encode: fn(&T) -> Result<Vec<u8>, String>,
+    pub decode: fn(&[u8]) -> Result<T, String>,
+}
+
+impl<T: Serialize + DeserializeOwned> Codec<T> {
+    fn new() -> Self {
+        Self {
+            encode: |value| postcard::to_stdvec(value).map_err(|error| error.to_string()),
+            decode: values::decode,
+        }
+    }
+}
+
+impl<A: Protocol> fmt::Debug for Keys<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keys").field("listed", &self.listed).finish_non_exhaustive()
+    }
+}
+
+impl<A: Protocol> Keys<A> {
+    /// Each function returns `None` for a request that is about a whole group. The caller of such a one must name the group.
+    ///
+    /// Every replica calls `of_command` when it applies a command. So it must give a command the same key on every node, in
+    /// every later version of your program too. Queries and answers travel between nodes in postcard.
+    pub fn new(of_command: fn(&A::Command) -> Option<Key>, of_query: fn(&A::Query) -> Option<Key>) -> Self
+    where
+        A::Query: Serialize + DeserializeOwned,
+        A::Answer: Serialize + DeserializeOwned,
+    {
+        Self { of_command, of_query, listed: &[], queries: Codec::new(), answers: Codec::new() }
+    }
+
+    /// Lets every client [list](crate::Client::list) all rows of the slotted tables with these names. Default: none.
+    #[must_use]
+    pub fn listed(self, tables: &'static [&'static str]) -> Self {
+        Self { listed: tables, ..self }
+    }
+
+    /// The key of a command.
+    pub fn of_command(&self, command: &A::Command) -> Option<Key> {
+        (self.of_command)(command)
+    }
+
+    /// The key of a query.
+    pub fn of_query(&self, query: &A::Query) -> Option<Key> {
+        (self.of_query)(query)
+    }
+
+    /// The same functions, for another type with the same messages.
+    pub fn for_type<B>(self) -> Keys<B>
+    where
+        B: Protocol<Command = A::Command, Query = A::Query, Answer = A::Answer>,
+    {
+        let Self { of_command, of_query, listed, queries, answers } = self;
+        Keys { of_command, of_query, listed, queries, answers }
+    }
+
+    #[doc(hidden)]
+    pub fn is_listed(&self, table: &str) -> bool {
+        self.listed.contains(&table)
+    }
+
+    #[doc(hidden)]
+    pub fn codecs(&self) -> (&Codec<A::Query>, &Codec<A::Answer>) {
+        (&self.queries, &self.answers)
+    }
+}
+
+/// The slot that the caller has `named`, or else that of the request's `key`.
+///
+/// # Errors
+/// If there are two, and they differ.
+pub fn one_slot(named: Option<u16>, key: Option<Key>) -> Result<Option<u16>, String> {
+    match (named, key.map(Key::slot)) {
+        (Some(named), Some(own)) if named != own => Err(format!(
+            "the request is sent to the slot {named}, and its own key has the slot {own}: name no key"
+        )),
+        (named, own) => Ok(named.or(own)),
+    }
+}

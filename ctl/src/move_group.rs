@@ -1,0 +1,104 @@
+//! `groups move`: puts a replica or the leader of one planned group on a node that the operator has chosen.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use http::Method;
+use openraft_client::api::PLAN_PATH;
+use openraft_node::{PlanStatus, PlannedGroup};
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::OutputOptions;
+use crate::wire::GROUPS_PATH;
+
+/// The pause before the cluster is asked again.
+const PAUSE: Duration = Duration::from_millis(500);
+/// For so long, a plan without the move is taken for that of a node which lags.
+const LAGS_FOR: Duration = Duration::from_secs(5);
+/// How often the command says that it still waits.
+const SAID_EVERY: Duration = Duration::from_secs(30);
+
+/// Move a replica or the leadership of one group to a node.
+///
+/// For a cluster with a plan of groups. The group is pinned then: only a repair or a drain moves it, until --release.
+/// If you interrupt it, the replica still moves; repeat it to wait for the end.
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("order").required(true).args(["from", "leader", "release"])))]
+pub(crate) struct MoveOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// The number of the group.
+    #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    group: u64,
+    /// The node that loses its replica.
+    #[arg(long, value_name = "ID", requires = "to")]
+    from: Option<u64>,
+    /// The node that gets one.
+    #[arg(long, value_name = "ID", requires = "from", conflicts_with_all = ["leader", "release"])]
+    to: Option<u64>,
+    /// The voter that leads the group from now on, whenever it can.
+    #[arg(long, value_name = "ID")]
+    leader: Option<u64>,
+    /// Let the plan place the group and its leader again.
+    #[arg(long)]
+    release: bool,
+}
+
+pub(crate) async fn move_group(options: MoveOptions) -> Result<(), Failure> {
+    let MoveOptions { cluster, output, group, from, to, leader, release } = options;
+    let (client, replica) = (cluster.client()?, from.zip(to));
+    let (query, done) = match (replica, leader) {
+        (Some((from, to)), _) => (
+            format!("from={from}&to={to}"),
+            format!("node {to} has the replica of the group {group} in the place of node {from}"),
+        ),
+        (None, Some(leader)) => {
+            (format!("leader={leader}"), format!("node {leader} leads the group {group}"))
+        }
+        (None, None) => (format!("release={release}"), format!("the plan places the group {group} again")),
+    };
+    let call = Call::new(Method::POST, format!("{GROUPS_PATH}/{group}/move?{query}"));
+    let answered =
+        client.call_anyone(&call).await.map_err(|error| error.of_an_earlier_release("move a group"))?;
+    let planned: Option<PlannedGroup> = match replica {
+        Some((from, to)) => Some(follow(&client, group, from, to).await?),
+        None => answered.json("the plan is changed")?,
+    };
+    output.show(&planned, format!("ok, {done}\n"))
+}
+
+/// Waits until the group is settled on its new nodes.
+async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<PlannedGroup, Failure> {
+    let (look, mut wanted_at, mut said_at) =
+        (Call::new(Method::GET, PLAN_PATH), Instant::now(), Instant::now());
+    loop {
+        let answered = client.call_anyone(&look).await.map_err(|error| {
+            Failure::OutcomeUnknown(format!(
+                "the move has begun, and its progress is not known: {error}; repeat the command"
+            ))
+        })?;
+        let plan: Option<PlanStatus> = answered.json("the move has begun")?;
+        let planned = plan.and_then(|plan| plan.groups.into_iter().find(|it| it.group == group));
+        match planned.filter(|it| it.wanted.contains(&to) && !it.wanted.contains(&from)) {
+            Some(planned) if planned.is_settled => return Ok(planned),
+            Some(_) => wanted_at = Instant::now(),
+            None if wanted_at.elapsed() >= LAGS_FOR => {
+                return Err(Failure::error(format!(
+                    "the plan no longer moves the group {group} from node {from} to node {to}: `groups` shows where it is"
+                )));
+            }
+            None => {}
+        }
+        if said_at.elapsed() >= SAID_EVERY {
+            eprintln!("the group {group} still moves: `groups` shows what its replicas wait for");
+            said_at = Instant::now();
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,153 @@
+//! `groups resize`: changes the number of groups, and shows the progress until that is done.
+
+use std::time::Duration;
+
+use clap::Args;
+use http::Method;
+use openraft_client::api::{PLAN_PATH, RESIZE_PATH};
+use openraft_node::{PlanStatus, Resize, SLOTS, SlotMap};
+use tokio::time::sleep;
+
+use crate::client::{CallError, Client};
+use crate::exit::Failure;
+use crate::http::Call;
+use crate::options::ClusterOptions;
+use crate::output::OutputOptions;
+use crate::status::fitted;
+
+/// The pause before the cluster is asked again.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Change the number of groups: split them, or merge them.
+///
+/// For a cluster with a plan of groups, whose application has keys. Slots move until all groups have equally many, and
+/// the groups serve meanwhile. If you interrupt it, the slots still move; repeat it to see the progress.
+///
+/// Without a number, it shows the state and changes nothing.
+#[derive(Args, Debug)]
+pub(crate) struct ResizeOptions {
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    /// How many groups are to have slots.
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SLOTS)))]
+    groups: Option<u16>,
+    /// Begin no further move. The slots that have moved stay where they are.
+    #[arg(long, conflicts_with = "groups")]
+    stop: bool,
+}
+
+pub(crate) async fn resize(options: ResizeOptions) -> Result<(), Failure> {
+    let ResizeOptions { cluster, output, groups, stop } = options;
+    let client = cluster.client()?;
+    let call = match groups {
+        Some(groups) => Call::new(Method::POST, format!("{RESIZE_PATH}?groups={groups}")),
+        None => Call::new(if stop { Method::DELETE } else { Method::GET }, RESIZE_PATH),
+    };
+    let answered = client.call_anyone(&call).await;
+    let answered = answered.map_err(|error| error.of_an_earlier_release("change the number of groups"))?;
+    let mut state: Resize = answered.json("the node has answered")?;
+    if let Some(asked) = groups {
+        state = follow(&client, asked, state).await?;
+    }
+    let ok = if groups.is_some() || stop { "ok, " } else { "" };
+    output.show(&state, fitted(format!("{ok}{}", describe(&state))))
+}
+
+/// Shows the progress on standard error until the order has ended. Fails unless it was carried out.
+async fn follow(client: &Client, asked: u16, mut state: Resize) -> Result<Resize, Failure> {
+    // This only looks. Otherwise it would begin again what another operator has stopped.
+    let (look, mut said) = (Call::new(Method::GET, RESIZE_PATH), String::new());
+    while state.goal == Some(asked) && !state.is_split {
+        let waiting = state.obstacle.as_ref().map(|reason| format!("; waiting: {reason}"));
+        let now = format!("slots left to move: {}{}", state.slots_left, waiting.unwrap_or_default());
+        if now != said {
+            eprintln!("{now}");
+            said = now;
+        }
+        sleep(PAUSE).await;
+        state = client.call_anyone(&look).await.map_err(lost_sight)?.json("the order is given")?;
+    }
+    let plan = client.call_anyone(&Call::new(Method::GET, PLAN_PATH)).await.map_err(lost_sight)?;
+    let plan: PlanStatus = plan.json("the order has ended")?;
+    match shortcoming(asked, &state, &plan.slots) {
+        Some(reason) => Err(Failure::error(format!("{reason}; groups with slots: {}", state.groups))),
+        None => Ok(state),
+    }
+}
+
+fn lost_sight(error: CallError) -> Failure {
+    Failure::OutcomeUnknown(format!(
+        "the order is given, and its progress is not known: {error}; repeat the command"
+    ))
+}
+
+/// Why an order that is no longer open was not carried out.
+fn shortcoming(asked: u16, state: &Resize, slots: &SlotMap) -> Option<String> {
+    // A group counts from its first slot on. So only the shares tell whether the last one was filled.
+    let owners = slots.owners();
+    let lack = |group: u64| (SLOTS / asked).saturating_sub(owners.get(&group).map_or(0, |its| its.len()));
+    let lacking: u16 = (1..=u64::from(asked)).map(lack).sum();
+    let is_done = lacking <= state.too_large.len() && (state.groups == asked || !state.too_large.is_empty());
+    match (state.goal.filter(|_| !state.is_split), &state.obstacle) {
+        (Some(goal), _) => Some(format!("the order was replaced by one with the goal {goal}")),
+        (None, Some(reason)) => Some(format!("the order was given up: {reason}")),
+        (None, None) => (!is_done).then(|| "the order was stopped or replaced before its end".to_owned()),
+    }
+}
+
+fn describe(state: &Resize) -> String {
+    let Resize { groups, goal, slots_left, moving, empty_groups, too_large, emptied, obstacle, .. } = state;
+    let lines = [
+        Some(format!("groups with slots: {groups}")),
+        goal.map(|goal| format!("goal: {goal}; slots left to move: {slots_left}")),
+        moving.map(|it| {
+            format!("the slots {}-{} move from the group {} to {}", it.first, it.last, it.from, it.to)
+        }),
+        (!empty_groups.is_empty()).then(|| format!("groups without slots: {empty_groups:?}")),
+        (!too_large.is_empty()).then(|| format!("the slots {too_large} were too large to move")),
+        (!emptied.is_empty())
+            .then(|| format!("the last restore or recovery has found no rows of the slots {emptied}")),
+        obstacle.as_ref().map(|reason| format!("obstacle: {reason}")),
+    ];
+    lines.into_iter().flatten().map(|line| line + "\n").collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(json: &str) -> Resize {
+        serde_json::from_str(json).unwrap()
+    }
+
+    #[test]
+    fn an_order_is_carried_out_only_if_no_group_lacks_more_slots_than_were_too_large() {
+        let even = SlotMap::even(2);
+        let mut uneven = even.clone();
+        uneven.moved.push((8_192, 8_193, 1));
+        for (json, slots, words) in [
+            (r#"{"groups":2}"#, &even, None),
+            (r#"{"groups":2,"too_large":[[8192,8193]]}"#, &uneven, None),
+            (r#"{"groups":2,"too_large":[[8192,8192]]}"#, &uneven, Some("stopped")),
+            (r#"{"groups":2}"#, &uneven, Some("stopped")),
+            (r#"{"groups":3}"#, &SlotMap::even(3), Some("stopped")),
+            (r#"{"groups":2,"goal":5}"#, &even, Some("replaced by one with the goal 5")),
+            (r#"{"groups":2,"obstacle":"a plain table"}"#, &even, Some("given up: a plain table")),
+        ] {
+            let found = shortcoming(2, &state(json), slots);
+            assert_eq!(found.is_some(), words.is_some(), "{json}: {found:?}");
+            assert!(found.unwrap_or_default().contains(words.unwrap_or_default()), "{json}");
+        }
+    }
+
+    #[test]
+    fn the_state_names_the_slots_that_have_stayed_or_lost_their_rows() {
+        let said = describe(&state(r#"{"groups":2,"too_large":[[7,7]],"emptied":[[10,19]]}"#));
+        assert!(
+            said.contains("slots 7 were too large") && said.contains("no rows of the slots 10-19"),
+            "{said}"
+        );
+    }
+}

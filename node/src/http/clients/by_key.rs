@@ -1,0 +1,71 @@
+//! The requests of clients that leave it to the node to find their group, by the keys of the application.
+
+use axum::http::HeaderMap;
+use axum::response::Response;
+use openraft_client::Consistency;
+use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER};
+
+use super::Encoding;
+use super::routing::Named;
+use crate::host::replica::Replica;
+use crate::http::admin::error::{AdminError, AdminErrorCode};
+use crate::plan::routes::slot_map;
+use crate::plan::slots::keyed::{routes_by_key, slots_may_move};
+
+impl Named {
+    /// Whether `node` finds the group of a request without a session, and follows its slot. Members with an earlier program take
+    /// no such call, so a named slot goes its old way until slots may move. A client that sends the id of a group knows groups.
+    pub(super) fn is_left_to(&self, node: &Replica, headers: &HeaderMap) -> bool {
+        self.group.is_none()
+            && routes_by_key(node)
+            && (self.slot.is_none() || (slots_may_move(node) && !headers.contains_key(GROUP_ID_HEADER)))
+    }
+
+    /// Where a write goes whose session was opened in the group `opened_in`. Only that session knows what has become of an earlier
+    /// attempt, so the plan does not turn it away.
+    pub(super) async fn for_session(
+        self,
+        node: &Replica,
+        opened_in: Option<u64>,
+    ) -> Result<Self, AdminError> {
+        if !routes_by_key(node) {
+            return Ok(self);
+        }
+        if let Ok(named) = self.by_plan(node, opened_in)
+            && named.group(node).is_ok()
+        {
+            return Ok(named);
+        }
+        // A plan that lags must not send the client on: a proxy may have brought the write to its group before.
+        let confirmed = node.confirm(Consistency::Linearizable).await;
+        confirmed.map_err(|error| AdminError::new(AdminErrorCode::NotReady, error.to_string()))?;
+        self.by_plan(node, opened_in)
+    }
+
+    fn by_plan(&self, node: &Replica, opened_in: Option<u64>) -> Result<Self, AdminError> {
+        let exists = |group: u64| slot_map(node).is_ok_and(|slots| group <= slots.groups.into());
+        match (self.group.or(opened_in), self.slot) {
+            (Some(group), _) if slots_may_move(node) && exists(group) => {
+                Ok(Self { group: Some(group), slot: None })
+            }
+            (None, None) => {
+                let message = "the cluster has a plan of groups, and a session belongs to one: open it and write in it with key=KEY or \
+                               group=N. A command without a key needs a named group";
+                Err(AdminError::new(AdminErrorCode::Moved, message))
+            }
+            (Some(group), None) if opened_in.is_some() && slots_may_move(node) => Err(AdminError::new(
+                AdminErrorCode::SessionOver,
+                format!("the group {group} of the session was removed"),
+            )),
+            (group, slot) => Ok(Self { group, slot }),
+        }
+    }
+}
+
+/// The answer of `node`, the replica of the group 0, for `group`.
+pub(super) fn answer(form: Encoding, node: &Replica, (group, encoded): (u64, Vec<u8>)) -> Response {
+    let mut answer = form.answer(node, encoded);
+    answer.headers_mut().remove(LEADER_HEADER);
+    answer.headers_mut().insert(GROUP_HEADER, group.into());
+    answer
+}

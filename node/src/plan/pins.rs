@@ -1,0 +1,141 @@
+//! An operator's order to move one group's replica or leader. The plan leaves such a group where it is put.
+
+use openraft_client::WriteError;
+use openraft_engine::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+use super::Planning;
+use super::rows::{self, GroupRow, NODE, NodeState, PIN};
+use super::slots::calls::ask;
+use super::slots::messages::Call;
+use super::slots::needs_version;
+use super::view::{View, submit};
+use crate::host::replica::Replica;
+use crate::request::hears::hears;
+
+/// How often the rows are written. An attempt fails if one has changed meanwhile.
+const ATTEMPTS: u32 = 5;
+
+/// What an operator wants of one group of the plan. For [`Node::move_group`](crate::Node::move_group).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GroupMove {
+    /// The group gets a replica on another node, and then loses one.
+    Replica {
+        /// The node that loses its replica.
+        from: u64,
+        /// The node that gets one.
+        to: u64,
+    },
+    /// This voter leads the group from now on, whenever it can.
+    Leader(u64),
+    /// The plan may move the group again, to even out the nodes.
+    Release,
+}
+
+/// Stored data has this form: a change needs a new version of the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Pin {
+    /// The node that should lead, in the place of the preferred one.
+    pub(super) leader: Option<u64>,
+    /// Then only a repair or a drain moves the group.
+    pub(super) is_by_operator: bool,
+}
+
+impl View {
+    pub(super) fn pin(&self, group: u64) -> Pin {
+        rows::read(&self.table, (PIN, group)).unwrap_or_default()
+    }
+
+    /// The node that should lead the group.
+    pub(super) fn leader_of(&self, group: u64, row: &GroupRow) -> Option<u64> {
+        let chosen = self.pin(group).leader.filter(|node| row.seat(*node).is_some());
+        chosen.or_else(|| {
+            openraft_multi::preferred_leader(group, &row.seats.iter().map(|seat| seat.node).collect())
+        })
+    }
+}
+
+impl Planning {
+    pub(crate) fn chosen_leader(&self, group: u64) -> Option<u64> {
+        rows::read::<Pin>(&self.tables.table(0), (PIN, group))?.leader
+    }
+}
+
+fn refused(reason: String) -> WriteError {
+    WriteError::Refused { reason }
+}
+
+/// See [`Node::move_group`](crate::Node::move_group).
+pub(crate) async fn move_group(node: &Replica, group: u64, order: GroupMove) -> Result<(), WriteError> {
+    let no_plan = || refused("the cluster has no plan of groups, so its program must move them".to_owned());
+    let planning = Planning::on(&node.host).ok_or_else(no_plan)?;
+    for attempt in 0..=ATTEMPTS {
+        let unconfirmed = |reason| match attempt {
+            0 => WriteError::NotWritten { reason },
+            _ => WriteError::OutcomeUnknown { reason },
+        };
+        let view = planning.confirmed_view(node).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
+        let (pin, row) = decide(&view, group, order).map_err(refused)?;
+        if let GroupMove::Replica { to, .. } | GroupMove::Leader(to) = order
+            && let Some(store_id) = view.store_of(to).filter(|_| attempt == 0)
+            && !hears(&*node.raft, &node.host, openraft_engine::Replica { node_id: to, store_id }).await
+        {
+            return Err(refused(format!("node {to} does not answer")));
+        }
+        // The pin comes first, so that the plan does not take the move back.
+        let edit = match (row, order) {
+            _ if pin != view.pin(group) => rows::write(&view.table, (PIN, group), &pin),
+            (Some(row), GroupMove::Replica { to, .. }) => {
+                view.set_group(group, &row).relying_on(&view.table, (NODE, to))
+            }
+            (_, GroupMove::Leader(to)) => {
+                let transfer = Box::pin(ask::<()>(node, &view, group, Call::Transfer(to))).await;
+                let reason = |reason| {
+                    format!("node {to} is noted as the leader, and takes over when it can: {reason}")
+                };
+                return transfer.map_err(|cause| WriteError::OutcomeUnknown { reason: reason(cause) });
+            }
+            _ => return Ok(()),
+        };
+        if attempt < ATTEMPTS {
+            submit(node, vec![edit]).await?;
+        }
+    }
+    Err(WriteError::OutcomeUnknown { reason: "the group changes in the plan all the time".to_owned() })
+}
+
+/// The pin that the group must have, and its row if that must change.
+fn decide(view: &View, group: u64, order: GroupMove) -> Result<(Pin, Option<GroupRow>), String> {
+    if view.members.membership.version() < ClusterVersion::SLOTS {
+        return Err(needs_version("the move of a group"));
+    }
+    let row = view.group(group).filter(|_| view.layout.groups().contains(&group));
+    let row = row.ok_or(format!("the plan has no group {group}"))?;
+    let pin = Pin { is_by_operator: true, ..view.pin(group) };
+    let has = |node: u64| row.wanted.contains(&node);
+    match order {
+        GroupMove::Release => Ok((Pin::default(), None)),
+        GroupMove::Leader(to) if has(to) && view.is_in_place(&row, to) => {
+            Ok((Pin { leader: Some(to), ..pin }, None))
+        }
+        GroupMove::Leader(to) => Err(format!("node {to} is no voter of the group {group}")),
+        // It is a repetition.
+        GroupMove::Replica { from, to } if has(to) && !has(from) => Ok((pin, None)),
+        GroupMove::Replica { from, .. } if !has(from) => {
+            Err(format!("node {from} has no replica of the group {group}"))
+        }
+        GroupMove::Replica { to, .. } if has(to) => {
+            Err(format!("node {to} has a replica of the group {group} already"))
+        }
+        GroupMove::Replica { to, .. }
+            if view.state_of(to) != Some(NodeState::Up) || row.declined.contains(&to) =>
+        {
+            Err(format!("node {to} takes no replica: it is no member, is drained, or has a failed one"))
+        }
+        GroupMove::Replica { .. } if !view.is_settled(&row) || row.recovery.is_some() => {
+            Err(format!("the replicas of the group {group} are moving: wait until that has ended"))
+        }
+        GroupMove::Replica { from, to } => Ok((pin, Some(row.with_replica_moved(from, to)))),
+    }
+}

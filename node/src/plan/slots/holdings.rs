@@ -1,0 +1,151 @@
+//! `Holdings`: the row in which a group keeps its slots. Stored data has these forms: a change needs a new version of the cluster.
+
+use bytes::Bytes;
+use openraft_adapters::{HistoryCut, PlanKey, PlanTable, SessionError};
+use openraft_client::{Key, Protocol, SlotSet};
+use serde::{Deserialize, Serialize};
+
+use crate::plan::rows;
+
+/// A row in the table of a planned group itself. The entry that first writes it switches the check of keys on.
+pub(crate) const HOLDINGS: PlanKey = (5, 0);
+
+/// Why a replica without tables stops, where it could come to differ from the others.
+pub(crate) const NEEDS_TABLES: &str = "this group keeps its rows by slots, so its program must be a TableApp";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Holdings {
+    /// The plan's epoch when this was last written.
+    pub(crate) epoch: u64,
+    /// The [last cut](last_cut) that this was reconciled with. After a later one, the group serves no slot.
+    pub(super) cut: u64,
+    /// The slots that it had then. That cut has lost no write of any other.
+    pub(super) had_at_cut: SlotSet,
+    pub(crate) served: SlotSet,
+    pub(crate) transit: Transit,
+    pub(super) clock: Clock,
+    /// It is about to be removed, and takes no command at all.
+    pub(super) is_closed: bool,
+    /// A command may use only the rows of its key. Only tables can tell, so a group that has begun without them does not
+    /// demand this before its first move: its replicas may migrate one by one.
+    pub(super) limits_rows: bool,
+}
+
+/// Slots of which the group has rows, and that it does not serve.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Transit {
+    #[default]
+    None,
+    /// They are frozen.
+    Leaving(SlotSet),
+    /// So many bytes of their rows have arrived.
+    Arriving { slots: SlotSet, content: Content, received: u64 },
+}
+
+/// Tells one stream of rows from another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Content {
+    pub(crate) length: u64,
+    pub(crate) checksum: u32,
+}
+
+/// Gives each entry a version: the one at the index `at` has `floor`, and they rise with the index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Clock {
+    pub(super) floor: u64,
+    pub(super) at: u64,
+}
+
+impl Clock {
+    fn version(self, index: u64) -> u64 {
+        self.floor + index.saturating_sub(self.at)
+    }
+
+    /// The gap of a cut does not count. Otherwise each would add the time since 1970.
+    pub(super) fn version_over(self, cuts: &[HistoryCut], index: u64) -> u64 {
+        let pass = |clock: Self, cut: &HistoryCut| Self {
+            floor: clock.version(cut.last_kept).max(cut.resumed_at),
+            at: cut.resumed_at,
+        };
+        cuts.iter().filter(|cut| cut.resumed_at > self.at).fold(self, pass).version(index)
+    }
+}
+
+/// What happens to the rows when an edit of the holdings takes effect. It is the attachment of that edit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RowChange {
+    /// The edit has no effect if a table that is not slotted has rows. They would stay behind.
+    pub(crate) needs_all_slotted: bool,
+    /// First, the rows of these slots are deleted.
+    pub(crate) deleted: SlotSet,
+    /// The next bytes of a stream of rows, and whether they are the last.
+    pub(crate) piece: Option<(Bytes, bool)>,
+}
+
+/// Where the history of a group has last gone on after a restore or a recovery, or 0.
+pub(super) fn last_cut(cuts: &[HistoryCut]) -> u64 {
+    cuts.last().map_or(0, |cut| cut.resumed_at)
+}
+
+/// What a group that checks keys lets through.
+pub(crate) struct Gate {
+    holdings: Holdings,
+    pub(in crate::plan) is_reconciled: bool,
+}
+
+/// What a command may use.
+pub(crate) struct Scope {
+    /// `None` if it may use all rows. Otherwise, a replica without tables must stop: see [`NEEDS_TABLES`].
+    pub(crate) slots: Option<SlotSet>,
+    #[cfg_attr(not(feature = "sled"), expect(dead_code))]
+    pub(crate) version: u64,
+}
+
+impl Gate {
+    /// `None` if the group does not check keys.
+    pub(crate) fn of(table: &PlanTable, cuts: impl FnOnce() -> Vec<HistoryCut>) -> Option<Self> {
+        let holdings: Holdings = rows::read(table, HOLDINGS)?;
+        Some(Self { is_reconciled: holdings.cut == last_cut(&cuts()), holdings })
+    }
+
+    /// The slots whose rows a request with this `key` may use. `None` if the group must refuse it.
+    pub(crate) fn slots_for(&self, key: Option<Key>) -> Option<SlotSet> {
+        let Holdings { served, is_closed, .. } = &self.holdings;
+        match key.map(Key::slot) {
+            _ if !self.is_reconciled || *is_closed => None,
+            Some(slot) => served.contains(slot).then(|| (slot..=slot).into()),
+            None => Some(served.clone()),
+        }
+    }
+
+    /// Whether a cut of this group may have lost writes of `slot`.
+    #[cfg(feature = "routes")]
+    pub(crate) fn had_at_cut(&self, slot: u16) -> bool {
+        self.holdings.had_at_cut.contains(slot)
+    }
+
+    /// By how much the version of an entry exceeds its index.
+    #[cfg(feature = "routes")]
+    pub(crate) fn lead_of_versions(&self) -> u64 {
+        self.holdings.clock.floor.saturating_sub(self.holdings.clock.at)
+    }
+}
+
+/// Decides whether the command at `index` is executed.
+///
+/// # Panics
+/// If the group checks keys, and the program has none. Its replica would differ from the others.
+pub(crate) fn admit<A: Protocol>(
+    gate: Option<&Gate>,
+    index: u64,
+    command: &A::Command,
+) -> Result<Scope, SessionError> {
+    let Some(gate) = gate else { return Ok(Scope { slots: None, version: index }) };
+    let keys = A::keys()
+        .expect("this group checks keys, and this program has none: run one whose `keys` returns them");
+    let slots = gate.slots_for(keys.of_command(command)).ok_or(SessionError::Moved)?;
+    Ok(Scope {
+        slots: gate.holdings.limits_rows.then_some(slots),
+        version: gate.holdings.clock.version(index),
+    })
+}

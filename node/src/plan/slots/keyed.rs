@@ -1,0 +1,128 @@
+//! What a node does for an application with keys, before a request reaches a group's log or state.
+
+use async_trait::async_trait;
+use openraft_adapters::SessionError;
+use openraft_client::{Consistency, Key, ReadError, WriteError};
+use openraft_engine::ClusterId;
+
+use super::holdings::HOLDINGS;
+use super::messages::Look;
+use crate::host::replica::Replica;
+use crate::plan::Planning;
+use crate::plan::rows::{self, GROUP, GroupRow, Layout};
+
+/// What a caller is told whose request has no key, and names no group.
+pub(crate) const NAMES_NO_GROUP: &str =
+    "the cluster has a plan of groups, and the request has no key: name its group";
+
+/// The states of an application with keys, without its types. Requests and results are in postcard.
+#[async_trait]
+pub(crate) trait Keyed: Send + Sync {
+    async fn write(&self, replica: &Replica, command: &[u8]) -> Result<Vec<u8>, WriteError>;
+    async fn read(
+        &self,
+        replica: &Replica,
+        query: &[u8],
+        consistency: Consistency,
+    ) -> Result<Vec<u8>, ReadError>;
+
+    fn has_tables(&self, group: u64) -> bool;
+
+    /// Looks at the state of `group` as it is now.
+    async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError>;
+}
+
+/// Whether the requests of this node go to the groups of their keys. That is so from the start if a plan is to come.
+pub(crate) fn routes_by_key(node: &Replica) -> bool {
+    Planning::on(&node.host).is_some_and(|planning| planning.routes_by_key())
+}
+
+/// Whether slots may move in the plan that this node has applied. Then all members have keys too.
+#[cfg(feature = "routes")]
+pub(crate) fn slots_may_move(node: &Replica) -> bool {
+    Planning::on(&node.host)
+        .and_then(|planning| planning.layout())
+        .is_some_and(|layout| layout.moves.is_some())
+}
+
+/// Refuses a command for another group, as long as `apply` does not.
+pub(crate) async fn check_key(replica: &Replica, key: Key) -> Result<(), WriteError> {
+    let Some(planning) = Planning::on(&replica.host) else { return Ok(()) };
+    match (planning.check_key(replica.group().unwrap_or(0), key), replica.group()) {
+        // This node may lag in both groups.
+        (Err(_), Some(group)) => {
+            let confirmed = replica.confirm(Consistency::Linearizable).await;
+            confirmed.map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
+            planning.check_key(group, key)
+        }
+        (checked, _) => checked,
+    }
+}
+
+impl Planning {
+    fn routes_by_key(&self) -> bool {
+        self.keyed.is_some()
+            && (self.settings.wish.is_some() || self.tables.table(0).get(rows::LAYOUT).is_some())
+    }
+
+    /// [`check_key`] by what this node has applied.
+    pub(crate) fn check_key(&self, group: u64, key: Key) -> Result<(), WriteError> {
+        if self.checks_keys(group) || !self.routes_by_key() {
+            return Ok(());
+        }
+        let slot = key.slot();
+        let reason = match self.layout().map(|layout| (layout.slots.group_of(slot), layout)) {
+            _ if group == 0 => {
+                "a command with a key belongs to a group of the plan, and not to the group 0".to_owned()
+            }
+            Some((owner, layout)) if owner != group && layout.groups().contains(&group) => {
+                format!(
+                    "the key of the command has the slot {slot}, which belongs to the group {owner}, and not to {group}"
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(WriteError::Refused { reason })
+    }
+
+    fn checks_keys(&self, group: u64) -> bool {
+        self.tables.table(group).get(HOLDINGS).is_some()
+    }
+
+    /// Whether `group` must not serve, because it does not check keys although slots may have moved. That is so for a new
+    /// group, and for one that a recovery has taken back to before the check.
+    pub(in crate::plan) fn lacks_holdings(&self, group: u64) -> bool {
+        self.keyed.is_some()
+            && !self.checks_keys(group)
+            && self.layout().is_some_and(|layout| layout.epoch() > 0 && layout.groups().contains(&group))
+    }
+
+    /// Whether the application may use a replica with this id. If it does not check keys, this node's plan must be new
+    /// enough to say that it need not.
+    pub(in crate::plan) fn knows_its_slots(&self, group: u64, group_id: Option<ClusterId>) -> bool {
+        let is_in_plan = || {
+            rows::read(&self.tables.table(0), (GROUP, group)).is_none_or(|row: GroupRow| row.id() == group_id)
+        };
+        self.keyed.is_none() || self.checks_keys(group) || (!self.lacks_holdings(group) && is_in_plan())
+    }
+
+    pub(in crate::plan) fn layout(&self) -> Option<Layout> {
+        Layout::of(&self.tables.table(0))
+    }
+}
+
+/// The refusal of a read whose slot the group does not serve.
+pub(crate) fn moved() -> ReadError {
+    ReadError::Moved { reason: SessionError::Moved.to_string() }
+}
+
+/// What a state that is not in the library's tables answers to `look`.
+pub(crate) fn without_tables(look: &Look) -> Result<Vec<u8>, ReadError> {
+    let reason =
+        "only the rows of slotted tables can move or be listed, and this application is no `TableApp`"
+            .to_owned();
+    match look {
+        Look::Obstacle => Ok(openraft_adapters::codec::encode_value(&Some(reason))),
+        _ => Err(ReadError::Refused { reason }),
+    }
+}

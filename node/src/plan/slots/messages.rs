@@ -1,0 +1,91 @@
+//! What a node asks of a group of which it need not have a replica, and the answers. Add variants only at the end, because nodes of
+//! different releases exchange them.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use openraft_adapters::{PlanEdit, PlanRow, PlanTable, codec};
+use openraft_client::{Consistency, Listing};
+use serde::{Deserialize, Serialize};
+
+use super::holdings::{Content, HOLDINGS, Holdings, RowChange};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Call {
+    /// A command. Answered with its reply.
+    Write(Bytes),
+    /// A query. Answered with its answer.
+    Read(#[serde(with = "ConsistencyForm")] Consistency, Bytes),
+    /// Edits of the group's own table. Answered with a [`Survey`] from after them.
+    Survey(Vec<PlanEdit>),
+    Look(Look),
+    /// Lets this voter lead.
+    Transfer(u64),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Consistency")]
+enum ConsistencyForm {
+    Linearizable,
+    Lease,
+    Stale,
+}
+
+/// A linearizable read of the tables.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Look {
+    /// Answered with why its slots cannot move, if there is a reason.
+    Obstacle,
+    /// Answered with whether these slots have rows.
+    HasRows(RangeInclusive<u16>),
+    /// Answered with how many of these slots weigh so many bytes at most, and their weight.
+    Weigh(RangeInclusive<u16>, u64),
+    /// The rows that are frozen in this epoch, from a byte on. Answered with a [`Part`].
+    Export { epoch: u64, offset: u64 },
+    /// Answered with a page, which ends where the slots of the group do.
+    List(Listing),
+}
+
+/// Some bytes of a stream of rows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Part {
+    /// Of the whole stream.
+    pub(crate) content: Content,
+    pub(crate) bytes: Bytes,
+}
+
+/// What a group says of its slots, after a linearizable read.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Survey {
+    pub(super) row: Option<PlanRow>,
+    /// Its last cut.
+    pub(super) cut: u64,
+    /// An applied entry that is not older than the row, and the version of that entry.
+    pub(super) applied: u64,
+    pub(super) version: u64,
+    /// Whether it has the cluster version that knows the row.
+    pub(super) may_check_keys: bool,
+    pub(super) size: Option<u64>,
+    /// Whether the state of the replica that answers is in tables.
+    pub(super) has_tables: bool,
+}
+
+impl Survey {
+    pub(super) fn holdings(&self) -> Option<Holdings> {
+        codec::decode_value(&self.row.as_ref()?.value).ok()
+    }
+
+    /// `None` unless they count.
+    pub(super) fn reconciled(&self) -> Option<Holdings> {
+        self.holdings().filter(|holdings| holdings.cut == self.cut)
+    }
+
+    /// The edits that write `holdings` and make `change`, or do nothing if the row is no longer that of this survey.
+    pub(super) fn edits(&self, holdings: &Holdings, change: &RowChange) -> Vec<PlanEdit> {
+        let table = PlanTable::of(self.row.iter().cloned().collect()).expect("one row is there once");
+        let edit = table.edit(HOLDINGS, Some(codec::encode_value(holdings)));
+        let attachment =
+            (*change != RowChange::default()).then(|| edit.attachment(codec::encode_value(change)));
+        attachment.into_iter().chain([edit]).collect()
+    }
+}

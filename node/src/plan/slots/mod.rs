@@ -1,0 +1,69 @@
+//! Checks the keys of commands, and moves slots between groups. `docs/internals/slots.md` has the rules and their reasons.
+//!
+//! - `holdings`: the row in which a group keeps its slots, and what `apply` makes of it. `moves`: the plan's side.
+//! - `keyed`: what a node checks before it proposes a command. `calls` takes the `messages` to any group.
+//! - On the leader of the group 0, `reconciling` tells each group its slots, at first and after a recovery. `resizing` adds
+//!   and removes groups, and `mover` carries slots. `steps` decides what both write to a group.
+//! - `orders`: the calls for operators. `hold`: no slot moves during a backup.
+
+pub(crate) mod calls;
+pub(crate) mod hold;
+pub(crate) mod holdings;
+pub(crate) mod keyed;
+pub(crate) mod messages;
+mod mover;
+pub(crate) mod moves;
+pub(crate) mod orders;
+mod reconciling;
+mod resizing;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use super::Planning;
+use super::view::{View, submit};
+use crate::host::replica::Replica;
+
+/// The pause after an attempt that has failed.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// An obstacle is written into the plan when it has lasted so long, and no more often than this.
+const TOLD_AFTER: Duration = Duration::from_secs(3);
+/// How many groups are asked at the same time.
+const AT_ONCE: usize = 16;
+
+/// Runs while this node leads the group 0, and never returns.
+pub(super) async fn drive(node: &Replica, planning: &Planning) {
+    if planning.keyed.is_some() {
+        planning.until_begun().await;
+        futures::join!(reconciling::run(node, planning).boxed(), resizing::run(node, planning).boxed());
+    }
+    std::future::pending().await
+}
+
+/// Why `what` is refused in an older cluster.
+pub(super) fn needs_version(what: &str) -> String {
+    let version = openraft_engine::ClusterVersion::SLOTS;
+    format!(
+        "{what} needs the version {version} of the cluster: upgrade all nodes, then run `raftctl raise-version`"
+    )
+}
+
+/// Lets operators see why no slots move.
+async fn tell(node: &Replica, planning: &Planning, reason: String) {
+    let is_new = |view: &View| {
+        view.layout.moves.as_ref().is_some_and(|moves| moves.obstacle.as_ref() != Some(&reason))
+    };
+    if let Some(view) = planning.present_view(node).filter(is_new) {
+        tracing::warn!(reason, "slots do not move");
+        // If this fails, the next one tells it.
+        let _ = submit(
+            node,
+            vec![view.set_layout(&view.layout.with_moves(|moves| moves.obstacle = Some(reason)))],
+        )
+        .await;
+    }
+}

@@ -1,0 +1,162 @@
+//! Tells each group its slots: when the check of keys is switched on, when it is new, and after a restore or a recovery.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{FutureExt, StreamExt, stream};
+use openraft_adapters::PlanEdit;
+use openraft_engine::{ClusterId, ClusterVersion};
+
+use super::calls::survey;
+use super::messages::Survey;
+use super::{AT_ONCE, RETRY_AFTER, TOLD_AFTER, steps, tell};
+use crate::base::sets::named;
+use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN};
+use crate::host::replica::Replica;
+use crate::plan::Planning;
+use crate::plan::pace::pause_of_a_round;
+use crate::plan::rows::{self, RECONCILED};
+use crate::plan::view::{View, submit};
+
+pub(super) async fn run(node: &Replica, planning: &Planning) {
+    let (env, mut idle_at, mut fails_since) = (&node.host.env, None::<View>, None);
+    while let Some(hint) = planning.present_view(node) {
+        let mut pause = pause_of_a_round(hint.layout.slots.groups);
+        if !idle_at.as_ref().is_some_and(|idle| idle.is_same_as(&hint)) {
+            match round(node, planning, &hint).await {
+                Ok(is_done) => idle_at = is_done.then_some(hint),
+                Err(reason) => {
+                    tracing::debug!(reason, "not all groups know their slots yet");
+                    let is_agreed = hint.agreed_moves(node.cluster_id()).is_some();
+                    if !is_agreed && env.now() >= *fails_since.get_or_insert(env.now()) + TOLD_AFTER {
+                        fails_since = None;
+                        tell(node, planning, reason).await;
+                    }
+                    pause = RETRY_AFTER;
+                }
+            }
+        }
+        env.sleep(pause).await;
+    }
+}
+
+fn unreconciled(view: &View) -> Vec<u64> {
+    view.groups()
+        .filter(|(group, row)| row.is_complete() && !view.is_reconciled(*group))
+        .map(|(group, _)| group)
+        .collect()
+}
+
+/// Returns whether there is nothing to do.
+async fn round(node: &Replica, planning: &Planning, hint: &View) -> Result<bool, String> {
+    let cluster = node.cluster_id().ok_or("the node has ended")?;
+    let has_version = |view: &View| view.members.membership.version() >= ClusterVersion::SLOTS;
+    if !has_version(hint) || (hint.agreed_moves(Some(cluster)).is_some() && unreconciled(hint).is_empty()) {
+        return Ok(true);
+    }
+    let view =
+        planning.confirmed_view(node).await?.filter(has_version).ok_or("the version is not committed")?;
+    if view.agreed_moves(Some(cluster)).is_none() {
+        let edits = agree(node, &view, cluster, !planning.tables.cuts(0).is_empty()).await?;
+        return submit(node, edits).await.map(|()| false).map_err(|error| error.to_string());
+    }
+    let each: Vec<_> =
+        unreconciled(&view).into_iter().map(|group| reconcile(node, &view, group).boxed()).collect();
+    let done: Vec<_> = stream::iter(each).buffer_unordered(AT_ONCE).collect().await;
+    done.into_iter().collect::<Result<(), _>>().map(|()| false)
+}
+
+/// The group answers only under the id that `view` has. So `view` is not older than its recovery.
+async fn reconcile(node: &Replica, view: &View, group: u64) -> Result<(), String> {
+    let mut found = survey(node, view, group, Vec::new()).await?;
+    if found.reconciled().is_none() && found.may_check_keys {
+        let (holdings, change) = steps::reconciled(&view.layout, group, &found);
+        found = survey(node, view, group, found.edits(&holdings, &change)).await?;
+        tracing::info!(group, slots = %holdings.served, "the group checks keys, and knows its slots");
+    }
+    found
+        .reconciled()
+        .ok_or(format!("the group {group} does not have the version {} yet", ClusterVersion::SLOTS))?;
+    let id = view.group(group).and_then(|row| row.id()).ok_or("the group has no id")?;
+    submit(node, vec![rows::write(&view.table, (RECONCILED, group), &id)])
+        .await
+        .map_err(|error| error.to_string())
+}
+
+/// The next edits towards a plan that says who has which slot in this `cluster`. If that `was_cut`, any group may know better
+/// than the plan. So this waits for all that a member has: the rows of a slot are deleted in every group that does not get it.
+async fn agree(
+    node: &Replica,
+    view: &View,
+    cluster: ClusterId,
+    was_cut: bool,
+) -> Result<Vec<PlanEdit>, String> {
+    let (inventory, layout) = (inventory::take(node, None, INVENTORY_WITHIN).await, &view.layout);
+    let silent = inventory.unheard();
+    let must_answer = || format!("{} must answer first", named("node", &silent));
+    if layout.moves.is_none() {
+        let without: BTreeSet<u64> =
+            inventory.answers.iter().filter(|(_, it)| !it.has_keys).map(|(id, _)| *id).collect();
+        return match (silent.is_empty(), without.is_empty()) {
+            (false, _) => Err(must_answer()),
+            (_, false) => Err(format!("the program on {} has no keys", named("node", &without))),
+            _ => Ok(vec![view.set_layout(&layout.with_moves(|_| ()))]),
+        };
+    }
+    if !was_cut {
+        let agreed = layout.with_moves(|moves| (moves.agreed_in, moves.obstacle) = (Some(cluster), None));
+        return Ok(vec![view.set_layout(&agreed)]);
+    }
+    let is_in_plan = |group: &FoundGroup<'_>| layout.groups().contains(&group.number);
+    let mut found = inventory.groups();
+    found.retain(|group| {
+        let is_adopted = layout.is_adopted && is_in_plan(group);
+        group.replicas.values().any(|held| held.has_data() && (is_adopted || !held.was_never_open()))
+            && (is_in_plan(group) || (group.id.is_none_or(|id| id == cluster) && !is_of_the_program(group)))
+    });
+    let is_of_later_plan =
+        |group: &&FoundGroup<'_>| !is_in_plan(group) && group.replicas.values().any(|held| held.is_planned);
+    if let Some(last) =
+        found.iter().filter(is_of_later_plan).filter_map(|group| u16::try_from(group.number).ok()).max()
+    {
+        // The keepers enter these groups once the plan has their numbers.
+        return Ok(vec![view.set_layout(&layout.with_groups(last))]);
+    }
+    let mut surveys = survey_all(node, view, found.iter().map(|group| group.number).collect()).await;
+    let unanswered: BTreeSet<u64> =
+        surveys.iter().filter(|(_, it)| it.is_none()).map(|(group, _)| *group).collect();
+    if !unanswered.is_empty() {
+        let advice = "`raftctl groups` shows why not, and `raftctl discard` leaves a failed replica out";
+        return Err(format!("{} must answer first; {advice}", named("group", &unanswered)));
+    }
+    let being_created = layout.groups().filter(|_| layout.begun_by == Some(cluster));
+    being_created.for_each(|group| _ = surveys.entry(group).or_default());
+    let missing: Vec<u64> = layout.groups().filter(|group| !surveys.contains_key(group)).collect();
+    let agreed = steps::agreed(layout, &surveys).with_moves(|moves| moves.agreed_in = Some(cluster));
+    let emptied = agreed.moves.as_ref().map(|moves| &moves.emptied).filter(|slots| !slots.is_empty());
+    // A silent node may have what seems to be missing.
+    if !silent.is_empty() && (emptied.is_some() || !missing.is_empty()) {
+        return Err(must_answer());
+    }
+    emptied.inspect(|slots| tracing::warn!(%slots, "no group has kept the rows of these slots"));
+    // A lost group without slots needs no word of an operator.
+    let owners = agreed.slots.owners();
+    let made_anew = missing.into_iter().filter(|group| owners[group].is_empty()).map(|group| {
+        view.set_group(group, &view.group(group).unwrap_or_default().made_anew(cluster))
+            .relying_on(&view.table, rows::LAYOUT)
+    });
+    Ok(made_anew.chain([view.set_layout(&agreed)]).collect())
+}
+
+async fn survey_all(node: &Replica, view: &View, groups: BTreeSet<u64>) -> BTreeMap<u64, Option<Survey>> {
+    let ask = |group| survey(node, view, group, Vec::new()).map(move |found| (group, found.ok())).boxed();
+    let each: Vec<_> = groups.into_iter().map(ask).collect();
+    stream::iter(each).buffer_unordered(AT_ONCE).collect().await
+}
+
+/// For a group that a restore or a recovery has kept. Its replica applies all that was kept before it runs.
+fn is_of_the_program(group: &FoundGroup<'_>) -> bool {
+    group
+        .replicas
+        .values()
+        .any(|held| held.takes_part() && held.info.applied_index.is_some() && !held.is_planned)
+}

@@ -1,0 +1,310 @@
+//! Tests of the decisions, on groups without nodes. `tests/nodes` has those of whole clusters.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use openraft_adapters::{HistoryCut, PlanEdit, PlanTable, codec};
+use openraft_client::{SLOTS, SlotMap, SlotSet};
+
+use super::holdings::{Clock, Content, HOLDINGS, Holdings, RowChange, Transit};
+use super::messages::Survey;
+use super::moves::{Goal, SlotMove};
+use super::steps::{self, Shipment, Step};
+use crate::plan::rows::Layout;
+
+fn layout(groups: u16) -> Layout {
+    Layout { slots: SlotMap::even(groups), replicas: 3, begun_by: None, is_adopted: false, moves: None }
+        .with_moves(|_| ())
+}
+
+/// Moves slots until `goal` is met, and returns how many have moved.
+fn reach(layout: &mut Layout, goal: Goal, staying: &SlotSet) -> u16 {
+    *layout = layout.with_groups(goal.groups().max(layout.slots.groups));
+    let (announced, mut moved) = (goal.slots_left(&layout.slots, staying), SlotSet::default());
+    while let Some(moving) = goal.next(&layout.slots, staying) {
+        assert!((&moving.slots() & &(&moved | staying)).is_empty(), "{moving:?}");
+        (*layout, moved) = (layout.with_owner(&moving), &moved | &moving.slots());
+    }
+    assert_eq!(moved.len(), announced);
+    announced
+}
+
+fn counts(layout: &Layout) -> Vec<u16> {
+    layout.slots.owners().values().map(SlotSet::len).collect()
+}
+
+#[test]
+fn a_goal_moves_no_more_slots_than_it_must() {
+    let (mut layout, none) = (layout(4), SlotSet::default());
+    assert_eq!(reach(&mut layout, Goal::Groups(5), &none), 3_276);
+    assert_eq!(counts(&layout), [3_277, 3_277, 3_277, 3_277, 3_276]);
+    reach(&mut layout, Goal::Groups(32), &none);
+    assert_eq!(counts(&layout), [512; 32]);
+    assert_eq!(reach(&mut layout, Goal::Groups(8), &none), 24 * 512);
+    assert_eq!(reach(&mut layout, Goal::Split { from: 2, to: 9, keeps: 1_024 }, &none), 1_024);
+    assert_eq!(counts(&layout)[..10], [2_048, 1_024, 2_048, 2_048, 2_048, 2_048, 2_048, 2_048, 1_024, 0]);
+}
+
+#[test]
+fn a_slot_that_is_too_large_stays_and_holds_up_no_other() {
+    let mut layout = layout(2);
+    reach(&mut layout, Goal::Groups(1), &(9_000..=9_000).into());
+    assert_eq!(counts(&layout), [SLOTS - 1, 1]);
+}
+
+#[test]
+fn a_layout_without_moves_keeps_its_form_and_one_with_them_is_read_back() {
+    for layout in [Layout { moves: None, ..layout(3) }, layout(3).with_moves(|moves| moves.epoch = 7)] {
+        let mut table = PlanTable::default();
+        table.apply(1, &PlanEdit::encode(&[layout.edit(&table)]));
+        assert_eq!(table.rows()[0].value.len() == 5, layout.moves.is_none());
+        assert_eq!(Layout::of(&table), Some(layout));
+    }
+}
+
+#[test]
+fn versions_rise_over_a_cut_without_counting_its_gap() {
+    let cuts = [HistoryCut::new(5, 20), HistoryCut::new(110, 1_000)];
+    assert_eq!(Clock { floor: 5_000, at: 100 }.version_over(&cuts, 1_003), 5_013);
+    assert_eq!(Clock { floor: 200, at: 100 }.version_over(&cuts, 1_003), 1_003);
+}
+
+/// A group of the model.
+#[derive(Clone, Default)]
+struct Group {
+    table: PlanTable,
+    applied: u64,
+    /// How often it was recovered. That is its id and its last cut.
+    id: u64,
+}
+
+impl Group {
+    fn survey(&self) -> Survey {
+        Survey {
+            row: self.table.get(HOLDINGS).cloned(),
+            cut: self.id,
+            applied: self.applied,
+            ..Survey::default()
+        }
+    }
+
+    fn write(&mut self, seen: &Survey, (holdings, change): &(Holdings, RowChange)) {
+        self.applied += 1;
+        self.table.apply(self.applied, &PlanEdit::encode(&seen.edits(holdings, change)));
+    }
+}
+
+/// What a driver has decided, and has not written yet.
+#[allow(clippy::large_enum_variant)]
+enum Edit {
+    /// It needs the group to have the id of the survey.
+    Group(u64, Survey, (Holdings, RowChange)),
+    /// It needs the plan and the ids of these groups to be unchanged.
+    Plan(Layout, Layout, Vec<(u64, u64)>),
+}
+
+#[derive(Clone)]
+struct Cluster {
+    layout: Layout,
+    groups: BTreeMap<u64, Group>,
+}
+
+impl Cluster {
+    /// The next edit of a driver that has this plan, and gets the answers of `groups`.
+    fn decide(&self, groups: &BTreeMap<u64, Group>, goal: Goal, chance: u64) -> Option<Edit> {
+        let (layout, epoch) = (&self.layout, self.layout.epoch());
+        let survey = |group: u64| Some(groups[&group].survey()).filter(|it| it.cut == self.groups[&group].id);
+        let some = 1 + chance % 3;
+        if let Some(found) = survey(some).filter(|found| found.reconciled().is_none()) {
+            return Some(Edit::Group(some, found.clone(), steps::reconciled(layout, some, &found)));
+        }
+        let plan = |moving: SlotMove, new: Layout| {
+            Some(Edit::Plan(
+                layout.clone(),
+                new,
+                [moving.from, moving.to].map(|it| (it, self.groups[&it].id)).into(),
+            ))
+        };
+        let Some(moving) = layout.moves.as_ref()?.current else {
+            let moving = goal.next(&layout.slots, &SlotSet::default())?;
+            self.groups.values().try_for_each(|group| group.survey().reconciled().map(drop))?;
+            return plan(
+                moving,
+                layout.with_moves(|moves| (moves.epoch, moves.current) = (epoch + 1, Some(moving))),
+            );
+        };
+        let [source, target] =
+            [moving.from, moving.to].map(|it| survey(it).and_then(|it| Some((it.reconciled()?, it))));
+        let step =
+            steps::next(layout, &moving, source.as_ref().map(|it| &it.0), target.as_ref().map(|it| &it.0))?;
+        let of_source = |new: &dyn Fn(&Holdings) -> (Holdings, RowChange)| {
+            source.as_ref().map(|(holdings, found)| Edit::Group(moving.from, found.clone(), new(holdings)))
+        };
+        match step {
+            Step::Freeze if chance.is_multiple_of(4) => {
+                of_source(&|it| (it.declining(epoch), RowChange::default()))
+            }
+            Step::Freeze => of_source(&|it| (it.frozen(epoch, &moving), RowChange::default())),
+            Step::Drop => of_source(&|it| it.dropped(&moving)),
+            Step::Copy | Step::BeginEmpty => {
+                let ((holdings, found), content) = (target?, Content { length: 2, checksum: 0 });
+                let offset = holdings.received().map_or(0, |(_, received)| received);
+                let shipment = Shipment { epoch, slots: moving.slots(), content, version: 0 };
+                Some(Edit::Group(
+                    moving.to,
+                    found.clone(),
+                    shipment.piece(&found, &holdings, offset, Bytes::from_static(b"x")),
+                ))
+            }
+            Step::Record => plan(moving, layout.with_owner(&moving)),
+            Step::Finish => plan(moving, layout.with_moves(|moves| moves.current = None)),
+        }
+    }
+
+    fn apply(&mut self, edit: &Edit) {
+        match edit {
+            Edit::Group(group, seen, new) if self.groups[group].id == seen.cut => {
+                self.groups.get_mut(group).unwrap().write(seen, new)
+            }
+            Edit::Plan(old, new, ids)
+                if *old == self.layout && ids.iter().all(|(group, id)| self.groups[group].id == *id) =>
+            {
+                self.layout = new.clone();
+            }
+            _ => {}
+        }
+    }
+
+    fn served(&self) -> BTreeMap<u64, SlotSet> {
+        let served = |group: &Group| group.survey().reconciled().map(|it| it.served).unwrap_or_default();
+        self.groups.iter().map(|(number, group)| (*number, served(group))).collect()
+    }
+}
+
+#[test]
+fn no_slot_has_two_owners_whatever_late_drivers_and_recoveries_do() {
+    for seed in 0..60_u64 {
+        let mut state = seed;
+        let mut below = |end: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) as usize % end
+        };
+        let mut now =
+            Cluster { layout: layout(3), groups: (1..=3).map(|group| (group, Group::default())).collect() };
+        let (mut past, mut edits, mut goal) = (vec![now.clone()], Vec::new(), Goal::Groups(1));
+        for round in 0..600 {
+            let is_calm = round >= 450;
+            let late = |lag: usize| &past[past.len() - 1 - if is_calm { 0 } else { lag.min(past.len() - 1) }];
+            // A driver reads the plan first, and may be slow at any point.
+            let (lag, more) = (below(3) * below(3), below(2) * below(20));
+            edits.extend(late(lag + more).decide(&late(lag).groups, goal, below(12) as u64));
+            match below(40) {
+                _ if is_calm => edits.last().into_iter().for_each(|edit| now.apply(edit)),
+                0 => goal = Goal::Groups(1 + below(3) as u16),
+                1 => {
+                    let (group, older) = (1 + below(3) as u64, late(below(60)));
+                    let Group { applied, id, .. } = now.groups[&group];
+                    now.groups.insert(
+                        group,
+                        Group { table: older.groups[&group].table.clone(), applied, id: id + 1 },
+                    );
+                }
+                2..10 if !edits.is_empty() => now.apply(&edits[below(edits.len())]),
+                _ => edits.last().into_iter().for_each(|edit| now.apply(edit)),
+            }
+            let served = now.served();
+            let all = served.values().fold(SlotSet::default(), |all, slots| &all | slots);
+            assert_eq!(
+                served.values().map(SlotSet::len).sum::<u16>(),
+                all.len(),
+                "seed {seed}, round {round}"
+            );
+            past.push(now.clone());
+        }
+        assert_eq!(now.served(), now.layout.slots.owners(), "seed {seed}");
+        assert!(
+            now.groups.values().all(|group| group.survey().holdings().unwrap().transit == Transit::None),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn after_a_recovery_of_the_cluster_each_slot_goes_to_the_latest_group_that_has_its_rows() {
+    let survey = |epoch, served: &[(u16, u16)], transit| {
+        let (holdings, mut group) = (
+            Holdings { epoch, served: served.to_vec().into(), transit, ..Holdings::default() },
+            Group::default(),
+        );
+        group.write(&Survey::default(), &(holdings, RowChange::default()));
+        Some(group.survey())
+    };
+    let plan = layout(4).with_moves(|moves| moves.epoch = 2);
+    let surveys = BTreeMap::from([
+        // It has not heard of the move 3.
+        (1, survey(1, &[(0, 4_095)], Transit::None)),
+        (2, survey(5, &[(0, 9), (4_200, 8_191)], Transit::Leaving((4_096..=4_199).into()))),
+        // It lacks the last piece.
+        (
+            3,
+            survey(
+                5,
+                &[(8_192, 12_287)],
+                Transit::Arriving { slots: (4_096..=4_199).into(), content: Content::default(), received: 1 },
+            ),
+        ),
+    ]);
+    let agreed = steps::agreed(&plan, &surveys);
+    assert_eq!([0, 10, 4_096, 8_192, 12_288].map(|slot| agreed.slots.group_of(slot)), [2, 1, 2, 3, 4]);
+    let moves = agreed.moves.clone().unwrap();
+    assert_eq!((moves.epoch, moves.emptied.to_string()), (6, "12288-16383".to_owned()));
+    let deleted = [1, 2, 3].map(|group| {
+        steps::reconciled(&agreed, group, surveys[&group].as_ref().unwrap()).1.deleted.to_string()
+    });
+    assert_eq!(deleted, ["0-9", "none", "4096-4199"]);
+}
+
+#[test]
+fn a_group_that_has_begun_without_tables_limits_no_rows_before_its_first_move() {
+    let (layout, mut group) = (layout(2), Group::default());
+    let reconciled =
+        |group: &Group, has_tables| steps::reconciled(&layout, 1, &Survey { has_tables, ..group.survey() });
+    assert!(reconciled(&group, true).0.limits_rows);
+    let first = reconciled(&group, false);
+    group.write(&Survey::default(), &first);
+    // A replica that has migrated answers after a recovery.
+    let (holdings, _) = reconciled(&group, true);
+    assert!(!holdings.limits_rows);
+    let moving = SlotMove { first: 0, last: 0, from: 1, to: 2 };
+    assert!(holdings.frozen(1, &moving).limits_rows);
+    assert!(steps::reconciled(&layout.with_owner(&moving), 1, &group.survey()).0.limits_rows);
+    let shipment =
+        Shipment { epoch: 1, slots: (9_000..=9_000).into(), content: Content::default(), version: 0 };
+    assert!(shipment.piece(&group.survey(), &holdings, 0, Bytes::new()).0.limits_rows);
+}
+
+#[test]
+fn the_stored_form_of_holdings_never_changes() {
+    let transit = Transit::Arriving {
+        slots: (7..=8).into(),
+        content: Content { length: 9, checksum: 10 },
+        received: 11,
+    };
+    let holdings = Holdings {
+        epoch: 1,
+        cut: 2,
+        had_at_cut: SlotSet::default(),
+        served: (3..=4).into(),
+        transit,
+        clock: Clock { floor: 5, at: 6 },
+        is_closed: true,
+        limits_rows: false,
+    };
+    assert_eq!(codec::encode_value(&holdings), [1, 2, 0, 1, 3, 4, 2, 1, 7, 8, 9, 10, 11, 5, 6, 1, 0]);
+    let change = RowChange {
+        needs_all_slotted: false,
+        deleted: (1..=2).into(),
+        piece: Some((Bytes::from_static(b"a"), true)),
+    };
+    assert_eq!(codec::encode_value(&change), [0, 1, 1, 2, 1, 1, b'a', 1]);
+}

@@ -1,0 +1,121 @@
+//! Reads the slots of a state in the library's tables: to list them, and to move them.
+
+use std::io::{self, Write};
+
+use openraft_adapters::codec::{decode_value, encode_value};
+use openraft_client::{ListedRow, Listing, Page, ReadError, SLOTS};
+use openraft_tables::View;
+
+use super::app::DiskApp;
+use super::error::StateError;
+use super::records::{RECORDS, key_of_row, row_in};
+use crate::plan::slots::calls::first_slot;
+use crate::plan::slots::holdings::{Content, HOLDINGS, Holdings, Transit};
+use crate::plan::slots::keyed::moved;
+use crate::plan::slots::messages::{Look, Part};
+
+/// The largest part of an export, and about the largest page.
+const PART_BYTES: u64 = 4 << 20;
+const PAGE_BYTES: usize = 1 << 20;
+/// So many bytes at the beginning of a snapshot tell whether it has the library's form. They include the hash.
+const HEAD_BYTES: usize = 10;
+
+/// The holdings as of this very view.
+pub(crate) fn holdings_in(tables: &View) -> Result<Option<Holdings>, StateError> {
+    let key = key_of_row(HOLDINGS);
+    let decode = |record: Vec<u8>| decode_value(&row_in(&key, &record)?.value).map_err(StateError::damaged);
+    tables.get(RECORDS, &key)?.map(decode).transpose()
+}
+
+/// `tables` are those of `view`.
+pub(super) fn look<A: DiskApp>(
+    view: &A::View,
+    tables: &View,
+    look: Look,
+) -> Result<Result<Vec<u8>, ReadError>, StateError> {
+    let encoded = match look {
+        Look::Obstacle => Some(encode_value(&obstacle::<A>(view, tables)?)),
+        Look::HasRows(slots) => Some(encode_value(&tables.has_rows_in(&slots)?)),
+        Look::Weigh(slots, most) => Some(encode_value(&tables.weigh_slots(&slots, most)?)),
+        Look::Export { epoch, offset } => export(tables, epoch, offset)?.as_ref().map(encode_value),
+        Look::List(listing) => list(tables, listing)?.as_ref().map(encode_value),
+    };
+    Ok(encoded.ok_or_else(moved))
+}
+
+fn obstacle<A: DiskApp>(view: &A::View, tables: &View) -> Result<Option<String>, StateError> {
+    if let Some(name) = tables.plain_table()? {
+        return Ok(Some(format!(
+            "the table {name} has rows and is not slotted, so the groups stay as they are: use `Table::slotted`"
+        )));
+    }
+    // Both fail when they have written so much.
+    let (mut own, mut usual) = ([0; HEAD_BYTES], [0; HEAD_BYTES]);
+    drop((A::snapshot(view, &mut &mut own[..]), tables.export(&mut &mut usual[..])));
+    let reason = "the application has a snapshot of its own, which would lack rows on their way, so the groups stay as they are";
+    Ok((own != usual).then(|| reason.to_owned()))
+}
+
+/// `None` unless rows are frozen in this `epoch`.
+fn export(tables: &View, epoch: u64, offset: u64) -> Result<Option<Part>, StateError> {
+    let Some(Holdings { transit: Transit::Leaving(slots), .. }) =
+        holdings_in(tables)?.filter(|it| it.epoch == epoch)
+    else {
+        return Ok(None);
+    };
+    let mut window = Window { offset, length: 0, hasher: crc32fast::Hasher::new(), bytes: Vec::new() };
+    slots.ranges().try_for_each(|range| tables.export_slots(&range, &mut window))?;
+    Ok(Some(Part {
+        content: Content { length: window.length, checksum: window.hasher.finalize() },
+        bytes: window.bytes.into(),
+    }))
+}
+
+/// Measures a stream, and keeps one part of it.
+struct Window {
+    offset: u64,
+    length: u64,
+    hasher: crc32fast::Hasher,
+    bytes: Vec<u8>,
+}
+
+impl Write for Window {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let within = |place: u64| place.saturating_sub(self.length).min(bytes.len() as u64) as usize;
+        self.bytes
+            .extend_from_slice(&bytes[within(self.offset)..within(self.offset.saturating_add(PART_BYTES))]);
+        self.hasher.update(bytes);
+        self.length += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// `None` unless the group serves the slot in which the page begins.
+fn list(tables: &View, listing: Listing) -> Result<Option<Page>, StateError> {
+    let Some(range) =
+        tables.slots().zip(first_slot(&listing)).and_then(|(served, slot)| served.range_of(slot))
+    else {
+        return Ok(None);
+    };
+    let (mut page, mut bytes) = (Page::default(), 0);
+    let behind =
+        tables.list_slots(&listing.table, &listing.from, *range.end(), |routing_key, key, value| {
+            let mut row = ListedRow::default();
+            (row.routing_key, row.key, row.value) = (routing_key.to_vec(), key.to_vec(), value.to_vec());
+            page.rows.push(row);
+            bytes += routing_key.len() + key.len() + value.len();
+            page.rows.len() < listing.limit as usize && bytes < PAGE_BYTES
+        })?;
+    let next_slot =
+        Some(range.end() + 1).filter(|slot| *slot < SLOTS).map(|slot| slot.to_be_bytes().to_vec());
+    page.next = behind.or(next_slot).map(|from| {
+        let mut next = listing;
+        next.from = from;
+        next
+    });
+    Ok(Some(page))
+}

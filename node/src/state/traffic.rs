@@ -1,0 +1,61 @@
+//! `Traffic`: counts the commands and queries of one replica, and makes rates of them when somebody looks.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use openraft_engine::Timestamp;
+use parking_lot::Mutex;
+
+/// A rate is the average over this time at least, unless the node has started since.
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// A moment, with the commands and the queries up to then.
+type Mark = (Timestamp, [u64; 2]);
+
+#[derive(Default)]
+pub(crate) struct Traffic {
+    commands: AtomicU64,
+    queries: AtomicU64,
+    /// Two looks that are a window apart or more, the older first.
+    marks: Mutex<Option<[Mark; 2]>>,
+}
+
+impl Traffic {
+    pub(crate) fn note_commands(&self, count: usize) {
+        self.commands.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_query(&self) {
+        self.queries.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Commands and queries in a second.
+    pub(super) fn rates(&self, started: Timestamp, now: Timestamp) -> [u64; 2] {
+        let mut marks = self.marks.lock();
+        let counts = [&self.commands, &self.queries].map(|count| count.load(Ordering::Relaxed));
+        let [older, newer] = marks.get_or_insert([(started, [0; 2]); 2]);
+        if now.since(newer.0) >= WINDOW {
+            *older = std::mem::replace(newer, (now, counts));
+        }
+        let seconds = now.since(older.0).as_secs_f64().max(1.0);
+        [0, 1].map(|at| ((counts[at] - older.1[at]) as f64 / seconds).round() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_does_not_depend_on_how_often_somebody_looks_and_falls_when_the_load_ends() {
+        let (traffic, at) =
+            (Traffic::default(), |seconds| Timestamp::default() + Duration::from_secs(seconds));
+        for second in 1..=35 {
+            traffic.note_commands(7);
+            traffic.note_query();
+            assert_eq!(traffic.rates(at(0), at(second)), [7, 1]);
+        }
+        traffic.rates(at(0), at(45));
+        assert_eq!(traffic.rates(at(0), at(55)), [0, 0]);
+    }
+}
