@@ -25,6 +25,7 @@
 //!   nodes come back. `first_node`: the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
 //! - `run`: a whole run.
+//! - `moves`: other runs, with an application of their own, in which slots move between groups.
 
 mod absence;
 mod access;
@@ -51,6 +52,7 @@ mod journal;
 mod ledger;
 mod machines;
 mod meetings;
+mod moves;
 mod operator;
 mod planned;
 mod promises;
@@ -75,5 +77,6 @@ pub use database::{open_journal, opener};
 pub use excuses::Excuses;
 pub use ledger::{FLAWS, Ledger, Write, Written, spoil_next_write};
 pub use meetings::Meetings;
+pub use moves::{Done, Register, Registers, Set, Stray, run_with_moves};
 use openraft_still_clock as _;
 pub use run::{Outcome, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_plan};

@@ -6,7 +6,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use openraft_node_simulation::{
-    Excuses, Meetings, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_plan,
+    Excuses, Meetings, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_moves,
+    run_with_plan,
 };
 use openraft_simulation::sim::seeds::{self, Sums};
 use openraft_simulation::sim::{Chosen, Options, ranges, shrink_by};
@@ -29,6 +30,9 @@ struct Arguments {
     /// The states are in the library's tables, beside a model. It may be given with --plan.
     #[arg(long, conflicts_with = "on_disk")]
     tables: bool,
+    /// Slots move between the groups of an application with keys.
+    #[arg(long, conflicts_with_all = ["on_disk", "plan", "tables", "coverage"])]
+    moves: bool,
     /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -59,6 +63,7 @@ fn main() -> ExitCode {
     let options =
         |seed| Options { seed, steps: arguments.steps, faults: faults.clone(), shown: arguments.events };
     let (run, kind): (fn(&Options) -> _, _) = match arguments {
+        Arguments { moves: true, .. } => (run_with_moves, " --moves"),
         Arguments { tables: true, plan: true, .. } => (run_on_tables_with_plan, " --tables --plan"),
         Arguments { tables: true, .. } => (run_on_tables, " --tables"),
         Arguments { plan: true, .. } => (run_with_plan, " --plan"),

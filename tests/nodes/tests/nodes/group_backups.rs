@@ -5,32 +5,38 @@ use std::io::Write as _;
 use futures::TryStreamExt;
 use openraft_adapters::simulation::sleep;
 use openraft_adapters::system::fs::File;
-use openraft_node::{Backup, BackupError, Consistency, GroupPlan, Node, Verdict};
+use openraft_node::{Backup, BackupError, Consistency, GroupPlan, Node, Protocol, TestCluster, Verdict};
 use openraft_node_simulation::{Ledger, Write};
 
 use crate::plans::{check, fill, groups_on, health, settled, start};
 use crate::{Cluster, SECOND};
 
-pub(crate) async fn backup(
-    cluster: &Cluster,
+pub(crate) async fn backup<A: Protocol>(
+    cluster: &TestCluster<A>,
     id: u64,
     consistency: Consistency,
 ) -> Result<Vec<u8>, BackupError> {
-    let take = async move |node: Node<Ledger>| {
+    let take = async move |node: Node<A>| {
         Ok(node.raft_node().backup(consistency).await?.try_collect::<Vec<_>>().await?.concat())
     };
     cluster.on(id, take).await.unwrap()
 }
 
 /// Ends the cluster, and starts node 1 as the first one of a restored cluster.
-pub(crate) async fn restore(cluster: &Cluster, bytes: &[u8]) -> Result<Backup, BackupError> {
+pub(crate) async fn restore<A: Protocol>(
+    cluster: &TestCluster<A>,
+    bytes: &[u8],
+) -> Result<Backup, BackupError> {
     let backup = restore_files(cluster, bytes).await?;
     cluster.restart(1).await.unwrap();
     Ok(backup)
 }
 
 /// The same, without the start.
-pub(crate) async fn restore_files(cluster: &Cluster, bytes: &[u8]) -> Result<Backup, BackupError> {
+pub(crate) async fn restore_files<A: Protocol>(
+    cluster: &TestCluster<A>,
+    bytes: &[u8],
+) -> Result<Backup, BackupError> {
     for id in cluster.ids() {
         cluster.crash(id);
         cluster.machine(id).disk().remove(Cluster::DIRECTORY.as_ref());

@@ -17,6 +17,7 @@ mod plans;
 mod recovered_plans;
 mod repairs;
 mod services;
+mod slots;
 mod tools;
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,142 @@
+//! `Registers`: an application with keys, whose rows are in two slotted tables.
+
+use openraft_node::tables::{SlottedTable, Store, Table, TableApp, View, Writer};
+use openraft_node::{Key, Keys, LogId, Opening, Protocol, SlotSet, StateError};
+use serde::{Deserialize, Serialize};
+
+/// The table that clients may list.
+pub(super) const LISTED: &str = "registers";
+/// One row for each key: its value, which is repeated as ballast.
+const VALUES: SlottedTable = Table::slotted(LISTED);
+/// One row for each time that a write was applied, in their order: its name and its version.
+const WRITES: SlottedTable = Table::slotted("writes");
+const PLAIN: Table = Table::new("plain");
+const VALUE: &str = "value";
+
+/// Registers with compare-and-set. Each keeps all writes that were applied to it, so a lost or a repeated one shows.
+#[derive(Debug)]
+pub struct Registers;
+
+/// Sets a register to the name of this write.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Set {
+    /// The register. Without one, the command changes nothing.
+    pub key: Option<String>,
+    /// No other write has it.
+    pub name: u64,
+    /// The value that the register must have, if there is a condition.
+    pub expect: Option<Option<u64>>,
+    /// About how many bytes the value takes besides its own.
+    pub ballast: usize,
+    /// A row that it also writes.
+    pub stray: Option<Stray>,
+}
+
+/// A row that cannot move with the key of its command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Stray {
+    /// The value of this other register.
+    OfKey(String),
+    /// One in a table that is not slotted.
+    Plain,
+}
+
+/// The reply to a [`Set`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Done {
+    /// The value before it.
+    pub found: Option<u64>,
+    /// The version that the library has given it.
+    pub version: u64,
+}
+
+/// The answer to a query, which is a key or none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Register {
+    /// The name of the last write whose condition has held.
+    pub value: Option<u64>,
+    /// The name and the version of each write, in the order in which they were applied.
+    pub writes: Vec<(u64, u64)>,
+    /// For a query without a key: the slots that the group serves, if it checks keys.
+    pub served: Option<SlotSet>,
+}
+
+impl Set {
+    /// A write without a condition.
+    pub fn of(key: &str, name: u64) -> Self {
+        Self { key: Some(key.to_owned()), name, ..Self::default() }
+    }
+}
+
+impl Registers {
+    /// Opens the tables of one replica.
+    ///
+    /// # Errors
+    /// Like [`Store::of`].
+    pub fn open(opening: &Opening) -> Result<Store<Self>, StateError> {
+        Store::of(Self, opening)
+    }
+}
+
+impl Protocol for Registers {
+    type Command = Set;
+    type Reply = Done;
+    type Query = Option<String>;
+    type Answer = Register;
+
+    fn keys() -> Option<Keys<Self>> {
+        let keys = Keys::<Self>::new(|set| set.key.as_ref().map(Key::of), |key| key.as_ref().map(Key::of));
+        Some(keys.listed(&[LISTED]))
+    }
+}
+
+/// The same messages, for a client that does not know their keys.
+pub(super) struct WithoutKeys;
+
+impl Protocol for WithoutKeys {
+    type Command = Set;
+    type Reply = Done;
+    type Query = Option<String>;
+    type Answer = Register;
+}
+
+fn numbers(bytes: &[u8]) -> Vec<u64> {
+    bytes.as_chunks::<8>().0.iter().map(|number| u64::from_be_bytes(*number)).collect()
+}
+
+fn read(tables: &View, key: &str) -> Result<Register, StateError> {
+    let copies = numbers(&tables.get(VALUES.of(key), VALUE)?.unwrap_or_default());
+    assert!(copies.iter().all(|copy| *copy == copies[0]), "the value of {key} is mixed: {copies:?}");
+    let mut writes = Vec::new();
+    for row in tables.range(WRITES.of(key), ..) {
+        let write = numbers(&row?.1);
+        writes.push((write[0], write[1]));
+    }
+    Ok(Register { value: copies.first().copied(), writes, served: None })
+}
+
+impl TableApp for Registers {
+    fn apply(&self, tables: &mut Writer, _: LogId<u64>, set: &Set) -> Result<Done, StateError> {
+        let version = tables.version();
+        let Some(key) = set.key.as_deref() else { return Ok(Done { found: None, version }) };
+        let (before, name) = (read(tables, key)?, set.name.to_be_bytes());
+        let place = before.writes.len() as u32;
+        tables.put(WRITES.of(key), place.to_be_bytes(), [name, version.to_be_bytes()].concat());
+        if set.expect.is_none_or(|expected| expected == before.value) {
+            tables.put(VALUES.of(key), VALUE, name.repeat(1 + set.ballast / name.len()));
+        }
+        match &set.stray {
+            Some(Stray::OfKey(other)) => tables.put(VALUES.of(other), VALUE, name),
+            Some(Stray::Plain) => tables.put(PLAIN, key, name),
+            None => {}
+        }
+        Ok(Done { found: before.value, version })
+    }
+
+    fn query(tables: &View, key: Option<String>) -> Result<Register, StateError> {
+        match key {
+            Some(key) => read(tables, &key),
+            None => Ok(Register { served: tables.slots().cloned(), ..Register::default() }),
+        }
+    }
+}
