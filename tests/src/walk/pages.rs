@@ -8,7 +8,7 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 15] = [
+pub const WALKED: [&str; 16] = [
     "README.md",
     "docs/getting-started.md",
     // It goes on in the package that the page before it has made.
@@ -23,6 +23,7 @@ pub const WALKED: [&str; 15] = [
     "examples/raftexample/README.md",
     "examples/graph-partitions/README.md",
     "examples/lock-service/README.md",
+    "examples/object-names/README.md",
     "examples/raft-meta/README.md",
     "examples/raft-meta/MOVING.md",
 ];

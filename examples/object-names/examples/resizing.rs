@@ -1,0 +1,270 @@
+//! Five real processes on this machine, under load: 4 groups become 32 and then 8, while nodes are killed and a backup is taken.
+//! `resizing [KEYS]` fails if a check does, and prints how long a key has waited at most. The default is a million keys.
+//!
+//! Each key has one writer, which counts its puts in the location. So its history is linearizable exactly if each read finds a
+//! put that has begun, and none before the last one that was acknowledged or read when the read began. A put that is applied
+//! twice, or after a lost one, meets another version than it expects.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+// Real processes keep real time.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use object_names::{Answer, Command, Expect, Names, Namespace, Query, Reply, TABLE, listed};
+use openraft_node::api::{BACKUP_PATH, RESIZE_PATH};
+use openraft_node::{Backup, Client, Consistency, GroupPlan, Listing, Node, Resize, serde_json};
+use openraft_test_support::http::request;
+use openraft_test_support::nodes::NodeProcesses;
+use openraft_test_support::ports::addresses;
+use tokio::time::{sleep, timeout};
+
+const NODES: usize = 5;
+const OBJECTS_IN_A_BUCKET: usize = 100;
+/// How many keys are written at the same time: at first, and while the groups change.
+const FILLERS: usize = 256;
+const WRITERS: usize = 32;
+/// How long one request may take, with all its attempts.
+const PATIENCE: Duration = Duration::from_secs(120);
+const LONGEST_PHASE: Duration = Duration::from_secs(1_800);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// `ID DIRECTORY ADDRESS…`: a node.
+async fn serve(arguments: &[String]) {
+    let [id, dir, all @ ..] = arguments else { panic!("{arguments:?}") };
+    let builder = Node::builder_on_tables(id.parse().unwrap(), dir, |_| Namespace).plan(GroupPlan::new(4, 3));
+    let node = builder.serve_clients().cluster((1u64..).zip(all)).start().await.unwrap();
+    panic!("{}", node.stopped().await);
+}
+
+fn launch(nodes: &mut NodeProcesses, id: usize, dir: &str, cluster: &[String]) {
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    command.args(["node", &id.to_string()]).arg(nodes.dir().join(dir)).args(cluster);
+    nodes.start(id, &mut command);
+}
+
+/// Asks the nodes in turn until one answers with success, and returns the body.
+async fn ask(nodes: &[String], method: &'static str, path: &str) -> Vec<u8> {
+    let begun = Instant::now();
+    loop {
+        for address in nodes {
+            let (address, target) = (address.clone(), path.to_owned());
+            let answer = tokio::task::spawn_blocking(move || request(&address, method, &target, b""));
+            let failure = match answer.await.unwrap() {
+                Ok(answer) if answer.status == 200 => return answer.body,
+                Ok(answer) => answer.text(),
+                Err(error) => error.to_string(),
+            };
+            assert!(begun.elapsed() < PATIENCE, "{method} {path}: {failure}");
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+async fn progress(cluster: &[String]) -> Resize {
+    serde_json::from_slice(&ask(cluster, "GET", RESIZE_PATH).await).unwrap()
+}
+
+/// Kills one node after the other, and starts it again, until no slot is left to move.
+async fn kill_until_resized(nodes: &mut NodeProcesses, cluster: &[String], kills: &mut usize) {
+    loop {
+        let id = *kills % NODES + 1;
+        *kills += 1;
+        nodes.kill(&[id]);
+        sleep(Duration::from_secs(2)).await;
+        launch(nodes, id, &id.to_string(), cluster);
+        ask(&cluster[id - 1..id], "GET", "/node/v1/ready").await;
+        sleep(Duration::from_secs(2)).await;
+        if let Resize { goal: None, moving: None, .. } = progress(cluster).await {
+            return;
+        }
+    }
+}
+
+/// What is known of one key.
+#[derive(Default)]
+struct History {
+    /// How many puts have begun.
+    begun: Cell<u32>,
+    /// The number of the last one that was acknowledged or read.
+    seen: Cell<u32>,
+    /// The version of the last one that was acknowledged.
+    version: Cell<u64>,
+}
+
+struct Load {
+    keys: Vec<History>,
+    writer: Client<Names>,
+    reader: Client<Names>,
+    rounds: Cell<u64>,
+}
+
+fn bucket_and_name(key: usize) -> (String, String) {
+    (format!("bucket-{}", key / OBJECTS_IN_A_BUCKET), key.to_string())
+}
+
+impl Load {
+    /// Returns how long it took, as `get` does.
+    async fn put(&self, key: usize) -> Duration {
+        let (history, (bucket, name), began) = (&self.keys[key], bucket_and_name(key), Instant::now());
+        let (number, before) = (history.begun.get() + 1, history.version.get());
+        history.begun.set(number);
+        let expect = if number == 1 { Expect::Absent } else { Expect::Version(before) };
+        match self.writer.write(Command::Put { bucket, name, location: number.to_string(), expect }).await {
+            Ok(Reply::Put(version)) if version > before => history.version.set(version),
+            other => panic!("the put {number} of the key {key}, which had the version {before}: {other:?}"),
+        }
+        history.seen.set(number);
+        began.elapsed()
+    }
+
+    async fn get(&self, key: usize) -> Duration {
+        let (history, (bucket, name), began) = (&self.keys[key], bucket_and_name(key), Instant::now());
+        let least = history.seen.get();
+        let answer = self.reader.read(Query::Get { bucket, name }, Consistency::Linearizable).await;
+        let Ok(Answer::Object(Some(object))) = answer else { panic!("the key {key}: {answer:?}") };
+        let (number, allowed) = (object.location.parse::<u32>().unwrap(), least..=history.begun.get());
+        assert!(allowed.contains(&number), "the key {key} has the put {number}, and not one of {allowed:?}");
+        history.seen.set(history.seen.get().max(number));
+        began.elapsed()
+    }
+
+    async fn fill(&self, filler: usize) {
+        for key in (filler..self.keys.len()).step_by(FILLERS) {
+            self.put(key).await;
+        }
+    }
+
+    /// Writes and reads keys that no other writer has, and returns the longest wait.
+    async fn work(&self, writer: usize, is_over: &Cell<bool>) -> Duration {
+        let mut longest = Duration::ZERO;
+        while !is_over.get() {
+            self.rounds.set(self.rounds.get() + 1);
+            let scattered = (self.rounds.get().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize;
+            let key = scattered % (self.keys.len() / WRITERS) * WRITERS + writer;
+            let (put, during) =
+                tokio::join!(self.put(key), async { self.get(key).await.max(self.get(key).await) });
+            longest = longest.max(put).max(during).max(self.get(key).await);
+        }
+        longest
+    }
+
+    /// Keeps the load up during `phase`, and prints the longest wait of a key.
+    async fn during<T>(&self, what: &str, phase: impl Future<Output = T>) -> T {
+        let (is_over, began, rounds) = (Cell::new(false), Instant::now(), self.rounds.get());
+        let phase = async {
+            let result = timeout(LONGEST_PHASE, phase).await;
+            is_over.set(true);
+            result.unwrap_or_else(|_| panic!("{what}: it does not end"))
+        };
+        let (result, waits) =
+            tokio::join!(phase, join_all((0..WRITERS).map(|writer| self.work(writer, &is_over))));
+        println!(
+            "{what}: {:.1} s, {} puts and three times as many gets; the longest wait of a key was {:.2} s",
+            began.elapsed().as_secs_f64(),
+            self.rounds.get() - rounds,
+            waits.into_iter().max().unwrap().as_secs_f64()
+        );
+        result
+    }
+
+    fn seen(&self) -> Vec<u32> {
+        self.keys.iter().map(|history| history.seen.get()).collect()
+    }
+
+    /// Checks that a listing has each key once, with a put that has begun and is none before that in `least`.
+    async fn check_listing(&self, client: &Client<Names>, least: Vec<u32>) {
+        let (mut is_listed, mut next) = (vec![false; self.keys.len()], Some(Listing::of(TABLE)));
+        while let Some(listing) = next {
+            let page = client.list(&listing).await.unwrap();
+            for row in page.rows {
+                let (bucket, name, object) = listed(row).unwrap();
+                let (key, number) = (name.parse::<usize>().unwrap(), object.location.parse::<u32>().unwrap());
+                let allowed = least[key]..=self.keys[key].begun.get();
+                assert_eq!((bucket, name), bucket_and_name(key));
+                assert!(
+                    allowed.contains(&number),
+                    "the key {key} is listed with {number}, outside {allowed:?}"
+                );
+                assert!(!is_listed[key], "the key {key} is listed twice");
+                is_listed[key] = true;
+            }
+            next = page.next;
+        }
+        assert_eq!(is_listed.iter().position(|is_listed| !is_listed), None, "a key is not listed");
+    }
+}
+
+/// Restores `backup` on the address of a node that is gone. It must have all that was `seen` before it began.
+async fn check_backup(
+    nodes: &mut NodeProcesses,
+    cluster: &[String],
+    backup: &Path,
+    load: &Load,
+    seen: Vec<u32>,
+) {
+    let dir = nodes.dir().join("restored");
+    Backup::open(backup).await.unwrap().restore(dir, 1, &cluster[0], None).await.unwrap();
+    launch(nodes, 1, "restored", &cluster[..1]);
+    load.check_listing(&Client::connect(&cluster[..1]).within(PATIENCE), seen).await;
+    println!("the restored backup has each key once, and every put that was acknowledged before it began");
+}
+
+async fn run(keys: usize) {
+    assert!(keys >= WRITERS, "give at least {WRITERS} keys");
+    let mut nodes = NodeProcesses::default();
+    let cluster: Vec<String> = addresses(NODES as u64).into_iter().map(|it| it.1).collect();
+    (1..=NODES).for_each(|id| launch(&mut nodes, id, &id.to_string(), &cluster));
+    let connect = || Client::<Names>::connect(&cluster).within(PATIENCE);
+    let histories = (0..keys).map(|_| History::default()).collect();
+    let load = Load { keys: histories, writer: connect(), reader: connect(), rounds: Cell::new(0) };
+    let began = Instant::now();
+    join_all((0..FILLERS).map(|filler| load.fill(filler))).await;
+    println!("{keys} keys written: {:.1} s", began.elapsed().as_secs_f64());
+
+    let (backup, mut seen_before_backup, mut kills) = (nodes.dir().join("backup"), Vec::new(), 0);
+    for groups in [32u16, 8] {
+        // The nodes settle meanwhile, so that the last kill does not count as a wait for a move.
+        load.during("no slot moves", sleep(Duration::from_secs(10))).await;
+        let first_half = async {
+            ask(&cluster, "POST", &format!("{RESIZE_PATH}?groups={groups}")).await;
+            let half = progress(&cluster).await.slots_left / 2;
+            while progress(&cluster).await.slots_left > half {
+                sleep(PAUSE).await;
+            }
+        };
+        load.during(&format!("to {groups} groups, the first half, without kills"), first_half).await;
+
+        // No slot moves during a backup, so attempts that kills break again and again would stop the resize.
+        if groups == 8 {
+            seen_before_backup = load.seen();
+            let file = load.during("a backup, without kills", ask(&cluster, "GET", BACKUP_PATH)).await;
+            std::fs::write(&backup, file).unwrap();
+        }
+        let second_half = async {
+            let listing = load.check_listing(&load.reader, load.seen());
+            tokio::join!(kill_until_resized(&mut nodes, &cluster, &mut kills), listing);
+        };
+        load.during(&format!("to {groups} groups, the second half, with kills"), second_half).await;
+        let end = progress(&cluster).await;
+        assert_eq!(end.groups, groups, "{end:?}");
+        load.check_listing(&load.reader, load.seen()).await;
+    }
+    println!("after {kills} kills, every history is linearizable, and no acknowledged put is missing");
+
+    nodes.kill(&(1..=NODES).collect::<Vec<_>>());
+    check_backup(&mut nodes, &cluster, &backup, &load, seen_before_backup).await;
+}
+
+#[tokio::main]
+async fn main() {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match arguments.first().map(String::as_str) {
+        Some("node") => {
+            openraft_logs::start("info");
+            serve(&arguments[1..]).await;
+        }
+        keys => run(keys.map_or(1_000_000, |keys| keys.parse().expect("a number of keys"))).await,
+    }
+}

@@ -1,0 +1,203 @@
+//! The node, the client, and the operator's commands.
+
+use std::path::PathBuf;
+
+use clap::{CommandFactory, Parser};
+use object_names::{
+    Answer, Command, Expect, LONGEST, Names, Namespace, Object, PAGE, Query, Reply, TABLE, listed,
+};
+use openraft_ctl::exit::Failure;
+use openraft_ctl::output::say;
+use openraft_ctl::serve::{self, AccessOptions, ClusterList, Running, Service, Stop, start_failure};
+use openraft_ctl::{Commands, Environment, Program, access};
+use openraft_node::{Client, Consistency, GroupPlan, Listing, Node, Opening, StateOpener, WriteError};
+
+const REPLICAS: u8 = 3;
+const ENDPOINTS: &str = "127.0.0.1:7851,127.0.0.1:7852,127.0.0.1:7853";
+const PROGRAM: Program = Program {
+    name: "object-names",
+    endpoints: Some(ENDPOINTS),
+    environment: Environment {
+        endpoints: "OBJECTS_ENDPOINTS",
+        tls_cert: "OBJECTS_TLS_CERT",
+        tls_key: "OBJECTS_TLS_KEY",
+        tls_ca: "OBJECTS_TLS_CA",
+        token_file: "OBJECTS_TOKEN_FILE",
+    },
+    start: |node| {
+        format!(
+            "Start it with\n  object-names serve {0} DIRECTORY {0}={1} --existing\n",
+            node.id, node.address
+        )
+    },
+};
+
+/// The namespace of an object store. Clients ask the nodes in OBJECTS_ENDPOINTS, or those on the ports 7851 to 7853. They
+/// show what is in OBJECTS_TOKEN_FILE, and in OBJECTS_TLS_CERT, OBJECTS_TLS_KEY and OBJECTS_TLS_CA.
+#[derive(Parser)]
+enum Cli {
+    /// Run the node ID on the directory DATA. CLUSTER has ID=HOST:PORT for the first nodes, or for this one with --join.
+    Serve {
+        id: u64,
+        data: PathBuf,
+        cluster: ClusterList,
+        /// Join the cluster of the member with this address.
+        #[arg(long)]
+        join: Option<String>,
+        /// Do not start unless DATA belongs to a cluster already.
+        #[arg(long)]
+        existing: bool,
+        /// How many groups a new cluster begins with. `groups resize` changes the number later.
+        #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=16_384))]
+        groups: u16,
+        /// Split a group that has more than so many bytes.
+        #[arg(long, value_name = "BYTES")]
+        split_above: Option<u64>,
+        #[command(flatten)]
+        access: Box<AccessOptions>,
+    },
+    /// Create or replace an object, and print its version.
+    Put {
+        bucket: String,
+        name: String,
+        location: String,
+        /// Only if there is no such object.
+        #[arg(long, conflicts_with = "if_version")]
+        if_absent: bool,
+        /// Only if the object has this version.
+        #[arg(long)]
+        if_version: Option<u64>,
+    },
+    /// Delete an object.
+    Delete {
+        bucket: String,
+        name: String,
+        /// Only if the object has this version.
+        #[arg(long)]
+        if_version: Option<u64>,
+    },
+    /// Print an object: its bucket, name, version and location.
+    Get { bucket: String, name: String },
+    /// Print the objects of BUCKET whose names begin with PREFIX, in order. Without a bucket, print all objects.
+    List { bucket: Option<String>, prefix: Option<String> },
+    #[command(flatten)]
+    Operator(Commands),
+}
+
+#[tokio::main]
+async fn main() -> std::process::ExitCode {
+    let service = Service::parse(PROGRAM.prepare(Cli::command()), "OBJECTS_SERVE_", std::env::args_os());
+    let cli: Cli = service.options();
+    service.start_logs(if matches!(cli, Cli::Serve { .. }) { "info" } else { "warn" });
+    run(cli, &service)
+        .await
+        .map_or_else(|failure| failure.end(PROGRAM.name), |()| std::process::ExitCode::SUCCESS)
+}
+
+async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
+    let open = |opening: &Opening| Names::of(Namespace, opening);
+    let command = match cli {
+        Cli::Serve { id, data, cluster, join, existing, groups, split_above, access } => {
+            access.warn_of_variables(&PROGRAM.environment);
+            let (access, mut stop) = (access.open()?, Stop::listen()?);
+            access.reload_on_hangup(&mut stop);
+            service.reload_on_hangup(&mut stop);
+            let start = async || {
+                let plan =
+                    split_above.into_iter().fold(GroupPlan::new(groups, REPLICAS), GroupPlan::split_above);
+                let builder = Node::builder_on_disk(id, &data, open).plan(plan).serve_clients();
+                let builder =
+                    access.guard(builder).adds_data(|command| matches!(command, Command::Put { .. }));
+                let builder = match (&join, cluster.address(id)) {
+                    (Some(member), Some(own)) => builder.listen(own).join([member]),
+                    _ => builder.cluster(cluster.iter()),
+                };
+                let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
+                builder.start().await.map(Running::new).map_err(start_failure)
+            };
+            return serve::run(stop, start).await;
+        }
+        Cli::Operator(command) => return command.run_with(&PROGRAM, &StateOpener::new(open)).await,
+        Cli::Get { bucket, name } => {
+            return match read(&connect()?, Query::Get { bucket: bucket.clone(), name: name.clone() }).await? {
+                Answer::Object(Some(object)) => say(line(&bucket, &name, &object)),
+                _ => Err(error("there is no such object")),
+            };
+        }
+        Cli::List { bucket: Some(bucket), prefix } => return list(bucket, prefix.unwrap_or_default()).await,
+        Cli::List { bucket: None, .. } => return list_all().await,
+        Cli::Put { bucket, name, location, if_absent, if_version } => {
+            let expect =
+                if if_absent { Expect::Absent } else { if_version.map_or(Expect::Any, Expect::Version) };
+            Command::Put { bucket, name, location, expect }
+        }
+        Cli::Delete { bucket, name, if_version } => {
+            Command::Delete { bucket, name, expect: if_version.map_or(Expect::Any, Expect::Version) }
+        }
+    };
+    match connect()?.write(command).await {
+        Ok(Reply::Put(version)) => say(format!("{version}\n")),
+        Ok(Reply::Deleted) => Ok(()),
+        Ok(Reply::Conflict(Some(version))) => {
+            Err(Failure::Refused(format!("the object has the version {version}")))
+        }
+        Ok(Reply::Conflict(None)) => Err(Failure::Refused("there is no such object".to_owned())),
+        Ok(Reply::TooLong) => Err(Failure::Refused(format!(
+            "a bucket, a name and a location have at most {LONGEST} bytes each"
+        ))),
+        Err(unknown @ WriteError::OutcomeUnknown { .. }) => Err(Failure::OutcomeUnknown(unknown.to_string())),
+        Err(other) => Err(error(other)),
+    }
+}
+
+async fn list(bucket: String, prefix: String) -> Result<(), Failure> {
+    let (client, mut after) = (connect()?, None);
+    loop {
+        let query = Query::List { bucket: bucket.clone(), prefix: prefix.clone(), after, limit: PAGE };
+        let Answer::Page { objects, next } = read(&client, query).await? else {
+            return Err(error("the nodes run another program"));
+        };
+        say(objects.iter().map(|(name, object)| line(&bucket, name, object)).collect::<String>())?;
+        if next.is_none() {
+            return Ok(());
+        }
+        after = next;
+    }
+}
+
+async fn list_all() -> Result<(), Failure> {
+    let (client, mut next) = (connect()?, Some(Listing::of(TABLE)));
+    while let Some(listing) = next {
+        let page = client.list(&listing).await.map_err(error)?;
+        for row in page.rows {
+            let (bucket, name, object) = listed(row).map_err(error)?;
+            say(line(&bucket, &name, &object))?;
+        }
+        next = page.next;
+    }
+    Ok(())
+}
+
+fn line(bucket: &str, name: &str, Object { version, location }: &Object) -> String {
+    format!("{bucket} {name} {version} {location}\n")
+}
+
+fn connect() -> Result<Client<Names>, Failure> {
+    let Environment { endpoints, tls_cert, tls_key, tls_ca, token_file } = PROGRAM.environment;
+    let [cert, key, ca, token] =
+        [tls_cert, tls_key, tls_ca, token_file].map(|name| std::env::var_os(name).map(PathBuf::from));
+    let tls = access::tls(&cert, &key, &ca)?;
+    if tls.is_none() && cert.or(key).or(ca).is_some() {
+        return Err(Failure::Usage(format!("TLS needs all of {tls_cert}, {tls_key} and {tls_ca}")));
+    }
+    let client = Client::connect(std::env::var(endpoints).as_deref().unwrap_or(ENDPOINTS).split(','));
+    Ok(access::token(&token)?.into_iter().fold(tls.into_iter().fold(client, Client::tls), Client::token))
+}
+
+async fn read(client: &Client<Names>, query: Query) -> Result<Answer, Failure> {
+    client.read(query, Consistency::Linearizable).await.map_err(error)
+}
+
+fn error(cause: impl ToString) -> Failure {
+    Failure::error(cause.to_string())
+}
