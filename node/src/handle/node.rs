@@ -73,14 +73,14 @@ impl<A: Protocol> Node<A> {
         Groups::of(self.raft_node().clone(), self.states.clone())
     }
 
-    /// The part of the node that does not depend on the application. It has a few rare calls that `Node` lacks. It knows no
-    /// [keys](Protocol::keys): its writes, and those through [`raft`](Self::raft), always go to the group 0.
+    /// The part of the node that does not depend on the application. It has a few rare calls that `Node` lacks. Its writes
+    /// go to the group 0. So with a plan, it refuses a command that has a [key](Protocol::keys).
     pub fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
         self.own.raft_node()
     }
 
     /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and
-    /// snapshots.
+    /// snapshots. What you write through it goes into the log of the group 0, without any check of this node.
     pub fn raft(&self) -> &Raft<NodeTypes<A>> {
         self.own.raft()
     }

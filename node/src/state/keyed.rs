@@ -1,9 +1,11 @@
 //! The typed ends of requests that find their group by their keys.
 
+use std::any::Any;
+
 use async_trait::async_trait;
 use openraft_adapters::ClientSession;
 use openraft_client::shared::{one_slot, values};
-use openraft_client::{Consistency, Keys, Protocol, ReadError, WriteError};
+use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, WriteError};
 use openraft_core::WriteReply;
 
 use super::SharedState;
@@ -100,6 +102,10 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         replica.confirmed(consistency).await?;
         let answer = state.query(query).await?;
         (keys.codecs().1.encode)(&answer).map_err(|reason| ReadError::Refused { reason })
+    }
+
+    fn key_of(&self, command: &dyn Any) -> Option<Key> {
+        keys::<A>().of_command(command.downcast_ref()?)
     }
 
     fn has_tables(&self, group: u64) -> bool {

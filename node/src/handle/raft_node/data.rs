@@ -10,6 +10,7 @@ use super::RaftNode;
 use crate::backup::gather;
 use crate::base::requirements::NodeTypeConfig;
 use crate::offline::backup::BackupError;
+use crate::plan::slots::keyed::{check_key, key_of};
 use crate::request::submit;
 use crate::state::check_fence;
 
@@ -28,7 +29,14 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, data: C::D) -> Result<WriteReply<C>, WriteError> {
-        submit::write(&self.replica, None, data).await
+        self.submit(None, data).await
+    }
+
+    async fn submit(&self, session: Option<ClientSession>, data: C::D) -> Result<WriteReply<C>, WriteError> {
+        if let Some(key) = key_of(&self.replica, &data) {
+            Box::pin(check_key(&self.replica, key)).await?;
+        }
+        submit::write(&self.replica, session, data).await
     }
 
     /// Opens a client session, in which a write takes effect once even if it is repeated. Every node can do
@@ -74,7 +82,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         session: ClientSession,
         data: C::D,
     ) -> Result<WriteReply<C>, WriteError> {
-        submit::write(&self.replica, Some(session), data).await
+        self.submit(Some(session), data).await
     }
 
     /// Makes sure that a read of this node's state is as new as `consistency` requires. When this returns,

@@ -1,5 +1,7 @@
 //! What a node does for an application with keys, before a request reaches a group's log or state.
 
+use std::any::Any;
+
 use async_trait::async_trait;
 use openraft_adapters::SessionError;
 use openraft_client::{Consistency, Key, ReadError, WriteError};
@@ -25,6 +27,8 @@ pub(crate) trait Keyed: Send + Sync {
         query: &[u8],
         consistency: Consistency,
     ) -> Result<Vec<u8>, ReadError>;
+
+    fn key_of(&self, command: &dyn Any) -> Option<Key>;
 
     fn has_tables(&self, group: u64) -> bool;
 
@@ -57,6 +61,11 @@ pub(crate) async fn check_key(replica: &Replica, key: Key) -> Result<(), WriteEr
         }
         (checked, _) => checked,
     }
+}
+
+/// The key of `command`, for a caller that does not know the application.
+pub(crate) fn key_of(replica: &Replica, command: &dyn Any) -> Option<Key> {
+    Planning::on(&replica.host)?.keyed.as_ref()?.key_of(command)
 }
 
 impl Planning {
