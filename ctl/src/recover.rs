@@ -216,7 +216,8 @@ async fn carry_out(
     }
     let of_groups = if has_groups {
         "It leads its other groups alone too. Groups that only other nodes had are lost.\n\
-         With a plan, `recover-groups` then names them, and can let them begin empty.\n"
+         With a plan, `recover-groups` then names them, and can let them begin empty.\n\
+         With keys, every slot may have lost writes; `groups resize` then names the slots without any rows.\n"
     } else {
         ""
     };

@@ -190,8 +190,7 @@ where
         };
         let Some((gate, slot)) = watched()? else { return Ok(cut.map_or(Ok(applied), Err)) };
         // The client may have its number from another group.
-        let cut = gauges.cuts().into_iter().find(|cut| gate.had_at_cut(slot) && cut.has_lost(index));
-        Ok(cut.map_or(Ok(applied + gate.lead_of_versions()), Err))
+        Ok(gate.cut(slot, index).map_or(Ok(applied + gate.lead_of_versions()), Err))
     }
 }
 

@@ -313,12 +313,13 @@ async fn survey_here(
     let row = table.get(HOLDINGS).cloned();
     let applied = row.as_ref().map_or(0, |row| row.generation).max(confirmed.index);
     let clock = rows::read(&table, HOLDINGS).map(|holdings: Holdings| holdings.clock).unwrap_or_default();
-    let members = &metrics.membership;
+    let ((version, gaps), members) = (clock.version_over(&cuts, applied), &metrics.membership);
     Ok(Survey {
         row,
         cut: last_cut(&cuts),
         applied,
-        version: clock.version_over(&cuts, applied),
+        version,
+        gaps,
         may_check_keys: members.log_id <= metrics.committed
             && members.membership.version() >= ClusterVersion::SLOTS,
         size: planning.tables.size(group),

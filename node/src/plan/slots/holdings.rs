@@ -1,11 +1,11 @@
 //! `Holdings`: the row in which a group keeps its slots. Stored data has these forms: a change needs a new version of the cluster.
 
 use bytes::Bytes;
-use openraft_adapters::{HistoryCut, PlanKey, PlanTable, SessionError};
+use openraft_adapters::{HistoryCut, PlanKey, PlanTable, SessionError, codec};
 use openraft_client::{Key, Protocol, SlotSet};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::rows;
+use super::losses::{Gap, Losses};
 
 /// A row in the table of a planned group itself. The entry that first writes it switches the check of keys on.
 pub(crate) const HOLDINGS: PlanKey = (5, 0);
@@ -19,8 +19,6 @@ pub(crate) struct Holdings {
     pub(crate) epoch: u64,
     /// The [last cut](last_cut) that this was reconciled with. After a later one, the group serves no slot.
     pub(super) cut: u64,
-    /// The slots that it had then. That cut has lost no write of any other.
-    pub(super) had_at_cut: SlotSet,
     pub(crate) served: SlotSet,
     pub(crate) transit: Transit,
     pub(super) clock: Clock,
@@ -29,6 +27,7 @@ pub(crate) struct Holdings {
     /// A command may use only the rows of its key. Only tables can tell, so a group that has begun without them does not
     /// demand this before its first move: its replicas may migrate one by one.
     pub(super) limits_rows: bool,
+    pub(super) losses: Losses,
 }
 
 /// Slots of which the group has rows, and that it does not serve.
@@ -61,13 +60,16 @@ impl Clock {
         self.floor + index.saturating_sub(self.at)
     }
 
-    /// The gap of a cut does not count. Otherwise each would add the time since 1970.
-    pub(super) fn version_over(self, cuts: &[HistoryCut], index: u64) -> u64 {
-        let pass = |clock: Self, cut: &HistoryCut| Self {
-            floor: clock.version(cut.last_kept).max(cut.resumed_at),
-            at: cut.resumed_at,
-        };
-        cuts.iter().filter(|cut| cut.resumed_at > self.at).fold(self, pass).version(index)
+    /// The version of the entry at `index`, and the versions that each of the later `cuts` has passed over. The indexes that a cut
+    /// leaves out do not count. Otherwise each would add the time since 1970.
+    pub(super) fn version_over(self, cuts: &[HistoryCut], index: u64) -> (u64, Vec<Gap>) {
+        let (mut clock, mut gaps) = (self, Vec::new());
+        for cut in cuts.iter().filter(|cut| cut.resumed_at > self.at) {
+            let kept = clock.version(cut.last_kept);
+            clock = Self { floor: kept.max(cut.resumed_at), at: cut.resumed_at };
+            gaps.push(Gap { kept, resumed: clock.floor });
+        }
+        (clock.version(index), gaps)
     }
 }
 
@@ -103,8 +105,12 @@ pub(crate) struct Scope {
 
 impl Gate {
     /// `None` if the group does not check keys.
+    ///
+    /// # Panics
+    /// If the row has an unknown form. A replica that went on without the check would differ from the others.
     pub(crate) fn of(table: &PlanTable, cuts: impl FnOnce() -> Vec<HistoryCut>) -> Option<Self> {
-        let holdings: Holdings = rows::read(table, HOLDINGS)?;
+        let holdings: Holdings = codec::decode_value(&table.get(HOLDINGS)?.value)
+            .expect("another program has written the slots of this group: run that one");
         Some(Self { is_reconciled: holdings.cut == last_cut(&cuts()), holdings })
     }
 
@@ -118,10 +124,10 @@ impl Gate {
         }
     }
 
-    /// Whether a cut of this group may have lost writes of `slot`.
+    /// The cut that has lost this `version` of `slot`, in this group or in an earlier one of the slot.
     #[cfg(feature = "routes")]
-    pub(crate) fn had_at_cut(&self, slot: u16) -> bool {
-        self.holdings.had_at_cut.contains(slot)
+    pub(crate) fn cut(&self, slot: u16, version: u64) -> Option<HistoryCut> {
+        self.holdings.losses.cut(slot, version)
     }
 
     /// By how much the version of an entry exceeds its index.

@@ -9,6 +9,7 @@ use openraft_client::{Consistency, Listing};
 use serde::{Deserialize, Serialize};
 
 use super::holdings::{Content, HOLDINGS, Holdings, RowChange};
+use super::losses::Gap;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -63,6 +64,8 @@ pub(super) struct Survey {
     /// An applied entry that is not older than the row, and the version of that entry.
     pub(super) applied: u64,
     pub(super) version: u64,
+    /// What each cut has passed over since the row was written.
+    pub(super) gaps: Vec<Gap>,
     /// Whether it has the cluster version that knows the row.
     pub(super) may_check_keys: bool,
     pub(super) size: Option<u64>,

@@ -1,6 +1,7 @@
 //! Checks the keys of commands, and moves slots between groups. `docs/internals/slots.md` has the rules and their reasons.
 //!
-//! - `holdings`: the row in which a group keeps its slots, and what `apply` makes of it. `moves`: the plan's side.
+//! - `holdings`: the row in which a group keeps its slots, and what `apply` makes of it. `losses`: its part for watchers.
+//!   `moves`: the plan's side.
 //! - `keyed`: what a node checks before it proposes a command. `calls` takes the `messages` to any group.
 //! - On the leader of the group 0, `reconciling` tells each group its slots, at first and after a recovery. `resizing` adds
 //!   and removes groups, and `mover` carries slots. `steps` decides what both write to a group.
@@ -10,6 +11,7 @@ pub(crate) mod calls;
 pub(crate) mod hold;
 pub(crate) mod holdings;
 pub(crate) mod keyed;
+mod losses;
 pub(crate) mod messages;
 mod mover;
 pub(crate) mod moves;
@@ -52,12 +54,9 @@ pub(super) fn needs_version(what: &str) -> String {
     )
 }
 
-/// Lets operators see why no slots move.
-async fn tell(node: &Replica, planning: &Planning, reason: String) {
-    let is_new = |view: &View| {
-        view.layout.moves.as_ref().is_some_and(|moves| moves.obstacle.as_ref() != Some(&reason))
-    };
-    if let Some(view) = planning.present_view(node).filter(is_new) {
+/// Lets operators see why no slots move, unless the plan has changed since `view`.
+async fn tell(node: &Replica, view: &View, reason: String) {
+    if view.layout.moves.as_ref().is_some_and(|moves| moves.obstacle.as_ref() != Some(&reason)) {
         tracing::warn!(reason, "slots do not move");
         // If this fails, the next one tells it.
         let _ = submit(

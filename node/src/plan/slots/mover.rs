@@ -73,6 +73,7 @@ impl<'a> Mover<'a> {
     /// Records a move of the first slots of `wish`.
     pub(super) async fn begin(&mut self, view: &View, wish: SlotMove) -> Result<(), Refusal> {
         let target = self.side(view, wish.to).await?;
+        self.check_tables(view, wish.from).await?;
         let (count, _): (u16, u64) =
             look(self.node, view, wish.from, Look::Weigh(wish.range(), self.settings.move_bytes)).await?;
         let moving = SlotMove { last: wish.first + count.saturating_sub(1), ..wish };
@@ -85,7 +86,15 @@ impl<'a> Mover<'a> {
         Ok(submit(self.node, vec![edit]).await.map_err(|error| error.to_string())?)
     }
 
-    /// All that could speak against a move. After the freeze, nothing refuses it.
+    /// Fails unless all that `group` has could move. A group without tables answers no other look.
+    async fn check_tables(&self, view: &View, group: u64) -> Result<(), Refusal> {
+        look::<Option<String>>(self.node, view, group, Look::Obstacle)
+            .await?
+            .map(Refusal::Never)
+            .map_or(Ok(()), Err)
+    }
+
+    /// All else that could speak against a move. After the freeze, nothing refuses it.
     async fn check(&self, view: &View, moving: &SlotMove, target: &Side) -> Result<(), Refusal> {
         let (node, SlotMove { from, to, .. }) = (self.node, *moving);
         let largest = self.settings.move_bytes.saturating_mul(FACTOR);
@@ -96,9 +105,6 @@ impl<'a> Mover<'a> {
             } else {
                 "the slots have grown".to_owned().into()
             });
-        }
-        if let Some(reason) = look::<Option<String>>(node, view, from, Look::Obstacle).await? {
-            return Err(Refusal::Never(reason));
         }
         if look(node, view, to, Look::HasRows(moving.range())).await? {
             return Err(Refusal::Never(format!(
@@ -167,7 +173,11 @@ impl<'a> Mover<'a> {
                     .checked
                     .is_some_and(|(of, at)| of == epoch && node.host.env.now() < at + CHECKED_FOR);
                 let may_go = match &target {
-                    Ok(target) => is_checked || self.check(view, &moving, target).await.is_ok(),
+                    Ok(_) if is_checked => true,
+                    Ok(target) => {
+                        self.check_tables(view, from).await.is_ok()
+                            && self.check(view, &moving, target).await.is_ok()
+                    }
                     Err(_) => false,
                 };
                 let holdings = if may_go {
@@ -182,12 +192,7 @@ impl<'a> Mover<'a> {
             Step::BeginEmpty => {
                 tracing::warn!(group = to, slots = %moving.slots(), "a recovery has lost all rows of these slots");
                 let (source, target) = (source?, target?);
-                let shipment = Shipment {
-                    epoch,
-                    slots: moving.slots(),
-                    content: Content::default(),
-                    version: source.survey.version,
-                };
+                let shipment = Shipment::of(epoch, &moving, &source.survey, Content::default());
                 let piece = shipment.piece(&target.survey, &target.holdings, 0, Bytes::new());
                 return self.write(view, to, &target, piece).await.map(drop);
             }
@@ -217,8 +222,7 @@ impl<'a> Mover<'a> {
             // A recovery of the source has lost writes.
             (offset, part) = (0, export(0).await?);
         }
-        let shipment =
-            Shipment { epoch, slots: moving.slots(), content: part.content, version: source.survey.version };
+        let shipment = Shipment::of(epoch, moving, &source.survey, part.content);
         let piece_bytes =
             (self.settings.move_bytes / FACTOR).min(node.host.config.max_proposal_bytes / 2).max(1) as usize;
         let time = Duration::from_secs_f64(part.bytes.len() as f64 / self.settings.move_rate as f64);

@@ -29,7 +29,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
                     let is_agreed = hint.agreed_moves(node.cluster_id()).is_some();
                     if !is_agreed && env.now() >= *fails_since.get_or_insert(env.now()) + TOLD_AFTER {
                         fails_since = None;
-                        tell(node, planning, reason).await;
+                        tell(node, &hint, reason).await;
                     }
                     pause = RETRY_AFTER;
                 }

@@ -45,9 +45,13 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
             Err(reason) => {
                 tracing::debug!(reason, "no slots move now");
                 let is_moving = hint.layout.moves.as_ref().is_some_and(|moves| moves.current.is_some());
-                if env.now() >= *fails_since.get_or_insert(env.now()) + TOLD_AFTER {
+                // Only the end of such work takes the obstacle out of the plan again.
+                let has_work = is_moving
+                    || hint.layout.moves.as_ref().is_some_and(|moves| moves.goal.is_some())
+                    || resizer.is_removal_due(&hint, env.now());
+                if has_work && env.now() >= *fails_since.get_or_insert(env.now()) + TOLD_AFTER {
                     fails_since = None;
-                    tell(node, planning, reason).await;
+                    tell(node, &hint, reason).await;
                 }
                 // Keys wait while their slots are frozen.
                 env.sleep(if is_moving { RETRY_AFTER / 10 } else { RETRY_AFTER }).await;
@@ -134,6 +138,11 @@ impl Resizer<'_> {
         self.write(vec![view.set_layout(&view.layout.with_moves(change))]).await
     }
 
+    async fn give_up(&self, view: &View, reason: String) -> Result<(), String> {
+        tracing::warn!(reason, "the groups stay as they are");
+        self.change(view, |moves| (moves.goal, moves.obstacle) = (None, Some(reason))).await
+    }
+
     /// Their rows come first, and let this cluster create them.
     async fn add_groups(&self, view: &View, groups: u16, cluster: ClusterId) -> Result<(), String> {
         check_may_change(view)?;
@@ -145,6 +154,10 @@ impl Resizer<'_> {
         };
         let edits: Vec<_> = new().filter_map(unprepared).collect();
         if !edits.is_empty() {
+            // The order is taken also if no group has answered.
+            if let Some(reason) = look(self.node, view, 1, Look::Obstacle).await? {
+                return self.give_up(view, reason).await;
+            }
             let inventory = inventory::take(self.node, None, INVENTORY_WITHIN).await;
             let silent = inventory.unheard();
             if !silent.is_empty() && may_have_own_groups(self.node) {
@@ -154,7 +167,7 @@ impl Resizer<'_> {
                 ));
             }
             if let Err(reason) = check_numbers(view, &inventory, groups) {
-                return self.change(view, |moves| (moves.goal, moves.obstacle) = (None, Some(reason))).await;
+                return self.give_up(view, reason).await;
             }
             return self.write(edits).await;
         }
@@ -178,10 +191,7 @@ impl Resizer<'_> {
         match self.mover.begin(view, wish).await {
             Ok(()) => Ok(()),
             Err(Refusal::NotNow(reason)) => Err(reason),
-            Err(Refusal::Never(reason)) => {
-                tracing::warn!(reason, "the groups stay as they are");
-                self.change(view, |moves| (moves.goal, moves.obstacle) = (None, Some(reason))).await
-            }
+            Err(Refusal::Never(reason)) => self.give_up(view, reason).await,
             Err(Refusal::TooLarge) => {
                 tracing::warn!(
                     slot = wish.first,
@@ -239,7 +249,7 @@ impl Resizer<'_> {
         let lasting = large.intersection(&before).filter(|_| epoch == moves.epoch);
         let Some(&from) = lasting.max_by_key(|group| loads[*group].bytes) else { return Ok(()) };
         if let Some(reason) = look::<Option<String>>(node, view, from, Look::Obstacle).await? {
-            tell(node, self.planning, reason).await;
+            tell(node, view, reason).await;
             return Ok(());
         }
         let spare = owners.iter().find(|(_, slots)| slots.is_empty()).map(|(group, _)| *group as u16);

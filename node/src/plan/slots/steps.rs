@@ -7,6 +7,7 @@ use bytes::Bytes;
 use openraft_client::SlotSet;
 
 use super::holdings::{Clock, Content, Holdings, RowChange, Transit};
+use super::losses::{Gap, Losses};
 use super::messages::Survey;
 use super::moves::SlotMove;
 use crate::plan::rows::Layout;
@@ -73,7 +74,7 @@ impl Holdings {
 
     pub(super) fn dropped(&self, moving: &SlotMove) -> (Self, RowChange) {
         (
-            Self { transit: Transit::None, ..self.clone() },
+            Self { transit: Transit::None, losses: self.losses.of(&self.served), ..self.clone() },
             RowChange { deleted: moving.slots(), ..RowChange::default() },
         )
     }
@@ -95,14 +96,20 @@ impl Holdings {
 
 /// The rows of a move, as the source has frozen them.
 pub(super) struct Shipment {
-    pub(super) epoch: u64,
-    pub(super) slots: SlotSet,
-    pub(super) content: Content,
+    epoch: u64,
+    slots: SlotSet,
+    content: Content,
     /// No command for these slots has had a greater one.
-    pub(super) version: u64,
+    version: u64,
+    losses: Losses,
 }
 
 impl Shipment {
+    pub(super) fn of(epoch: u64, moving: &SlotMove, source: &Survey, content: Content) -> Self {
+        let losses = source.holdings().map(|holdings| holdings.losses).unwrap_or_default();
+        Self { epoch, slots: moving.slots(), content, version: source.version, losses }
+    }
+
     /// The `target` of this `survey` with the `bytes` from `offset` on.
     pub(super) fn piece(
         &self,
@@ -120,6 +127,7 @@ impl Shipment {
         if is_last {
             (holdings.served, holdings.transit) = (&target.served | &slots, Transit::None);
             holdings.clock = Clock { floor: survey.version.max(self.version), at: survey.applied };
+            holdings.losses = holdings.losses.with(&self.losses, &slots);
         } else {
             holdings.transit = Transit::Arriving { slots, content, received };
         }
@@ -135,18 +143,28 @@ fn holdings_or_first(layout: &Layout, group: u64, survey: &Survey) -> Holdings {
     })
 }
 
+/// What is lost of `slots` in a group that a cut has left with these `holdings`.
+fn losses_of(slots: &SlotSet, holdings: &Holdings, gaps: &[Gap]) -> Losses {
+    let mut losses = holdings.losses.of(slots);
+    for gap in gaps {
+        losses.add(&(slots & &holdings.served), *gap);
+        // Another group has served these last, so the versions of this one do not say what is kept of them.
+        losses.add(&(slots - &holdings.served), Gap { kept: 0, ..*gap });
+    }
+    losses
+}
+
 /// What `group` has once it is reconciled with the plan. It needs no word from the other side of a move.
 pub(super) fn reconciled(layout: &Layout, group: u64, survey: &Survey) -> (Holdings, RowChange) {
     let (old, epoch) = (holdings_or_first(layout, group, survey), layout.epoch());
     let clock = Clock { floor: survey.version, at: survey.applied };
-    let (served, had_at_cut) = (layout.slots_of(group), layout.slots_at_risk(group));
     let mut new = Holdings {
         epoch,
         cut: survey.cut,
-        had_at_cut,
-        served,
+        served: layout.slots_of(group),
         clock,
         limits_rows: old.limits_rows,
+        losses: losses_of(&layout.slots_at_risk(group), &old, &survey.gaps),
         ..Holdings::default()
     };
     match layout.moves.as_ref().and_then(|moves| moves.current) {

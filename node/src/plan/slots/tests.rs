@@ -7,6 +7,7 @@ use openraft_adapters::{HistoryCut, PlanEdit, PlanTable, codec};
 use openraft_client::{SLOTS, SlotMap, SlotSet};
 
 use super::holdings::{Clock, Content, HOLDINGS, Holdings, RowChange, Transit};
+use super::losses::{Gap, Losses};
 use super::messages::Survey;
 use super::moves::{Goal, SlotMove};
 use super::steps::{self, Shipment, Step};
@@ -65,8 +66,9 @@ fn a_layout_without_moves_keeps_its_form_and_one_with_them_is_read_back() {
 #[test]
 fn versions_rise_over_a_cut_without_counting_its_gap() {
     let cuts = [HistoryCut::new(5, 20), HistoryCut::new(110, 1_000)];
-    assert_eq!(Clock { floor: 5_000, at: 100 }.version_over(&cuts, 1_003), 5_013);
-    assert_eq!(Clock { floor: 200, at: 100 }.version_over(&cuts, 1_003), 1_003);
+    assert_eq!(Clock { floor: 5_000, at: 100 }.version_over(&cuts, 1_003).0, 5_013);
+    let passed = Clock { floor: 200, at: 100 }.version_over(&cuts, 1_003);
+    assert_eq!(passed, (1_003, vec![Gap { kept: 210, resumed: 1_000 }]));
 }
 
 /// A group of the model.
@@ -149,7 +151,7 @@ impl Cluster {
             Step::Copy | Step::BeginEmpty => {
                 let ((holdings, found), content) = (target?, Content { length: 2, checksum: 0 });
                 let offset = holdings.received().map_or(0, |(_, received)| received);
-                let shipment = Shipment { epoch, slots: moving.slots(), content, version: 0 };
+                let shipment = Shipment::of(epoch, &moving, &source?.1, content);
                 Some(Edit::Group(
                     moving.to,
                     found.clone(),
@@ -278,13 +280,35 @@ fn a_group_that_has_begun_without_tables_limits_no_rows_before_its_first_move() 
     let moving = SlotMove { first: 0, last: 0, from: 1, to: 2 };
     assert!(holdings.frozen(1, &moving).limits_rows);
     assert!(steps::reconciled(&layout.with_owner(&moving), 1, &group.survey()).0.limits_rows);
-    let shipment =
-        Shipment { epoch: 1, slots: (9_000..=9_000).into(), content: Content::default(), version: 0 };
+    let shipment = Shipment::of(1, &moving, &Survey::default(), Content::default());
     assert!(shipment.piece(&group.survey(), &holdings, 0, Bytes::new()).0.limits_rows);
 }
 
 #[test]
+fn a_cut_goes_with_its_slots_to_their_next_group() {
+    let (moving, mut source, target) =
+        (SlotMove { first: 0, last: 9, from: 1, to: 2 }, Group::default(), Group::default());
+    let (layout, gaps) = (layout(2), vec![Gap { kept: 50, resumed: 1_000 }]);
+    let first = steps::reconciled(&layout, 1, &Survey { gaps: gaps.clone(), ..source.survey() });
+    source.write(&Survey::default(), &(first.0.frozen(1, &moving), first.1));
+    let shipment = Shipment::of(1, &moving, &source.survey(), Content::default());
+    let (arrived, _) = shipment.piece(&target.survey(), &Holdings::default(), 0, Bytes::new());
+    let is_lost = |holdings: &Holdings, slot, version| holdings.losses.cut(slot, version).is_some();
+    assert_eq!(
+        [(9, 50), (9, 51), (10, 51)].map(|(slot, at)| is_lost(&arrived, slot, at)),
+        [false, true, false]
+    );
+    let (left, _) = source.survey().holdings().unwrap().dropped(&moving);
+    assert_eq!([9, 10].map(|slot| is_lost(&left, slot, 51)), [false, true]);
+    // The target is taken back to before it had them.
+    let (emptied, _) = steps::reconciled(&layout.with_owner(&moving), 2, &Survey { gaps, ..target.survey() });
+    assert_eq!([9, SLOTS - 1].map(|slot| is_lost(&emptied, slot, 1)), [true, false]);
+}
+
+#[test]
 fn the_stored_form_of_holdings_never_changes() {
+    let mut losses = Losses::default();
+    losses.add(&(12..=13).into(), Gap { kept: 14, resumed: 15 });
     let transit = Transit::Arriving {
         slots: (7..=8).into(),
         content: Content { length: 9, checksum: 10 },
@@ -293,14 +317,17 @@ fn the_stored_form_of_holdings_never_changes() {
     let holdings = Holdings {
         epoch: 1,
         cut: 2,
-        had_at_cut: SlotSet::default(),
         served: (3..=4).into(),
         transit,
         clock: Clock { floor: 5, at: 6 },
         is_closed: true,
         limits_rows: false,
+        losses,
     };
-    assert_eq!(codec::encode_value(&holdings), [1, 2, 0, 1, 3, 4, 2, 1, 7, 8, 9, 10, 11, 5, 6, 1, 0]);
+    assert_eq!(
+        codec::encode_value(&holdings),
+        [1, 2, 1, 3, 4, 2, 1, 7, 8, 9, 10, 11, 5, 6, 1, 0, 1, 1, 12, 13, 14, 15]
+    );
     let change = RowChange {
         needs_all_slotted: false,
         deleted: (1..=2).into(),

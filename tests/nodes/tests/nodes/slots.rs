@@ -7,7 +7,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::tables::Store;
 use openraft_node::{
     App, ClientSession, ClusterVersion, Consistency, GroupMove, GroupPlan, Key, Keys, LogId, Node, NodeState,
-    PlanStatus, Protocol, Resize, SLOTS, ServerState, SlotSet, TestCluster, WriteError, slot_of,
+    PlanStatus, Protocol, ReadError, Resize, SLOTS, ServerState, SlotSet, TestCluster, WriteError, slot_of,
 };
 use openraft_node_simulation::{Done, Register, Registers, Set, Stray, run_with_moves};
 use openraft_simulation::sim::Options;
@@ -154,6 +154,9 @@ async fn a_write_finds_the_group_of_its_key_and_is_refused_without_a_key_or_in_a
                 "{written:?}"
             );
         }
+        let set = Set::of(&key, 4);
+        let untyped = cluster.on(1, async move |node| node.raft_node().write(set).await).await.unwrap();
+        assert!(refusal(untyped).contains("not to the group 0"));
         assert_eq!(names(&cluster, &key).await, [1, 2]);
         let in_its_group = client.group(elsewhere).read(Some(key), Consistency::Linearizable).await;
         assert_eq!(in_its_group.unwrap().value, Some(2));
@@ -259,6 +262,49 @@ async fn a_resize_is_refused_with_the_name_of_a_table_that_is_not_slotted() {
     assert!(reason.contains("plain has rows and is not slotted"), "{reason}");
 }
 
+fn leads(node: &Node<Store<Registers>>, group: u64) -> bool {
+    node.group(group).is_some_and(|it| it.raft().metrics().borrow().state == ServerState::Leader)
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_slot_is_frozen_after_a_plain_row_that_the_checks_have_not_seen() {
+    let cluster = start(3, GroupPlan::new(2, 3)).await;
+    let (slots, lines) = (settled(&cluster, |_| true).await.slots, cluster.world().lines());
+    sleep(30 * SECOND).await;
+    let [driver, source] = [0, 2]
+        .map(|group| (1..=3).find(|id| cluster.look(*id, |node| leads(node, group)) == Ok(true)).unwrap());
+    // The driver needs two round trips from the record of the move to the freeze, and this test needs one.
+    for (one, other) in [(1, 2), (1, 3), (2, 3)] {
+        lines.slow_down(cluster.address(one).ip(), cluster.address(other).ip(), SECOND / 25);
+    }
+    let plain = Set { stray: Some(Stray::Plain), ..Set::of(&key_in(&slots.owners()[&2]), 1) };
+    let writing = async {
+        let is_moving =
+            async |node: Node<Store<Registers>>| node.resize_progress().await.unwrap().moving.is_some();
+        while !cluster.on(driver, is_moving).await.unwrap() {}
+        cluster.on(source, async move |node| node.write(plain).await).await.unwrap().unwrap();
+    };
+    futures::join!(Box::pin(order(&cluster, 1)), Box::pin(writing)).0.unwrap();
+    assert!(at_rest(&cluster).await.obstacle.unwrap().contains("plain has rows"));
+    assert_eq!(settled(&cluster, |_| true).await.slots, slots);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_slot_is_frozen_until_each_node_of_the_target_has_room() {
+    let cluster = start(3, GroupPlan::new(2, 3)).await;
+    fill(&cluster, 1).await;
+    cluster.machine(3).disk().tell_room(Some(0));
+    order(&cluster, 1).await.unwrap();
+    let waiting = progress(&cluster, |progress| progress.obstacle.is_some()).await;
+    assert!(waiting.obstacle.unwrap().contains("node 3 has no room"));
+    assert_eq!((waiting.moving, waiting.slots_left), (None, SLOTS / 2));
+    check(&cluster, &[1]).await;
+    cluster.machine(3).disk().tell_room(None);
+    let ended = at_rest(&cluster).await;
+    assert_eq!((ended.groups, ended.obstacle), (1, None));
+    check(&cluster, &[1]).await;
+}
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct InMemory;
 
@@ -348,9 +394,6 @@ async fn a_replica_and_a_leader_stay_where_the_operator_has_moved_them() {
         cluster.on(1, async move |node| node.move_group(1, order).await).await.unwrap()
     };
     let has_moved = |plan: &PlanStatus| groups_on(plan, to) == [1] && groups_on(plan, from).is_empty();
-    let leads = |node: &Node<Store<Registers>>| {
-        node.group(1).is_some_and(|it| it.raft().metrics().borrow().state == ServerState::Leader)
-    };
     fill(&cluster, 1).await;
     assert!(refusal(give(GroupMove::Leader(to)).await).contains("no voter"));
     give(GroupMove::Replica { from, to }).await.unwrap();
@@ -358,7 +401,7 @@ async fn a_replica_and_a_leader_stay_where_the_operator_has_moved_them() {
     for leader in [voters[1], to] {
         give(GroupMove::Leader(leader)).await.unwrap();
         sleep(60 * SECOND).await;
-        assert_eq!(cluster.look(leader, leads), Ok(true));
+        assert_eq!(cluster.look(leader, |node| leads(node, 1)), Ok(true));
     }
     assert!(settled(&cluster, has_moved).await.groups[0].is_pinned);
     give(GroupMove::Release).await.unwrap();
@@ -392,6 +435,22 @@ async fn a_watcher_of_a_key_follows_it_into_a_new_group_and_back() {
             seen = watcher.applied_beyond(seen).await.unwrap();
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_that_has_seen_a_lost_write_is_told_by_the_next_group_of_its_key() {
+    let (cluster, key) = (start(1, GroupPlan::new(1, 3)).await, moving_key());
+    let kept = cluster.client().write(Set::of(&key, 1)).await.unwrap().version;
+    let taken = backup(&cluster, 1, Consistency::Linearizable).await.unwrap();
+    let lost = cluster.client().write(Set::of(&key, 2)).await.unwrap().version;
+    restore(&cluster, &taken).await.unwrap();
+    until_keys_are_checked(&cluster).await;
+    resize(&cluster, 2).await;
+    let watcher = cluster.client().key(&key);
+    assert!(matches!(watcher.applied_beyond(lost).await, Err(ReadError::HistoryCut(_))));
+    let seen = watcher.applied_beyond(kept).await.unwrap();
+    cluster.client().write(Set::of(&key, 3)).await.unwrap();
+    assert!(watcher.applied_beyond(seen).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
