@@ -1,0 +1,71 @@
+#!/usr/bin/env bash
+# A cluster of release 0.3.0 gets a program with keys and tables, one node after the other. No slot moves until the version is raised. Then its
+# 2 groups become 7, 3 and 4. A client of 0.3.0 writes, reads and watches all the time.
+#   slots-upgrade.sh OLD_COUNTERS COUNTERS RAFTCTL
+set -euo pipefail
+old=$1 new=$2 raftctl=$3
+# shellcheck source=.ci/graph-nodes.sh
+. "$(dirname "$0")/graph-nodes.sh"
+nodes=("$(at 1)" "$(at 2)" "$(at 3)")
+
+serve() {
+    "$1" serve "$2" "$dir/$2" "${nodes[@]}" </dev/null >>"$dir/$2.log" 2>&1 &
+    pids[$2]=$!
+}
+
+ctl() {
+    "$raftctl" "$@" --endpoints "$(addresses 1 2 3)"
+}
+
+rounds() {
+    wc -l <"$dir/end.rounds"
+}
+
+has_rounds() {
+    ! kill -0 "${pids[load]}" || [ "$(rounds)" -ge "$1" ]
+}
+
+# Waits until the client has used every counter once more.
+served() {
+    within 120 has_rounds $(($(rounds) + 2))
+    kill -0 "${pids[load]}" || fail "the client has ended"
+    say "$1"
+}
+
+has_groups() {
+    [ "$(ctl groups resize | xargs)" = "groups with slots: $1" ]
+}
+
+for id in 1 2 3; do serve "$old" $id; done
+touch "$dir/end.rounds"
+"$old" load "$dir/end" "${nodes[@]}" >"$dir/load.log" 2>&1 &
+pids[load]=$!
+served "the cluster of 0.3.0 serves"
+within 120 has_rounds 6
+
+for id in 1 2 3; do
+    stop KILL $id
+    serve "$new" $id
+    within 60 "$raftctl" health --endpoints "$(at $id)"
+    served "node $id has keys and tables"
+done
+
+! ctl groups resize 7 2>"$dir/said" || fail "slots can move before the version is raised"
+grep -q raise-version "$dir/said" || fail "groups resize says: $(cat "$dir/said")"
+within 60 ctl raise-version
+within 120 ctl groups resize 7
+served "there are 7 groups"
+
+stop KILL 2
+within 120 ctl groups resize 3
+serve "$new" 2
+# The client may still have the map with 7 groups.
+within 120 has_groups 3
+served "there are 3 groups, and the others are removed"
+within 120 ctl groups resize 4
+served "there is a new group 4"
+
+touch "$dir/end"
+wait "${pids[load]}" || fail "the client has failed"
+unset "pids[load]"
+say "the client of 0.3.0 has counted to $(tail -n 1 "$dir/end.rounds"); writes in doubt: $(wc -l <"$dir/load.log")"
