@@ -44,6 +44,7 @@ struct State {
     cut: BTreeSet<(IpAddr, IpAddr)>,
     /// Who cannot dial whom.
     firewalls: BTreeSet<(IpAddr, IpAddr)>,
+    /// By sender and receiver.
     slow: BTreeMap<(IpAddr, IpAddr), Duration>,
     /// Where connections of a machine to an address lead instead.
     redirected: BTreeMap<(IpAddr, SocketAddr), SocketAddr>,
@@ -113,7 +114,12 @@ impl Lines {
 
     /// Delays all packets between two machines by `more`.
     pub fn slow_down(&self, one: IpAddr, other: IpAddr, more: Duration) {
-        self.change(|state| state.slow.extend([(pair(one, other), more)]));
+        self.change(|state| state.slow.extend([((one, other), more), ((other, one), more)]));
+    }
+
+    /// The same, but only for the packets that `from` sends.
+    pub fn slow_down_one_way(&self, from: IpAddr, to: IpAddr, more: Duration) {
+        self.change(|state| state.slow.extend([((from, to), more)]));
     }
 
     /// Breaks the open connections between two machines, with what is on its way.
@@ -167,7 +173,7 @@ impl Lines {
     /// How long the next packet takes on `way`.
     pub(super) fn delay(&self, way: Way) -> Duration {
         let Shared { chance, conditions, state, .. } = &*self.0;
-        let more = state.lock().slow.get(&pair(way.from.0, way.to.0)).copied().unwrap_or_default();
+        let more = state.lock().slow.get(&(way.from.0, way.to.0)).copied().unwrap_or_default();
         // Timers count in milliseconds, so only a packet without any delay arrives in the same one.
         let usual = chance.micros(0, conditions.latency.as_micros() as u64 + 1_000).as_millis() as u64;
         Duration::from_millis(usual) + more + RESEND * u32::from(chance.one_in(conditions.lose_one_in))

@@ -5,13 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft_node::exchange::{Connections, Dialer, Exchange, env_of_caller};
-use openraft_node::{Client, Tls, TlsFiles, Token};
+use openraft_node::{Client, NodeBuilder, NodeTypes, OfApp, Protocol, Tls, TlsFiles, Token};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use tempfile::TempDir;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
-use crate::ledger::Ledger;
-use crate::scene::{Builder, SECOND};
+use crate::scene::SECOND;
 
 /// The certificate names the addresses of so many machines.
 const MACHINES: u8 = 200;
@@ -46,7 +45,10 @@ impl Credentials {
         credentials
     }
 
-    pub(crate) fn give_to_node(&self, builder: Builder) -> Builder {
+    pub(crate) fn give_to_node<A: Protocol>(
+        &self,
+        builder: NodeBuilder<NodeTypes<A>, OfApp<A>>,
+    ) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         match self.access {
             Access::Open => builder,
             Access::Token => builder.token(self.token()),
@@ -54,7 +56,7 @@ impl Credentials {
         }
     }
 
-    pub(crate) fn give_to_client(&self, client: Client<Ledger>) -> Client<Ledger> {
+    pub(crate) fn give_to_client<A: Protocol>(&self, client: Client<A>) -> Client<A> {
         match self.access {
             Access::Open => client,
             Access::Token => client.token(self.token()),

@@ -31,7 +31,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "on_disk")]
     tables: bool,
     /// Slots move between the groups of an application with keys.
-    #[arg(long, conflicts_with_all = ["on_disk", "plan", "tables", "coverage"])]
+    #[arg(long, conflicts_with_all = ["on_disk", "plan", "tables"])]
     moves: bool,
     /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
@@ -83,6 +83,7 @@ fn main() -> ExitCode {
     outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
     let lacking = match arguments {
         Arguments { coverage: false, .. } => Vec::new(),
+        Arguments { moves: true, .. } => meetings.lacking_with_moves(),
         Arguments { tables: true, .. } => meetings.lacking_on_tables(),
         Arguments { plan: true, .. } => meetings.lacking_with_plan(),
         _ => meetings.lacking(arguments.on_disk),

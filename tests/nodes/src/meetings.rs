@@ -129,6 +129,12 @@ pub(crate) enum Event {
     RemovalWithoutDrain,
     /// A disk is lost while the plan creates or moves groups.
     DiskLostInAMove,
+    /// The plan has given slots to another group.
+    MovedSlots,
+    /// A group has refused a caller whose map of the slots was old.
+    FormerOwner,
+    /// A watcher has learned of a cut after its slot had moved on.
+    CutAfterMove,
 }
 
 /// Something that lasts.
@@ -157,6 +163,10 @@ pub(crate) enum During {
     Tls,
     /// A node repairs an entry.
     Repair,
+    /// Slots are on their way.
+    Move,
+    /// The cluster has begun with the version of release 0.3.0.
+    Upgraded,
 }
 
 /// What the seeds of `.ci/run` must reach.
@@ -308,6 +318,26 @@ const REQUIRED_WITH_PLAN: &[(Event, During)] = &[
     (Event::StoppedOldNode, During::Anything),
 ];
 
+/// The same for those with moves.
+const REQUIRED_WITH_MOVES: &[(Event, During)] = &[
+    (Event::MovedSlots, During::Partition),
+    (Event::MovedSlots, During::Pause),
+    (Event::MovedSlots, During::FullDisk),
+    (Event::MovedSlots, During::Damage),
+    (Event::MovedSlots, During::Token),
+    (Event::MovedSlots, During::Tls),
+    (Event::MovedSlots, During::Upgraded),
+    (Event::Acknowledgement, During::Move),
+    (Event::UnknownOutcome, During::Move),
+    (Event::PowerFailure, During::Move),
+    (Event::FormerOwner, During::Anything),
+    (Event::Backup, During::Anything),
+    (Event::FollowedRestore, During::Anything),
+    (Event::GroupRecovery, During::Anything),
+    (Event::Recovery, During::Anything),
+    (Event::CutAfterMove, During::Anything),
+];
+
 /// How often each event has happened during each condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meetings(BTreeMap<(Event, During), u64>);
@@ -330,6 +360,11 @@ impl Meetings {
     /// The same for runs with tables.
     pub fn lacking_on_tables(&self) -> Vec<String> {
         self.lacking_of(REQUIRED_ON_TABLES)
+    }
+
+    /// The same for runs with moves.
+    pub fn lacking_with_moves(&self) -> Vec<String> {
+        self.lacking_of(REQUIRED_WITH_MOVES)
     }
 
     fn lacking_of(&self, required: &[(Event, During)]) -> Vec<String> {

@@ -255,6 +255,7 @@ pub const CHECKS: &[Check] = &[
         Mode::Tables,
         &[nodes(&["--seeds", SEEDS, "--tables"])],
     ),
+    seeds("nodes-moves", "the same with `--moves`", Mode::Moves, &[nodes(&["--seeds", SEEDS, "--moves"])]),
     Check {
         name: "stories",
         what: "the written stories of whole nodes, on virtual time (`tests/nodes/tests`)",

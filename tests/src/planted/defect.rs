@@ -45,6 +45,8 @@ pub enum Mode {
     Plan,
     /// `--tables`.
     Tables,
+    /// `--moves`.
+    Moves,
 }
 
 /// One place that is changed.

@@ -10,10 +10,11 @@ use openraft_node::{
     StateOpener, Survivor,
 };
 
-use super::operator::progress;
+use super::operator::{progress, raise_version};
 use super::registers::Registers;
 use super::site::{Cluster, Site};
 use super::{Checked, SECOND};
+use crate::meetings::Event;
 
 fn directory() -> &'static Path {
     Path::new(Cluster::DIRECTORY)
@@ -30,6 +31,7 @@ fn lose(site: &Site, ids: &[u64]) {
 async fn go_on_with(site: &Site, first: u64) -> Result<SlotSet, String> {
     site.cluster.launch(first);
     site.members.borrow_mut().push(first);
+    raise_version(site).await?;
     let has_agreed = async || {
         let progress = progress(site).await?;
         progress.obstacle.map_or(Ok(progress.emptied), Err)
@@ -58,6 +60,7 @@ pub(super) async fn restore(site: &Site, bytes: &[u8]) -> Checked {
     let restored = program.run(restoring).await.ok_or("the restore has ended")?;
     restored.map_err(|error| format!("the restore fails: {error}"))?;
     let emptied = go_on_with(site, 1).await?;
+    site.count(Event::FollowedRestore);
     if emptied.is_empty() { Ok(()) } else { Err(format!("the backup has the slots {emptied} in no group")) }
 }
 
@@ -99,6 +102,7 @@ pub(super) async fn recover_cluster(site: &Site, survivors: &[u64]) -> Result<Sl
     let image = workshop.disk().copy(&place(id)).ok_or("the recovery leaves no directory")?;
     workshop.kill();
     cluster.machine(id).disk().put(directory(), &image);
+    site.count(Event::Recovery);
     go_on_with(site, id).await
 }
 
@@ -143,5 +147,8 @@ pub(super) async fn recover_groups(site: &Site, moving: SlotMove) -> Result<Slot
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     };
     site.until("the recovery of groups", recover).await?;
+    if !groups.is_empty() {
+        site.count(Event::GroupRecovery);
+    }
     Ok(named)
 }

@@ -59,7 +59,9 @@ async fn simulate(options: &Options) -> Result<Outcome, Box<Failure>> {
     let ending =
         [Ending::Sound, Ending::Restore, Ending::LostGroups, Ending::Recovery][(options.seed % 4) as usize];
     // The group 0 must keep its majority when two nodes are lost.
-    let site = Site::new(options.seed, if ending == Ending::LostGroups { 5 } else { 3 });
+    let least_nodes = if ending == Ending::LostGroups { 5 } else { 3 };
+    // A recovery may refuse a directory with damage that nobody has met yet. The runs with `--tables` judge that.
+    let site = Site::new(options.seed, least_nodes, matches!(ending, Ending::Sound | Ending::Restore));
     site.cluster.ids().into_iter().for_each(|id| site.cluster.launch(id));
     let played = beside(vec![site.supervise().boxed_local()], play(&site, options, ending)).await;
     let world = site.cluster.world();
@@ -77,7 +79,7 @@ async fn simulate(options: &Options) -> Result<Outcome, Box<Failure>> {
         digest: world.digest(),
         ..Report::default()
     };
-    Ok(Outcome { report, meetings: Default::default(), excuses: Default::default(), time: site.now() })
+    Ok(Outcome { report, meetings: site.meetings.take(), excuses: Default::default(), time: site.now() })
 }
 
 /// Does `work` while `others` run. These end only with a violation, and are dropped when `work` is done.
@@ -109,8 +111,11 @@ async fn disturb(site: &Site, options: &Options) -> Result<Option<operator::Take
         }
         Ok(())
     };
-    beside(lanes.chain([operator::keep_ordering(site, &backup).boxed_local()]).collect(), waiting).await?;
+    let others =
+        [operator::keep_ordering(site, &backup).boxed_local(), faults::keep_counting(site).boxed_local()];
+    beside(lanes.chain(others).collect(), waiting).await?;
     faults::heal(site);
+    operator::raise_version(site).await?;
     // An order that is still on its way must not replace a later one.
     sleep(5 * SECOND).await;
     verdict::until_healthy(site).await?;
@@ -138,6 +143,9 @@ async fn play(site: &Site, options: &Options, ending: Ending) -> Checked {
     users::with_each_key(async |key: String| users::set(site, client.get(), &key).await).await?;
     drop(client);
     site.tell(format_args!("all keys are written; the ending will be {ending:?}"));
+    if site.is_upgraded {
+        operator::check_that_nothing_moves(site).await?;
+    }
     let due = match ending {
         Ending::Sound => {
             under_load(site, options, async |_| operator::resize_to_the_end(site).await).await?;

@@ -4,10 +4,11 @@ use std::cell::RefCell;
 
 use futures::TryStreamExt;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{BackupError, Consistency, Node, Resize, SlotMove};
+use openraft_node::{BackupError, Consistency, Node, Resize, SlotMove, WriteError};
 
 use super::Checked;
 use super::site::{Site, State};
+use crate::meetings::Event;
 
 const MOST_GROUPS: u64 = 5;
 
@@ -31,19 +32,50 @@ async fn resize(site: &Site) -> Result<u16, String> {
 }
 
 pub(super) async fn backup(site: &Site) -> Result<Taken, String> {
-    let take = async |node: Node<State>| {
+    // The later groups are taken only when the earlier ones are read.
+    let pause = site.millis(0, 500) * site.below(2) as u32;
+    let take = async move |node: Node<State>| {
         let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
+        let pieces = pieces.and_then(async |piece| {
+            sleep(pause).await;
+            Ok(piece)
+        });
         Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
     };
     site.tell("the operator begins a backup");
     let begun = site.instant();
     let bytes: Vec<u8> = site.ask(take).await?;
     site.tell(format_args!("the backup has {} bytes", bytes.len()));
+    site.count(Event::Backup);
     Ok(Taken { begun, bytes })
+}
+
+/// Call this before the version is raised.
+pub(super) async fn check_that_nothing_moves(site: &Site) -> Checked {
+    let order = async || site.ask(async |node| Ok::<_, String>(node.resize(MOST_GROUPS as u16).await)).await;
+    match site.until("ordering a resize", order).await? {
+        Err(WriteError::Refused { reason }) if reason.contains("raise-version") => Ok(()),
+        other => Err(format!("before the version is raised, a resize gets {other:?}")),
+    }
+}
+
+/// Does nothing if the cluster has the newest one.
+pub(super) async fn raise_version(site: &Site) -> Checked {
+    if site.is_upgraded {
+        site.tell("the operator raises the version");
+        let raise = async || site.ask(async |node| node.raft_node().raise_version(None).await).await;
+        site.until("raising the version", raise).await?;
+    }
+    Ok(())
 }
 
 /// Gives orders for ever, and keeps the `last` backup. Any order may fail while there are faults.
 pub(super) async fn keep_ordering(site: &Site, last: &RefCell<Option<Taken>>) -> Checked {
+    if site.is_upgraded {
+        sleep(site.millis(0, 6_000)).await;
+        *last.borrow_mut() = backup(site).await.ok();
+        raise_version(site).await?;
+    }
     loop {
         let is_idle = progress(site).await.is_ok_and(|progress| progress.goal.is_none());
         let done = match site.below(10) {

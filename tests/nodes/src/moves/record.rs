@@ -28,6 +28,8 @@ pub(super) struct Record {
     fates: BTreeMap<String, BTreeMap<u64, Fate>>,
     /// The last value that a client has seen, by key.
     seen: BTreeMap<String, Option<u64>>,
+    /// For some keys, the version of an acknowledged write that a cut has lost.
+    pub(super) lost: BTreeMap<String, u64>,
     pub(super) acknowledged: u64,
     instant: u64,
 }
@@ -159,6 +161,13 @@ impl Record {
     /// What the register has now must stay, and an acknowledged write that it has lost must not come back.
     pub(super) fn go_on_from(&mut self, key: &str, register: &Register) {
         let fates = self.fates.entry(key.to_owned()).or_default();
+        for (name, fate) in &*fates {
+            if let Fate::Applied { version: Some(version), .. } = fate
+                && !register.writes.contains(&(*name, *version))
+            {
+                self.lost.entry(key.to_owned()).or_insert(*version);
+            }
+        }
         fates.values_mut().filter(|fate| **fate != Fate::Unknown).for_each(|fate| *fate = Fate::Never);
         for (name, version) in &register.writes {
             fates.insert(*name, Fate::Applied { since: 0, version: Some(*version) });

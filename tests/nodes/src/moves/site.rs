@@ -3,18 +3,21 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::Env;
 use openraft_adapters::simulation::{Chance, Conditions, World, sleep};
 use openraft_node::tables::Store;
-use openraft_node::{Client, GroupPlan, Node, PlanStatus, Protocol, TestCluster};
+use openraft_node::{Client, ClusterVersion, GroupPlan, Node, PlanStatus, Protocol, SlotMap, TestCluster};
 use rand::Rng;
 
 use super::record::Record;
 use super::registers::Registers;
 use super::{Checked, SECOND};
+use crate::access::{Access, Credentials};
+use crate::meetings::{During, Event, Meetings};
 
 pub(super) type State = Store<Registers>;
 pub(super) type Cluster = TestCluster<State>;
@@ -29,16 +32,24 @@ pub(super) struct Site {
     pub(super) chance: Chance,
     /// Whether the plan splits large groups by itself.
     pub(super) splits: bool,
+    /// Whether it begins with the version of release 0.3.0, which the operator raises.
+    pub(super) is_upgraded: bool,
+    /// The only node whose files are ever damaged.
+    pub(super) rotting: Option<u64>,
+    credentials: Arc<Credentials>,
     /// The nodes that should run.
     pub(super) members: RefCell<Vec<u64>>,
     pub(super) record: RefCell<Record>,
     pub(super) story: RefCell<Vec<String>>,
     /// The numbers of the faults that were carried out.
     pub(super) faults: RefCell<BTreeSet<u64>>,
+    pub(super) meetings: RefCell<Meetings>,
+    /// What goes on now, once for each cause.
+    lasting: RefCell<Vec<During>>,
 }
 
 impl Site {
-    pub(super) fn new(seed: u64, least_nodes: u64) -> Self {
+    pub(super) fn new(seed: u64, least_nodes: u64, has_damage: bool) -> Self {
         let chance = Chance::new(!seed);
         let between = |from: u64, to: u64| chance.draw(|rng| rng.random_range(from..=to));
         let mut conditions = Conditions::default();
@@ -53,12 +64,22 @@ impl Site {
             .move_rate(move_bytes)
             .keep_empty_for(Duration::from_secs(between(1, 8)));
         let plan = if splits { plan.split_above(32 << 10) } else { plan };
-        let of_nodes = chance.clone();
+        let (access, guarded) = match between(0, 7) {
+            0 => (Access::Token, Some(During::Token)),
+            1 => (Access::Tls, Some(During::Tls)),
+            _ => (Access::Open, None),
+        };
+        let (credentials, is_upgraded) = (Arc::new(Credentials::new(access)), chance.one_in(4));
+        let version = if is_upgraded { ClusterVersion::PLAN } else { ClusterVersion::NEWEST };
+        let lasting = [Some(During::Anything), guarded, is_upgraded.then_some(During::Upgraded)];
+        let rotting = has_damage.then(|| between(1, nodes));
+        let (of_nodes, given) = (chance.clone(), credentials.clone());
         let cluster = Cluster::of_builders(
             World::new(seed, conditions),
             1..=nodes,
             |id| Node::builder_on_tables(id, Cluster::DIRECTORY, |_| Registers),
             move |_, builder| {
+                let builder = given.give_to_node(builder).first_version(version);
                 builder.serve_clients().plan(plan).compare_states_every(3 * SECOND).config(|config| {
                     config.seed = of_nodes.draw(|rng| rng.random());
                     config.snapshot_every_entries = Some(of_nodes.draw(|rng| rng.random_range(20..120)));
@@ -73,12 +94,17 @@ impl Site {
             cluster,
             chance,
             splits,
+            is_upgraded,
+            rotting,
+            credentials,
             members: RefCell::new((1..=nodes).collect()),
             record: RefCell::default(),
             story: RefCell::default(),
             faults: RefCell::default(),
+            meetings: RefCell::default(),
+            lasting: RefCell::new(lasting.into_iter().flatten().collect()),
         };
-        site.tell(format_args!("{nodes} nodes, {plan:?}"));
+        site.tell(format_args!("{nodes} nodes, {access:?}, version {version}, {plan:?}"));
         site
     }
 
@@ -95,6 +121,18 @@ impl Site {
         let line = format!("{:>9.3} s  {what}", self.now().as_secs_f64());
         tracing::info!("{line}");
         self.story.borrow_mut().push(line);
+    }
+
+    pub(super) fn count(&self, event: Event) {
+        self.meetings
+            .borrow_mut()
+            .count(event, self.lasting.borrow().iter().copied().collect::<BTreeSet<_>>());
+    }
+
+    /// The condition lasts until the result is dropped.
+    pub(super) fn during(&self, condition: During) -> Lasting<'_> {
+        self.lasting.borrow_mut().push(condition);
+        Lasting(self, condition)
     }
 
     pub(super) fn below(&self, end: u64) -> u64 {
@@ -118,6 +156,11 @@ impl Site {
     pub(super) fn plan(&self) -> Result<PlanStatus, String> {
         let plan = self.cluster.look(self.any_member(), |node| node.raft_node().plan());
         plan.map_err(|down| down.to_string())?.ok_or_else(|| "there is no plan".to_owned())
+    }
+
+    /// The owners of the slots, as some member has them.
+    pub(super) async fn slots(&self) -> Result<SlotMap, String> {
+        Ok(self.until("reading the plan", async || self.plan()).await?.slots)
     }
 
     /// Runs `work` on some member.
@@ -175,7 +218,18 @@ impl Site {
     pub(super) fn connect<A: Protocol>(&self, within: Duration) -> Connected<'_, A> {
         let addresses: Vec<_> =
             self.members().iter().map(|id| self.cluster.address(*id).to_string()).collect();
-        Connected(Some(self.cluster.as_client(|| Client::connect(addresses).within(within))), &self.cluster)
+        let connect = || self.credentials.give_to_client(Client::connect(addresses).within(within));
+        Connected(Some(self.cluster.as_client(connect)), &self.cluster)
+    }
+}
+
+pub(super) struct Lasting<'a>(&'a Site, During);
+
+impl Drop for Lasting<'_> {
+    fn drop(&mut self) {
+        let mut lasting = self.0.lasting.borrow_mut();
+        let at = lasting.iter().position(|condition| *condition == self.1);
+        lasting.remove(at.expect("`during` has added it"));
     }
 }
 

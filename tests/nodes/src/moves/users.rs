@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Client, Consistency, Listing, WriteError};
+use openraft_node::{Client, Consistency, Listing, SlotMap, WriteError, slot_of};
 
 use super::registers::{Done, LISTED, Register, Set, WithoutKeys};
 use super::site::{Site, State};
 use super::{Checked, SECOND};
+use crate::meetings::Event;
 
 const KEYS: u64 = 200;
 /// Half of the calls are for so many keys, so that clients meet.
@@ -30,6 +32,8 @@ pub(super) enum Way<'a> {
     Client(&'a Client<State>),
     /// The caller names the key.
     Named(&'a Client<WithoutKeys>),
+    /// The caller names a group that has had the key.
+    Group(&'a Client<State>, &'a SlotMap),
     Node,
 }
 
@@ -46,12 +50,21 @@ pub(super) async fn write(
     let result = match way {
         Way::Client(client) => Box::pin(client.write(sent)).await,
         Way::Named(client) => Box::pin(client.key(key).write(sent)).await,
+        Way::Group(client, slots) => {
+            Box::pin(client.group(slots.group_of(slot_of(key.as_bytes()))).write(sent)).await
+        }
         Way::Node => {
             let written = site.ask(async move |node| Ok::<_, String>(node.write(sent).await)).await;
             written.unwrap_or_else(|reason| Err(WriteError::OutcomeUnknown { reason }))
         }
     };
     site.record.borrow_mut().end_write(&set, &result);
+    match result {
+        Ok(_) => site.count(Event::Acknowledgement),
+        Err(WriteError::OutcomeUnknown { .. }) => site.count(Event::UnknownOutcome),
+        Err(WriteError::Moved { .. }) => site.count(Event::FormerOwner),
+        Err(_) => {}
+    }
     result
 }
 
@@ -60,6 +73,9 @@ pub(super) async fn read(site: &Site, way: Way<'_>, key: &str) -> Result<Registe
     let result = match way {
         Way::Client(client) => Box::pin(client.read(query, fresh)).await,
         Way::Named(client) => Box::pin(client.key(key).read(query, fresh)).await,
+        Way::Group(client, slots) => {
+            Box::pin(client.group(slots.group_of(slot_of(key.as_bytes()))).read(query, fresh)).await
+        }
         Way::Node => return site.ask(async move |node| node.read(query, fresh).await).await,
     };
     result.map_err(|error| error.to_string())
@@ -73,16 +89,30 @@ pub(super) async fn set(site: &Site, client: &Client<State>, key: &str) -> Check
     site.until(&format!("writing to {key}"), attempt).await
 }
 
+/// Writes to many keys at once. The record has the outcomes.
+pub(super) async fn write_many(site: &Site, client: &Client<State>) {
+    let one = async |user| write(site, user, Way::Client(client), &key_of(site.below(KEYS)), false).await;
+    join_all((100..124).map(one)).await;
+}
+
 /// Runs one client. Returns only after a violation.
 pub(super) async fn work(site: &Site, user: u64) -> Checked {
     // An impatient one gives up while a fault lasts.
     let within = if user.is_multiple_of(2) { site.millis(2_000, 4_000) } else { 15 * SECOND };
     let (keyed, keyless) = (site.connect::<State>(within), site.connect::<WithoutKeys>(within));
-    let ways = [Way::Client(keyed.get()), Way::Named(keyless.get()), Way::Node];
+    let mut slots = site.slots().await?;
     loop {
+        if let Some(Ok(plan)) = site.chance.one_in(12).then(|| site.plan()) {
+            slots = plan.slots;
+        }
         sleep(site.millis(1, 500)).await;
         let key = key_of(site.below(if site.chance.one_in(2) { HOT_KEYS } else { KEYS }));
-        let way = ways[site.below(3) as usize];
+        let way = match site.below(7) {
+            0 | 1 => Way::Client(keyed.get()),
+            2 | 3 => Way::Named(keyless.get()),
+            4 | 5 => Way::Node,
+            _ => Way::Group(keyed.get(), &slots),
+        };
         if site.chance.one_in(3) {
             let at = site.record.borrow_mut().begin_read(user, &key);
             let register = read(site, way, &key).await.ok();

@@ -1,12 +1,14 @@
 //! The checks of a cluster without faults.
 
+use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Client, Consistency, ReadError, SlotSet, Verdict, slot_of};
+use openraft_node::{Client, Consistency, ReadError, SlotMap, SlotSet, Verdict, slot_of};
 
 use super::operator::{resize_to_the_end, until_at_rest};
 use super::site::{Site, State};
 use super::users::{self, Way, with_each_key};
 use super::{Checked, SECOND};
+use crate::meetings::Event;
 
 /// The writes that a cluster must have: all that were acknowledged before an instant, except in some slots.
 pub(super) struct Due {
@@ -71,14 +73,42 @@ async fn check_keys(site: &Site, client: &Client<State>, due: &Due) -> Checked {
     .await
 }
 
+/// A watcher that has seen a lost write must be told, also if its slot has moved since the plan had these `slots`. Then it goes on.
+async fn check_watchers(site: &Site, client: &Client<State>, slots: &SlotMap) -> Checked {
+    let now = site.slots().await?;
+    let lost = site.record.borrow().lost.clone();
+    for (key, version) in lost {
+        let (watcher, slot) = (client.key(&key), slot_of(key.as_bytes()));
+        let beyond = async |version| {
+            Env::tokio().timeout(20 * SECOND, Box::pin(watcher.applied_beyond(version))).await.ok()
+        };
+        let told = beyond(version).await;
+        if !matches!(told, Some(Err(ReadError::HistoryCut(_)))) {
+            return Err(format!("a watcher has seen the lost version {version} of {key}, and gets {told:?}"));
+        }
+        let anew =
+            beyond(0).await.and_then(Result::ok).ok_or(format!("a watcher of {key} cannot begin anew"))?;
+        users::set(site, client, &key).await?;
+        if let told @ (None | Some(Err(_))) = beyond(anew).await {
+            return Err(format!("a watcher of {key} has begun anew at {anew}, and gets {told:?}"));
+        }
+        if slots.group_of(slot) != now.group_of(slot) {
+            site.count(Event::CutAfterMove);
+        }
+    }
+    Ok(())
+}
+
 /// The cluster has what is `due`, and keeps it through one more resize.
 pub(super) async fn check(site: &Site, due: &Due) -> Checked {
     let client = site.connect::<State>(10 * SECOND);
     until_at_rest(site).await?;
     check_owners(site, client.get()).await?;
     check_keys(site, client.get(), due).await?;
+    let slots = site.slots().await?;
     resize_to_the_end(site).await?;
     check_owners(site, client.get()).await?;
+    check_watchers(site, client.get(), &slots).await?;
     check_keys(site, client.get(), &Due::all()).await?;
     users::list(site, client.get()).await?;
     // The replicas compare their states twice in this time.
