@@ -99,7 +99,7 @@ impl Resizer<'_> {
             _ if !chores.is_empty() => self.write(chores).await?,
             _ if self.holds.is_held(&view.table, now) || !view.is_same_as(hint) => {}
             Some(goal) if goal.groups() > view.layout.slots.groups => {
-                self.add_groups(&view, goal.groups(), cluster).await?
+                self.add_groups(&view, goal, cluster).await?
             }
             Some(goal) => self.begin_move(&view, moves, goal).await?,
             None if self.is_removal_due(&view, now) && !self.is_sizing_due(now) => {
@@ -144,8 +144,9 @@ impl Resizer<'_> {
     }
 
     /// Their rows come first, and let this cluster create them.
-    async fn add_groups(&self, view: &View, groups: u16, cluster: ClusterId) -> Result<(), String> {
+    async fn add_groups(&self, view: &View, goal: Goal, cluster: ClusterId) -> Result<(), String> {
         check_may_change(view)?;
+        let (groups, source) = (goal.groups(), if let Goal::Split { from, .. } = goal { from } else { 1 });
         let new = || *view.layout.groups().end() + 1..=groups.into();
         let unprepared = |group| {
             let row = view.group(group).unwrap_or_default();
@@ -155,7 +156,7 @@ impl Resizer<'_> {
         let edits: Vec<_> = new().filter_map(unprepared).collect();
         if !edits.is_empty() {
             // The order is taken also if no group has answered.
-            if let Some(reason) = look(self.node, view, 1, Look::Obstacle).await? {
+            if let Some(reason) = look(self.node, view, source, Look::Obstacle).await? {
                 return self.give_up(view, reason).await;
             }
             let inventory = inventory::take(self.node, None, INVENTORY_WITHIN).await;
