@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A cluster of release 0.3.0 gets a program with keys and tables, one node after the other. No slot moves until the version is raised. Then its
-# 2 groups become 7, 3 and 4. A client of 0.3.0 writes, reads and watches all the time.
+# 2 groups become 7, 3 and 4. A client of 0.3.0 writes and reads all the time, and asks for news after each write.
 #   slots-upgrade.sh OLD_COUNTERS COUNTERS RAFTCTL
 set -euo pipefail
 old=$1 new=$2 raftctl=$3
@@ -14,7 +14,7 @@ serve() {
 }
 
 ctl() {
-    "$raftctl" "$@" --endpoints "$(addresses 1 2 3)"
+    timeout 120 "$raftctl" "$@" --endpoints "$(addresses 1 2 3)"
 }
 
 rounds() {
@@ -30,6 +30,16 @@ served() {
     within 120 has_rounds $(($(rounds) + 2))
     kill -0 "${pids[load]}" || fail "the client has ended"
     say "$1"
+}
+
+# The first one waits until keys are checked.
+resize() {
+    within 60 has_no_obstacle
+    ctl groups resize "$1" >"$dir/said" 2>&1 || fail "groups resize $1: $(cat "$dir/said")"
+}
+
+has_no_obstacle() {
+    ctl groups resize >"$dir/state" && ! grep obstacle "$dir/state"
 }
 
 has_groups() {
@@ -53,19 +63,22 @@ done
 ! ctl groups resize 7 2>"$dir/said" || fail "slots can move before the version is raised"
 grep -q raise-version "$dir/said" || fail "groups resize says: $(cat "$dir/said")"
 within 60 ctl raise-version
-within 120 ctl groups resize 7
+resize 7
 served "there are 7 groups"
 
 stop KILL 2
-within 120 ctl groups resize 3
+resize 3
 serve "$new" 2
 # The client may still have the map with 7 groups.
 within 120 has_groups 3
 served "there are 3 groups, and the others are removed"
-within 120 ctl groups resize 4
+resize 4
 served "there is a new group 4"
 
+until_whole 2
 touch "$dir/end"
 wait "${pids[load]}" || fail "the client has failed"
 unset "pids[load]"
+# Each of the 8 writers may lose a reply at each of the 4 kills.
+[ "$(wc -l <"$dir/load.log")" -le 32 ] || fail "too many writes stay in doubt"
 say "the client of 0.3.0 has counted to $(tail -n 1 "$dir/end.rounds"); writes in doubt: $(wc -l <"$dir/load.log")"

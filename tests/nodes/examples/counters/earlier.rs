@@ -3,7 +3,7 @@
 //!
 //! - `serve ID DIRECTORY ADDRESS…` runs a node.
 //! - `load FILE ADDRESS…` counts until `FILE` exists. It adds a line to `FILE.rounds` each time that it has used every counter. It fails if a
-//!   write is lost, doubled or refused, or if a watcher misses one.
+//!   write is lost, doubled or refused, or if `applied_beyond` does not return after one.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // Real processes keep real time.
 
