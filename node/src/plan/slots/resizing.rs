@@ -247,12 +247,10 @@ impl Resizer<'_> {
             .collect();
         self.sized_at = now;
         let (before, epoch) = std::mem::replace(&mut self.large, (large.clone(), moves.epoch));
-        let lasting = large.intersection(&before).filter(|_| epoch == moves.epoch);
-        let Some(&from) = lasting.max_by_key(|group| loads[*group].bytes) else { return Ok(()) };
-        if let Some(reason) = look::<Option<String>>(node, view, from, Look::Obstacle).await? {
-            tell(node, view, reason).await;
-            return Ok(());
-        }
+        let mut lasting: Vec<u64> =
+            large.intersection(&before).copied().filter(|_| epoch == moves.epoch).collect();
+        lasting.sort_by_key(|group| loads[group].bytes);
+        let Some(from) = last_movable(node, view, lasting).await? else { return Ok(()) };
         let spare = owners.iter().find(|(_, slots)| slots.is_empty()).map(|(group, _)| *group as u16);
         let goal = Goal::Split {
             from,
@@ -266,6 +264,21 @@ impl Resizer<'_> {
         );
         self.change(view, |moves| (moves.goal, moves.obstacle) = (Some(goal), None)).await
     }
+}
+
+/// The last of `groups` whose slots can move. If there is none, the plan says why.
+async fn last_movable(node: &Replica, view: &View, groups: Vec<u64>) -> Result<Option<u64>, String> {
+    let mut obstacle = None;
+    for group in groups.into_iter().rev() {
+        match look(node, view, group, Look::Obstacle).await? {
+            None => return Ok(Some(group)),
+            reason => obstacle = reason,
+        }
+    }
+    if let Some(reason) = obstacle {
+        tell(node, view, reason).await;
+    }
+    Ok(None)
 }
 
 /// From the first change on, a group that does not check keys serves nobody.

@@ -371,10 +371,13 @@ async fn a_group_is_split_when_it_has_passed_its_size_and_not_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_is_split_although_the_slots_of_another_cannot_move() {
+async fn a_group_is_split_although_the_slots_of_a_larger_one_cannot_move() {
     let cluster = start(1, GroupPlan::new(2, 3).split_above(12_000)).await;
     let (client, owners) = (cluster.client(), settled(&cluster, |_| true).await.slots.owners());
-    client.write(Set { stray: Some(Stray::Plain), ..Set::of(&key_in(&owners[&1]), 1) }).await.unwrap();
+    let plain = Set { stray: Some(Stray::Plain), ballast: 200_000, ..Set::of(&key_in(&owners[&1]), 1) };
+    client.write(plain).await.unwrap();
+    progress(&cluster, |progress| progress.obstacle.as_ref().is_some_and(|it| it.contains("plain has rows")))
+        .await;
     client.write(Set { ballast: 20_000, ..Set::of(&key_in(&owners[&2]), 1) }).await.unwrap();
     progress(&cluster, |progress| progress.groups > 2).await;
 }
