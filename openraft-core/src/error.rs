@@ -73,7 +73,8 @@ pub enum WriteError<C: RaftTypeConfig> {
     /// The node has stopped. If the write had been proposed, its outcome is unknown.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// Not proposed: the state has reached its limit, or the command needs a later version of the application.
+    /// Not proposed: the state has reached its limit, the command needs a later version of the application, or its key belongs
+    /// to another group.
     #[error("refused: {reason}")]
     Refused {
         /// Why, and what to do.

@@ -40,9 +40,10 @@ use crate::state::disk::error::StateError;
 #[cfg(feature = "sled")]
 use crate::state::disk::machine::OnDisk;
 use crate::state::groups::GroupStates;
-use crate::state::limit::{Sizes, screen_writes};
+use crate::state::limit::Sizes;
 use crate::state::memory::machine::InMemory;
 use crate::state::memory::shared::SharedApp;
+use crate::state::screen::screen_writes;
 use crate::state::{Context, SharedState, StateKind, StateSettings};
 #[cfg(feature = "sled")]
 use crate::tables::{self, TableApp};
@@ -414,7 +415,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                 groups.map(|store| GroupParts { store, state_machines: states.machines(kind, context) });
             let jobs = Jobs { jobs, states, app_version, env, planning };
             let on_start: OnStart<NodeTypes<A>> = Arc::new(move |group, id, raft| {
-                screen_writes(raft, group, &sizes, &jobs.app_version);
+                screen_writes(raft, group, &sizes, &jobs.app_version, jobs.planning.as_ref());
                 jobs.watch(group, id, raft)
             });
             Ok(OfParts { identity, log, state_machine, groups, on_start: Some(on_start), disk, dir })

@@ -84,7 +84,7 @@ impl<A: Protocol> Leader<A> {
         if let Some((planning, key)) =
             self.planning.as_ref().zip(A::keys().and_then(|keys| keys.of_command(&command)))
         {
-            planning.check_key(self.group, key)?;
+            planning.check_key(self.group, key).map_err(|reason| WriteError::Refused { reason })?;
         }
         if let needed @ 1.. = self.app_version.needed_by(&command) {
             self.app_version.admit(&self.raft, needed).await.map_err(failed)?;

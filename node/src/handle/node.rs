@@ -80,7 +80,8 @@ impl<A: Protocol> Node<A> {
     }
 
     /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and
-    /// snapshots. What you write through it goes into the log of the group 0, without any check of this node.
+    /// snapshots. What you write through it goes into the log of the group 0. So with a plan, it refuses a command that has a
+    /// [key](Protocol::keys).
     pub fn raft(&self) -> &Raft<NodeTypes<A>> {
         self.own.raft()
     }

@@ -8,35 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft_client::Protocol;
-use openraft_core::{Objection, Raft};
 use openraft_engine::Timestamp;
 
 use super::groups::GroupStates;
 use super::{Gauges, StateSettings};
-use crate::base::types::NodeTypes;
 use crate::host::group_info::GroupLoad;
-use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::room::StateSizes;
-
-/// Lets the limit and the version of the application hold for writes through [`Node::raft`](crate::Node::raft) too.
-pub(crate) fn screen_writes<A: Protocol>(
-    raft: &Raft<NodeTypes<A>>,
-    group: u64,
-    sizes: &Arc<dyn StateSizes>,
-    version: &Arc<AppVersion>,
-) {
-    if sizes.limit().is_some() || version.has_rule() {
-        let (sizes, version) = (sizes.clone(), version.clone());
-        raft.screen_writes(Box::new(move |command, stated| {
-            version.screen(command, stated).map_err(Objection::ToAppending)?;
-            if sizes.adds_data(command) {
-                sizes.check_limit(group).map_err(Objection::ToExecuting)
-            } else {
-                Ok(())
-            }
-        }));
-    }
-}
 
 pub(crate) struct Sizes<A: Protocol> {
     states: GroupStates<A>,

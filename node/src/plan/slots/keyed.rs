@@ -52,7 +52,7 @@ pub(crate) fn slots_may_move(node: &Replica) -> bool {
 /// Refuses a command for another group, as long as `apply` does not.
 pub(crate) async fn check_key(replica: &Replica, key: Key) -> Result<(), WriteError> {
     let Some(planning) = Planning::on(&replica.host) else { return Ok(()) };
-    match (planning.check_key(replica.group().unwrap_or(0), key), replica.group()) {
+    let checked = match (planning.check_key(replica.group().unwrap_or(0), key), replica.group()) {
         // This node may lag in both groups.
         (Err(_), Some(group)) => {
             let confirmed = replica.confirm(Consistency::Linearizable).await;
@@ -60,7 +60,8 @@ pub(crate) async fn check_key(replica: &Replica, key: Key) -> Result<(), WriteEr
             planning.check_key(group, key)
         }
         (checked, _) => checked,
-    }
+    };
+    checked.map_err(|reason| WriteError::Refused { reason })
 }
 
 /// The key of `command`, for a caller that does not know the application.
@@ -75,23 +76,20 @@ impl Planning {
     }
 
     /// [`check_key`] by what this node has applied.
-    pub(crate) fn check_key(&self, group: u64, key: Key) -> Result<(), WriteError> {
+    pub(crate) fn check_key(&self, group: u64, key: Key) -> Result<(), String> {
         if self.checks_keys(group) || !self.routes_by_key() {
             return Ok(());
         }
         let slot = key.slot();
-        let reason = match self.layout().map(|layout| (layout.slots.group_of(slot), layout)) {
+        match self.layout().map(|layout| (layout.slots.group_of(slot), layout)) {
             _ if group == 0 => {
-                "a command with a key belongs to a group of the plan, and not to the group 0".to_owned()
+                Err("a command with a key belongs to a group of the plan, and not to the group 0".to_owned())
             }
-            Some((owner, layout)) if owner != group && layout.groups().contains(&group) => {
-                format!(
-                    "the key of the command has the slot {slot}, which belongs to the group {owner}, and not to {group}"
-                )
-            }
-            _ => return Ok(()),
-        };
-        Err(WriteError::Refused { reason })
+            Some((owner, layout)) if owner != group && layout.groups().contains(&group) => Err(format!(
+                "the key of the command has the slot {slot}, which belongs to the group {owner}, and not to {group}"
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn checks_keys(&self, group: u64) -> bool {

@@ -491,6 +491,26 @@ async fn a_job_of_the_group_0_writes_no_command_with_a_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_bare_handle_of_the_group_0_takes_no_command_with_a_key() {
+    let cluster = start(1, GroupPlan::new(1, 3)).await;
+    let write = async |node: Node<Store<Registers>>| {
+        let (raft, keyed) = (node.raft(), || Set::of("a", 1));
+        let mut session = node.raft_node().open_session().await.unwrap();
+        session.sequence = 1;
+        raft.client_write(Set::default()).await.unwrap();
+        [
+            raft.client_write(keyed()).await.err(),
+            raft.client_write_many(vec![Set::default(), keyed()]).await.err(),
+            raft.client_write_in_session(session, keyed(), SECOND).await.err(),
+        ]
+    };
+    for error in cluster.on(1, write).await.unwrap() {
+        let error = error.expect("no read by its key would find the write");
+        assert!(!error.is_outcome_unknown() && error.to_string().contains("not to the group 0"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_cluster_serves_its_keys_although_a_group_of_the_program_is_never_idle() {
     let cluster = Cluster::start_on_disk(1, 1, Registers::open, |_, builder| {
         builder.serve_clients().plan(GroupPlan::new(1, 3)).while_leader(async |leader| {

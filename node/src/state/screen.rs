@@ -1,0 +1,37 @@
+//! The node's rules for writes, for a program that writes through [`Node::raft`](crate::Node::raft).
+
+use std::sync::Arc;
+
+use openraft_client::Protocol;
+use openraft_core::{Objection, Raft};
+
+use crate::base::types::NodeTypes;
+use crate::plan::Planning;
+use crate::safeguards::app_version::AppVersion;
+use crate::safeguards::room::StateSizes;
+
+/// Lets `raft` refuse a command that needs a later version of the application, belongs to another group, or passes the limit.
+pub(crate) fn screen_writes<A: Protocol>(
+    raft: &Raft<NodeTypes<A>>,
+    group: u64,
+    sizes: &Arc<dyn StateSizes>,
+    version: &Arc<AppVersion>,
+    planning: Option<&Arc<Planning>>,
+) {
+    if sizes.limit().is_none() && !version.has_rule() && A::keys().is_none() {
+        return;
+    }
+    let (sizes, version, planning) = (sizes.clone(), version.clone(), planning.cloned());
+    raft.screen_writes(Box::new(move |command, stated| {
+        version.screen(command, stated).map_err(Objection::ToAppending)?;
+        if let Some((planning, key)) =
+            planning.as_ref().zip(A::keys().and_then(|keys| keys.of_command(command)))
+        {
+            planning.check_key(group, key).map_err(Objection::ToExecuting)?;
+        }
+        if sizes.adds_data(command) {
+            sizes.check_limit(group).map_err(Objection::ToExecuting)?;
+        }
+        Ok(())
+    }));
+}
