@@ -72,8 +72,15 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     /// The message for a peer's request that does not decode because of `cause`.
     fn foreign_command(&self, cause: &str) -> String;
 
-    /// Writes `proposal`, which must be of this replica's type. Answers with its log id and the reply.
-    async fn write(&self, session: Option<ClientSession>, proposal: Proposal, within: Duration) -> Outcome;
+    /// Writes `proposal`, which must be of this replica's type. Answers with its log id and the reply. If it `is_screened`, it must
+    /// pass the rules for writes through the bare handle.
+    async fn write(
+        &self,
+        session: Option<ClientSession>,
+        proposal: Proposal,
+        is_screened: bool,
+        within: Duration,
+    ) -> Outcome;
     async fn open_client_session(&self, client_id: u128, within: Duration) -> Outcome;
     async fn change_plan(&self, edits: &[PlanEdit], within: Duration) -> Result<LogId<u64>, Outcome>;
     async fn ensure_linearizable(&self, policy: ReadPolicy) -> Result<LogId<u64>, CallError<TooManyReads>>;
@@ -210,8 +217,15 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
         values::foreign_command::<C::D>(cause)
     }
 
-    async fn write(&self, session: Option<ClientSession>, proposal: Proposal, within: Duration) -> Outcome {
-        let (raft, data) = (self.unscreened(), proposal.into_inner());
+    async fn write(
+        &self,
+        session: Option<ClientSession>,
+        proposal: Proposal,
+        is_screened: bool,
+        within: Duration,
+    ) -> Outcome {
+        let (raft, data) =
+            (if is_screened { self.clone() } else { self.unscreened() }, proposal.into_inner());
         let written = match session {
             Some(session) => raft.client_write_in_session(session, data, within).await,
             None => raft.client_write_within(data, within).await,
@@ -331,6 +345,7 @@ pub(crate) fn not_written<C: NodeTypeConfig>(error: WriteError<C>) -> Outcome {
         WriteError::NotLeader(_) | WriteError::NotProposedInTime => Outcome::NotTaken(error.to_string()),
         WriteError::Overloaded { .. } => Outcome::Overloaded(error.to_string()),
         WriteError::TooLarge { .. } => Outcome::Refused(error.to_string()),
+        WriteError::Refused { reason } => Outcome::Refused(reason),
         WriteError::OutcomeUnknown { reason } => Outcome::Unknown(reason.to_owned()),
         WriteError::Session(error) => Outcome::NotInSession(error),
         WriteError::NoSessions { .. } => Outcome::NoSessions(error.to_string()),

@@ -1,5 +1,6 @@
 //! Carries out a request on the leader, for its own application or for another node.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use openraft_engine::{
 };
 
 use super::hears::hears;
-use super::require_token;
+use super::{keys, require_token};
 use crate::base::deadline::{self, before};
 use crate::base::message::{Changed, LeaderRequest, Outcome, Proposal, VoterCheck};
 use crate::base::sets::named;
@@ -48,9 +49,15 @@ impl<D> LeaderRequest<D> {
     }
 }
 
-/// What answers [`LeaderRequest::ForReplica`], on a higher floor.
+/// What requests need of the plan, which is on a higher floor.
 #[async_trait]
 pub(crate) trait Calls: Send + Sync {
+    fn has_key(&self, command: &dyn Any) -> bool;
+
+    /// Whether requests go to the groups of their keys. That is so from the start if a plan is to come.
+    fn routes_by_key(&self) -> bool;
+
+    /// Answers [`LeaderRequest::ForReplica`].
     async fn answer(
         &self,
         host: &Arc<Host>,
@@ -112,7 +119,7 @@ pub(crate) async fn carry_out(
         }
     }
     match order {
-        LeaderRequest::Write(data) => write(raft, host, None, data, within).await,
+        LeaderRequest::Write(data) => write(raft, host, group, None, data, within).await,
         LeaderRequest::OpenSession(client_id) => {
             let begun = env.now();
             if let Err(reason) = versions.await_sessions(raft, within).await {
@@ -120,7 +127,9 @@ pub(crate) async fn carry_out(
             }
             raft.open_client_session(client_id, within.saturating_sub(env.now().since(begun))).await
         }
-        LeaderRequest::WriteInSession(session, data) => write(raft, host, Some(session), data, within).await,
+        LeaderRequest::WriteInSession(session, data) => {
+            write(raft, host, group, Some(session), data, within).await
+        }
         LeaderRequest::Change(wanted) => change(raft, env, wanted, VoterCheck::Ask, None, within).await,
         LeaderRequest::ForceChange(wanted) => change(raft, env, wanted, VoterCheck::Skip, None, within).await,
         LeaderRequest::ChangeIf { change: wanted, force, membership } => {
@@ -182,12 +191,18 @@ async fn despite_silence<T, R, F: Future<Output = Result<T, CallError<R>>>>(
 async fn write(
     raft: &dyn AnyRaft,
     host: &Host,
+    group: u64,
     session: Option<ClientSession>,
     proposal: Proposal,
     within: Duration,
 ) -> Outcome {
     let begun = host.env.now();
-    let outcome = raft.write(session, proposal, within).await;
+    let plan = host.features.get::<Option<Arc<dyn Calls>>>().as_deref();
+    let plan = plan.filter(|plan| group == 0 && plan.has_key(proposal.as_any()));
+    let outcome = match plan {
+        Some(plan) => keys::write(raft, &host.env, plan, (session, proposal), within).boxed().await,
+        None => raft.write(session, proposal, false, within).await,
+    };
     host.counters.note_write(&outcome, begun, host.env.now());
     outcome
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod carry_out;
 pub(crate) mod hears;
+mod keys;
 pub(crate) mod receive;
 pub(crate) mod require_token;
 pub(crate) mod submit;

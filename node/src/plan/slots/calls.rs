@@ -1,5 +1,6 @@
 //! Takes a [`Call`] to a replica of a planned group, on this node or another, and answers it there.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,6 +229,14 @@ fn attempt<'a>(
 
 #[async_trait]
 impl Calls for Planning {
+    fn has_key(&self, command: &dyn Any) -> bool {
+        self.keyed.as_ref().is_some_and(|keyed| keyed.key_of(command).is_some())
+    }
+
+    fn routes_by_key(&self) -> bool {
+        Planning::routes_by_key(self)
+    }
+
     async fn answer(
         &self,
         host: &Arc<Host>,

@@ -70,7 +70,7 @@ pub(crate) fn key_of(replica: &Replica, command: &dyn Any) -> Option<Key> {
 }
 
 impl Planning {
-    fn routes_by_key(&self) -> bool {
+    pub(super) fn routes_by_key(&self) -> bool {
         self.keyed.is_some()
             && (self.settings.wish.is_some() || self.tables.table(0).get(rows::LAYOUT).is_some())
     }

@@ -1,6 +1,8 @@
 //! Applications with keys, and slots that move between groups.
 
 use std::fmt::Debug;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft_adapters::simulation::sleep;
 
@@ -508,6 +510,39 @@ async fn the_bare_handle_of_the_group_0_takes_no_command_with_a_key() {
         let error = error.expect("no read by its key would find the write");
         assert!(!error.is_outcome_unknown() && error.to_string().contains("not to the group 0"), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_refuses_a_key_in_the_group_0_from_a_node_that_knows_of_no_plan() {
+    let is_upgraded = Arc::new(AtomicBool::new(false));
+    let has_plan = is_upgraded.clone();
+    let cluster = Cluster::start_on_disk(3, 1, Registers::open, move |_, builder| {
+        if has_plan.load(Ordering::Relaxed) { builder.plan(GroupPlan::deferred()) } else { builder }
+    })
+    .await;
+    let session = cluster.on(3, async |node| node.raft_node().open_session().await).await.unwrap().unwrap();
+    let in_session = async |name: u64| {
+        let mut session = session;
+        session.sequence = name;
+        let write = async move |node: Node<Store<Registers>>| {
+            node.raft_node().write_in_session(session, Set::of("a", name)).await.map(|written| written.reply)
+        };
+        cluster.on(3, write).await.unwrap()
+    };
+    let before = in_session(1).await.unwrap();
+    is_upgraded.store(true, Ordering::Relaxed);
+    cluster.shutdown(1).await;
+    cluster.restart(1).await.unwrap();
+    sleep(5 * SECOND).await;
+    cluster.on(1, async |node| node.transfer_leader(Some(1)).await).await.unwrap().unwrap();
+
+    assert_eq!(in_session(1).await, Ok(before));
+    assert!(refusal(in_session(2).await).contains("not to the group 0"));
+    let written = cluster.on(3, async |node| node.write(Set::of("a", 3)).await).await.unwrap();
+    assert!(refusal(written).contains("not to the group 0"));
+    let read =
+        async |node: Node<Store<Registers>>| node.read(Some("a".to_owned()), Consistency::Linearizable).await;
+    assert_eq!(cluster.on(3, read).await.unwrap().unwrap().value, Some(1));
 }
 
 #[tokio::test(start_paused = true)]
