@@ -143,7 +143,11 @@ pub(super) async fn recover_groups(site: &Site, moving: SlotMove) -> Result<Slot
     let recover = async || {
         let mut order = GroupRecovery::of(groups.clone());
         (order.accepts_loss, order.may_be_empty) = (true, true);
-        let left = lost_groups(site, order).await?;
+        let mut left = lost_groups(site, order).await?;
+        // The plan removes a recovered group that has no slots, and then refuses the repeated order.
+        let is_removed =
+            |group| site.plan().is_ok_and(|plan| plan.groups.iter().all(|row| row.group != group));
+        left.retain(|lost| lost.state != LostState::Refused || !is_removed(lost.group));
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     };
     site.until("the recovery of groups", recover).await?;
