@@ -46,6 +46,20 @@ has_groups() {
     [ "$(ctl groups resize | xargs)" = "groups with slots: $1" ]
 }
 
+# No node is killed meanwhile. So all slots must move, and no write may stay in doubt.
+grow() {
+    local before
+    before=$(in_doubt)
+    resize "$1"
+    has_groups "$1" || fail "after groups resize $1: $(ctl groups resize)"
+    served "$2"
+    [ "$(in_doubt)" = "$before" ] || fail "a move has left a write in doubt"
+}
+
+in_doubt() {
+    wc -l <"$dir/load.log"
+}
+
 for id in 1 2 3; do serve "$old" $id; done
 touch "$dir/end.rounds"
 "$old" load "$dir/end" "${nodes[@]}" >"$dir/load.log" 2>&1 &
@@ -60,25 +74,27 @@ for id in 1 2 3; do
     served "node $id has keys and tables"
 done
 
-! ctl groups resize 7 2>"$dir/said" || fail "slots can move before the version is raised"
+code=0
+ctl groups resize 7 2>"$dir/said" || code=$?
+# 124 is the code of `timeout`: then the order was taken, and has waited.
+[[ $code != 0 && $code != 124 ]] || fail "a resize is not refused before the version is raised"
 grep -q raise-version "$dir/said" || fail "groups resize says: $(cat "$dir/said")"
 within 60 ctl raise-version
-resize 7
-served "there are 7 groups"
+grow 7 "there are 7 groups"
 
+until_whole 2
 stop KILL 2
 resize 3
 serve "$new" 2
 # The client may still have the map with 7 groups.
 within 120 has_groups 3
 served "there are 3 groups, and the others are removed"
-resize 4
-served "there is a new group 4"
+grow 4 "there is a new group 4"
 
 until_whole 2
 touch "$dir/end"
 wait "${pids[load]}" || fail "the client has failed"
 unset "pids[load]"
 # Each of the 8 writers may lose a reply at each of the 4 kills.
-[ "$(wc -l <"$dir/load.log")" -le 32 ] || fail "too many writes stay in doubt"
-say "the client of 0.3.0 has counted to $(tail -n 1 "$dir/end.rounds"); writes in doubt: $(wc -l <"$dir/load.log")"
+[ "$(in_doubt)" -le 32 ] || fail "too many writes stay in doubt"
+say "the client of 0.3.0 has counted to $(tail -n 1 "$dir/end.rounds"); writes in doubt: $(in_doubt)"
