@@ -1,33 +1,45 @@
 //! Spreads the bytes of the groups, and the requests to their leaders, over the nodes. `placing` evens out only the counts.
 //!
-//! Two replicas change places, so the counts stay. Each change narrows the gap between two nodes by a margin, and must be right at
-//! two looks in a row. So the plan does not swing.
+//! Two replicas change places, so the counts stay. After a change, its target is still a margin below what its source had, and that
+//! must hold at two looks in a row. So the plan does not swing.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::join_all;
 use openraft_adapters::PlanEdit;
-use openraft_engine::ClusterVersion;
+use openraft_engine::{ClusterVersion, Timestamp};
 
 use super::Planning;
+use super::hindrances::spare_bytes_of;
 use super::pins::Pin;
 use super::rows::{self, GroupRow, NODE, NodeState, PIN};
 use super::view::{View, submit};
-use crate::cluster::inventory::{self, INVENTORY_WITHIN};
+use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 
 const LOOKS_EVERY: Duration = Duration::from_secs(60);
-/// A change must relieve the fullest or busiest node of this part of its load, and of the least amounts below.
+/// The margin is this part of the source's load.
 const MARGIN_ONE_IN: u64 = 10;
+/// No change shifts less, and no margin is smaller.
 const LEAST_BYTES: u64 = 64 << 20;
 const LEAST_REQUESTS: u64 = 100;
 /// So many of the smallest groups of a node are tried in exchange.
 const CANDIDATES: usize = 32;
+/// A new replica is taken to need so many times its size: for the snapshot, the state, and the database's own pages.
+const COST_FACTOR: u64 = 3;
+/// If a replica has not arrived, its group and its target are left out of exchanges for this time. Either may be the cause.
+const AVOIDED_FOR: Duration = Duration::from_secs(24 * 3_600);
 
-pub(super) type Loads = BTreeMap<u64, GroupLoad>;
+/// The group and the target of each replica that has not arrived, and when that was seen.
+type Avoided = BTreeMap<(u64, u64), Timestamp>;
+/// The bytes of a group, and its number.
+type Weighed = (u64, u64);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Change {
     /// The replica of `large` on `full` and that of `small` on `free` change places.
     Swap {
@@ -42,124 +54,283 @@ pub(super) enum Change {
     },
 }
 
+/// What the nodes have told at one look.
+#[derive(Clone, Default)]
+pub(super) struct Measured {
+    pub(super) loads: BTreeMap<u64, GroupLoad>,
+    /// The groups with a replica that takes no part. They could not finish a move.
+    pub(super) impaired: BTreeSet<u64>,
+    pub(super) unheard: BTreeSet<u64>,
+    /// By node, for those that have told it.
+    pub(super) spare_bytes: BTreeMap<u64, u64>,
+}
+
 /// Runs while this node leads the group 0, and never returns.
 pub(super) async fn run(node: &Replica, planning: &Planning) {
-    let mut before = None;
+    let (env, mut balancer) = (&node.host.env, Balancer::default());
     loop {
-        node.host.env.sleep(LOOKS_EVERY).await;
-        let found = look(node, planning).await;
-        let change = found.as_ref().map(|(_, change)| *change);
-        if let Some((view, change)) = found.filter(|_| before == change) {
+        env.sleep(LOOKS_EVERY).await;
+        let Some((view, measured)) = measure(node, planning).await else {
+            balancer.candidate = None;
+            continue;
+        };
+        if let Some(change) = balancer.decide(&view, &measured, env.now()) {
             tracing::info!(?change, "the plan evens out the load of the nodes");
-            // If this fails, a later look finds the same.
-            let _ = submit(node, change.edits(&view)).await;
+            if submit(node, change.edits(&view)).await.is_err() {
+                balancer.ordered = None;
+            }
         }
-        before = change;
     }
 }
 
-async fn look(node: &Replica, planning: &Planning) -> Option<(View, Change)> {
+/// `None` while a replica moves.
+async fn measure(node: &Replica, planning: &Planning) -> Option<(View, Measured)> {
     let is_calm = |view: &View| {
         view.members.membership.version() >= ClusterVersion::SLOTS
             && view.groups().all(|(_, row)| view.is_settled(&row))
     };
     planning.present_view(node).filter(is_calm)?;
-    let inventory =
-        Some(inventory::take(node, None, INVENTORY_WITHIN).await).filter(|it| it.unheard().is_empty())?;
+    let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
     let view = planning.confirmed_view(node).await.ok()?.filter(is_calm)?;
-    let full = inventory
-        .answers
-        .iter()
-        .filter(|(_, it)| it.shortages.disk_bytes.is_some())
-        .map(|(id, _)| *id)
-        .collect();
-    decide(&view, &inventory.loads(), &full).map(|change| (view, change))
-}
-
-/// `full` are the nodes that take no replica.
-pub(super) fn decide(view: &View, loads: &Loads, full: &BTreeSet<u64>) -> Option<Change> {
-    let rows: BTreeMap<u64, GroupRow> = view.groups().collect();
-    swap(view, &rows, loads, full).or_else(|| lead(view, &rows, loads))
-}
-
-/// By how much the greater of two loads falls if `amount` goes from the first to the second. `None` if that is too little.
-fn relief(from: u64, to: u64, amount: u64, least: u64) -> Option<u64> {
-    Some(amount.min(from.checked_sub(to + amount)?))
-        .filter(|relief| *relief >= least.max(from / MARGIN_ONE_IN))
-}
-
-fn per_node(view: &View, amounts: impl Iterator<Item = (u64, u64)>) -> BTreeMap<u64, u64> {
-    let mut sums: BTreeMap<u64, u64> = view
-        .node_ids()
-        .filter(|node| view.state_of(*node) == Some(NodeState::Up))
-        .map(|node| (node, 0))
-        .collect();
-    amounts.for_each(|(node, amount)| _ = sums.entry(node).and_modify(|sum| *sum += amount));
-    sums
-}
-
-fn swap(
-    view: &View,
-    rows: &BTreeMap<u64, GroupRow>,
-    loads: &Loads,
-    no_room: &BTreeSet<u64>,
-) -> Option<Change> {
-    let bytes = |group: u64| loads.get(&group).and_then(|load| load.bytes).unwrap_or(0);
-    let sums = per_node(
-        view,
-        rows.iter().flat_map(|(group, row)| row.wanted.iter().map(|node| (*node, bytes(*group)))),
-    );
-    let (&full, &most) = sums.iter().max_by_key(|(_, sum)| **sum).filter(|(_, most)| **most > LEAST_BYTES)?;
-    let zones: BTreeMap<u64, String> =
-        sums.keys().filter_map(|node| Some((*node, view.node(*node)?.zone?))).collect();
-    let movable = |from: u64, to: u64| {
-        let crowding = |row: &GroupRow, node: u64| {
-            row.wanted
-                .iter()
-                .filter(|other| {
-                    **other != from && zones.contains_key(&node) && zones.get(other) == zones.get(&node)
-                })
-                .count()
-        };
-        let may_go = |(group, row): &(&u64, &GroupRow)| {
-            let fits = row.wanted.contains(&from) && !row.wanted.contains(&to) && !row.declined.contains(&to);
-            fits && crowding(row, to) <= crowding(row, from) && !view.pin(**group).is_by_operator
-        };
-        let mut groups: Vec<u64> = rows.iter().filter(may_go).map(|(group, _)| *group).collect();
-        groups.sort_by_key(|group| bytes(*group));
-        groups
-    };
-    let mut best = None;
-    for (&free, &has) in sums.iter().filter(|(node, _)| !no_room.contains(node) && !no_room.contains(&full)) {
-        let larger = movable(full, free);
-        for small in movable(free, full).into_iter().take(CANDIDATES) {
-            let gain = |large: &u64| {
-                Some((
-                    relief(most, has, bytes(*large).checked_sub(bytes(small))?, LEAST_BYTES)?,
-                    *large,
-                    small,
-                    free,
-                ))
-            };
-            best = best.max(larger.iter().filter_map(gain).max());
+    let mut measured = Measured::of(&view, &inventory);
+    if measured.loads.values().any(|load| load.bytes >= Some(LEAST_BYTES)) {
+        let ask = async |id: u64| Some((id, spare_bytes_of(node, &view, id, INVENTORY_WITHIN).await?));
+        let asked: Vec<_> = view.node_ids().map(|id| ask(id).boxed()).collect();
+        for (id, spare) in join_all(asked).await.into_iter().flatten() {
+            // A full disk may still have room within the files of its states, which a new replica cannot use.
+            measured.spare_bytes.entry(id).or_insert(spare);
         }
     }
-    best.map(|(_, large, small, free)| Change::Swap { large, full, small, free })
+    Some((view, measured))
 }
 
-/// It counts the leaders that the groups should have, because a handover takes minutes.
-fn lead(view: &View, rows: &BTreeMap<u64, GroupRow>, loads: &Loads) -> Option<Change> {
-    let requests = |group: u64| loads.get(&group).map_or(0, |load| load.writes_per_s + load.reads_per_s);
-    let leaders: BTreeMap<u64, u64> =
-        rows.iter().filter_map(|(group, row)| Some((*group, view.leader_of(*group, row)?))).collect();
-    let sums = per_node(view, leaders.iter().map(|(group, node)| (*node, requests(*group))));
-    let (&busy, &most) = sums.iter().max_by_key(|(_, sum)| **sum)?;
-    let movable = leaders.iter().filter(|(group, node)| **node == busy && !view.pin(**group).is_by_operator);
-    let choices = movable.flat_map(|(group, _)| rows[group].wanted.iter().map(|node| (*group, *node)));
-    let gain = |(group, node): (u64, u64)| {
-        Some((relief(most, *sums.get(&node)?, requests(group), LEAST_REQUESTS)?, group, node))
-    };
-    choices.filter_map(gain).max().map(|(_, group, node)| Change::Lead { group, node })
+impl Measured {
+    /// An inventory tells only which disks are full, and not how much room the others have.
+    pub(super) fn of(view: &View, inventory: &Inventory) -> Self {
+        let answers = || inventory.answers.iter();
+        let working: BTreeSet<(u64, u64)> = answers()
+            .flat_map(|(id, it)| {
+                it.groups.iter().filter(|held| held.takes_part()).map(|held| (held.info.group, *id))
+            })
+            .collect();
+        let is_impaired =
+            |(group, row): &(u64, GroupRow)| row.wanted.iter().any(|id| !working.contains(&(*group, *id)));
+        let full = answers().filter(|(_, it)| it.shortages.disk_bytes.is_some());
+        Self {
+            loads: inventory.loads(),
+            impaired: view.groups().filter(is_impaired).map(|(group, _)| group).collect(),
+            unheard: inventory.unheard(),
+            spare_bytes: full.map(|(id, _)| (*id, 0)).collect(),
+        }
+    }
+
+    fn bytes(&self, group: u64) -> u64 {
+        self.loads.get(&group).and_then(|load| load.bytes).unwrap_or(0)
+    }
+
+    fn requests(&self, group: u64) -> u64 {
+        self.loads.get(&group).map_or(0, |load| load.writes_per_s + load.reads_per_s)
+    }
+
+    fn has_room(&self, node: u64, bytes: u64) -> bool {
+        self.spare_bytes.get(&node).is_none_or(|spare| *spare > bytes.saturating_mul(COST_FACTOR))
+    }
+}
+
+/// What one driver remembers from look to look.
+#[derive(Default)]
+pub(super) struct Balancer {
+    /// The best change at the last look.
+    candidate: Option<Change>,
+    /// The change that the last look has ordered.
+    ordered: Option<Change>,
+    avoided: Avoided,
+}
+
+impl Balancer {
+    /// The change to order now. All groups in `view` must be settled.
+    pub(super) fn decide(&mut self, view: &View, measured: &Measured, now: Timestamp) -> Option<Change> {
+        self.avoided.retain(|_, since| now.since(*since) < AVOIDED_FOR);
+        if let Some(Change::Swap { large, full, small, free }) = self.ordered.take() {
+            // `placing` gives a move that makes no progress another target.
+            for (group, node) in [(large, free), (small, full)] {
+                if view.group(group).is_some_and(|row| !row.wanted.contains(&node)) {
+                    tracing::warn!(
+                        group,
+                        node,
+                        "a replica has not arrived: for a day, the plan exchanges no replica of that group, and none with that node"
+                    );
+                    self.avoided.insert((group, node), now);
+                }
+            }
+        }
+        let candidate = self.candidate.take();
+        let scales = Scales::new(view, measured, &self.avoided)?;
+        self.ordered = candidate.filter(|change| scales.relief(*change).is_some());
+        if self.ordered.is_none() {
+            self.candidate = scales.best_swap().or_else(|| scales.best_leader());
+        }
+        self.ordered
+    }
+}
+
+/// The loads of the nodes at one look, and the changes that they allow.
+struct Scales<'a> {
+    measured: &'a Measured,
+    avoided: &'a Avoided,
+    /// The groups that may be changed.
+    rows: BTreeMap<u64, GroupRow>,
+    /// The leaders that the groups should have, because a handover takes minutes.
+    leaders: BTreeMap<u64, u64>,
+    zones: BTreeMap<u64, String>,
+    /// By node, for those that take replicas.
+    bytes: BTreeMap<u64, u64>,
+    requests: BTreeMap<u64, u64>,
+}
+
+impl<'a> Scales<'a> {
+    /// `None` if the loads are about to change anyway: a node with replicas is silent, or slots move.
+    fn new(view: &View, measured: &'a Measured, avoided: &'a Avoided) -> Option<Self> {
+        let mut rows: BTreeMap<u64, GroupRow> = view.groups().collect();
+        let misses_a_node = rows.values().flat_map(|row| &row.wanted).any(|id| measured.unheard.contains(id));
+        if misses_a_node || view.layout.moves.as_ref().is_some_and(|moves| moves.are_under_way()) {
+            return None;
+        }
+        let is_up = |id: &u64| view.state_of(*id) == Some(NodeState::Up) && !measured.unheard.contains(id);
+        let mut bytes: BTreeMap<u64, u64> = view.node_ids().filter(is_up).map(|id| (id, 0)).collect();
+        let (mut requests, mut leaders) = (bytes.clone(), BTreeMap::new());
+        for (group, row) in &rows {
+            for id in &row.wanted {
+                bytes.entry(*id).and_modify(|sum| *sum += measured.bytes(*group));
+            }
+            if let Some(id) = view.leader_of(*group, row) {
+                requests.entry(id).and_modify(|sum| *sum += measured.requests(*group));
+                leaders.insert(*group, id);
+            }
+        }
+        let owners = view.layout.slots.owners();
+        rows.retain(|group, row| {
+            // A group without slots is about to be removed.
+            owners.get(group).is_some_and(|slots| !slots.is_empty())
+                && row.recovery.is_none()
+                && !measured.impaired.contains(group)
+                && !view.pin(*group).is_by_operator
+        });
+        let zones = bytes.keys().filter_map(|id| Some((*id, view.node(*id)?.zone?))).collect();
+        Some(Self { measured, avoided, rows, leaders, zones, bytes, requests })
+    }
+
+    /// By how much `change` lowers the greater load of its two nodes. `None` if it is not allowed, or gains too little.
+    fn relief(&self, change: Change) -> Option<u64> {
+        match change {
+            Change::Swap { large, full, small, free } => self
+                .relief_of_swap(large, full, small, free)
+                .filter(|_| self.may_move(large, full, free) && self.may_move(small, free, full)),
+            Change::Lead { group, node } => {
+                let may_lead =
+                    self.rows.get(&group)?.wanted.contains(&node) && self.measured.has_room(node, 0);
+                let (from, to) = (self.requests.get(self.leaders.get(&group)?)?, self.requests.get(&node)?);
+                relief(*from, *to, self.measured.requests(group), LEAST_REQUESTS).filter(|_| may_lead)
+            }
+        }
+    }
+
+    fn relief_of_swap(&self, large: u64, full: u64, small: u64, free: u64) -> Option<u64> {
+        let amount = self.measured.bytes(large).checked_sub(self.measured.bytes(small))?;
+        relief(*self.bytes.get(&full)?, *self.bytes.get(&free)?, amount, LEAST_BYTES)
+    }
+
+    fn may_move(&self, group: u64, from: u64, to: u64) -> bool {
+        let Some(row) = self.rows.get(&group) else { return false };
+        let crowding = |node: u64| {
+            let (zone, others) = (self.zones.get(&node), row.wanted.iter().filter(|other| **other != from));
+            others.filter(|other| zone.is_some() && self.zones.get(other) == zone).count()
+        };
+        row.wanted.contains(&from)
+            && !(row.wanted.contains(&to) || row.declined.contains(&to))
+            && self.avoided.keys().all(|failed| failed.0 != group && failed.1 != to)
+            && self.measured.has_room(to, self.measured.bytes(group))
+            && crowding(to) <= crowding(from)
+    }
+
+    /// The best exchange for the fullest node that has one. Among equals, that with the emptiest node.
+    fn best_swap(&self) -> Option<Change> {
+        let mut held = BTreeMap::<u64, Vec<Weighed>>::new();
+        for (group, row) in &self.rows {
+            let weighed = (self.measured.bytes(*group), *group);
+            row.wanted.iter().for_each(|id| held.entry(*id).or_default().push(weighed));
+        }
+        held.values_mut().for_each(|groups| groups.sort_unstable());
+        greatest_first(&self.bytes).find_map(|full| {
+            let rated = |(free, has): (&u64, &u64)| {
+                let (relief, change) = self.best_swap_between(full, *free, &held)?;
+                Some((relief, Reverse(*has), change))
+            };
+            self.bytes.iter().filter_map(rated).max().map(|(.., change)| change)
+        })
+    }
+
+    /// With its relief. `held` has the groups of each node, the smallest first.
+    fn best_swap_between(
+        &self,
+        full: u64,
+        free: u64,
+        held: &BTreeMap<u64, Vec<Weighed>>,
+    ) -> Option<(u64, Change)> {
+        let (most, has, on_full, on_free) =
+            (self.bytes[&full], self.bytes[&free], held.get(&full)?, held.get(&free)?);
+        // Most pairs end here, so a look stays short also with thousands of groups.
+        if relief(most, has, LEAST_BYTES, LEAST_BYTES).is_none()
+            || on_full.last()?.0 < on_free.first()?.0 + LEAST_BYTES
+        {
+            return None;
+        }
+        let best_amount = ((most - has) / 2).min(most - has - margin(most, LEAST_BYTES));
+        let larger: Vec<_> = on_full.iter().filter(|(_, group)| self.may_move(*group, full, free)).collect();
+        let smaller = on_free.iter().filter(|(_, group)| self.may_move(*group, free, full)).take(CANDIDATES);
+        let best_for = |&(bytes, small): &Weighed| {
+            let above = larger.partition_point(|(size, _)| *size <= bytes + best_amount);
+            let nearest = larger.iter().skip(above.saturating_sub(1)).take(2);
+            let rated = nearest.filter_map(|&&(_, large)| {
+                Some((
+                    self.relief_of_swap(large, full, small, free)?,
+                    Change::Swap { large, full, small, free },
+                ))
+            });
+            rated.max()
+        };
+        smaller.filter_map(best_for).max()
+    }
+
+    /// The best handover for the busiest node that has one. Among equals, that to the least busy node.
+    fn best_leader(&self) -> Option<Change> {
+        greatest_first(&self.requests).find_map(|busy| {
+            let led = self.rows.iter().filter(|(group, _)| self.leaders.get(group) == Some(&busy));
+            let targets = led.flat_map(|(group, row)| row.wanted.iter().map(|node| (*group, *node)));
+            let rated = |(group, node): (u64, u64)| {
+                let change = Change::Lead { group, node };
+                Some((self.relief(change)?, Reverse(self.requests[&node]), change))
+            };
+            targets.filter_map(rated).max().map(|(.., change)| change)
+        })
+    }
+}
+
+fn greatest_first(loads: &BTreeMap<u64, u64>) -> impl Iterator<Item = u64> {
+    let mut nodes: Vec<u64> = loads.keys().copied().collect();
+    nodes.sort_by_key(|node| Reverse(loads[node]));
+    nodes.into_iter()
+}
+
+fn margin(load: u64, least: u64) -> u64 {
+    least.max(load / MARGIN_ONE_IN)
+}
+
+/// By how much the greater of two loads falls if `amount` goes from the first to the second. `None` if `amount` is below `least`,
+/// or the second load would come within the margin of the first.
+fn relief(from: u64, to: u64, amount: u64, least: u64) -> Option<u64> {
+    let left = from.checked_sub(to + amount)?;
+    (amount >= least && left >= margin(from, least)).then_some(amount.min(left))
 }
 
 impl Change {

@@ -13,7 +13,7 @@ use super::view::View;
 use crate::cluster::node_inventory::{self, HeldReplica, NodeInventory};
 use crate::host::replica::Replica;
 use crate::safeguards::dials::report::dial_report;
-use crate::safeguards::room::shortages::report_of;
+use crate::safeguards::room::shortages::{report_of, spare_bytes};
 
 /// How often the nodes are asked for their room, and how long each may take.
 const ROOM_EVERY: Duration = Duration::from_secs(5);
@@ -39,6 +39,14 @@ impl Hindrances {
     /// Whether a new replica of the group with this id would not arrive on `node`.
     pub(super) fn hinder(&self, group_id: Option<ClusterId>, node: u64) -> bool {
         self.full.contains(&node) || group_id.is_some_and(|id| self.stuck.contains(&(id, node)))
+    }
+}
+
+/// How many bytes the node `id` has left for new data. `None` if it does not tell that `within` this time.
+pub(super) async fn spare_bytes_of(node: &Replica, view: &View, id: u64, within: Duration) -> Option<u64> {
+    match id == node.raft.replica().node_id {
+        true => spare_bytes(&node.host),
+        false => report_of(&node.host, id, view.address_of(id)?, within).await?.spare_bytes,
     }
 }
 

@@ -14,10 +14,10 @@ use super::moves::SlotMove;
 use super::steps::{self, Shipment, Step};
 use crate::host::replica::Replica;
 use crate::plan::GroupPlan;
+use crate::plan::hindrances::spare_bytes_of;
 use crate::plan::rows::{GROUP, HOLD, Layout};
 use crate::plan::view::{View, submit};
 use crate::safeguards::room::Capacity;
-use crate::safeguards::room::shortages::{report_of, spare_bytes};
 
 /// A move has about so many pieces, and a slot may be so many times as large as a move.
 const FACTOR: u64 = 8;
@@ -120,11 +120,7 @@ impl<'a> Mover<'a> {
             .into());
         }
         let is_full = async |id: u64| {
-            let spare = match id == node.raft.replica().node_id {
-                true => spare_bytes(&node.host),
-                false => report_of(&node.host, id, view.address_of(id)?, TOLD_WITHIN).await?.spare_bytes,
-            };
-            (spare? < COST_FACTOR * bytes).then_some(id)
+            (spare_bytes_of(node, view, id, TOLD_WITHIN).await? < COST_FACTOR * bytes).then_some(id)
         };
         let holders = view.holders(&view.group(to).unwrap_or_default());
         let asked: Vec<_> = holders.into_iter().map(|id| is_full(id).boxed()).collect();

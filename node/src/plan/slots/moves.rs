@@ -21,7 +21,7 @@ pub(in crate::plan) struct Moves {
     pub(super) agreed_in: Option<ClusterId>,
     /// Rises with each move, and with each change of the number of groups.
     pub(super) epoch: u64,
-    pub(super) current: Option<SlotMove>,
+    pub(in crate::plan) current: Option<SlotMove>,
     pub(super) goal: Option<Goal>,
     /// Counts the orders of operators.
     pub(super) orders: u64,
@@ -53,6 +53,13 @@ pub(super) enum Goal {
     Groups(u16),
     /// `from` gives slots to `to` until it has as many as it `keeps`.
     Split { from: u64, to: u16, keeps: u16 },
+}
+
+impl Moves {
+    /// Whether slots move, or are about to.
+    pub(in crate::plan) fn are_under_way(&self) -> bool {
+        self.current.is_some() || (self.goal.is_some() && self.obstacle.is_none())
+    }
 }
 
 impl SlotMove {

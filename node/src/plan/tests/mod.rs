@@ -1,5 +1,7 @@
 //! Tests of the decisions, on a plan without nodes. `tests/nodes` has those of whole clusters.
 
+mod balancing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +12,6 @@ use openraft_client::SlotMap;
 use openraft_engine::{BasicNode, ClusterId, LogId, Membership, StoreId, StoredMembership, Timestamp};
 
 use super::hindrances::{Hindrances, Watch};
-use super::pins::Pin;
 use super::recovery::findings::Findings;
 use super::recovery::steps::{self as recovering, Halted, RecoveryStep};
 use super::retirement::Retirement;
@@ -20,10 +21,9 @@ use super::rows::{
 use super::silence::{Presence, Presences, Silences};
 use super::steps::{self, Held, Me, Step};
 use super::view::View;
-use super::{balancing, placing, voters};
+use super::{placing, voters};
 use crate::cluster::inventory::tests::cluster;
 use crate::cluster::node_inventory::{Checked, HeldReplica, Readable};
-use crate::host::group_info::GroupLoad;
 use crate::{LostGroup, LostState};
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -754,65 +754,5 @@ fn no_recovery_is_ordered_while_a_survivor_has_not_read_its_replica() {
         let found = found_with(checked);
         assert!(found.state == LostState::Refused && found.detail.contains(advice), "{found:?}");
         assert_eq!(found.is_pending, advice == "in a moment");
-    }
-}
-
-/// Eight groups on four nodes, with six replicas on each.
-fn evenly_placed() -> Bench {
-    let mut bench = Bench::new(8, 4, 0);
-    for group in 1..=8 {
-        let nodes: Vec<u64> = (1..=4).filter(|node| *node != 1 + group % 4).collect();
-        bench.apply(&[bench.view.set_group(group, &on(&nodes))]);
-    }
-    bench
-}
-
-/// Makes the changes that `loads` ask for, and returns how many there were.
-fn balance(bench: &mut Bench, loads: &balancing::Loads) -> usize {
-    let mut changes = 0;
-    while let Some(change) = balancing::decide(&bench.view, loads, &BTreeSet::new()) {
-        bench.apply(&change.edits(&bench.view));
-        changes += 1;
-        assert!(changes < 20, "it swings: {change:?}");
-    }
-    changes
-}
-
-#[test]
-fn large_groups_change_places_with_small_ones_until_the_nodes_have_about_the_same() {
-    let (mut bench, large) = (evenly_placed(), [1, 5, 2, 6]);
-    let load = |group| GroupLoad {
-        bytes: Some(if large.contains(&group) { 1 << 30 } else { 1 << 20 }),
-        ..GroupLoad::default()
-    };
-    assert!(balance(&mut bench, &(1..=8).map(|group| (group, load(group))).collect()) > 0);
-    for node in 1..=4 {
-        let held: Vec<u64> =
-            bench.view.groups().filter(|(_, row)| row.wanted.contains(&node)).map(|it| it.0).collect();
-        assert_eq!((held.len(), held.iter().filter(|group| large.contains(group)).count()), (6, 3));
-    }
-}
-
-#[test]
-fn busy_groups_get_leaders_of_their_own_unless_an_operator_has_pinned_them() {
-    let leaders = |bench: &Bench| {
-        bench
-            .view
-            .groups()
-            .map(|(group, row)| (group, bench.view.leader_of(group, &row).unwrap()))
-            .collect::<Vec<_>>()
-    };
-    for (writes_per_s, is_by_operator, changes) in [(5_000, false, 1), (50, false, 0), (5_000, true, 0)] {
-        let mut bench = evenly_placed();
-        for group in [1, 2] {
-            bench.apply(&[rows::write(
-                &bench.view.table,
-                (rows::PIN, group),
-                &Pin { leader: Some(1), is_by_operator },
-            )]);
-        }
-        let loads = [1, 2].map(|group| (group, GroupLoad { writes_per_s, ..GroupLoad::default() }));
-        assert_eq!(balance(&mut bench, &loads.into()), changes);
-        assert_eq!(leaders(&bench)[0].1 != leaders(&bench)[1].1, changes > 0);
     }
 }
