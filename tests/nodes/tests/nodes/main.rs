@@ -1,6 +1,7 @@
 //! Stories of whole nodes on virtual time, and a few seeds of the simulation.
 
 mod adopted_groups;
+mod balancing;
 mod differing_states;
 mod evidence;
 mod fencing_tokens;

@@ -338,6 +338,23 @@ async fn an_application_in_memory_is_routed_by_its_keys_and_is_told_why_it_canno
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_group_is_added_for_an_application_in_memory_whose_groups_were_silent_at_the_order() {
+    let plan = GroupPlan::new(1, 1);
+    let cluster = TestCluster::<InMemory>::start_with(3, 1, move |_, builder| builder.plan(plan)).await;
+    let holder = settled(&cluster, |_| true).await.groups[0].voters[0];
+    progress(&cluster, |progress| progress.obstacle.is_none()).await;
+    sleep(10 * SECOND).await;
+    cluster.crash(holder);
+    sleep(5 * SECOND).await;
+    let ordered = cluster.on(holder % 3 + 1, async |node| node.resize(2).await).await.unwrap();
+    assert_eq!(ordered.unwrap().goal, Some(2));
+    cluster.restart(holder).await.unwrap();
+    let reason = progress(&cluster, |progress| progress.goal.is_none()).await.obstacle.unwrap();
+    assert!(reason.contains("no `TableApp`"), "{reason}");
+    assert_eq!(settled(&cluster, |_| true).await.groups.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_that_uses_another_slot_is_refused_and_leaves_no_trace() {
     let cluster = start(3, GroupPlan::new(1, 3)).await;
     let client = cluster.client();
