@@ -27,8 +27,6 @@ const MARGIN_ONE_IN: u64 = 10;
 /// No change shifts less, and no margin is smaller.
 const LEAST_BYTES: u64 = 64 << 20;
 const LEAST_REQUESTS: u64 = 100;
-/// So many of the smallest groups of a node are tried in exchange.
-const CANDIDATES: usize = 32;
 /// A new replica is taken to need so many times its size: for the snapshot, the state, and the database's own pages.
 const COST_FACTOR: u64 = 3;
 /// If a replica has not arrived, its group and its target are left out of exchanges for this time. Either may be the cause.
@@ -287,7 +285,7 @@ impl<'a> Scales<'a> {
         }
         let best_amount = ((most - has) / 2).min(most - has - margin(most, LEAST_BYTES));
         let larger: Vec<_> = on_full.iter().filter(|(_, group)| self.may_move(*group, full, free)).collect();
-        let smaller = on_free.iter().filter(|(_, group)| self.may_move(*group, free, full)).take(CANDIDATES);
+        let smaller = on_free.iter().filter(|(_, group)| self.may_move(*group, free, full));
         let best_for = |&(bytes, small): &Weighed| {
             let above = larger.partition_point(|(size, _)| *size <= bytes + best_amount);
             let nearest = larger.iter().skip(above.saturating_sub(1)).take(2);

@@ -170,6 +170,21 @@ fn a_node_at_which_a_replica_has_not_arrived_is_tried_again_only_after_a_day() {
 }
 
 #[test]
+fn a_group_whose_replica_has_not_arrived_is_not_tried_at_the_next_node() {
+    let (mut bench, mut balancer) = (placed(3, &[vec![1], vec![1], vec![2], vec![3]]), Balancer::default());
+    bench.pin(2, 1, true);
+    let (measured, now) = (sized([1, 2], GIB), Timestamp::default());
+    let mut orders = 0;
+    for _ in 0..10 {
+        if let Some(Change::Swap { small, full, .. }) = balancer.decide(&bench.view, &measured, now) {
+            bench.set(small, &on(&[full]));
+            orders += 1;
+        }
+    }
+    assert_eq!(orders, 1);
+}
+
+#[test]
 fn a_group_with_a_failed_replica_stays_and_a_silent_node_without_replicas_holds_up_nothing() {
     let changes = |has_failed: bool| {
         let mut bench = evenly_placed(8);
@@ -207,14 +222,17 @@ fn nothing_changes_while_a_node_with_replicas_is_silent_or_slots_move_and_no_gro
 }
 
 #[test]
-fn of_many_sizes_the_one_is_exchanged_that_leaves_the_nodes_most_alike() {
-    let (mut bench, mut measured) =
-        (placed(2, &Vec::from_iter([1, 1, 1, 1, 2, 2, 2, 2].map(|id| vec![id]))), sized([], 0));
-    for (group, gib) in [(1, 1), (2, 3), (3, 7), (4, 9), (5, 2), (6, 2), (7, 2), (8, 2)] {
-        measured.loads.extend(sized([group], gib * GIB).loads);
-    }
-    assert!(matches!(bench.balance(&measured)[0], Change::Swap { large: 3 | 4, full: 1, free: 2, .. }));
-    let on_node_1 = bench.view.groups().filter(|(_, row)| row.wanted == [1]);
-    let bytes: u64 = on_node_1.filter_map(|(group, _)| measured.loads[&group].bytes).sum();
-    assert!(bytes.abs_diff(14 * GIB) <= GIB, "{bytes}");
+fn of_many_sizes_those_are_exchanged_that_leave_two_nodes_most_alike() {
+    let exchanged = |on_full: &[u64], on_free: &[u64]| {
+        let sizes = [on_full, on_free].concat();
+        let nodes = (0..sizes.len()).map(|at| vec![if at < on_full.len() { 1 } else { 2 }]);
+        let loads = (1..).zip(&sizes).flat_map(|(group, gib)| sized([group], gib * GIB).loads);
+        let measured = Measured { loads: loads.collect(), ..Measured::default() };
+        let changes = placed(2, &Vec::from_iter(nodes)).balance(&measured);
+        let Change::Swap { large, small, .. } = changes[0] else { panic!("{changes:?}") };
+        [large, small].map(|group| sizes[group as usize - 1])
+    };
+    assert_eq!(exchanged(&[1, 2, 7, 10], &[2; 4]), [7, 2]);
+    assert_eq!(exchanged(&[2, 3, 6, 9], &[2; 4]), [9, 2]);
+    assert_eq!(exchanged(&[10, 10], &[&[0; 40][..], &[6, 6]].concat()), [10, 6]);
 }
