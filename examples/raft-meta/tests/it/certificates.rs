@@ -28,7 +28,9 @@ fn start(count: usize, for_clients: &Files, for_peers: &Files) -> Processes {
         [("cert", cert), ("key", key), ("trusted-ca", ca)]
             .map(|(what, file)| format!("--{whose}{what}-file={}", file.display()))
     });
-    let flags: Vec<_> = flags.iter().flatten().map(String::as_str).collect();
+    // Unoptimized, a handshake with P-521 keeps a member busy. On a loaded machine it outlasts the usual timeout.
+    let patience = (count > 1).then_some("--election-timeout=3000");
+    let flags: Vec<_> = flags.iter().flatten().map(String::as_str).chain(patience).collect();
     (0..count).for_each(|member| processes.launch(member, &flags));
     processes
 }
