@@ -52,6 +52,17 @@ pub(super) enum Change {
     },
 }
 
+/// An exchange that is allowed. The greater of two relieves more, or has the emptier target.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Offer {
+    /// Never 0.
+    relief: u64,
+    on_target: Reverse<u64>,
+    change: Change,
+    /// The bytes of both groups.
+    copied: u64,
+}
+
 /// What the nodes have told at one look.
 #[derive(Clone, Default)]
 pub(super) struct Measured {
@@ -251,7 +262,8 @@ impl<'a> Scales<'a> {
             && crowding(to) <= crowding(from)
     }
 
-    /// The best exchange for the fullest node that has one. Among equals, that with the emptiest node.
+    /// An exchange for the fullest node that has one. Of the offers with three quarters of the greatest relief, it is the
+    /// greatest among those that copy the fewest whole bytes for each byte of relief.
     fn best_swap(&self) -> Option<Change> {
         let mut held = BTreeMap::<u64, Vec<Weighed>>::new();
         for (group, row) in &self.rows {
@@ -260,21 +272,17 @@ impl<'a> Scales<'a> {
         }
         held.values_mut().for_each(|groups| groups.sort_unstable());
         greatest_first(&self.bytes).find_map(|full| {
-            let rated = |(free, has): (&u64, &u64)| {
-                let (relief, change) = self.best_swap_between(full, *free, &held)?;
-                Some((relief, Reverse(*has), change))
-            };
-            self.bytes.iter().filter_map(rated).max().map(|(.., change)| change)
+            let offers = self.bytes.keys().filter_map(|free| self.offers_between(full, *free, &held));
+            let offers: Vec<Offer> = offers.flatten().collect();
+            let greatest = offers.iter().map(|offer| offer.relief).max()?;
+            let good = offers.into_iter().filter(|offer| offer.relief >= greatest / 4 * 3);
+            good.max_by_key(|offer| (Reverse(offer.copied / offer.relief), *offer)).map(|offer| offer.change)
         })
     }
 
-    /// With its relief. `held` has the groups of each node, the smallest first.
-    fn best_swap_between(
-        &self,
-        full: u64,
-        free: u64,
-        held: &BTreeMap<u64, Vec<Weighed>>,
-    ) -> Option<(u64, Change)> {
+    /// For each group of `free`, the two exchanges next to the best amount.
+    /// `held` has the groups of each node, the smallest first.
+    fn offers_between(&self, full: u64, free: u64, held: &BTreeMap<u64, Vec<Weighed>>) -> Option<Vec<Offer>> {
         let (most, has, on_full, on_free) =
             (self.bytes[&full], self.bytes[&free], held.get(&full)?, held.get(&free)?);
         // Most pairs end here, so a look stays short also with thousands of groups.
@@ -286,18 +294,19 @@ impl<'a> Scales<'a> {
         let best_amount = ((most - has) / 2).min(most - has - margin(most, LEAST_BYTES));
         let larger: Vec<_> = on_full.iter().filter(|(_, group)| self.may_move(*group, full, free)).collect();
         let smaller = on_free.iter().filter(|(_, group)| self.may_move(*group, free, full));
-        let best_for = |&(bytes, small): &Weighed| {
+        let offers_for = |&(bytes, small): &Weighed| {
             let above = larger.partition_point(|(size, _)| *size <= bytes + best_amount);
             let nearest = larger.iter().skip(above.saturating_sub(1)).take(2);
-            let rated = nearest.filter_map(|&&(_, large)| {
-                Some((
-                    self.relief_of_swap(large, full, small, free)?,
-                    Change::Swap { large, full, small, free },
-                ))
-            });
-            rated.max()
+            nearest.filter_map(move |&&(size, large)| {
+                Some(Offer {
+                    relief: self.relief_of_swap(large, full, small, free)?,
+                    on_target: Reverse(has),
+                    change: Change::Swap { large, full, small, free },
+                    copied: size + bytes,
+                })
+            })
         };
-        smaller.filter_map(best_for).max()
+        Some(smaller.flat_map(offers_for).collect())
     }
 
     /// The best handover for the busiest node that has one. Among equals, that to the least busy node.

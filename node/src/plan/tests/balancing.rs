@@ -221,18 +221,28 @@ fn nothing_changes_while_a_node_with_replicas_is_silent_or_slots_move_and_no_gro
     assert_eq!(bench.balance(&sized([1, 2], GIB)).len(), 1);
 }
 
+/// The sizes in the first exchange, if each node has groups of these sizes in GiB, and no group has a second replica.
+fn exchanged(sizes_by_node: &[&[u64]]) -> [u64; 2] {
+    let sizes = sizes_by_node.concat();
+    let nodes = (1..).zip(sizes_by_node).flat_map(|(node, sizes)| vec![vec![node]; sizes.len()]);
+    let loads = (1..).zip(&sizes).flat_map(|(group, gib)| sized([group], gib * GIB).loads);
+    let measured = Measured { loads: loads.collect(), ..Measured::default() };
+    let changes = placed(sizes_by_node.len() as u64, &Vec::from_iter(nodes)).balance(&measured);
+    let Change::Swap { large, small, .. } = changes[0] else { panic!("{changes:?}") };
+    [large, small].map(|group| sizes[group as usize - 1])
+}
+
 #[test]
 fn of_many_sizes_those_are_exchanged_that_leave_two_nodes_most_alike() {
-    let exchanged = |on_full: &[u64], on_free: &[u64]| {
-        let sizes = [on_full, on_free].concat();
-        let nodes = (0..sizes.len()).map(|at| vec![if at < on_full.len() { 1 } else { 2 }]);
-        let loads = (1..).zip(&sizes).flat_map(|(group, gib)| sized([group], gib * GIB).loads);
-        let measured = Measured { loads: loads.collect(), ..Measured::default() };
-        let changes = placed(2, &Vec::from_iter(nodes)).balance(&measured);
-        let Change::Swap { large, small, .. } = changes[0] else { panic!("{changes:?}") };
-        [large, small].map(|group| sizes[group as usize - 1])
-    };
-    assert_eq!(exchanged(&[1, 2, 7, 10], &[2; 4]), [7, 2]);
-    assert_eq!(exchanged(&[2, 3, 6, 9], &[2; 4]), [9, 2]);
-    assert_eq!(exchanged(&[10, 10], &[&[0; 40][..], &[6, 6]].concat()), [10, 6]);
+    assert_eq!(exchanged(&[&[1, 2, 7, 10], &[2; 4]]), [7, 2]);
+    assert_eq!(exchanged(&[&[2, 3, 6, 9], &[2; 4]]), [9, 2]);
+    assert_eq!(exchanged(&[&[10, 10], &[&[0; 40][..], &[6, 6]].concat()]), [10, 6]);
+}
+
+#[test]
+fn large_groups_stay_if_small_ones_give_nearly_the_same_relief() {
+    assert_eq!(exchanged(&[&[100, 10, 10], &[88, 0, 0]]), [10, 0]);
+    assert_eq!(exchanged(&[&[100, 10, 10], &[88], &[95, 0]]), [10, 0]);
+    assert_eq!(exchanged(&[&[28, 11, 1], &[0; 3]]), [11, 0]);
+    assert_eq!(exchanged(&[&[60, 60, 10], &[40, 40, 0]]), [60, 40]);
 }
