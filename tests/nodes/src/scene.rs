@@ -360,12 +360,18 @@ impl Scene {
         self.send(id, group, self.new_write())
     }
 
-    /// Gives `write` to a replica, and notes it if it is acknowledged.
+    /// Gives `write` to a replica, and notes it if it is acknowledged. What a twin acknowledges must never be in the first group.
     pub(crate) fn send(&self, id: u64, group: u64, write: Write) -> BoxFuture<'_, Result<Written, String>> {
         let name = write.name;
         self.uses(group);
-        let note = move |written: &Result<Written, String>| {
-            written.iter().for_each(|written| self.acknowledge(group, name, Some(*written)));
+        let is_twin = self.book().twin == Some((group, id));
+        let note = move |written: &Result<Written, String>| match written {
+            Ok(_) if is_twin => {
+                self.tell(format_args!("the twin on node {id} acknowledges the write {name}"));
+                self.book().groups.entry(group).or_default().refused.insert(name);
+            }
+            Ok(written) => self.acknowledge(group, name, Some(*written)),
+            Err(_) => {}
         };
         ask_group(&self.cluster, (id, group), async |replica| replica.write(write).await)
             .inspect(note)
