@@ -17,6 +17,7 @@ use super::hindrances::spare_bytes_of;
 use super::pins::Pin;
 use super::rows::{self, GroupRow, NODE, NodeState, PIN};
 use super::view::{View, submit};
+use super::zones::Zones;
 use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
@@ -191,7 +192,7 @@ struct Scales<'a> {
     rows: BTreeMap<u64, GroupRow>,
     /// The leaders that the groups should have, because a handover takes minutes.
     leaders: BTreeMap<u64, u64>,
-    zones: BTreeMap<u64, String>,
+    zones: Zones,
     /// By node, for those that take replicas.
     bytes: BTreeMap<u64, u64>,
     requests: BTreeMap<u64, u64>,
@@ -225,8 +226,7 @@ impl<'a> Scales<'a> {
                 && !measured.impaired.contains(group)
                 && !view.pin(*group).is_by_operator
         });
-        let zones = bytes.keys().filter_map(|id| Some((*id, view.node(*id)?.zone?))).collect();
-        Some(Self { measured, avoided, rows, leaders, zones, bytes, requests })
+        Some(Self { measured, avoided, rows, leaders, zones: Zones::of(view), bytes, requests })
     }
 
     /// By how much `change` lowers the greater load of its two nodes. `None` if it is not allowed, or gains too little.
@@ -251,10 +251,7 @@ impl<'a> Scales<'a> {
 
     fn may_move(&self, group: u64, from: u64, to: u64) -> bool {
         let Some(row) = self.rows.get(&group) else { return false };
-        let crowding = |node: u64| {
-            let (zone, others) = (self.zones.get(&node), row.wanted.iter().filter(|other| **other != from));
-            others.filter(|other| zone.is_some() && self.zones.get(other) == zone).count()
-        };
+        let crowding = |node| self.zones.crowding(node, row.wanted.iter().filter(|other| **other != from));
         row.wanted.contains(&from)
             && !(row.wanted.contains(&to) || row.declined.contains(&to))
             && self.avoided.keys().all(|failed| failed.0 != group && failed.1 != to)

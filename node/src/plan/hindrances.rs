@@ -12,8 +12,9 @@ use super::silence::Presences;
 use super::view::View;
 use crate::cluster::node_inventory::{self, HeldReplica, NodeInventory};
 use crate::host::replica::Replica;
+use crate::peers::report::Report;
 use crate::safeguards::dials::report::dial_report;
-use crate::safeguards::room::shortages::{report_of, spare_bytes};
+use crate::safeguards::room::shortages::report_of;
 
 /// How often the nodes are asked for their room, and how long each may take.
 const ROOM_EVERY: Duration = Duration::from_secs(5);
@@ -44,9 +45,13 @@ impl Hindrances {
 
 /// How many bytes the node `id` has left for new data. `None` if it does not tell that `within` this time.
 pub(super) async fn spare_bytes_of(node: &Replica, view: &View, id: u64, within: Duration) -> Option<u64> {
+    report_from(node, view, id, within).await?.spare_bytes
+}
+
+async fn report_from(node: &Replica, view: &View, id: u64, within: Duration) -> Option<Report> {
     match id == node.raft.replica().node_id {
-        true => spare_bytes(&node.host),
-        false => report_of(&node.host, id, view.address_of(id)?, within).await?.spare_bytes,
+        true => Some(dial_report(node)),
+        false => report_of(&node.host, id, view.address_of(id)?, within).await,
     }
 }
 
@@ -128,12 +133,8 @@ impl Watch {
     }
 
     async fn ask_for_rooms(&mut self, node: &Replica, view: &View, presences: &Presences) {
-        let me = node.raft.replica().node_id;
         let ask = async |id: u64| {
-            let report = match id == me {
-                true => dial_report(node),
-                false => report_of(&node.host, id, view.address_of(id)?, TOLD_WITHIN).await?,
-            };
+            let report = report_from(node, view, id, TOLD_WITHIN).await?;
             Some((id, report.spare_bytes? > 0 && !report.is_disk_full))
         };
         let asked: Vec<_> =

@@ -49,6 +49,7 @@ mod tending;
 mod tests;
 mod view;
 mod voters;
+mod zones;
 
 use std::sync::Arc;
 use std::time::Duration;

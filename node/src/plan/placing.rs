@@ -11,6 +11,7 @@ use super::recovery;
 use super::rows::{GROUP, GroupRow, NODE, NodeState, Stage};
 use super::silence::{Presence, Presences};
 use super::view::View;
+use super::zones::Zones;
 
 /// How many replicas move to one node at a time, and how many from one that answers.
 pub(super) const MOVES_PER_NODE: usize = 4;
@@ -72,7 +73,7 @@ struct Placer<'a> {
     view: &'a View,
     presences: &'a Presences,
     hindrances: &'a Hindrances,
-    zones: BTreeMap<u64, String>,
+    zones: Zones,
     /// The nodes that may get replicas.
     targets: BTreeSet<u64>,
     draining: BTreeSet<u64>,
@@ -91,11 +92,11 @@ impl<'a> Placer<'a> {
         hindrances: &'a Hindrances,
         rows: &BTreeMap<u64, GroupRow>,
     ) -> Self {
-        let (zones, targets, draining, silent, loads, is_busy, edits) = Default::default();
+        let (targets, draining, silent, loads, is_busy, edits) = Default::default();
+        let zones = Zones::of(view);
         let mut placer =
             Self { view, presences, hindrances, zones, targets, draining, silent, loads, is_busy, edits };
         for (node, row) in view.node_ids().filter_map(|node| Some((node, view.node(node)?))) {
-            placer.zones.extend(row.zone.map(|zone| (node, zone)));
             placer.draining.extend((row.state != NodeState::Up).then_some(node));
             placer.targets.extend((row.state == NodeState::Up && presences.answers(node)).then_some(node));
         }
@@ -151,12 +152,6 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// How many of `others` would fail together with `node`.
-    fn crowding(&self, node: u64, others: &[u64]) -> usize {
-        let zone = self.zones.get(&node);
-        others.iter().filter(|other| zone.is_some() && self.zones.get(other) == zone).count()
-    }
-
     /// The best place for a further replica of `group` beside `others`, which is not `except`. The caller checks
     /// whether it may take one now: a group waits for a node in a better zone.
     fn target(&self, group: u64, row: &GroupRow, others: &[u64], except: Option<u64>) -> Option<u64> {
@@ -169,7 +164,7 @@ impl<'a> Placer<'a> {
             |node: u64| (group ^ node.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
         free.min_by_key(|node| {
             let shuffled = order(*node).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            (self.crowding(*node, others), !self.may_take(*node), self.replicas_on(*node), shuffled)
+            (self.zones.crowding(*node, others), !self.may_take(*node), self.replicas_on(*node), shuffled)
         })
     }
 
@@ -240,7 +235,7 @@ impl<'a> Placer<'a> {
         let gain = |from: u64| {
             let others: Vec<u64> = row.wanted.iter().copied().filter(|node| *node != from).collect();
             let to = self.target(group, row, &others, Some(from)).filter(|to| self.may_take(*to))?;
-            let zones = self.crowding(from, &others).checked_sub(self.crowding(to, &others))?;
+            let zones = self.zones.crowding(from, &others).checked_sub(self.zones.crowding(to, &others))?;
             let replicas = self.replicas_on(from).saturating_sub(self.replicas_on(to) + 1);
             ((zones, replicas) > (0, 0)).then_some((zones, replicas, from, to))
         };

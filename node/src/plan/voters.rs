@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::rows::NodeState;
 use super::silence::{Presence, Presences};
 use super::view::View;
+use super::zones::Zones;
 
 /// How many nodes vote. The others learn.
 pub(super) const VOTERS: usize = 5;
@@ -13,20 +14,14 @@ pub(super) const VOTERS: usize = 5;
 pub(super) fn decide(view: &View, presences: &Presences, leader: u64) -> Option<BTreeSet<u64>> {
     let membership = &view.members.membership;
     let [voters] = membership.voters() else { return None };
-    let zone = |node: u64| view.node(node).and_then(|row| row.zone);
-    let crowding = |node: u64, among: &BTreeSet<u64>| {
-        among
-            .iter()
-            .filter(|other| **other != node && zone(node).is_some() && zone(**other) == zone(node))
-            .count()
-    };
+    let zones = Zones::of(view);
     let is_draining = |node: u64| view.state_of(node).is_some_and(|state| state != NodeState::Up);
     let successor = |staying: &BTreeSet<u64>| {
         let may_vote = |node: &u64| {
             let is_willing = view.node(*node).is_some_and(|row| row.may_vote && row.state == NodeState::Up);
             is_willing && !voters.contains(node) && presences.answers(*node)
         };
-        view.node_ids().filter(may_vote).min_by_key(|node| crowding(*node, staying))
+        view.node_ids().filter(may_vote).min_by_key(|node| zones.crowding(*node, staying))
     };
     let without = |gone: u64| voters - &BTreeSet::from([gone]);
     for gone in
@@ -46,6 +41,6 @@ pub(super) fn decide(view: &View, presences: &Presences, leader: u64) -> Option<
     let others = voters.iter().copied().filter(|node| *node != leader && voters.len() > VOTERS);
     let admitted = |node: u64| membership.nodes().get(&node).map(|member| member.admitted);
     others
-        .max_by_key(|node| (!presences.answers(*node), crowding(*node, voters), admitted(*node)))
+        .max_by_key(|node| (!presences.answers(*node), zones.crowding(*node, voters), admitted(*node)))
         .map(without)
 }
