@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::PlanEdit;
 use openraft_client::{SLOTS, SlotSet};
 use openraft_engine::{ClusterId, Timestamp};
@@ -13,7 +14,7 @@ use super::holdings::{Holdings, RowChange};
 use super::messages::Look;
 use super::mover::{Mover, Refusal};
 use super::moves::{Goal, Moves};
-use super::{RETRY_AFTER, TOLD_AFTER, tell};
+use super::{AT_ONCE, RETRY_AFTER, TOLD_AFTER, tell};
 use crate::base::sets::named;
 use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::replica::Replica;
@@ -26,13 +27,28 @@ use crate::plan::{GroupPlan, Planning};
 /// How often the sizes of the groups are looked at. A group must be too large twice in a row, because the tables count deleted
 /// rows for some seconds.
 const SIZES_EVERY: Duration = Duration::from_secs(10);
+/// When a goal is given up, splits and removals wait so long. They replace the obstacle, which the operator's command must
+/// read first.
+const QUIET_FOR: Duration = Duration::from_secs(3);
+/// How the obstacle to a split begins. It stays in the plan only while a group may be too large.
+const NOT_SPLIT: &str = "a large group is not split: ";
 
 pub(super) async fn run(node: &Replica, planning: &Planning) {
     let (env, settings) = (&node.host.env, planning.settings.wish.unwrap_or(GroupPlan::deferred()));
     let (holds, empty_since, large) = Default::default();
     let (mover, sized_at) = (Mover::new(node, settings), env.now());
-    let mut resizer =
-        Resizer { node, planning, settings, mover, holds, empty_since, large, sized_at, seen: None };
+    let mut resizer = Resizer {
+        node,
+        planning,
+        settings,
+        mover,
+        holds,
+        empty_since,
+        large,
+        sized_at,
+        quiet_until: sized_at,
+        seen: None,
+    };
     let mut fails_since = None;
     while let Some(hint) = planning.present_view(node) {
         match resizer.round(&hint).await {
@@ -71,6 +87,7 @@ struct Resizer<'a> {
     /// The groups that were too large at the last look, and the epoch of that.
     large: (BTreeSet<u64>, u64),
     sized_at: Timestamp,
+    quiet_until: Timestamp,
     /// The plan that was last read, and whether it has rows of removed groups to clear.
     seen: Option<(View, bool)>,
 }
@@ -82,7 +99,9 @@ impl Resizer<'_> {
         let Some((moves, cluster)) = hint.agreed_moves(node.cluster_id()).zip(node.cluster_id()) else {
             return Ok(false);
         };
-        let has_chores = self.note(hint, now) || self.holds.has_expired(&hint.table, now);
+        let has_chores = self.note(hint, now)
+            || self.holds.has_expired(&hint.table, now)
+            || self.has_outdated_obstacle(moves);
         let may_change = !self.holds.is_held(&hint.table, now) && now >= self.mover.rests_until;
         let has_work = moves.goal.is_some() || self.is_removal_due(hint, now) || self.is_sizing_due(now);
         if moves.current.is_none() && !has_chores && !(may_change && has_work) {
@@ -97,15 +116,22 @@ impl Resizer<'_> {
         chores.extend(self.holds.has_expired(&view.table, now).then(|| view.table.edit(HOLD, None)));
         match moves.goal {
             _ if !chores.is_empty() => self.write(chores).await?,
+            _ if self.has_outdated_obstacle(moves) => {
+                self.change(&view, |moves| moves.obstacle = None).await?
+            }
             _ if self.holds.is_held(&view.table, now) || !view.is_same_as(hint) => {}
             Some(goal) if goal.groups() > view.layout.slots.groups => {
                 self.add_groups(&view, goal, cluster).await?
             }
             Some(goal) => self.begin_move(&view, moves, goal).await?,
-            None if self.is_removal_due(&view, now) && !self.is_sizing_due(now) => {
-                self.remove_last_group(&view).await?
+            None if self.is_sizing_due(now) => {
+                let sized = self.split_if_large(&view, moves).await;
+                // Groups that do not answer make this slow, and a removal must get its turn.
+                self.sized_at = node.host.env.now();
+                sized?
             }
-            None => self.split_if_large(&view, moves).await?,
+            None if self.is_removal_due(&view, now) => self.remove_last_group(&view).await?,
+            None => {}
         }
         Ok(true)
     }
@@ -123,11 +149,17 @@ impl Resizer<'_> {
 
     fn is_removal_due(&self, view: &View, now: Timestamp) -> bool {
         let since = self.empty_since.get(view.layout.groups().end());
-        since.is_some_and(|since| now.since(*since) >= self.settings.keep_empty_for)
+        now >= self.quiet_until
+            && since.is_some_and(|since| now.since(*since) >= self.settings.keep_empty_for)
     }
 
     fn is_sizing_due(&self, now: Timestamp) -> bool {
-        self.settings.split_above.is_some() && now >= self.sized_at + SIZES_EVERY
+        self.settings.split_above.is_some() && now >= self.quiet_until.max(self.sized_at + SIZES_EVERY)
+    }
+
+    /// Whether the plan tells why a group is not split, although the program sets no size any more.
+    fn has_outdated_obstacle(&self, moves: &Moves) -> bool {
+        self.settings.split_above.is_none() && has_obstacle_to_split(moves)
     }
 
     async fn write(&self, edits: Vec<PlanEdit>) -> Result<(), String> {
@@ -138,13 +170,19 @@ impl Resizer<'_> {
         self.write(vec![view.set_layout(&view.layout.with_moves(change))]).await
     }
 
-    async fn give_up(&self, view: &View, reason: String) -> Result<(), String> {
+    async fn give_up(&mut self, view: &View, reason: String) -> Result<(), String> {
         tracing::warn!(reason, "the groups stay as they are");
-        self.change(view, |moves| (moves.goal, moves.obstacle) = (None, Some(reason))).await
+        let end = |moves: &mut Moves| {
+            let is_split = matches!(moves.goal.take(), Some(Goal::Split { .. }));
+            moves.obstacle = Some(if is_split { format!("{NOT_SPLIT}{reason}") } else { reason });
+        };
+        let ended = self.change(view, end).await;
+        self.quiet_until = self.node.host.env.now() + QUIET_FOR;
+        ended
     }
 
     /// Their rows come first, and let this cluster create them.
-    async fn add_groups(&self, view: &View, goal: Goal, cluster: ClusterId) -> Result<(), String> {
+    async fn add_groups(&mut self, view: &View, goal: Goal, cluster: ClusterId) -> Result<(), String> {
         check_may_change(view)?;
         let (groups, source) = (goal.groups(), if let Goal::Split { from, .. } = goal { from } else { 1 });
         let new = || *view.layout.groups().end() + 1..=groups.into();
@@ -232,8 +270,7 @@ impl Resizer<'_> {
     }
 
     async fn split_if_large(&mut self, view: &View, moves: &Moves) -> Result<(), String> {
-        let (node, now) = (self.node, self.node.host.env.now());
-        let Some(most) = self.settings.split_above.filter(|_| self.is_sizing_due(now)) else { return Ok(()) };
+        let (node, Some(most)) = (self.node, self.settings.split_above) else { return Ok(()) };
         let (loads, owners) =
             (inventory::take(node, None, INVENTORY_WITHIN).await.loads(), view.layout.slots.owners());
         let can_split = |group: &u64| {
@@ -245,12 +282,18 @@ impl Resizer<'_> {
             .map(|(group, _)| *group)
             .filter(can_split)
             .collect();
-        self.sized_at = now;
         let (before, epoch) = std::mem::replace(&mut self.large, (large.clone(), moves.epoch));
+        let has_told = |group: &u64| loads.get(group).is_some_and(|load| load.bytes.is_some());
+        if has_obstacle_to_split(moves)
+            && large.is_empty()
+            && owners.keys().filter(|it| can_split(it)).all(has_told)
+        {
+            return self.change(view, |moves| moves.obstacle = None).await;
+        }
         let mut lasting: Vec<u64> =
             large.intersection(&before).copied().filter(|_| epoch == moves.epoch).collect();
         lasting.sort_by_key(|group| loads[group].bytes);
-        let Some(from) = last_movable(node, view, lasting).await? else { return Ok(()) };
+        let Some(from) = self.last_movable(view, lasting).await else { return Ok(()) };
         let spare = owners.iter().find(|(_, slots)| slots.is_empty()).map(|(group, _)| *group as u16);
         let goal = Goal::Split {
             from,
@@ -264,21 +307,33 @@ impl Resizer<'_> {
         );
         self.change(view, |moves| (moves.goal, moves.obstacle) = (Some(goal), None)).await
     }
+
+    /// The last of `groups` that answers, and whose slots can move. If there is none, the plan says why.
+    async fn last_movable(&self, view: &View, groups: Vec<u64>) -> Option<u64> {
+        let node = self.node;
+        let examine =
+            |group| look(node, view, group, Look::Obstacle).map(move |found| (group, found)).boxed();
+        let each: Vec<_> = groups.into_iter().rev().map(examine).collect();
+        let (mut looks, mut obstacle) = (stream::iter(each).buffered(AT_ONCE), None);
+        let orders = |view: &View| view.layout.moves.as_ref().map(|moves| moves.orders);
+        while let Some((group, found)) = looks.next().await {
+            // An operator's order does not wait for all silent groups.
+            self.planning.present_view(node).filter(|present| orders(present) == orders(view))?;
+            // The words of an error vary, and each new obstacle is a write to the plan.
+            let found = found.unwrap_or_else(|reason| {
+                tracing::debug!(reason, "a large group does not answer");
+                Some(format!("the group {group} does not answer, or has no quorum"))
+            });
+            let Some(reason) = found else { return Some(group) };
+            obstacle.get_or_insert(reason);
+        }
+        tell(node, view, format!("{NOT_SPLIT}{}", obstacle?)).await;
+        None
+    }
 }
 
-/// The last of `groups` whose slots can move. If there is none, the plan says why.
-async fn last_movable(node: &Replica, view: &View, groups: Vec<u64>) -> Result<Option<u64>, String> {
-    let mut obstacle = None;
-    for group in groups.into_iter().rev() {
-        match look(node, view, group, Look::Obstacle).await? {
-            None => return Ok(Some(group)),
-            reason => obstacle = reason,
-        }
-    }
-    if let Some(reason) = obstacle {
-        tell(node, view, reason).await;
-    }
-    Ok(None)
+fn has_obstacle_to_split(moves: &Moves) -> bool {
+    moves.obstacle.as_ref().is_some_and(|obstacle| obstacle.starts_with(NOT_SPLIT))
 }
 
 /// From the first change on, a group that does not check keys serves nobody.

@@ -402,6 +402,59 @@ async fn a_group_is_split_although_the_slots_of_a_larger_one_cannot_move() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_group_without_a_quorum_is_named_and_a_smaller_one_is_split() {
+    let cluster = start(5, GroupPlan::new(2, 2).split_above(12_000)).await;
+    let plan = settled(&cluster, |plan| (1..=5).all(|id| groups_on(plan, id).len() <= 1)).await;
+    let (client, owners) = (cluster.client(), plan.slots.owners());
+    let (stuck, sound) = if groups_on(&plan, 1) == [1] { (2, 1) } else { (1, 2) };
+    let holders: Vec<u64> = (2..=5).filter(|id| groups_on(&plan, *id) == [stuck]).collect();
+    let [first, last] = holders[..] else { panic!("{plan:?}") };
+    client.write(Set { ballast: 200_000, ..Set::of(&key_in(&owners[&stuck]), 1) }).await.unwrap();
+    sleep(SECOND).await;
+    cluster.crash(first);
+    let named = format!("the group {stuck}");
+    let is_named = |progress: &Resize| progress.obstacle.as_ref().is_some_and(|it| it.contains(&named));
+    progress(&cluster, is_named).await;
+
+    // Now nobody tells its size.
+    cluster.crash(last);
+    sleep(30 * SECOND).await;
+    assert!(is_named(&at_rest(&cluster).await));
+    cluster.restart(last).await.unwrap();
+    client.write(Set { ballast: 20_000, ..Set::of(&key_in(&owners[&sound]), 1) }).await.unwrap();
+    progress(&cluster, |progress| progress.groups > 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_obstacle_to_a_split_goes_when_the_group_has_shrunk_or_the_program_sets_no_size() {
+    let sets_a_size = Arc::new(AtomicBool::new(true));
+    let (setting, plan) = (sets_a_size.clone(), GroupPlan::new(1, 3));
+    let cluster = Cluster::start_on_disk(1, 1, Registers::open, move |_, builder| {
+        builder.serve_clients().plan(if setting.load(Ordering::SeqCst) {
+            plan.split_above(12_000)
+        } else {
+            plan
+        })
+    })
+    .await;
+    until_keys_are_checked(&cluster).await;
+    let client = cluster.client();
+    let grow = async |name| {
+        client.write(Set { stray: Some(Stray::Plain), ballast: 20_000, ..Set::of("a", name) }).await.unwrap();
+        progress(&cluster, |progress| progress.obstacle.is_some()).await;
+    };
+    grow(1).await;
+    client.write(Set::of("a", 2)).await.unwrap();
+    progress(&cluster, |progress| progress.obstacle.is_none()).await;
+
+    grow(3).await;
+    sets_a_size.store(false, Ordering::SeqCst);
+    cluster.crash(1);
+    cluster.restart(1).await.unwrap();
+    assert_eq!(progress(&cluster, |progress| progress.obstacle.is_none()).await.groups, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_resize_that_is_stopped_finishes_its_move_and_begins_no_other() {
     let cluster = start(3, slowly(1)).await;
     fill(&cluster, 1).await;
