@@ -92,6 +92,8 @@ fn shortcoming(asked: u16, state: &Resize, slots: &SlotMap) -> Option<String> {
     let is_done = lacking <= state.too_large.len() && (state.groups == asked || !state.too_large.is_empty());
     match (state.goal.filter(|_| !state.is_split), &state.obstacle) {
         (Some(goal), _) => Some(format!("the order was replaced by one with the goal {goal}")),
+        // An obstacle is then that of a later split or removal.
+        (None, _) if lacking == 0 && state.groups == asked => None,
         (None, Some(reason)) => Some(format!("the order was given up: {reason}")),
         (None, None) => (!is_done).then(|| "the order was stopped or replaced before its end".to_owned()),
     }
@@ -134,7 +136,8 @@ mod tests {
             (r#"{"groups":2}"#, &uneven, Some("stopped")),
             (r#"{"groups":3}"#, &SlotMap::even(3), Some("stopped")),
             (r#"{"groups":2,"goal":5}"#, &even, Some("replaced by one with the goal 5")),
-            (r#"{"groups":2,"obstacle":"a plain table"}"#, &even, Some("given up: a plain table")),
+            (r#"{"groups":2,"obstacle":"a plain table"}"#, &uneven, Some("given up: a plain table")),
+            (r#"{"groups":2,"obstacle":"a large group is not split"}"#, &even, None),
         ] {
             let found = shortcoming(2, &state(json), slots);
             assert_eq!(found.is_some(), words.is_some(), "{json}: {found:?}");
