@@ -3,7 +3,6 @@
 
 # shellcheck source=.ci/processes.sh
 . "$(dirname "${BASH_SOURCE[0]}")/processes.sh"
-files=$(dirname "${BASH_SOURCE[0]}")/../docs/operating
 
 # The value of the setting $3 in the unit $1 on machine $2, without systemd's escapes.
 setting() {

@@ -6,6 +6,7 @@ set -euo pipefail
 program=$(realpath "$1")
 # shellcheck source=.ci/units-common.sh
 . "$(dirname "$0")/units-common.sh"
+files=$(dirname "$0")/../docs/operating
 
 # The file $1, as it would be on machine $2.
 here() {

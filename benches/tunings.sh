@@ -38,7 +38,7 @@ fi
 [[ ${kinds[*]} != *kv* ]] || cargo build --release --locked -q --manifest-path benches/peers/Cargo.toml --bin kv-load
 
 systems=(raft-meta)
-. benches/meta-clusters.sh
+. raft-meta/bench/clusters.sh
 export OPENRAFT_WITHOUT=$dir/without
 : >"$OPENRAFT_WITHOUT"
 

@@ -1,4 +1,4 @@
-"""Checks the manifests in docs/operating, and plays them through with real processes, each pod in a network namespace of its own.
+"""Checks the manifests of raft-kv and raft-meta, and runs them with real processes, each pod in its own network namespace.
 
 It follows what the manifest says of names, start order, probes, variables and volumes, by the rules of Kubernetes: a pod has
 its name only while it is ready, unless its service publishes all; and without the policy Parallel, a pod starts only when the
@@ -30,8 +30,10 @@ import yaml
 Resource = dict[str, Any]
 Manifest = dict[tuple[str, str], Resource]
 
-FILES = Path(__file__).parent.parent / "docs/operating"
-IMAGES = {"raft-kv": "Dockerfile", "raft-meta": "raft-meta.Dockerfile"}
+ROOT = Path(__file__).parent.parent
+KV = ROOT / "docs/operating"
+META = ROOT / "raft-meta/deploy"
+IMAGES = {"raft-kv": KV / "Dockerfile", "raft-meta": META / "Dockerfile"}
 NETWORK = "10.77.0"
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -40,14 +42,14 @@ def run(line: str) -> None:
     subprocess.run(line, shell=True, check=True, capture_output=True)
 
 
-def read(*names: str) -> Manifest:
-    found = [resource for name in names for resource in yaml.safe_load_all((FILES / name).read_text())]
+def read(*files: Path) -> Manifest:
+    found = [resource for file in files for resource in yaml.safe_load_all(file.read_text())]
     return {(resource["kind"], resource["metadata"]["name"]): resource for resource in found}
 
 
 def instruction(image: str, name: str) -> str:
     """What follows the last instruction `name` in the Dockerfile of the image."""
-    text = (FILES / IMAGES[image.split("/")[-1].split(":")[0]]).read_text()
+    text = IMAGES[image.split("/")[-1].split(":")[0]].read_text()
     return str(["", *re.findall(rf"^{name} (.*)", text, re.MULTILINE)][-1])
 
 
@@ -76,7 +78,7 @@ def faults(pod: Resource) -> list[str]:
 
 
 def check_templates() -> None:
-    for (kind, name), resource in read(*(file.name for file in sorted(FILES.glob("*.yml")))).items():
+    for (kind, name), resource in read(*sorted(KV.glob("*.yml")), *sorted(META.glob("*.yml"))).items():
         spec = resource.get("spec", {})
         if kind == "CronJob":
             spec = spec["jobTemplate"]["spec"]
@@ -304,13 +306,13 @@ def play_all() -> None:
     with tempfile.NamedTemporaryFile() as file:
         hosts = Path(file.name)
         run(f"mount --bind {hosts} /etc/hosts")
-        play("forms, restarts and is backed up", read("kubernetes.yml"), serves, hosts)
-        play("the same with TLS", read("kubernetes.yml", "kubernetes-tls.yml"), serves, hosts)
+        play("forms, restarts and is backed up", read(KV / "kubernetes.yml"), serves, hosts)
+        play("the same with TLS", read(KV / "kubernetes.yml", KV / "kubernetes-tls.yml"), serves, hosts)
         for kind, setting in [("Service", "publishNotReadyAddresses"), ("StatefulSet", "podManagementPolicy")]:
-            manifest = read("kubernetes.yml")
+            manifest = read(KV / "kubernetes.yml")
             del manifest[kind, "raft-kv"]["spec"][setting]
             play(f"does not form without {setting}", manifest, stays_down, hosts)
-        meta = read("raft-meta-kubernetes.yml")
+        meta = read(META / "kubernetes.yml")
         play("raft-meta forms, restarts, is backed up, and forms no second cluster", meta, serves_as_etcd, hosts)
         play("the image of raft-meta serves alone", meta, serves_alone, hosts)
 

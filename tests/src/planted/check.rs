@@ -275,7 +275,7 @@ pub const CHECKS: &[Check] = &[
     Check {
         name: "meta",
         what: "`raft-meta` on virtual time: the hub of its watchers, what requests share, seeds of concurrent clients, then its other simulated tests",
-        runs: &["examples/raft-meta/", "node/src/state/disk/sharing.rs"],
+        runs: &["raft-meta/", "node/src/state/disk/sharing.rs"],
         programs: &[
             unit(META, &["server::hub", "server::notices"]),
             test(META, "it", &["sharing::", "--skip", "main_thread"]),
@@ -303,7 +303,7 @@ pub const CHECKS: &[Check] = &[
     Check {
         name: "meta-ports",
         what: "a member of `raft-meta` is removed, among real processes",
-        runs: &["examples/raft-meta/src/program/"],
+        runs: &["raft-meta/src/program/"],
         programs: &[test(META, "it", &["a_removed_member_closes_its_port"])],
         limit: Duration::from_secs(300),
         searches: false,

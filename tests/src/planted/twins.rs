@@ -29,7 +29,7 @@ const CRATES: &[(&str, &str)] = &[
     ("network-http/", "openraft_engine"),
     ("client/", "openraft_engine"),
     ("node/", "openraft_engine"),
-    ("examples/raft-meta/", "openraft_node::engine"),
+    ("raft-meta/", "openraft_node::engine"),
 ];
 
 /// Sources in which defects have their twins.

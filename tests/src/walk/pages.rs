@@ -24,8 +24,8 @@ pub const WALKED: [&str; 16] = [
     "examples/graph-partitions/README.md",
     "examples/lock-service/README.md",
     "examples/object-names/README.md",
-    "examples/raft-meta/README.md",
-    "examples/raft-meta/MOVING.md",
+    "raft-meta/README.md",
+    "raft-meta/MOVING.md",
 ];
 
 /// Pages with blocks that are not walked, and why not.

@@ -3,15 +3,15 @@
 # sockets, and allocations. Only joined answers use `sendto`.
 # Unlike times, these counts change little on a busy machine. docs/internals/raft-meta.md has those of today.
 #
-#   benches/meta-counts.sh
+#   raft-meta/bench/counts.sh
 #
 # With BUILT=1, nothing is built. Needs curl, perf, and root, because it sets a probe on the allocator. Ends no process but its own.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 systems=(raft-meta)
 [ -n "${BUILT:-}" ] || cargo build --release --locked -q -p raft-meta --features load
-. benches/meta-clusters.sh
+. raft-meta/bench/clusters.sh
 
 probe=meta_counts_$$:allocation
 perf probe --quiet --exec "${program[raft-meta]}" --add "$probe=mi_malloc_aligned"

@@ -1,4 +1,4 @@
-"""For `meta-pauses.sh`: reads the output of `perf script`, and prints what ran while the load sent no request.
+"""For `pauses.sh`: reads the output of `perf script`, and prints what ran while the load sent no request.
 
 The argument is the process id of the leader.
 """

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Two PostgreSQL servers under Patroni, which keeps its lock in three members of raft-meta. The primary must stay while their
 # leader is killed, and be replaced when its lease ends.
-# Usage: meta-patroni.sh RAFT_META
+# Usage: patroni.sh RAFT_META
 set -euo pipefail
 meta=$1 bin=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -1)
-# shellcheck source=.ci/meta-members.sh
-. "$(dirname "$0")/meta-members.sh"
+# shellcheck source=raft-meta/checks/members.sh
+. "$(dirname "$0")/members.sh"
 
 home=$dir/postgres
 mkdir "$home"

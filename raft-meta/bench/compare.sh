@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # raft-meta beside etcd: three processes of each on loopback and on the same disk, under the same clients in gRPC (`meta-load`).
 #
-#   ETCD=/opt/etcd/etcd benches/meta.sh                    # all of it, about 10 minutes after the build
-#   ETCD=/opt/etcd/etcd PLOT=plot.svg benches/meta.sh requests watch
+#   ETCD=/opt/etcd/etcd raft-meta/bench/compare.sh                    # all of it, about 10 minutes after the build
+#   ETCD=/opt/etcd/etcd PLOT=plot.svg raft-meta/bench/compare.sh requests watch
 #
 # The parts are requests, watch, list, compaction, memory, restart and kubernetes. The last one runs if K8S_BIN names a directory with
 # kube-apiserver. Each begins with empty clusters. The speed of a shared machine
@@ -11,12 +11,12 @@
 #
 # With BUILT=1, nothing is built. Needs curl, 20 GiB of memory, and 30 GiB in DIR (by default under target/). Ends no process but its own.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 rounds=${ROUNDS:-3} systems=(etcd raft-meta)
 version=$("${ETCD:?must name the program of etcd}" --version | sed -n 's/^etcd Version: //p')
 [ -n "${BUILT:-}" ] || cargo build --release --locked -q -p raft-meta --features load
-. benches/meta-clusters.sh
+. raft-meta/bench/clusters.sh
 
 # measure WHAT COMMAND...: the command gets each system in turn, and prints figures. WHAT names them, with `|` between, and `-`
 # for one to leave out. A name with "a second" is better if it is greater.
@@ -133,7 +133,7 @@ part_kubernetes() {
     local system bin=${K8S_BIN:?must name a directory with kube-apiserver} host=127.0.0.1 cache=true token
     export no_proxy='*'
     anew --keys 100
-    . .ci/meta-apiserver.sh
+    . raft-meta/checks/apiserver.sh
     for system in "${systems[@]}"; do
         run_api "http://$host:$((base[$system] + $(leader "$system")))" $((base[$system] + 50))
         pids[api-$system]=$!

@@ -1,4 +1,4 @@
-# Three members of raft-meta, and a backup every night. Give it the image of raft-meta.Dockerfile.
+# Three members of raft-meta, and a backup every night. Give it the image built from the Dockerfile beside this file.
 # It has no TLS: every pod that reaches port 2379 can read and change the data and the members, until `etcdctl auth enable`.
 apiVersion: v1
 kind: Service

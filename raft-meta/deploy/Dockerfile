@@ -1,5 +1,5 @@
 # An image of raft-meta. In the root of the repository:
-#   docker build -f docs/operating/raft-meta.Dockerfile -t registry.example/raft-meta:0.4.0 .
+#   docker build -f raft-meta/deploy/Dockerfile -t registry.example/raft-meta:0.4.0 .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -7,7 +7,7 @@
 Prints the member's processor time, and the slowest get of another client meanwhile. Exits with 1 if raft-meta took more processor time.
 It speaks gRPC, because etcd serves JSON through a proxy, which would add to its time.
 
-Usage: meta-watchers.py ETCD RAFT_META       It needs Linux and `pip install grpcio`. The data is under TMPDIR.
+Usage: watchers.py ETCD RAFT_META       It needs Linux and `pip install grpcio`. The data is under TMPDIR.
 """
 
 import asyncio

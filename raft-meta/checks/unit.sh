@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Runs the command of raft-meta's systemd unit in docs/operating, without systemd: three members from their files alone, with TLS.
+# Runs the command of raft-meta's systemd unit in raft-meta/deploy, without systemd: three members from their files alone, with TLS.
 # Only paths, names and addresses are changed.
-# Usage: units-meta.sh RAFT_META
+# Usage: unit.sh RAFT_META
 set -euo pipefail
 program=$(realpath "$1")
 # shellcheck source=.ci/units-common.sh
-. "$(dirname "$0")/units-common.sh"
+. "$(dirname "$0")/../../.ci/units-common.sh"
+files=$(dirname "$0")/../deploy
 
 # The file $1, as it would be on machine $2. There, the port 2379 is 7791 or 7792 or 7793, and so on.
 here() {

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # kube-apiserver on three members of raft-meta. Objects are created while the leader is killed ten times, and
 # `kubectl get --watch` must show each once.
-# Usage: meta-kubernetes.sh RAFT_META DIRECTORY_OF_KUBERNETES WATCH_CACHE
+# Usage: kubernetes.sh RAFT_META DIRECTORY_OF_KUBERNETES WATCH_CACHE
 # With a WATCH_CACHE of `false`, each list and watch reaches the members.
 set -euo pipefail
 meta=$1 bin=$2 cache=$3 compacts_every=15s
-# shellcheck source=.ci/meta-members.sh
-. "$(dirname "$0")/meta-members.sh"
-# shellcheck source=.ci/meta-apiserver.sh
-. "$(dirname "$0")/meta-apiserver.sh"
+# shellcheck source=raft-meta/checks/members.sh
+. "$(dirname "$0")/members.sh"
+# shellcheck source=raft-meta/checks/apiserver.sh
+. "$(dirname "$0")/apiserver.sh"
 
 # Prints the HTTP status of the creation of a config map.
 create() {

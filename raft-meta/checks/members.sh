@@ -2,7 +2,7 @@
 # shellcheck shell=bash disable=SC2154,SC2034
 
 # shellcheck source=.ci/processes.sh
-. "$(dirname "${BASH_SOURCE[0]}")/processes.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../.ci/processes.sh"
 export no_proxy='*'
 endpoints=http://$host:7611,http://$host:7612,http://$host:7613
 members=m1=http://$host:7621,m2=http://$host:7622,m3=http://$host:7623

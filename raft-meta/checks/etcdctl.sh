@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # The real etcdctl on three members of raft-meta. A watch, a lease and a lock stay while the leader is killed.
-# Usage: meta-etcdctl.sh RAFT_META ETCDCTL
+# Usage: etcdctl.sh RAFT_META ETCDCTL
 set -euo pipefail
 meta=$1 etcdctl=(env -i "$2" --command-timeout 20s --dial-timeout 20s)
-# shellcheck source=.ci/meta-members.sh
-. "$(dirname "$0")/meta-members.sh"
+# shellcheck source=raft-meta/checks/members.sh
+. "$(dirname "$0")/members.sh"
 
 ctl() {
     "${etcdctl[@]}" --endpoints "$endpoints" "$@"

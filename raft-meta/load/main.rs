@@ -1,4 +1,4 @@
-//! `meta-load`: the clients of `benches/meta.sh`, for raft-meta and for etcd alike.
+//! `meta-load`: the clients of `raft-meta/bench/compare.sh`, for raft-meta and for etcd alike.
 //!
 //! Each client has one request under way. The program prints one line: a rate, the 99th percentile and the greatest of
 //! the times in milliseconds, and the count behind the rate.

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# A kube-apiserver with objects moves from three members of a real etcd to raft-meta and back, as examples/raft-meta/MOVING.md says.
+# A kube-apiserver with objects moves from three members of a real etcd to raft-meta and back, as raft-meta/MOVING.md says.
 # The members keep their flags and directories. Both times, a watch goes on from the last resourceVersion that it has seen.
-# Usage: meta-move.sh RAFT_META DIRECTORY_OF_KUBERNETES DIRECTORY_OF_ETCD
+# Usage: move.sh RAFT_META DIRECTORY_OF_KUBERNETES DIRECTORY_OF_ETCD
 set -euo pipefail
 raft_meta=$1 bin=$2 etcd=$3 cache=false
 meta=$etcd/etcd
-# shellcheck source=.ci/meta-members.sh
-. "$(dirname "$0")/meta-members.sh"
-# shellcheck source=.ci/meta-apiserver.sh
-. "$(dirname "$0")/meta-apiserver.sh"
+# shellcheck source=raft-meta/checks/members.sh
+. "$(dirname "$0")/members.sh"
+# shellcheck source=raft-meta/checks/apiserver.sh
+. "$(dirname "$0")/apiserver.sh"
 
 # ctl MEMBER ARGUMENTS...
 ctl() {

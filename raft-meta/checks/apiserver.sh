@@ -1,4 +1,4 @@
-# A real kube-apiserver on the endpoints of `meta-members.sh`. The script sets `bin` and `cache` first.
+# A real kube-apiserver on the endpoints of `members.sh`. The script sets `bin` and `cache` first.
 # shellcheck shell=bash disable=SC2154,SC2034
 
 api=https://$host:7643 token=$(openssl rand -hex 12)
