@@ -1,11 +1,15 @@
-# Alert rules for Prometheus. docs/monitoring.md says what each one means and what to do.
-# They expect that `job` names one cluster, and hold for every job whose targets are nodes.
+# Alert rules for Prometheus. The comment above each rule says what it means and what to do.
+# They apply to every job whose targets are nodes, and expect one job per cluster. See docs/monitoring.md.
 groups:
   - name: raft
     rules:
-      # The clusters: jobs in which a node has answered within a week. One that is named "raft" counts before its first answer.
+      # Known clusters: jobs in which a node has responded within a week. A job named "raft" always counts.
       - record: job:raft:known
         expr: group by (job) (last_over_time(raft_term[7d]) or up{job="raft"})
+
+      # No node of the job responds, or the job has no targets left. Start the nodes. If they are running, check the
+      # network and Prometheus's certificate or token. If you have retired the cluster, silence this alert: it ends a
+      # week after the last response.
       - alert: RaftClusterDown
         expr: job:raft:known unless on (job) raft_term
         for: 1m
@@ -13,6 +17,9 @@ groups:
           severity: critical
         annotations:
           summary: "no node of {{ $labels.job }} answers"
+
+      # The process has exited or is unreachable. Restart it on its data directory. If the directory is lost, bring the
+      # node back with a new one (docs/recovery.md).
       - alert: RaftNodeDown
         expr: up == 0 and on (job) job:raft:known
         for: 1m
@@ -20,6 +27,9 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} does not answer"
+
+      # The cluster accepts no writes. Start the voters that `raftctl status` lists as not responding. If the quorum is
+      # permanently lost, see docs/recovery.md.
       - alert: RaftNoLeader
         expr: sum by (job) (raft_role{role="leader"}) == 0
         for: 30s
@@ -27,6 +37,8 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }} has no leader and takes no writes"
+
+      # A group accepts no writes. `raftctl health --cluster` names the group and the unresponsive nodes. Start them.
       - alert: RaftGroupNoLeader
         expr: raft_groups_without_leader > 0
         for: 2m
@@ -34,7 +46,11 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} knows no leader in {{ $value }} of its groups"
-      # Only a node that has a leader in the group 0 counts: one that is cut off sees all groups without one.
+
+      # Some groups have no leader, including any that have no replica on a running node. Start their nodes, or recover
+      # the groups (docs/recovery.md).
+      # The rule only counts nodes that have a leader in group 0, because a partitioned node sees every group as
+      # leaderless.
       - alert: RaftClusterGroupsDown
         expr: min by (job) (raft_cluster_groups{state="without_leader"} and on (job, instance) raft_leader > 0) > 0
         for: 2m
@@ -42,6 +58,9 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} groups of {{ $labels.job }} have no leader"
+
+      # Groups have been short of replicas for half an hour, so no plan has repaired them. `raftctl status` lists the
+      # unresponsive nodes. Start or remove them, or add a node.
       - alert: RaftClusterDegraded
         expr: min by (job) (raft_cluster_groups{state="too_few_replicas"} and on (job, instance) raft_leader > 0) > 0
         for: 30m
@@ -49,6 +68,9 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} groups of {{ $labels.job }} have too few replicas"
+
+      # A replica on this node failed to start or has stopped, so its group is one copy short. `raftctl groups` shows
+      # the cause. Fix it and restart the node, or discard the replica (docs/recovery.md).
       - alert: RaftGroupFailed
         expr: raft_groups_failed > 0
         for: 2m
@@ -56,6 +78,9 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} have failed"
+
+      # Two clusters may be serving different data at this cluster's addresses. `raftctl status` names the node. Choose
+      # one cluster and stop the other's nodes (docs/recovery.md).
       - alert: RaftSecondCluster
         expr: raft_members_in_second_cluster > 0
         for: 1m
@@ -63,6 +88,8 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} finds a second cluster at the address of a member"
+
+      # The node cannot connect to a leader, and that leader has not handed over. The status of both nodes says why.
       - alert: RaftLeaderUndialled
         expr: raft_leaders_undialled > 0
         for: 1m
@@ -70,12 +97,17 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot connect to a node that leads"
+
+      # The network or the disks are too slow for the election timeout, or a node keeps restarting. The previous
+      # leader's log says why it stepped down (docs/troubleshooting.md).
       - alert: RaftLeaderChanges
         expr: max by (job) (increase(raft_leader_changes_total[10m])) > 5
         labels:
           severity: warning
         annotations:
           summary: "the leader of {{ $labels.job }} changes again and again"
+
+      # The node is running but cannot serve. Its status says what it is waiting for.
       - alert: RaftNodeWaits
         expr: raft_serves == 0
         for: 2m
@@ -83,6 +115,8 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} runs and cannot serve"
+
+      # The leader cannot reach this follower. The leader's log says why.
       - alert: RaftFollowerSilent
         expr: raft_follower_answers == 0
         for: 2m
@@ -90,6 +124,9 @@ groups:
           severity: warning
         annotations:
           summary: "node {{ $labels.follower }} does not answer the leader {{ $labels.instance }}"
+
+      # The follower is slower than the others, or is receiving a snapshot. If it stays behind, compare its disk with
+      # theirs.
       - alert: RaftFollowerBehind
         expr: raft_follower_lag_entries > 10000
         for: 5m
@@ -97,6 +134,9 @@ groups:
           severity: warning
         annotations:
           summary: "node {{ $labels.follower }} is {{ $value }} entries behind the leader {{ $labels.instance }}"
+
+      # If raft_write_commit_seconds is high, a majority of the disks or links are slow. If raft_write_apply_seconds is
+      # high, the application on the leader is slow.
       - alert: RaftSlowWrites
         expr: histogram_quantile(0.99, sum by (job, le) (rate(raft_write_duration_seconds_bucket[5m]))) > 0.5
         for: 5m
@@ -104,6 +144,8 @@ groups:
           severity: warning
         annotations:
           summary: "one of a hundred writes to {{ $labels.job }} takes {{ $value }} s"
+
+      # Clients are writing faster than the cluster can commit or apply.
       - alert: RaftOverloaded
         expr: sum by (job) (rate(raft_writes_total{outcome="overloaded"}[5m])) > 0
         for: 2m
@@ -111,6 +153,9 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }} refuses writes because too many wait"
+
+      # Writes have been ending with an unknown outcome for five minutes, because they time out or the leader keeps
+      # changing. See RaftSlowWrites and RaftLeaderChanges.
       - alert: RaftWritesFail
         expr: sum by (job) (rate(raft_writes_total{outcome="unknown"}[1m])) > 0
         for: 5m
@@ -118,6 +163,9 @@ groups:
           severity: critical
         annotations:
           summary: "writes to {{ $labels.job }} keep ending with an unknown outcome"
+
+      # The node cannot purge its log or cannot catch up. Its status shows the cause, which is usually the disk or the
+      # application's `snapshot` or `restore`.
       - alert: RaftSnapshotsFail
         expr: raft_snapshots_failing > 0
         for: 5m
@@ -125,6 +173,9 @@ groups:
           severity: warning
         annotations:
           summary: "the snapshots of {{ $labels.instance }} fail again and again"
+
+      # The log or database accepts no more writes, so the node can neither add nor drop replicas. Its status shows the
+      # cause. Check the disk, then restart the node.
       - alert: RaftStoreFailed
         expr: raft_store_failed > 0
         for: 1m
@@ -132,6 +183,9 @@ groups:
           severity: warning
         annotations:
           summary: "the log or the database of {{ $labels.instance }} takes no more writes until a restart"
+
+      # A group's state has reached 80% of its limit. At the limit, the group accepts no more data. Delete data, or
+      # raise the limit on all nodes.
       - alert: RaftStateLarge
         expr: raft_state_largest_bytes / (raft_state_limit_bytes > 0) >= 0.8
         for: 5m
@@ -139,6 +193,9 @@ groups:
           severity: warning
         annotations:
           summary: "a state on {{ $labels.instance }} has {{ $value | humanizePercentage }} of its limit"
+
+      # The node has waited ten minutes for another member's state. `raftctl groups` and the node's status show the
+      # cause. Check its disk, and that another member with the state is running.
       - alert: RaftStateLost
         expr: raft_states_lost > 0
         for: 10m
@@ -146,6 +203,9 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} wait for the state of another member"
+
+      # Less than 256 MiB is free beyond what the next snapshot needs. Free some space: without snapshots, the log keeps
+      # growing.
       - alert: RaftDiskLow
         expr: raft_disk_free_bytes < raft_disk_needed_bytes + 256 * 1024 * 1024
         for: 5m
@@ -153,6 +213,9 @@ groups:
           severity: critical
         annotations:
           summary: "the disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B left"
+
+      # At the rate of the last six hours, the disk will be full within a day. Free some space. A node with a full disk
+      # accepts no writes, and resumes automatically once there is space.
       - alert: RaftDiskFills
         expr: predict_linear(raft_disk_free_bytes[6h], 86400) < 0
         for: 30m
@@ -160,36 +223,53 @@ groups:
           severity: warning
         annotations:
           summary: "the disk of {{ $labels.instance }} is full within a day"
+
+      # The node has repaired its log and is still serving, but a disk that has corrupted data will do so again. Stop
+      # the node and bring it back on another disk (docs/recovery.md).
       - alert: RaftDiskDamaged
         expr: increase(raft_repaired_entries_total[1d]) > 0
         labels:
           severity: warning
         annotations:
           summary: "the disk of {{ $labels.instance }} had damaged entries of the log"
+
+      # A certificate in the node's chain expires within 21 days. Renew it (docs/security.md). If you already have, the
+      # node's log says why it refused the new one. For short-lived certificates, lower this threshold and the next.
       - alert: RaftCertificateExpires
         expr: raft_certificate_expiry_timestamp_seconds - time() < 21 * 86400
         labels:
           severity: warning
         annotations:
           summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+
+      # The same, with less than a day left.
       - alert: RaftCertificateExpiresToday
         expr: raft_certificate_expiry_timestamp_seconds - time() < 86400
         labels:
           severity: critical
         annotations:
           summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} ends within a day, or has ended"
+
+      # This node has diverged from a majority of the voters. `raftctl health` says what to do (docs/recovery.md).
       - alert: RaftStateDiffers
         expr: raft_state_differs == 1
         labels:
           severity: critical
         annotations:
           summary: "the state of {{ $labels.instance }} differs from that of the majority"
+
+      # Replicas have diverged, and any of them may be right. Keep every data directory, replace no nodes, and start the
+      # voters that are down.
       - alert: RaftStatesDisputed
         expr: raft_states_disputed > 0
         labels:
           severity: critical
         annotations:
           summary: "the state of {{ $labels.instance }} differs from another, and no majority says which is right"
+
+      # The node has repaired its diverged state, and will not do so a second time. Check its disk and memory. If they
+      # are healthy, stop the node and move the file `fenced-states` out of its directory. Otherwise, bring it back on
+      # another machine (docs/recovery.md).
       - alert: RaftStateReplaced
         expr: raft_states_replaced > 0
         labels:
