@@ -1,8 +1,8 @@
 //! `NodeBuilder`: describes a node, and starts it.
 //!
 //! This file has the methods that every builder has; `of_app` and `of_parts` have the others. `start` has the
-//! steps of the start that need the application's types, and `starting` the others. `check` validates the
-//! `settings`.
+//! startup steps that need the application's types, and `starting` the others. `bind` validates the
+//! `settings` with `base::check`, and binds the ports.
 
 mod bind;
 mod early;

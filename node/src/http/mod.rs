@@ -1,8 +1,8 @@
 //! What a node answers on its port, besides the messages of Raft.
 //!
-//! `service` takes every request: `access` decides who may do what, and `deadline` ends its calls before its
-//! client gives up. `routes` puts together `admin`, `clients` and the application's routes, each behind one
-//! of the `guards`. `bodies` reads the bodies of requests. `page` is for browsers.
+//! `service` receives every request, and `access` authorizes it. `routes` combines `admin`, `clients` and the
+//! application's routes, each behind one of the `guards`. `page` is the status page, and `status_only` is
+//! for builds without `routes`. Deadlines and request bodies are in `base::deadline` and `base::bodies`.
 
 pub(crate) mod access;
 #[cfg(feature = "routes")]
