@@ -1,5 +1,5 @@
-//! Every scenario in `scenarios/` says what happens (see `openraft_tests::script`), and
-//! `docs/internals/protocol.md` names them all, with the tests beside them.
+//! Every scenario in `scenarios/` says what happens (see `openraft_tests::script`). It also states its
+//! guarantee below its title, and lists the related Rust tests.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -27,11 +27,6 @@ fn every_scenario_says_what_happens() {
     assert!(failures.is_empty(), "{} of {} fail\n\n{}", failures.len(), files.len(), failures.join("\n\n"));
 }
 
-/// The words in backquotes of a line.
-fn quoted(line: &str) -> impl Iterator<Item = &str> {
-    line.split('`').skip(1).step_by(2)
-}
-
 /// The names of all functions in the Rust sources below `directory`.
 fn functions(directory: &Path, names: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(directory).expect("a readable directory") {
@@ -48,43 +43,27 @@ fn functions(directory: &Path, names: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn every_clause_names_scenarios_and_tests_that_exist() {
+fn every_scenario_states_its_guarantee_and_names_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page =
-        std::fs::read_to_string(root.join("docs/internals/protocol.md")).expect("docs/internals/protocol.md");
-    let scenarios: BTreeSet<String> = files()
-        .iter()
-        .map(|file| file.file_name().unwrap_or_default().to_string_lossy().into_owned())
-        .collect();
     let mut tests = BTreeSet::new();
     functions(&root, &mut tests);
 
-    let mut named = BTreeSet::new();
     let mut wrong = Vec::new();
-    // The rows of the tables that have a column for scenarios and one for tests.
-    for row in page.lines().filter(|line| line.starts_with("| ") && line.matches('|').count() == 4) {
-        let columns: Vec<&str> = row.split('|').map(str::trim).collect();
-        let [_, clause, said_scenarios, said_tests, _] = columns[..] else { continue };
-        if said_scenarios == "scenarios" {
-            continue;
+    for file in files() {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let text = std::fs::read_to_string(&file).expect("a readable scenario");
+        let guarantee = text.split("\n\n").nth(1).and_then(|second| second.strip_prefix("Guarantee: "));
+        if guarantee.is_none_or(|guarantee| guarantee.trim().is_empty()) {
+            wrong.push(format!("{name}: the paragraph after the title must begin with `Guarantee: `"));
         }
-        let (in_scenarios, in_tests) = (quoted(said_scenarios).count(), quoted(said_tests).count());
-        if in_scenarios + in_tests == 0 {
-            wrong.push(format!("{clause}: names nothing"));
-        }
-        for scenario in quoted(said_scenarios) {
-            named.insert(scenario.to_owned());
-            if !scenarios.contains(scenario) {
-                wrong.push(format!("{clause}: there is no scenario {scenario}"));
+        let related = text.lines().skip_while(|line| *line != "Related tests:").skip(1);
+        for test in related.map_while(|line| line.strip_prefix("- ")) {
+            if !tests.contains(test) {
+                wrong.push(format!("{name}: there is no test {test}"));
             }
         }
-        for test in quoted(said_tests).filter(|test| !tests.contains(*test)) {
-            wrong.push(format!("{clause}: there is no test {test}"));
-        }
     }
-    assert!(!named.is_empty(), "no table was found");
-    wrong.extend(scenarios.difference(&named).map(|scenario| format!("no clause names {scenario}")));
-    assert!(wrong.is_empty(), "docs/internals/protocol.md:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 const ALONE: &str = "A node alone\n\nIt elects itself.\n\n> cluster 1\n> elect 1\n> log\n";
