@@ -8,7 +8,7 @@ use clap::Parser;
 use openraft_tests::planted::check::{self, CHECKS, Check, Executables, Verdict};
 use openraft_tests::planted::defect::{self, Defect, Kind};
 use openraft_tests::planted::origin::Commit;
-use openraft_tests::planted::report::{PAGE, Results, cell};
+use openraft_tests::planted::report::{Results, cell};
 use openraft_tests::planted::scratch::Scratch;
 use openraft_tests::planted::twins::{Woven, weave};
 
@@ -36,17 +36,19 @@ struct Arguments {
     /// Reuses the stored results of defects that have not changed.
     #[arg(long)]
     resume: bool,
-    /// Stores the results in tests/planted/results.json, and writes docs/internals/planted-defects.md.
-    /// Everything else must be committed, because each result names its commit.
+    /// Stores the results in tests/planted/results.json. Everything else must be committed, because each
+    /// result names its commit.
     #[arg(long)]
     write: bool,
     /// Seconds after which a search is given up, which counts as not noticed.
     #[arg(long, default_value_t = 600)]
     search_seconds: u64,
-    /// Only drops the stored results that no longer count, and writes docs/internals/planted-defects.md from
-    /// the others.
+    /// Prints the stored results as tables, and plants nothing.
     #[arg(long)]
-    page: bool,
+    report: bool,
+    /// Only drops the stored results that no longer count.
+    #[arg(long, conflicts_with = "report")]
+    prune: bool,
     /// Only checks that the code compiles with all defects in it.
     #[arg(long)]
     compile: bool,
@@ -103,9 +105,12 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
         list(&kinds);
         return Ok(0);
     }
-    if arguments.page {
+    if arguments.report {
+        print!("{}", results.report(&kinds));
+        return Ok(0);
+    }
+    if arguments.prune {
         results.keep(&root, &kinds)?;
-        write_page(&root, &results, &kinds)?;
         return Ok(0);
     }
     if wanted.is_empty() && !arguments.missing {
@@ -123,7 +128,7 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
         return check::compile(&scratch, &target).map(|()| 0).map_err(broken);
     }
     let built = check::build(&scratch, &checks).map_err(broken)?;
-    let Arguments { first, resume, write, .. } = *arguments;
+    let Arguments { first, resume, .. } = *arguments;
     let search = Duration::from_secs(arguments.search_seconds);
     let mut run = Run {
         root: &root,
@@ -146,15 +151,7 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
         println!("{}/{} {}", number + 1, wanted.len(), defect.name);
         survivors += usize::from(!run.with(defect)?);
     }
-    if write {
-        write_page(run.root, &run.results, &kinds)?;
-    }
     Ok(survivors)
-}
-
-fn write_page(root: &Path, results: &Results, kinds: &[Kind]) -> Result<(), String> {
-    let page = root.join(PAGE);
-    std::fs::write(&page, results.page(kinds)).map_err(|error| format!("{}: {error}", page.display()))
 }
 
 impl Run<'_> {

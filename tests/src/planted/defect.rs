@@ -24,7 +24,7 @@ pub struct Defect {
     pub name: String,
     /// Why it is bad.
     pub why: String,
-    /// The row of the table "Known bugs of others" in `docs/internals/protocol.md` which it plants.
+    /// The known bug of another implementation that it plants: a scenario's title, after `Known bug: `.
     pub bug: Option<String>,
     /// The mode of `simulate-nodes` whose seeds must find it, if one must.
     pub seeds: Option<Mode>,

@@ -17,7 +17,7 @@
 //! - [`check`]: the groups of checks, how each is built and run.
 //! - [`process`]: running a program with limits of time and memory, and what its output says of a failure.
 //! - [`origin`]: the commit and the test that a result names.
-//! - [`report`]: the stored results, and the page that is made from them.
+//! - [`report`]: the stored results, and the tables that `--report` prints from them.
 //!
 //! Each group of tests runs with every defect in the code that it uses, even if another group has noticed it.
 //! A defect that does not compile is an error. All groups first run without a defect, and must pass.

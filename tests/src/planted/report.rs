@@ -1,4 +1,4 @@
-//! The results: stored between runs, and summed up on a page.
+//! The results: stored between runs, and summarized on request.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,7 +16,7 @@ const NOTHING: &str = "(nothing planted)";
 /// The file with the results, relative to the workspace.
 pub const KEPT: &str = "tests/planted/results.json";
 
-/// The page, from the root of the workspace.
+/// The page that describes the program, relative to the workspace.
 pub const PAGE: &str = "docs/internals/planted-defects.md";
 
 /// What is known of each defect.
@@ -108,10 +108,10 @@ impl Results {
         known.verdicts.insert(check.to_owned(), Found { verdict: verdict.rounded(), commit });
     }
 
-    /// The page that sums them up.
-    pub fn page(&self, kinds: &[Kind]) -> String {
+    /// Summarizes the results in three Markdown tables.
+    pub fn report(&self, kinds: &[Kind]) -> String {
         let defects = || kinds.iter().flat_map(|kind| &kind.defects);
-        let mut page = HEAD.to_owned();
+        let mut text = HEAD.to_owned();
         for check in CHECKS {
             let asked = defects().filter(|defect| self.get(Some(defect), check.name).is_some()).count();
             let caught = || defects().filter(|defect| self.is_caught(defect, check.name));
@@ -125,9 +125,9 @@ impl Results {
                 Some(_) => "fails".to_owned(),
             };
             let counts = format!("{asked} | {} | {}", caught().count(), caught().filter(alone).count());
-            say(&mut page, &format!("| {} | {} | {clean} | {counts} |", check.name, check.what));
+            say(&mut text, &format!("| {} | {} | {clean} | {counts} |", check.name, check.what));
         }
-        say(&mut page, AREAS);
+        say(&mut text, AREAS);
         for kind in kinds {
             let caught =
                 |check: &Check| kind.defects.iter().filter(|d| self.is_caught(d, check.name)).count();
@@ -140,9 +140,9 @@ impl Results {
                 None => "never".to_owned(),
             });
             let (title, defects, counts) = (&kind.title, kind.defects.len(), counts.join(", "));
-            say(&mut page, &format!("| {title} | {defects} | {counts} | {oldest} | {newest} |"));
+            say(&mut text, &format!("| {title} | {defects} | {counts} | {oldest} | {newest} |"));
         }
-        say(&mut page, SEEDS);
+        say(&mut text, SEEDS);
         for (defect, check) in defects().filter_map(|defect| Some((defect, seeds_of(defect)?))) {
             let Some(Found { verdict, commit }) = self.found(Some(defect), check.name) else { continue };
             let found = match verdict {
@@ -150,9 +150,9 @@ impl Results {
                 Verdict::Passed { .. } => "no seed".to_owned(),
                 other => cell(other),
             };
-            say(&mut page, &format!("| {} | {} | {found} | {} |", defect.name, check.name, commit.hash));
+            say(&mut text, &format!("| {} | {} | {found} | {} |", defect.name, check.name, commit.hash));
         }
-        page
+        text
     }
 
     fn is_caught(&self, defect: &Defect, check: &str) -> bool {
@@ -169,8 +169,8 @@ fn key(defect: Option<&Defect>) -> (&str, String) {
     defect.map_or((NOTHING, String::new()), |defect| (&defect.name, defect.fingerprint()))
 }
 
-fn say(page: &mut String, line: &str) {
-    writeln!(page, "{line}").expect("a string takes every line");
+fn say(text: &mut String, line: &str) {
+    writeln!(text, "{line}").expect("a string takes every line");
 }
 
 /// A verdict in a table.
@@ -183,46 +183,23 @@ pub fn cell(verdict: &Verdict) -> String {
     }
 }
 
-/// How the page begins.
+/// The text before the first table.
 const HEAD: &str = "\
-# Planted defects
-
-This page shows whether the project's tests notice a defect. `planted` puts known defects into a copy of the code, one at
-a time, and runs each group of tests. Every defect here was noticed by at least one group, at the commit that its result
-names. That does not prove that it is noticed today: [the second table](#defects-by-area) says how old the results are.
-
-| command | what it does |
-|---|---|
-| `cargo run -p openraft-tests --bin planted -- --list` | lists the defects and says what is wrong in each |
-| `cargo run -p openraft-tests --bin planted -- --only NAME` | tests with one defect |
-| `cargo run -p openraft-tests --bin planted -- --missing --first --write` | tests with the defects that have no result, each until a group notices it; keeps the results, and writes this page |
-| `cargo run -p openraft-tests --bin planted -- --checks log-store,sled --write` | tests anew with all defects of these groups, and keeps the results |
-| `cargo run -p openraft-tests --bin planted -- --seeds --write` | says which seed of whole nodes finds each defect that one must find, and writes [that table](#found-by-seeds) |
-| `cargo run -p openraft-tests --bin planted -- --page` | only writes this page, from the results that are kept |
-
-The defects are in `tests/planted/*.toml`. The results are in `tests/planted/results.json`: one line for each defect,
-with the commit and the test that failed first. Searches and simulations name the broken invariant instead. A result no
-longer counts when the lines of its defect are changed, or its test is removed or renamed.
-
-`.ci/run` does not run the groups of tests with defects, because that takes more than an hour; `.ci/long` runs those of the
-two stores, and the seeds of whole nodes. Ordinary tests check that every defect can still be put into the code, and has a result that counts
-(`tests/tests/tools/planted.rs`).
-
 ## Groups of tests
 
-*Seconds* is the time of the group without a defect. *Tried* counts the defects with which the group was run; a group is
-only run with defects in code that it uses. *Noticed alone* counts the defects that no other group notices. A group that
-does not end within its time limit has noticed the defect, except for `search` and the seeds of whole nodes, which have then only given up.
+*Seconds* is how long the group takes without a defect. *Tried* counts the defects it was run with, which are only those
+in code that it uses. *Noticed alone* counts the defects that no other group notices. A group that exceeds its time
+limit has noticed the defect, except for `search` and the seeds of whole nodes, which have only given up.
 
 | group | what it runs | seconds | tried | noticed | noticed alone |
 |---|---|---|---|---|---|
 ";
 
-/// The text between the two tables.
+/// The text before the second table.
 const AREAS: &str = "
 ## Defects by area
 
-Each defect was last noticed at some commit. The last two columns have the oldest and the newest of these, by their days.
+Each defect was last noticed at some commit. The last two columns show the oldest and the newest of those commits.
 
 | area | defects | noticed by | oldest | newest |
 |---|---|---|---|---|";
@@ -231,9 +208,8 @@ Each defect was last noticed at some commit. The last two columns have the oldes
 const SEEDS: &str = "
 ## Found by seeds
 
-The [simulation of whole nodes](simulation.md#whole-nodes) finds these defects without a story that was written for them. A defect
-gets here by the key `seeds` in its file. Which seed finds it changes with the code. That seed must pass without the defect.
-A defect also shifts the course of a run, so read whether the violation is its own.
+The simulation of whole nodes finds these defects without a test written for them. A defect also changes the course of
+a run, so check that the violation is really its own.
 
 | defect | group | the first seed that fails, and how | commit |
 |---|---|---|---|";

@@ -1,5 +1,5 @@
-//! Checks that every planted defect still applies and has a result, and that each bug of other libraries in
-//! `docs/internals/protocol.md` is planted.
+//! Checks that every planted defect still applies and has a result, and that each known bug of other
+//! implementations is planted. The titles of the scenarios name those bugs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -7,8 +7,17 @@ use std::path::{Path, PathBuf};
 use openraft_tests::may_leave_out;
 use openraft_tests::planted::check::Verdict;
 use openraft_tests::planted::defect::{self, Defect};
-use openraft_tests::planted::origin::Commit;
-use openraft_tests::planted::report::{KEPT, PAGE, Results, seeds_of};
+use openraft_tests::planted::origin::{Commit, Tests};
+use openraft_tests::planted::report::{KEPT, Results, seeds_of};
+
+/// The known bugs that a scenario cannot show, because they lie outside the engine. Each has its tests.
+const BUGS_WITHOUT_A_SCENARIO: [(&str, &[&str]); 1] = [(
+    "Entries of a newer leader sent under an old vote",
+    &[
+        "entries_of_a_newer_leader_from_a_slow_log_store_are_never_sent_under_the_old_vote",
+        "an_entry_before_the_message_that_a_newer_leader_wrote_ends_the_task_too",
+    ],
+)];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -29,13 +38,22 @@ fn every_planted_change_still_applies() {
 
 #[test]
 fn every_known_bug_of_others_is_planted() {
-    let page = std::fs::read_to_string(root().join("docs/internals/protocol.md"))
-        .expect("docs/internals/protocol.md");
-    let (_, table) = page.split_once("\n## Known bugs of others\n").expect("the table");
-    let rows = table.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" |"));
-    let known: BTreeSet<&str> = rows.map(|(bug, _)| bug).filter(|bug| *bug != "bug").collect();
-    let defects = defects();
-    let planted: BTreeSet<&str> = defects.iter().filter_map(|defect| defect.bug.as_deref()).collect();
+    let mut known: BTreeSet<String> = BTreeSet::new();
+    for entry in std::fs::read_dir(root().join("tests/scenarios")).expect("the scenarios' directory") {
+        let path = entry.expect("a readable directory").path();
+        let text = std::fs::read_to_string(path).expect("a readable scenario");
+        let bug = text.lines().next().and_then(|title| title.strip_prefix("Known bug: "));
+        known.extend(bug.map(str::to_owned));
+    }
+    let tests = Tests::of(&root()).expect("the names of the tests");
+    for (bug, names) in BUGS_WITHOUT_A_SCENARIO {
+        for name in names {
+            let verdict = Verdict::Noticed { seconds: 0.0, by: (*name).to_owned() };
+            assert!(tests.have(&verdict), "{bug}: there is no test {name}");
+        }
+        known.insert(bug.to_owned());
+    }
+    let planted: BTreeSet<String> = defects().into_iter().filter_map(|defect| defect.bug).collect();
     assert_eq!(known, planted);
 }
 
@@ -80,12 +98,14 @@ fn every_result_names_a_commit_of_this_history() {
 }
 
 #[test]
-fn the_page_says_what_the_results_say() {
-    let page = std::fs::read_to_string(root().join(PAGE)).expect("the page");
+fn the_report_has_a_row_for_every_area_and_every_defect_that_a_seed_must_find() {
     let kinds = defect::load(&root()).expect("tests/planted");
-    let wanted = Results::open(&root()).expect("the results").page(&kinds);
-    assert!(
-        page == wanted,
-        "{PAGE} is out of date: run `cargo run -p openraft-tests --bin planted -- --page`"
-    );
+    let report = Results::open(&root()).expect("the results").report(&kinds);
+    let has_row = |name: &str| report.contains(&format!("\n| {name} |"));
+    for kind in &kinds {
+        assert!(has_row(&kind.title), "no row for {}", kind.title);
+        for defect in kind.defects.iter().filter(|defect| seeds_of(defect).is_some()) {
+            assert!(has_row(&defect.name), "no row for {}", defect.name);
+        }
+    }
 }
