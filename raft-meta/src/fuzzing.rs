@@ -64,6 +64,8 @@ fn forms(kind: u8, request: Encoded) -> Result<(Vec<u8>, String), String> {
 }
 
 const PROTOBUF: Decoder = Decoder {
+    // Reads gRPC requests.
+    // Limits: `--max-request-bytes` plus 512 KiB; 100 levels of nesting, and 32 of transactions.
     name: "meta_protobuf",
     decode: |input| {
         let (&kind, body) = input.split_first().ok_or("nothing")?;
@@ -83,6 +85,8 @@ const PROTOBUF: Decoder = Decoder {
 };
 
 const JSON: Decoder = Decoder {
+    // Reads JSON requests.
+    // Limits: twice the size of a gRPC request; 128 levels of nesting.
     name: "meta_json",
     decode: |input| {
         let (&kind, body) = input.split_first().ok_or("nothing")?;
@@ -103,6 +107,8 @@ const JSON: Decoder = Decoder {
 };
 
 const SNAPSHOT: Decoder = Decoder {
+    // Reads the rows of a snapshot.
+    // Limits: the format; the stated lengths; the head comes last.
     name: "meta_snapshot",
     decode: |mut input| {
         let mut again = Vec::new();
@@ -131,6 +137,8 @@ const SNAPSHOT: Decoder = Decoder {
 };
 
 const CONFIG_FILE: Decoder = Decoder {
+    // Reads the flags in YAML.
+    // Limits: 1 MiB; 4 aliases; 8 levels of nesting.
     name: "meta_config_file",
     decode: |input| {
         let text = str::from_utf8(input).map_err(|error| error.to_string())?;
@@ -148,6 +156,8 @@ const CONFIG_FILE: Decoder = Decoder {
 };
 
 const FLAGS: Decoder = Decoder {
+    // Reads the flags.
+    // Limits: ranges; known names.
     name: "meta_flags",
     decode: |input| {
         crate::program::understand(str::from_utf8(input).map_err(|error| error.to_string())?, &[])
@@ -167,6 +177,8 @@ const FLAGS: Decoder = Decoder {
 };
 
 const IDENTITY: Decoder = Decoder {
+    // Reads tokens, and the subjects of client certificates.
+    // Limits: the signature; the handshake has already verified the certificate.
     name: "meta_identity",
     decode: |input| match input.split_first() {
         Some((b't', token)) => Ok([b"t", Token::parse(token).ok_or("no token")?.text().as_bytes()].concat()),
@@ -186,6 +198,8 @@ const IDENTITY: Decoder = Decoder {
 
 /// The pages of a database, behind the check of its SHA-256.
 const IMPORT: Decoder = Decoder {
+    // Reads an etcd database.
+    // Limits: SHA-256 first; page ids and lengths; each page once; keys in order.
     name: "meta_import",
     decode: |input| {
         let read = || {

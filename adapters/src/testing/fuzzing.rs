@@ -1,8 +1,8 @@
 //! Decoders as plain functions on bytes, for property tests and fuzzing. Not for applications.
 //!
-//! Each package that reads bytes from disks or other nodes lists its decoders in a module with this name.
-//! `openraft-hostile` tests them all and defines what they must guarantee. `docs/internals/hostile-input.md`
-//! has the table.
+//! Packages that read bytes from disks or other nodes list their decoders in a module with this name, each
+//! with a comment on its limits. `openraft-hostile` tests them all and defines what they must guarantee. See
+//! also `docs/internals/testing.md`.
 
 use bytes::Bytes;
 use openraft_engine::{BasicNode, ClusterVersion, LogId, Membership, RaftEntry, StoreId};
@@ -57,6 +57,8 @@ crate::declare_raft_types!(
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
     Decoder {
+        // Reads runs of entries, on the wire and on disk.
+        // Limits: the stated lengths; known flags; consecutive indexes below the maximum.
         name: "entries",
         decode: entries,
         seeds: entries_seeds,
@@ -68,6 +70,8 @@ pub const DECODERS: &[Decoder] = &[
         memory_per_byte: 100,
     },
     Decoder {
+        // Reads snapshots of the in-memory state machine.
+        // Limits: none beyond the memory bound below.
         name: "memory_snapshot",
         decode: |input| restore_app::<Vec<(String, u64)>>(input).map(|app| codec::encode_value(&app)),
         seeds: || {
@@ -82,6 +86,8 @@ pub const DECODERS: &[Decoder] = &[
         memory_per_byte: 100,
     },
     Decoder {
+        // Reads the client sessions in a snapshot.
+        // Limits: 64 MiB; no duplicate session.
         name: "client_sessions",
         decode: client_sessions,
         seeds: client_sessions_seeds,

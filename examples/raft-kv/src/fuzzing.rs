@@ -34,6 +34,8 @@ use openraft_ctl::serve::{ClusterList, ClusterListError};
 pub const DECODERS: &[Decoder] = &[SNAPSHOT, COMMANDS, REQUESTS, ANSWERS, CLUSTER_LIST, IMPORT, COMMAND_LINE];
 
 const SNAPSHOT: Decoder = Decoder {
+    // Reads snapshots.
+    // Limits: the version; the size of a record; the number of keys.
     name: "kv_snapshot",
     decode: |input| {
         let state = restore(&mut &*input).map_err(|error| error.to_string())?;
@@ -58,6 +60,8 @@ const SNAPSHOT: Decoder = Decoder {
 };
 
 const COMMANDS: Decoder = Decoder {
+    // Reads commands and replies.
+    // Limits: none beyond the memory bound below.
     name: "kv_commands",
     decode: |input| {
         let (&which, body) = input.split_first().ok_or("no command")?;
@@ -86,6 +90,8 @@ const COMMANDS: Decoder = Decoder {
 };
 
 const REQUESTS: Decoder = Decoder {
+    // Reads paths and query strings.
+    // Limits: 1 KiB of UTF-8 for a key; 1 MiB for a value; known names.
     name: "kv_requests",
     decode: request,
     seeds: || {
@@ -123,6 +129,8 @@ fn request(input: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 const ANSWERS: Decoder = Decoder {
+    // Reads the JSON replies that the client receives.
+    // Limits: 1 MiB plus 64 KiB; 128 levels of nesting.
     name: "kv_answers",
     decode: answer,
     seeds: answer_seeds,
@@ -211,6 +219,8 @@ fn answer_seeds() -> Vec<Vec<u8>> {
 }
 
 const CLUSTER_LIST: Decoder = Decoder {
+    // Reads `--cluster` and every HOST:PORT.
+    // Limits: no duplicate id or address; ports of at least 1.
     name: "kv_cluster_list",
     decode: |input| {
         let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
@@ -235,6 +245,8 @@ const CLUSTER_LIST: Decoder = Decoder {
 };
 
 const IMPORT: Decoder = Decoder {
+    // Reads the input of `import`.
+    // Limits: those of keys and values.
     name: "kv_import",
     decode: import,
     seeds: || {
@@ -300,6 +312,8 @@ pub(crate) fn written(pairs: &Pairs, format: InputFormat) -> Vec<u8> {
 }
 
 const COMMAND_LINE: Decoder = Decoder {
+    // Reads the command line.
+    // Limits: ranges; `Config::validate`.
     name: "kv_command_line",
     decode: command_line,
     seeds: || {

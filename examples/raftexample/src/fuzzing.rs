@@ -14,6 +14,8 @@ use crate::store::{Command, Store};
 pub const DECODERS: &[Decoder] = &[REQUESTS, STORE];
 
 const REQUESTS: Decoder = Decoder {
+    // Reads paths, queries and URLs.
+    // Limits: ids of at least 1; http URLs with a host and a port.
     name: "example_requests",
     decode: request,
     seeds: || {
@@ -60,6 +62,8 @@ fn request(input: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 const STORE: Decoder = Decoder {
+    // Reads snapshots and commands.
+    // Limits: none beyond the memory bound below.
     name: "example_store",
     decode: |input| {
         let (&which, body) = input.split_first().ok_or("nothing")?;

@@ -32,6 +32,8 @@ const FILE_BYTES: u64 = 2 * BLOCK as u64;
 const CHECKSUM: Range<usize> = 4..8;
 
 const LOG_RECORD: Decoder = Decoder {
+    // Reads one log record.
+    // Limits: CRC-32; the stated length; a known kind.
     name: "log_record",
     decode: |input| Ok(record(Head::open(SEED, AT, input).ok_or("no whole record")?, &input[HEAD..])),
     seeds: || {
@@ -49,6 +51,8 @@ fn record(head: Head, body: &[u8]) -> Vec<u8> {
 }
 
 const LOG_EVIDENCE: Decoder = Decoder {
+    // Reads the log's high-water mark.
+    // Limits: CRC-32; the stated length; a known kind.
     name: "log_evidence",
     decode: |input| Ok(Reach::decode(input).ok_or("no evidence")?.encode().to_vec()),
     seeds: || {
@@ -64,6 +68,8 @@ const LOG_EVIDENCE: Decoder = Decoder {
 
 /// A start on one file. It takes what is left of a damaged one, so any input may be accepted.
 const LOG_FILE: Decoder = Decoder {
+    // Reads arbitrary bytes as a segment, and then all its entries.
+    // Limits: no read beyond the file; no entry is skipped.
     name: "log_file",
     decode: |input| read_all(Files::with([input.to_vec()])).map(|()| input.to_vec()),
     seeds: written,
@@ -76,6 +82,8 @@ const LOG_FILE: Decoder = Decoder {
 /// A start on records that have correct checksums and stamps, and any content: headers, rounds, outlines,
 /// states of groups, places of entries.
 const LOG_ROUNDS: Decoder = Decoder {
+    // Reads a segment with correct checksums, and then all its entries.
+    // Limits: entries follow the last one, in the stated number; positions ascend and lie within the log.
     name: "log_rounds",
     decode: |input| read_all(sealed(input)?).map(|()| input.to_vec()),
     seeds: || {

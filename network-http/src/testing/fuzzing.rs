@@ -33,6 +33,9 @@ pub const DECODERS: &[Decoder] = &[FRAMES, PAYLOADS, ADMISSION, SNAPSHOT_CONTENT
 const FRAME_LIMIT: u32 = 4 * 1024;
 
 const FRAMES: Decoder = Decoder {
+    // Reads the frames of a stream between nodes, in pieces of any size.
+    // Limits: 64 KiB (control), `max_append_bytes` (entries) or 4 MiB (snapshot), checked as soon as the
+    // header arrives; CRC-32.
     name: "frames",
     decode: frames,
     seeds: || {
@@ -72,6 +75,8 @@ fn frames(input: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 const CERTIFICATE_DATES: Decoder = Decoder {
+    // Reads the validity dates of the application's own certificates.
+    // Limits: `x509-parser` must accept the whole certificate.
     name: "certificate_dates",
     // There is no encoder, so the input itself is the result.
     decode: |input| Validity::of(input).map(|_| input.to_vec()).ok_or_else(|| "no certificate".to_owned()),
@@ -101,6 +106,8 @@ const CERTIFICATE_DATES: Decoder = Decoder {
 };
 
 const PAYLOADS: Decoder = Decoder {
+    // Reads the payload of each kind of frame, and handshake replies.
+    // Limits: 64 KiB for the header of an append; no gaps between entries.
     name: "payloads",
     decode: payload,
     seeds: payload_seeds,
@@ -240,6 +247,8 @@ fn payload_seeds() -> Vec<Vec<u8>> {
 }
 
 const ADMISSION: Decoder = Decoder {
+    // Reads bootstrap, join, group and entry requests, and their replies.
+    // Limits: 64 KiB.
     name: "admission",
     decode: admission,
     seeds: admission_seeds,
@@ -332,6 +341,8 @@ fn admission_seeds() -> Vec<Vec<u8>> {
 }
 
 const SNAPSHOT_CONTENT: Decoder = Decoder {
+    // Reads the frames that make up a snapshot.
+    // Limits: chunks in order, none empty, no more than announced; CRC-32 over all of them.
     name: "snapshot_content",
     decode: snapshot_content,
     seeds: || {

@@ -28,6 +28,8 @@ pub const DECODERS: &[Decoder] = &[
 ];
 
 const BACKUP: Decoder = Decoder {
+    // Reads backup files.
+    // Limits: 16 KiB for the header; the stated lengths; a checksum over everything.
     name: "backup",
     decode: backup,
     seeds: backup_seeds,
@@ -93,6 +95,8 @@ fn file_of(head: &Head, content: &[u8]) -> Vec<u8> {
 }
 
 const ORDERS: Decoder = Decoder {
+    // Reads forwarded requests and their results.
+    // Limits: `max_proposal_bytes`; 64 MiB for a reply.
     name: "orders",
     decode: order,
     seeds: order_seeds,
@@ -139,6 +143,8 @@ fn order_seeds() -> Vec<Vec<u8>> {
 
 #[cfg(feature = "routes")]
 const ADMIN_QUERIES: Decoder = Decoder {
+    // Reads the query strings of the admin routes.
+    // Limits: known names; ids of at least 1; usable addresses.
     name: "admin_queries",
     decode: admin_query,
     seeds: || {
@@ -186,6 +192,8 @@ fn transfer(to: Option<u64>) -> String {
 }
 
 const STATE: Decoder = Decoder {
+    // Reads snapshots of an `App` in the default format.
+    // Limits: none beyond the memory bound below.
     name: "state",
     decode: |input| {
         let state = Notes::restore(&mut &*input).map_err(|error| error.to_string())?;

@@ -33,6 +33,8 @@ const PLACE: u64 = 10;
 const PART_BYTES: usize = 64;
 
 const SEALED: Decoder = Decoder {
+    // Reads every value in sled.
+    // Limits: CRC-32; a known version.
     name: "sealed",
     decode: |input| {
         let key = format::head(GROUP);
@@ -50,6 +52,8 @@ const SEALED: Decoder = Decoder {
 };
 
 const VALUES: Decoder = Decoder {
+    // Reads log heads, log ids, identities, and recorded peers and groups.
+    // Limits: none beyond the memory bound below.
     name: "values",
     decode: value,
     seeds: value_seeds,
@@ -115,6 +119,8 @@ fn value_seeds() -> Vec<Vec<u8>> {
 }
 
 const RECORDS: Decoder = Decoder {
+    // Reads entry records in sled.
+    // Limits: part numbers and counts; the stated entries.
     name: "records",
     decode: |input| {
         let parts: Vec<Vec<u8>> = codec::decode_value(input)?;
@@ -158,6 +164,8 @@ fn bodies(count: u32, bytes: &[u8]) -> Vec<Vec<u8>> {
 }
 
 const PARTS: Decoder = Decoder {
+    // Reads memberships and snapshot manifests in sled.
+    // Limits: no missing part; chunks have a size.
     name: "parts",
     decode: |input| {
         let (manifest, parts): (bool, Vec<(u64, Vec<u8>)>) = codec::decode_value(input)?;
@@ -213,6 +221,8 @@ fn parts_of(manifest: bool, bytes: &[u8]) -> Vec<u8> {
 }
 
 const SNAPSHOT: Decoder = Decoder {
+    // Reads a snapshot file.
+    // Limits: CRC-32 over each chunk and the manifest; the stated length.
     name: "snapshot",
     decode: |input| {
         let read = |bytes: &mut [u8], at: u64| {
@@ -253,6 +263,8 @@ fn snapshot(content: &[u8], meta: SnapshotMetaOf<Types>) -> Vec<u8> {
 }
 
 const MARKER: Decoder = Decoder {
+    // Reads the file `openraft-store`.
+    // Limits: the format; the checksum; no missing line.
     name: "marker",
     decode: |input| {
         let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
@@ -285,6 +297,8 @@ const MARKER: Decoder = Decoder {
 /// Like [`MARKER`], but this adds the right checksum to the input. Otherwise nearly all changed inputs would
 /// be refused because of their checksum, and the rest of the decoder would not be tested.
 const MARKER_LINES: Decoder = Decoder {
+    // Reads the file `openraft-store`, with a correct checksum.
+    // Limits: numbers within their range.
     name: "marker_lines",
     decode: |input| {
         let text = std::str::from_utf8(input).map_err(|error| error.to_string())?;
