@@ -1,4 +1,4 @@
-//! The decoders of all crates by name, for the fuzz targets. `docs/internals/hostile-input.md` says how they
+//! The decoders of all crates by name, for the fuzz targets. `docs/internals/testing.md` says how they
 //! are run.
 
 use openraft_hostile::Decoder;

@@ -1,5 +1,5 @@
 //! Faults on real processes of `raft-kv` or `graph` under load, and a verdict on what its clients saw.
-//! `docs/internals/chaos.md` says more.
+//! `docs/internals/testing.md` says more.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -11,7 +11,17 @@
 //! - [`groups`]: what differs if the nodes are those of `graph`, with many groups.
 //! - [`program`]: where the programs come from. [`run`]: a whole run, and its report.
 //!
-//! `bin/chaos` runs it; `docs/internals/chaos.md` says how to read what it prints.
+//! `bin/chaos` runs it; `docs/internals/testing.md` says how to read what it prints.
+//!
+//! Each node has a 256 MiB in-memory file system. Three load processes read linearizably at the leader, by
+//! lease, and linearizably on any node. In the last two, each client starts its reads at a fixed node, so a
+//! deposed leader is still asked while it may trust its lease. A short run may still miss a leader that
+//! does not check its lease.
+//!
+//! `kill-all`, `damage-all`, `split`, `rolling-restart`, `lose-block` and `lose-file` run alone, the last
+//! two only when every member has applied all committed entries. A directory is deleted only once its node
+//! is certainly removed. With groups there are no compare-and-set or lease reads, which `graph` lacks, and
+//! no `damage-all`, which could destroy the last copy in a group of three.
 
 // Real processes need the real clock.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
