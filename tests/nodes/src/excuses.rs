@@ -1,5 +1,20 @@
 //! What a run lets pass, and why. Only what the simulation itself has done to a node or a group is an excuse: no word
 //! of a message, and no finding of `doctor`. Each excuse is counted, so that a check which hardly ever judges shows.
+//!
+//! A message or a finding may take an excuse away, though. These are the excuses:
+//!
+//! - A node may stop if, since it started, a disk call failed, or its disk was full and the cause is not a
+//!   state on disk. It may also stop if its disk was corrupted or the operator gives it a new store. A
+//!   replica may halt for the recovery of its group.
+//! - A backup may fail if a node had a fault during it or in the 3 s before, if there is a duplicate group,
+//!   or if a group was destroyed meanwhile. A dead node is no excuse once the plan has rebuilt its
+//!   replicas, unless the groups were adopted. After a recovery, the only excuse is a planned group without
+//!   a write.
+//! - A group may be down after a blackout if bits flipped at random and most of its replicas are down or
+//!   harmed. It must still serve if `doctor` finds each entry on a running majority.
+//! - `recover` may report a loss if a survivor is corrupt, if there is a duplicate group, or if several
+//!   groups are combined and a machine is lost.
+//! - A promise need not be durable if that disk was corrupted.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};

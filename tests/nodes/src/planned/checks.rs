@@ -1,4 +1,9 @@
 //! What the plan must do all along, and where it must end.
+//!
+//! - No group drops below its three or four voters, unless a disk is lost.
+//! - A drained node has no replica and creates none.
+//! - After each death, all groups become complete again without the operator. No partition moves a replica.
+//! - In the end, groups are spread over all zones and evenly within each, and group 0 has five voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 

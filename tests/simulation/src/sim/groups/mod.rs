@@ -2,6 +2,10 @@
 //! read them, while nodes die at any point, lose replicas and create twins, and messages are lost. At the
 //! end, all nodes and links work again. Then each group must have every acknowledged write exactly once, its
 //! members must be the nodes that have a replica, and no data of a destroyed group may be left.
+//!
+//! Reads must be linearizable, and no write to a duplicate may appear in the original group. Two leftovers
+//! are allowed: a node that died soon after leaving may still be a learner, and a node that was removed
+//! while away may keep its replica if all the members it knows have left too.
 
 mod nodes;
 mod operator;
