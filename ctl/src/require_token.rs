@@ -14,7 +14,7 @@ use crate::output::OutputOptions;
 /// Make the nodes demand the token from each other.
 ///
 /// Then a node without the token can neither join nor start as a member. All members must answer, and send the same
-/// token. A cluster that was formed with a token requires it already. docs/tokens.md explains the steps.
+/// token. A cluster that was formed with a token requires it already. docs/security.md explains the steps.
 #[derive(Args, Debug)]
 pub(crate) struct RequireTokenOptions {
     #[command(flatten)]

@@ -66,6 +66,16 @@ fn every_scenario_states_its_guarantee_and_names_tests_that_exist() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+#[test]
+fn every_source_file_that_the_protocol_page_names_exists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let page = std::fs::read_to_string(root.join("docs/internals/protocol.md")).expect("the page");
+    let named: Vec<&str> = page.split('`').filter(|word| word.ends_with(".rs")).collect();
+    assert!(!named.is_empty(), "the page names no source file");
+    let missing: Vec<_> = named.into_iter().filter(|file| !root.join(file).exists()).collect();
+    assert!(missing.is_empty(), "docs/internals/protocol.md names files that do not exist: {missing:?}");
+}
+
 const ALONE: &str = "A node alone\n\nIt elects itself.\n\n> cluster 1\n> elect 1\n> log\n";
 
 #[test]

@@ -27,7 +27,7 @@ enum Mode {
 #[derive(Args, Clone, Debug, Default)]
 pub struct AccessOptions {
     /// Encrypt all connections, and refuse nodes and clients without a certificate that --tls-ca has signed.
-    /// FILE has the certificate of this node, in PEM. docs/tls.md shows how to make the three files.
+    /// FILE has the certificate of this node, in PEM. docs/security.md shows how to make the three files.
     ///
     /// Changed files are used within ten seconds, without a restart.
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_ca")]
@@ -47,11 +47,11 @@ pub struct AccessOptions {
     #[arg(long, requires = "tls_cert")]
     tls_node_names: bool,
     /// Give each certificate only the role in its DNS names: node-3.NAME, operator.NAME, client.NAME or
-    /// monitor.NAME. This includes --tls-node-names. docs/access.md says what each role may do.
+    /// monitor.NAME. This includes --tls-node-names. docs/security.md says what each role may do.
     #[arg(long, requires = "tls_cert")]
     tls_roles: bool,
     /// Answer only clients that send a token in this file, and send its first one to other nodes. Give all
-    /// nodes the same file. docs/tokens.md explains it.
+    /// nodes the same file. docs/security.md explains it.
     ///
     /// A changed file is used within ten seconds, without a restart.
     #[arg(long, value_name = "FILE")]

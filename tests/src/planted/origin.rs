@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::Verdict;
 use super::defect::read;
-use super::report::{KEPT, PAGE};
+use super::report::KEPT;
 use crate::chaos::shell;
 
 /// A commit of this repository. Older ones come first in the order.
@@ -29,7 +29,7 @@ impl Commit {
     /// tested.
     pub fn of(root: &Path) -> Result<Self, String> {
         let changed =
-            git(root, &["status", "--porcelain", "--", ".", &format!(":!{KEPT}"), &format!(":!{PAGE}")])?;
+            git(root, &["status", "--porcelain", "--", ".", &format!(":!{KEPT}")])?;
         if !changed.is_empty() {
             return Err(format!(
                 "a stored result names its commit, so commit these changes first:\n{changed}"

@@ -16,8 +16,6 @@ const NOTHING: &str = "(nothing planted)";
 /// The file with the results, relative to the workspace.
 pub const KEPT: &str = "tests/planted/results.json";
 
-/// The page that describes the program, relative to the workspace.
-pub const PAGE: &str = "docs/internals/planted-defects.md";
 
 /// What is known of each defect.
 #[derive(Debug, Default, PartialEq)]

@@ -1,4 +1,4 @@
-//! The stories of clusters with a token or with TLS. They follow `docs/tokens.md` and `docs/upgrading.md`
+//! The stories of clusters with a token or with TLS. They follow `docs/security.md` and `docs/upgrading.md`
 //! step by step.
 
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@ use super::Failure;
 use super::page::{self, Item, Step};
 
 /// The pages that a newcomer is sent to, in the order in which they are walked.
-pub const WALKED: [&str; 16] = [
+pub const WALKED: [&str; 15] = [
     "README.md",
     "docs/getting-started.md",
     // It goes on in the package that the page before it has made.
@@ -18,8 +18,7 @@ pub const WALKED: [&str; 16] = [
     "docs/operating.md",
     "docs/backup.md",
     "docs/recovery.md",
-    "docs/tls.md",
-    "docs/tokens.md",
+    "docs/security.md",
     "examples/raftexample/README.md",
     "examples/graph-partitions/README.md",
     "examples/lock-service/README.md",
@@ -38,11 +37,9 @@ pub const NOT_WALKED: [(&str, &str); 5] = [
 ];
 
 /// Pages for contributors, each with the reason why its commands are not run here.
-pub const FOR_CONTRIBUTORS: [(&str, &str); 7] = [
-    ("docs/internals/mutants.md", "its command needs cargo-mutants, and hours of a machine's time"),
-    ("docs/internals/chaos.md", "its command needs root and ten minutes; .ci/run has a shorter one"),
+pub const FOR_CONTRIBUTORS: [(&str, &str); 5] = [
+    ("docs/internals/testing.md", "its commands need root, cargo-fuzz or cargo-mutants, and run for hours"),
     ("docs/upgrading.md", "its commands need a cluster of an earlier release; .ci/run upgrades one"),
-    ("docs/internals/hostile-input.md", "its commands need cargo-fuzz, and hours of a machine's time"),
     ("docs/performance.md", "its commands measure, for minutes, on a machine that does nothing else"),
     ("docs/internals/log-store.md", "its command fills 10 GiB of a disk"),
     ("benches/peers/README.md", "its command measures, and builds a workspace of its own"),

@@ -1,4 +1,4 @@
-//! Who may do what. `docs/access.md` has the rules for operators.
+//! Who may do what. `docs/security.md` has the rules for operators.
 //!
 //! A request passes two checks. [`Gate::admit`] finds out who sends it, before anything else looks at it.
 //! [`Gate::permit`] compares that with the role that its route needs, refuses what a foreign web page sends
