@@ -15,7 +15,8 @@
 //!   - [`GroupStore`], [`MailboxMap`], [`GroupNetwork`], [`GroupServer`]: several groups on one node.
 //! - `entries/`: [`Entry`], [`EntryBatch`] and [`EntryRange`], which are shared and encoded at most once.
 //!   [`codec`]: their stored form.
-//! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application.
+//! - `type_config`: [`RaftTypeConfig`] and [`declare_raft_types!`], the types of an application. `ids`: the same
+//!   without commands and replies, so that private code is compiled only once.
 //! - `error`: [`StorageError`], [`NetworkError`], [`Fatal`] and the other errors of the traits.
 //! - `recovery`: ends the log of a replica with a membership of itself alone. `cut`: [`HistoryCut`], the gap in
 //!   terms and indexes that follows.
@@ -38,6 +39,7 @@ mod durations;
 mod entries;
 mod error;
 mod fence;
+mod ids;
 pub mod memory;
 mod plan;
 #[doc(hidden)]
@@ -67,6 +69,8 @@ pub use entries::{
 };
 pub use error::{Fatal, NetworkError, ReadError, ServerError, StorageError};
 pub use fence::{Fenced, StateFence};
+#[doc(hidden)]
+pub use ids::{DefaultIds, Ids, IdsOf};
 pub use plan::{MAX_PLAN_BYTES, PlanEdit, PlanKey, PlanRow, PlanTable};
 pub use runtime::{Alarm, Clock, Elapsed, Env, Spawn, TaskHandle, panic_text};
 pub use sessions::{

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use openraft_adapters::engine::LogIdOptionExt;
-use openraft_adapters::{EntryRange, LogIdOf, RaftTypeConfig, SavedVoteOf, StorageError};
+use openraft_adapters::{LogIdOf, RaftTypeConfig, SavedVoteOf, StorageError};
 use parking_lot::Mutex;
 
+use crate::batch::Batch;
 use crate::damaged::Damaged;
 use crate::draft::{Draft, SmallBytes, encode_to};
 use crate::extents::{Extents, Written};
 use crate::mark::Mark;
-use crate::outline;
 use crate::record::Kind;
 use crate::state::GroupState;
 
@@ -43,13 +43,13 @@ pub(crate) struct Index<C: RaftTypeConfig> {
 /// A write to the log of a group.
 pub(crate) enum Work<C: RaftTypeConfig> {
     Vote(SavedVoteOf<C>),
-    Append(EntryRange<C>),
+    Append(Box<dyn Batch<C>>),
     Truncate(u64),
     Purge(LogIdOf<C>),
     /// Does not wake the writer, and is written together with the next write of another kind.
     Committed(LogIdOf<C>),
     /// Entries that the log has already, but whose stored copies are damaged.
-    Repair(EntryRange<C>),
+    Repair(Box<dyn Batch<C>>),
     /// Replaces the mark of the whole store.
     Mark(Mark),
     /// Removes everything, the vote included.
@@ -85,15 +85,15 @@ impl<C: RaftTypeConfig> Work<C> {
             Work::Remove => small(Kind::Remove, 0, SmallBytes::new()),
             Work::Append(entries) | Work::Repair(entries) => {
                 let (kind, repeated) = match self {
-                    Work::Append(_) => (Kind::Entries, outline::runs_of(entries)),
+                    Work::Append(_) => (Kind::Entries, encode_to(SmallBytes::new(), &&entries.runs()[..])),
                     _ => (Kind::Moved, SmallBytes::new()),
                 };
-                entries.first_index().map(|first| Draft {
+                entries.indexes().map(|indexes| Draft {
                     kind,
                     group,
-                    first,
-                    count: entries.len() as u32,
-                    parts: entries.encoded_slices().collect(),
+                    first: indexes.start,
+                    count: (indexes.end - indexes.start) as u32,
+                    parts: entries.encoded(),
                     repeated,
                 })
             }
@@ -165,12 +165,12 @@ impl<C: RaftTypeConfig> Group<C> {
             Work::Repair(entries) => {
                 // A purge may have overtaken the repair.
                 let first = state.bounds().0;
-                let mut kept = entries.iter().map(|entry| entry.log_id).filter(|id| id.index >= first);
+                let mut kept = entries.log_ids().into_iter().filter(|id| id.index >= first);
                 if let Some(other) = kept.find(|id| state.log_id_at(id.index) != Some(*id)) {
                     let reason = format!("the log has {:?} instead of {other}", state.log_id_at(other.index));
                     return Err(refused(format!("repairing {entries:?}"), reason));
                 }
-                return Ok(entries.end_index() > Some(first));
+                return Ok(entries.indexes().is_some_and(|indexes| indexes.end > first));
             }
             Work::Remove => return Ok(!std::mem::take(&mut *state).is_new()),
         }

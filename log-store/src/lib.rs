@@ -20,6 +20,8 @@
 //! - `journal`: the segment that is written to, and those that hold live entries.
 //! - `state`, `extents`, `group`: what is known of a group's log, and where its entries lie. `packed`: its
 //!   memberships.
+//! - `batch`: entries to write, without the type of their proposals. Only `log` and `store` know that type; the
+//!   other modules are compiled once for all applications.
 //! - `queue`, `writer`, `turnover`: the writes that wait, the thread that carries them out, and the change to
 //!   the next segment. `readiness`: what the writer needs before a round, and waits for.
 //! - `rounds`, `replay`, `recovery`: what a start reads.
@@ -27,6 +29,7 @@
 //! - `store`: [`LogStore`], which opens a directory.
 //! - `testing`: with the feature `fuzzing`, the decoders for tests with hostile input.
 
+mod batch;
 mod damaged;
 mod directory;
 mod disk;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use openraft_adapters::engine::{LogIdOptionExt, SavedVote};
 use openraft_adapters::{
-    EntryBatch, EntryRange, IoFlushed, LogIdOf, LogState, RaftLogReader, RaftLogStorage, RaftTypeConfig,
-    ReadError, SavedVoteOf, StorageError, StoredMembershipOf,
+    EntryBatch, EntryRange, IdsOf, IoFlushed, LogIdOf, LogState, RaftLogReader, RaftLogStorage,
+    RaftTypeConfig, ReadError, SavedVoteOf, StorageError, StoredMembershipOf,
 };
 
 use crate::entries;
@@ -28,8 +28,8 @@ use crate::system::blocking;
 /// affected.
 #[doc(alias("WAL", "write-ahead log"))]
 pub struct GroupLog<C: RaftTypeConfig> {
-    handle: Arc<OpenStore<C>>,
-    group: Arc<Group<C>>,
+    handle: Arc<OpenStore<IdsOf<C>>>,
+    group: Arc<Group<IdsOf<C>>>,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for GroupLog<C> {
@@ -39,11 +39,11 @@ impl<C: RaftTypeConfig> fmt::Debug for GroupLog<C> {
 }
 
 impl<C: RaftTypeConfig> GroupLog<C> {
-    pub(crate) fn new(handle: Arc<OpenStore<C>>, group: Arc<Group<C>>) -> Self {
+    pub(crate) fn new(handle: Arc<OpenStore<IdsOf<C>>>, group: Arc<Group<IdsOf<C>>>) -> Self {
         Self { handle, group }
     }
 
-    pub(crate) fn submit(&self, work: Work<C>, flushed: Option<IoFlushed>) {
+    pub(crate) fn submit(&self, work: Work<IdsOf<C>>, flushed: Option<IoFlushed>) {
         if let Some(ReadOnly { refusal, .. }) = &self.handle.read_only {
             if let Some(flushed) = flushed {
                 flushed.done(Err(refusal.clone()));
@@ -72,7 +72,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
             Mark::LostVotes => SavedVote::lost(state.vote.vote),
             Mark::SetBack => SavedVote::set_back(state.vote.vote),
         };
-        Ok(LogState { vote, ..state })
+        Ok(LogState { vote, ..state.cast() })
     }
 
     fn reader(&self) -> Arc<dyn RaftLogReader<C>> {
@@ -89,7 +89,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     fn append(&self, entries: EntryRange<C>, flushed: IoFlushed) {
-        self.submit(Work::Append(entries), Some(flushed));
+        self.submit(Work::Append(entries.into()), Some(flushed));
     }
 
     fn truncate(&self, since: u64, flushed: IoFlushed) {
@@ -121,13 +121,13 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
-        self.submit(Work::Repair(entries), Some(flushed));
+        self.submit(Work::Repair(entries.into()), Some(flushed));
     }
 }
 
 struct Reader<C: RaftTypeConfig> {
-    handle: Arc<OpenStore<C>>,
-    group: Arc<Group<C>>,
+    handle: Arc<OpenStore<IdsOf<C>>>,
+    group: Arc<Group<IdsOf<C>>>,
 }
 
 #[async_trait]
@@ -140,7 +140,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
         // The semaphore is never closed.
         let _permit = self.handle.shared.reads.acquire().await;
         let group = self.group.clone();
-        let read = move || read(&group, indexes, max_bytes);
+        let read = move || read::<C>(&group, indexes, max_bytes);
         blocking(read).await?
     }
 }
@@ -149,7 +149,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
 const DECODED_BYTES: u64 = 1 << 20;
 
 pub(crate) fn read<C: RaftTypeConfig>(
-    group: &Group<C>,
+    group: &Group<IdsOf<C>>,
     indexes: Range<u64>,
     max_bytes: u64,
 ) -> Result<EntryRange<C>, ReadError> {

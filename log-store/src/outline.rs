@@ -6,7 +6,7 @@
 
 use openraft_adapters::codec::decode_value;
 use openraft_adapters::engine::RaftEntry;
-use openraft_adapters::{EntryRange, LogIdOf, MembershipOf, RaftTypeConfig};
+use openraft_adapters::{LogIdOf, MembershipOf, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
 use crate::draft::{Draft, SmallBytes, encode_to};
@@ -28,10 +28,10 @@ pub(crate) struct Item<B = Vec<u8>> {
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct Run<C: RaftTypeConfig> {
-    log_id: LogIdOf<C>,
-    count: u64,
-    size: u64,
-    membership: Option<MembershipOf<C>>,
+    pub(crate) log_id: LogIdOf<C>,
+    pub(crate) count: u64,
+    pub(crate) size: u64,
+    pub(crate) membership: Option<MembershipOf<C>>,
 }
 
 impl<C: RaftTypeConfig> RaftEntry<C::NodeId, C::Node> for Run<C> {
@@ -103,18 +103,4 @@ impl Item {
     pub(crate) fn runs<C: RaftTypeConfig>(&self) -> Result<Vec<Run<C>>, String> {
         decode_value(&self.body)
     }
-}
-
-/// The runs of these entries, encoded.
-pub(crate) fn runs_of<C: RaftTypeConfig>(entries: &EntryRange<C>) -> SmallBytes {
-    let run = |run: openraft_adapters::EntryRun<'_, C>| Run::<C> {
-        log_id: run.log_id(),
-        count: run.count(),
-        size: run.size(),
-        membership: run.membership().cloned(),
-    };
-    // A list in postcard: its length, then its elements.
-    entries
-        .runs()
-        .fold(encode_to(SmallBytes::new(), &entries.runs().count()), |out, one| encode_to(out, &run(one)))
 }

@@ -167,6 +167,7 @@ impl<C: RaftTypeConfig> GroupState<C> {
 
     /// # Errors
     /// If the application's type for nodes cannot read what it has written.
+    #[inline(never)]
     pub(crate) fn to_log_state(&self) -> Result<LogState<C>, String> {
         let stated = |(log_id, membership): &(LogIdOf<C>, Packed<MembershipOf<C>>)| {
             membership.unpack().map(|membership| StoredMembershipOf::<C>::new(*log_id, membership))

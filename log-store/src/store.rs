@@ -10,7 +10,7 @@ use std::time::Duration;
 use openraft_adapters::system::fs::{self, sync_dir};
 use openraft_adapters::system::thread::Thread;
 use openraft_adapters::system::{random, scaled};
-use openraft_adapters::{RaftTypeConfig, StorageError, flushed};
+use openraft_adapters::{DefaultIds, IdsOf, RaftTypeConfig, StorageError, flushed};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -22,6 +22,7 @@ use crate::log::GroupLog;
 use crate::mark::Mark;
 use crate::queue::Queue;
 use crate::recovery::{self, Groups, Opened, Tags};
+use crate::state::GroupState;
 use crate::writer::Writer;
 use crate::{evidence, turnover};
 
@@ -136,25 +137,19 @@ impl<C: RaftTypeConfig> Drop for OpenStore<C> {
     }
 }
 
-/// The logs of all groups of a node, in one directory. See the [crate's page](crate).
-#[doc(alias("WAL", "write-ahead log", "group commit"))]
-pub struct LogStore<C: RaftTypeConfig> {
-    handle: Arc<OpenStore<C>>,
-}
+openraft_adapters::precompile!(
+    OpenStore::<DefaultIds>::open,
+    OpenStore::<DefaultIds>::open_read_only,
+    OpenStore::<DefaultIds>::remove_evidence,
+    OpenStore::<DefaultIds>::group,
+    OpenStore::<DefaultIds>::old_logs,
+    GroupState::<DefaultIds>::to_log_state,
+);
 
-impl<C: RaftTypeConfig> fmt::Debug for LogStore<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LogStore")
-    }
-}
-
-impl<C: RaftTypeConfig> LogStore<C> {
-    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment. A log that has lost
-    /// writes opens too, and [says so](Self::is_set_back). So does a log on a full disk.
-    ///
-    /// # Errors
-    /// If the directory is in use, cannot be read, or does not hold what was written to it.
-    pub fn open(dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
+/// [`LogStore`] documents the functions that have the same name there.
+impl<C: RaftTypeConfig> OpenStore<C> {
+    #[inline(never)]
+    fn open(dir: &Path, options: LogOptions) -> Result<Arc<Self>, OpenError> {
         if !options.create_if_missing && !fs::exists(dir) {
             return Err(OpenError::Missing { dir: dir.to_owned() });
         }
@@ -170,13 +165,8 @@ impl<C: RaftTypeConfig> LogStore<C> {
         Self::start(writer)
     }
 
-    /// Opens the log in `dir` for reading. This changes, creates and removes nothing, so it works on a
-    /// read-only file system. The store shows what [`open`](Self::open) would find. Every write fails. Nobody
-    /// can open the directory for writing until the store is dropped.
-    ///
-    /// # Errors
-    /// As [`open`](Self::open), and if there is no log.
-    pub fn open_read_only(dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
+    #[inline(never)]
+    fn open_read_only(dir: &Path, options: LogOptions) -> Result<Arc<Self>, OpenError> {
         let Writer { shared, journal, .. } = look(dir, Directory::open_read_only, &options)?;
         let refusal = StorageError::message(
             format!("writing to the log in {}", dir.display()),
@@ -184,17 +174,11 @@ impl<C: RaftTypeConfig> LogStore<C> {
         );
         let has_evidence = journal.evidence.reach().is_some();
         let read_only = Some(ReadOnly { refusal, _disk: journal.disk });
-        Ok(Self { handle: Arc::new(OpenStore { shared, thread: None, read_only, has_evidence }) })
+        Ok(Arc::new(Self { shared, thread: None, read_only, has_evidence }))
     }
 
-    /// Removes the files of the evidence from `dir`, which must not be open. Release 0.2.0 can then write to
-    /// the directory. That is durable when this returns. Stop
-    /// [demanding](LogOptions::demand_evidence) the evidence first.
-    ///
-    /// # Errors
-    /// As [`open`](Self::open), and if there is no log, or it [has lost writes](Self::has_lost_votes).
-    #[doc(alias = "high-water mark")]
-    pub fn remove_evidence(dir: &Path) -> Result<(), OpenError> {
+    #[inline(never)]
+    fn remove_evidence(dir: &Path) -> Result<(), OpenError> {
         let journal = look::<C>(dir, Directory::open, &LogOptions::default())?.journal;
         if journal.mark != Mark::None {
             return Err(OpenError::LostWrites { dir: dir.to_owned() });
@@ -206,7 +190,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     }
 
     /// Starts the threads.
-    pub(crate) fn start(mut writer: Writer<C>) -> Result<Self, OpenError> {
+    pub(crate) fn start(mut writer: Writer<C>) -> Result<Arc<Self>, OpenError> {
         let starting = |e| OpenError::io("starting the log's threads", e);
         writer.journal.spares.start().map_err(starting)?;
         writer.journal.prepare_spare(*writer.sizes.start());
@@ -215,7 +199,76 @@ impl<C: RaftTypeConfig> LogStore<C> {
         let (shared, has_evidence) = (writer.shared.clone(), writer.journal.evidence.reach().is_some());
         let thread = Thread::start("log-writer", Box::new(move || writer.run()));
         let thread = Some(thread.map_err(starting)?);
-        Ok(Self { handle: Arc::new(OpenStore { shared, thread, read_only: None, has_evidence }) })
+        Ok(Arc::new(Self { shared, thread, read_only: None, has_evidence }))
+    }
+
+    #[inline(never)]
+    fn group(&self, group: u64) -> Arc<Group<C>> {
+        self.shared.groups.lock().entry(group).or_insert_with(|| Group::new(group)).clone()
+    }
+
+    #[inline(never)]
+    fn old_logs(&self) -> BTreeMap<u64, u64> {
+        let groups: Vec<_> = self.shared.groups.lock().values().cloned().collect();
+        let (mut logs, mut newest) = (Vec::new(), 0);
+        for group in groups {
+            let (mut oldest, mut bytes) = (u64::MAX, 0);
+            for part in group.index.lock().extents.iter() {
+                let segment = part.segment.seed.number;
+                (oldest, newest, bytes) = (oldest.min(segment), newest.max(segment), bytes + part.bytes);
+            }
+            if bytes >= scaled(OLD_LOG_BYTES_MIN) {
+                logs.push((group.id, oldest, bytes));
+            }
+        }
+        logs.into_iter()
+            .filter(|(_, oldest, _)| oldest + 2 <= newest)
+            .map(|(id, _, bytes)| (id, bytes))
+            .collect()
+    }
+}
+
+/// The logs of all groups of a node, in one directory. See the [crate's page](crate).
+#[doc(alias("WAL", "write-ahead log", "group commit"))]
+pub struct LogStore<C: RaftTypeConfig> {
+    pub(crate) handle: Arc<OpenStore<IdsOf<C>>>,
+}
+
+impl<C: RaftTypeConfig> fmt::Debug for LogStore<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LogStore")
+    }
+}
+
+impl<C: RaftTypeConfig> LogStore<C> {
+    /// Opens the log in the directory `dir`. Blocks while it reads the newest segment. A log that has lost
+    /// writes opens too, and [says so](Self::is_set_back). So does a log on a full disk.
+    ///
+    /// # Errors
+    /// If the directory is in use, cannot be read, or does not hold what was written to it.
+    pub fn open(dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
+        OpenStore::open(dir, options).map(|handle| Self { handle })
+    }
+
+    /// Opens the log in `dir` for reading. This changes, creates and removes nothing, so it works on a
+    /// read-only file system. The store shows what [`open`](Self::open) would find. Every write fails. Nobody
+    /// can open the directory for writing until the store is dropped.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), and if there is no log.
+    pub fn open_read_only(dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
+        OpenStore::open_read_only(dir, options).map(|handle| Self { handle })
+    }
+
+    /// Removes the files of the evidence from `dir`, which must not be open. Release 0.2.0 can then write to
+    /// the directory. That is durable when this returns. Stop
+    /// [demanding](LogOptions::demand_evidence) the evidence first.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), and if there is no log, or it [has lost writes](Self::has_lost_votes).
+    #[doc(alias = "high-water mark")]
+    pub fn remove_evidence(dir: &Path) -> Result<(), OpenError> {
+        OpenStore::<IdsOf<C>>::remove_evidence(dir)
     }
 
     /// The log of a group. A group that was never written to is empty. Only one [`RaftLogStorage`] of a group
@@ -223,9 +276,13 @@ impl<C: RaftTypeConfig> LogStore<C> {
     ///
     /// [`RaftLogStorage`]: openraft_adapters::RaftLogStorage
     pub fn log(&self, group: u64) -> Arc<GroupLog<C>> {
-        let group =
-            self.handle.shared.groups.lock().entry(group).or_insert_with(|| Group::new(group)).clone();
-        Arc::new(GroupLog::new(self.handle.clone(), group))
+        Arc::new(GroupLog::new(self.handle.clone(), self.handle.group(group)))
+    }
+
+    /// Another handle of this store, for a type configuration with the same ids.
+    #[doc(hidden)]
+    pub fn cast<T: RaftTypeConfig<NodeId = C::NodeId, Node = C::Node>>(&self) -> LogStore<T> {
+        LogStore { handle: self.handle.clone() }
     }
 
     /// Removes the log of a group with its vote. Completes when this is durable. No core may use the log any
@@ -299,22 +356,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
     /// out.
     #[doc(alias = "compaction")]
     pub fn old_logs(&self) -> BTreeMap<u64, u64> {
-        let groups: Vec<_> = self.handle.shared.groups.lock().values().cloned().collect();
-        let (mut logs, mut newest) = (Vec::new(), 0);
-        for group in groups {
-            let (mut oldest, mut bytes) = (u64::MAX, 0);
-            for part in group.index.lock().extents.iter() {
-                let segment = part.segment.seed.number;
-                (oldest, newest, bytes) = (oldest.min(segment), newest.max(segment), bytes + part.bytes);
-            }
-            if bytes >= scaled(OLD_LOG_BYTES_MIN) {
-                logs.push((group.id, oldest, bytes));
-            }
-        }
-        logs.into_iter()
-            .filter(|(_, oldest, _)| oldest + 2 <= newest)
-            .map(|(id, _, bytes)| (id, bytes))
-            .collect()
+        self.handle.old_logs()
     }
 
     /// What the store has done since it was opened.

@@ -100,6 +100,15 @@ pub struct LogState<C: RaftTypeConfig> {
     pub log_bytes: u64,
 }
 
+impl<C: RaftTypeConfig> LogState<C> {
+    /// The same state for another type configuration with the same ids.
+    #[doc(hidden)]
+    pub fn cast<T: RaftTypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> LogState<T> {
+        let Self { vote, purged, last_log_id, leader_starts, memberships, committed, log_bytes } = self;
+        LogState { vote, purged, last_log_id, leader_starts, memberships, committed, log_bytes }
+    }
+}
+
 impl<C: RaftTypeConfig> Default for LogState<C> {
     fn default() -> Self {
         Self {

@@ -19,6 +19,14 @@ pub struct Snapshot<C: RaftTypeConfig> {
     pub source: Box<dyn SnapshotSource>,
 }
 
+impl<C: RaftTypeConfig> Snapshot<C> {
+    /// The same snapshot for another type configuration with the same ids.
+    #[doc(hidden)]
+    pub fn cast<T: RaftTypeConfig<NodeId = C::NodeId, Node = C::Node>>(self) -> Snapshot<T> {
+        Snapshot { meta: self.meta, source: self.source }
+    }
+}
+
 /// The [length](SnapshotSource::len) of a content that is made while it is read. It ends with the first read
 /// that returns no bytes. Only a cluster with the version
 /// [`STREAMS`](openraft_engine::ClusterVersion::STREAMS) has such snapshots.

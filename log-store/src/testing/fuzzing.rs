@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use openraft_adapters::DefaultIds;
 use openraft_adapters::engine::{BasicNode, LogId, Membership, StoreId, Vote};
 use openraft_adapters::fuzzing::{Cut, Decoder, SERDE_BASE_BYTES, Types};
 use openraft_adapters::{Entry, EntryPayload, EntryRange};
@@ -105,7 +106,7 @@ const LOG_ROUNDS: Decoder = Decoder {
     memory_per_byte: 100,
 };
 
-fn start(files: Arc<Files>) -> Result<Writer<Types>, OpenError> {
+fn start(files: Arc<Files>) -> Result<Writer<DefaultIds>, OpenError> {
     store::prepare(files, &LogOptions::default(), Box::new(|| Ok(SEED.tag)))
 }
 
@@ -118,7 +119,7 @@ fn read_all(files: Arc<Files>) -> Result<(), String> {
         let parts: Vec<_> = group.index.lock().extents.iter().map(|part| part.first..part.end).collect();
         for indexes in parts.into_iter().chain(std::iter::once(first..end)) {
             // Damaged entries are an error here, and no reason to refuse the log.
-            if let Ok(entries) = crate::log::read(group, indexes.clone(), u64::MAX) {
+            if let Ok(entries) = crate::log::read::<Types>(group, indexes.clone(), u64::MAX) {
                 assert!(entries.iter().map(|entry| entry.log_id.index).eq(indexes), "a read skips nothing");
             }
         }
@@ -141,17 +142,17 @@ fn written() -> Vec<Vec<u8>> {
     // Each truncation adds a point. With three, they are stored at the end of the segment.
     let first = vec![
         Work::Vote(Vote::new(1, 1).into()),
-        Work::Append(entries(0..3)),
+        Work::Append(entries(0..3).into()),
         Work::Truncate(2),
-        Work::Append(entries(2..5)),
+        Work::Append(entries(2..5).into()),
         Work::Truncate(4),
-        Work::Append(entries(4..6)),
+        Work::Append(entries(4..6).into()),
     ];
     let second = vec![
         Work::Committed(LogId::new(1, 1, 4)),
         Work::Purge(LogId::new(1, 1, 0)),
-        Work::Repair(entries(2..3)),
-        Work::Append(entries(6..8)),
+        Work::Repair(entries(2..3).into()),
+        Work::Append(entries(6..8).into()),
         Work::Mark(Mark::SetBack),
     ];
     let files = Files::with([vec![0; FILE_BYTES as usize], vec![0; FILE_BYTES as usize]]);
@@ -293,7 +294,7 @@ mod tests {
         let seeds = (LOG_ROUNDS.seeds)();
         let group = |seed: &[u8]| start(sealed(seed).unwrap()).unwrap().shared.groups.lock()[&3].clone();
         assert!(records(&seeds[1]).any(|(head, _)| kind(&head) == Some(Kind::Index)));
-        assert_eq!(crate::log::read(&group(&seeds[1]), 1..8, u64::MAX).unwrap().len(), 7);
+        assert_eq!(crate::log::read::<Types>(&group(&seeds[1]), 1..8, u64::MAX).unwrap().len(), 7);
         assert_eq!(group(&seeds[2]).index.lock().damaged.to_vec(), [Range { start: 0, end: 6 }]);
     }
 }

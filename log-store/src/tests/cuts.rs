@@ -10,6 +10,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use openraft_adapters::DefaultIds;
 use openraft_adapters::engine::LogId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -55,7 +56,7 @@ struct Seen {
 }
 
 /// One write to the log that `model` describes.
-fn random_work(shape: &Shape, random: &mut SmallRng, model: &Model) -> Work<T> {
+fn random_work(shape: &Shape, random: &mut SmallRng, model: &Model) -> Work<DefaultIds> {
     let (first, next) = (model.first(), model.next());
     let term = model.term.max(1);
     match random.random_range(0..20) {
@@ -70,17 +71,21 @@ fn random_work(shape: &Shape, random: &mut SmallRng, model: &Model) -> Work<T> {
         7 if random.random_bool(0.1) => Work::Remove,
         8 if next > first => {
             let from = random.random_range(0..model.entries.len());
-            Work::Repair(model.copy(from, random.random_range(1..5)))
+            Work::Repair(model.copy(from, random.random_range(1..5)).into())
         }
         _ => {
             let bytes = [10, 200, 2_000, 9_000][random.random_range(0..100usize).saturating_sub(60) / 11];
-            Work::Append(entries(term, next..next + random.random_range(1..5), bytes))
+            Work::Append(entries(term, next..next + random.random_range(1..5), bytes).into())
         }
     }
 }
 
 /// One round: the writes, and what the groups hold after them.
-fn random_round(shape: &Shape, random: &mut SmallRng, before: &[Model]) -> (Vec<(u64, Work<T>)>, Vec<Model>) {
+fn random_round(
+    shape: &Shape,
+    random: &mut SmallRng,
+    before: &[Model],
+) -> (Vec<(u64, Work<DefaultIds>)>, Vec<Model>) {
     let (mut after, last) = (before.to_vec(), before.len() - 1);
     let mut round = Vec::new();
     for _ in 0..random.random_range(1..=shape.writes) {
@@ -94,7 +99,7 @@ fn random_round(shape: &Shape, random: &mut SmallRng, before: &[Model]) -> (Vec<
     (round, after)
 }
 
-fn found(shape: &Shape, writer: &Writer<T>) -> Vec<Model> {
+fn found(shape: &Shape, writer: &Writer<DefaultIds>) -> Vec<Model> {
     shape
         .groups
         .clone()
@@ -178,7 +183,7 @@ fn a_second_power_failure_after_a_torn_end_loses_nothing_either() {
         // There are no live entries, so only the vote holds the segment.
         writer.round(&[(group(&writer, 1), vote(7))]).unwrap();
         disk.power_for(1);
-        writer.round(&[(group(&writer, 1), Work::Append(entries(7, 0..3, 2_000)))]).unwrap_err();
+        writer.round(&[(group(&writer, 1), Work::Append(entries(7, 0..3, 2_000).into()))]).unwrap_err();
         drop(writer);
         disk.restart();
         let mut writer = start(&disk, 2).unwrap();

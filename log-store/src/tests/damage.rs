@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use openraft_adapters::DefaultIds;
 use openraft_adapters::engine::{LogId, Vote};
 use openraft_adapters::{Entry, EntryPayload, EntryRange, RaftLogStorage, ReadError, flushed};
 use rand::rngs::SmallRng;
@@ -21,30 +22,30 @@ use crate::writer::Writer;
 pub(super) fn written(disk: &MemoryDisk) -> (Model, u64, u64) {
     let mut writer = start(disk, 1).unwrap();
     let mut model = Model::default();
-    let mut write = |writer: &mut Writer<T>, work| {
+    let mut write = |writer: &mut Writer<DefaultIds>, work| {
         model.change(&work);
         writer.round(&[(the_group(writer), work)]).unwrap();
     };
     write(&mut writer, vote(1));
     let mut next = 0;
     while writer.journal.next_number < 4 {
-        write(&mut writer, Work::Append(entries(1, next..next + 3, 700)));
+        write(&mut writer, Work::Append(entries(1, next..next + 3, 700).into()));
         next += 3;
     }
     write(&mut writer, Work::Purge(LogId::new(1, 1, 2)));
     write(&mut writer, vote(2));
-    write(&mut writer, Work::Append(entries(2, next..next + 1, 30)));
+    write(&mut writer, Work::Append(entries(2, next..next + 1, 30).into()));
     let files: Vec<u64> = writer.journal.segments.values().map(|segment| segment.file.id()).collect();
     (model, *files.last().unwrap(), files[0])
 }
 
-pub(super) fn the_group(writer: &Writer<T>) -> Arc<Group<T>> {
+pub(super) fn the_group(writer: &Writer<DefaultIds>) -> Arc<Group<DefaultIds>> {
     writer.shared.groups.lock().entry(7).or_insert_with(|| Group::new(7)).clone()
 }
 
 /// Checks that the log of the group is `model`, except for entries that are known to be damaged. Returns
 /// these.
-pub(super) fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64>, String> {
+pub(super) fn damaged_entries(group: &Group<DefaultIds>, model: &Model) -> Result<Vec<u64>, String> {
     let state = group.state.lock().to_log_state().unwrap();
     let last = model.entries.last().map(|(log_id, _)| *log_id).or(model.purged);
     let (found, known) =
@@ -54,7 +55,7 @@ pub(super) fn damaged_entries(group: &Group<T>, model: &Model) -> Result<Vec<u64
     }
     let mut damaged = Vec::new();
     for (log_id, data) in &model.entries {
-        match crate::log::read(group, log_id.index..log_id.index + 1, u64::MAX) {
+        match crate::log::read::<T>(group, log_id.index..log_id.index + 1, u64::MAX) {
             Ok(entries) => {
                 let whole = entries.iter().all(|entry| entry.log_id == *log_id && proposal(entry) == *data);
                 assert!(whole && !entries.is_empty(), "{log_id} is served as {entries:?}");
@@ -119,7 +120,7 @@ fn a_store_that_may_have_lost_votes_says_so_at_every_start() {
         assert!((5..40).contains(&term), "what is known is of before the damage: {term}");
         let number = writer.journal.next_number;
         while writer.journal.next_number < number + 2 {
-            super::write(&mut writer, 7, Work::Append(entries(50, next..next + 1, 700)));
+            super::write(&mut writer, 7, Work::Append(entries(50, next..next + 1, 700).into()));
             next += 1;
         }
     }
@@ -137,7 +138,7 @@ fn a_changed_bit_in_an_older_segment_is_reported_where_it_is_read_and_hides_no_o
     let group = the_group(&writer);
     let lost = damaged_entries(&group, &model).unwrap();
     assert_eq!(lost.len(), 3, "{lost:?} were in one record");
-    let error = crate::log::read(&group, lost[0]..lost[0] + 1, u64::MAX).unwrap_err().to_string();
+    let error = crate::log::read::<T>(&group, lost[0]..lost[0] + 1, u64::MAX).unwrap_err().to_string();
     assert!(
         error.contains("of group 7") && error.contains(&format!("file {old} is damaged at byte ")),
         "{error}"
@@ -179,12 +180,12 @@ fn repaired_entries_are_read_again_also_after_a_start() {
             for index in damaged_entries(&group, &model).unwrap() {
                 let (log_id, data) = &model.entries[(index - model.first()) as usize];
                 let entry = Entry::new(*log_id, EntryPayload::Normal(data.clone().into()));
-                let repair = Work::Repair(EntryRange::from_entries(vec![entry]));
+                let repair = Work::Repair(EntryRange::from_entries(vec![entry]).into());
                 writer.round(&[(group.clone(), repair)]).unwrap();
                 repairs += 1;
             }
             assert_eq!(damaged_entries(&group, &model), Ok(vec![]));
-            let next = Work::Append(entries(2, model.next()..model.next() + 4, 300));
+            let next = Work::Append(entries(2, model.next()..model.next() + 4, 300).into());
             model.change(&next);
             writer.round(&[(group, next)]).unwrap();
         }
@@ -198,7 +199,7 @@ fn an_entry_of_another_leader_repairs_nothing() {
     written(&disk);
     let mut writer = start(&disk, 2).unwrap();
     let group = the_group(&writer);
-    let refused = writer.round(&[(group, Work::Repair(entries(9, 5..6, 10)))]).unwrap();
+    let refused = writer.round(&[(group, Work::Repair(entries(9, 5..6, 10).into()))]).unwrap();
     assert!(refused[&0].to_string().contains("instead of"), "{refused:?}");
 }
 
@@ -241,7 +242,9 @@ fn a_repair_that_a_purge_has_overtaken_stores_what_is_left_of_it() {
     let (mut model, _, _) = written(&disk);
     let mut writer = start(&disk, 2).unwrap();
     let (purged, partly_purged) = (model.copy(0, 2), model.copy(1, 4));
-    for work in [Work::Purge(model.entries[2].0), Work::Repair(purged), Work::Repair(partly_purged)] {
+    for work in
+        [Work::Purge(model.entries[2].0), Work::Repair(purged.into()), Work::Repair(partly_purged.into())]
+    {
         model.change(&work);
         let refused = writer.round(&[(the_group(&writer), work)]).unwrap();
         assert!(refused.is_empty(), "{refused:?}");
@@ -256,9 +259,9 @@ fn a_first_sector_that_was_never_written_does_not_bring_back_the_earlier_use_of_
     let disk = MemoryDisk::new(7);
     let mut writer = start(&disk, 1).unwrap();
     let mut next = 0;
-    let mut write = |writer: &mut Writer<T>| {
+    let mut write = |writer: &mut Writer<DefaultIds>| {
         let group = the_group(writer);
-        writer.round(&[(group.clone(), Work::Append(entries(1, next..next + 1, 700)))]).unwrap();
+        writer.round(&[(group.clone(), Work::Append(entries(1, next..next + 1, 700).into()))]).unwrap();
         writer.round(&[(group, Work::Purge(LogId::new(1, 1, next)))]).unwrap();
         next += 1;
     };

@@ -1,7 +1,8 @@
 //! What a log must hold, kept in the simplest way.
 
+use openraft_adapters::DefaultIds;
 use openraft_adapters::engine::{LogId, Vote};
-use openraft_adapters::{Entry, EntryPayload, EntryRange};
+use openraft_adapters::{Entry, EntryBatch, EntryPayload, EntryRange};
 
 use crate::group::{Group, Work};
 
@@ -28,11 +29,15 @@ impl Model {
         self.first() + self.entries.len() as u64
     }
 
-    pub(crate) fn change(&mut self, work: &Work<T>) {
+    pub(crate) fn change(&mut self, work: &Work<DefaultIds>) {
         match work {
             Work::Vote(vote) => self.term = vote.vote.term,
             Work::Committed(committed) => self.committed = Some(*committed),
-            Work::Append(entries) => self.entries.extend(entries.iter().map(content)),
+            Work::Append(entries) if entries.indexes().is_none() => {}
+            Work::Append(entries) => {
+                let batch = EntryBatch::<T>::decode(entries.encoded().concat().into()).unwrap();
+                self.entries.extend(batch.entries().iter().map(content));
+            }
             Work::Repair(_) | Work::Mark(_) => {}
             Work::Remove => *self = Self::default(),
             Work::Truncate(since) => self.entries.retain(|(log_id, _)| log_id.index < *since),
@@ -53,13 +58,14 @@ impl Model {
     }
 
     /// What `group` holds.
-    pub(crate) fn of(group: &Group<T>) -> Self {
+    pub(crate) fn of(group: &Group<DefaultIds>) -> Self {
         let state = group.state.lock().to_log_state().unwrap();
         let first = state.purged.map_or(0, |purged| purged.index + 1);
         let next = state.last_log_id.map_or(0, |last| last.index + 1);
         let entries = if first < next {
             // A log that cannot be read is like no model.
-            crate::log::read(group, first..next, u64::MAX).unwrap_or_else(|_| entries(99, first..next, 0))
+            crate::log::read::<T>(group, first..next, u64::MAX)
+                .unwrap_or_else(|_| entries(99, first..next, 0))
         } else {
             EntryRange::empty()
         };
@@ -89,6 +95,6 @@ pub(crate) fn entries(term: u64, indexes: std::ops::Range<u64>, bytes: usize) ->
     EntryRange::from_entries(indexes.map(entry).collect())
 }
 
-pub(crate) fn vote(term: u64) -> Work<T> {
+pub(crate) fn vote(term: u64) -> Work<DefaultIds> {
     Work::Vote(Vote::new(term, 1).into())
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use openraft_adapters::DefaultIds;
 use openraft_adapters::system::thread::sleep;
 use openraft_adapters::{RaftLogStorage, flushed};
 use rustix::io::Errno;
@@ -20,8 +21,8 @@ use crate::writer::Writer;
 
 const OF_A_FILE: Call = Call::Sync { evidence: true };
 
-fn append(writer: &mut Writer<T>, indexes: std::ops::Range<u64>) {
-    indexes.for_each(|index| write(writer, 7, Work::Append(entries(1, index..index + 1, 100))));
+fn append(writer: &mut Writer<DefaultIds>, indexes: std::ops::Range<u64>) {
+    indexes.for_each(|index| write(writer, 7, Work::Append(entries(1, index..index + 1, 100).into())));
 }
 
 fn mark_of(disk: &MemoryDisk) -> Mark {
@@ -151,7 +152,7 @@ fn a_writer_that_waits_for_room_syncs_the_files_first() {
         let (call, bytes) =
             [(Call::Write { evidence: false }, 1), (Call::Create, 100_000)][seed as usize % 2];
         disk.fail(call, 1, Errno::NOSPC);
-        writer.round(&[(the_group(&writer), Work::Append(entries(1, 3..4, bytes)))]).unwrap_err();
+        writer.round(&[(the_group(&writer), Work::Append(entries(1, 3..4, bytes).into()))]).unwrap_err();
         disk.restart();
         go_back();
         assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");

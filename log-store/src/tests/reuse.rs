@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use openraft_adapters::DefaultIds;
 use openraft_adapters::engine::LogId;
 use openraft_adapters::{IoFlushed, RaftLogStorage, flushed};
 
@@ -13,9 +14,9 @@ use crate::group::Work;
 use crate::writer::Writer;
 
 /// Appends entries of 1,000 bytes and keeps the last 20.
-fn append_and_purge(writer: &mut Writer<T>, id: u64, indexes: std::ops::Range<u64>) {
+fn append_and_purge(writer: &mut Writer<DefaultIds>, id: u64, indexes: std::ops::Range<u64>) {
     for index in indexes {
-        write(writer, id, Work::Append(entries(1, index..index + 1, 1_000)));
+        write(writer, id, Work::Append(entries(1, index..index + 1, 1_000).into()));
         if index % 10 == 9 && index >= 20 {
             write(writer, id, Work::Purge(LogId::new(1, 1, index - 20)));
         }
@@ -38,7 +39,7 @@ fn a_group_that_writes_seldom_holds_back_no_segments() {
     let mut writer = start(&disk, 1).unwrap();
     let mut written = 0;
     for id in 10..40 {
-        write(&mut writer, id, Work::Append(entries(1, 0..2, 30)));
+        write(&mut writer, id, Work::Append(entries(1, 0..2, 30).into()));
         append_and_purge(&mut writer, 1, written..written + 50);
         written += 50;
     }
@@ -86,14 +87,14 @@ fn a_removed_group_gives_back_its_room_and_may_begin_anew() {
     for gone in [Work::Remove, Work::Purge(LogId::new(1, 1, 199))] {
         let disk = MemoryDisk::new(6);
         let mut writer = start(&disk, 1).unwrap();
-        write(&mut writer, 2, Work::Append(entries(1, 0..200, 1_000)));
+        write(&mut writer, 2, Work::Append(entries(1, 0..200, 1_000).into()));
         write(&mut writer, 2, vote(7));
         let next = if matches!(gone, Work::Remove) { 0 } else { 200 };
         write(&mut writer, 2, gone);
         if next == 0 {
             assert_eq!(Model::of(&group(&writer, 2)), Model::default());
         }
-        write(&mut writer, 2, Work::Append(entries(3, next..next + 2, 10)));
+        write(&mut writer, 2, Work::Append(entries(3, next..next + 2, 10).into()));
         append_and_purge(&mut writer, 1, 0..2_000);
         rooms.push(disk.bytes());
         drop(writer);
@@ -133,17 +134,17 @@ fn the_points_of_many_groups_do_not_grow_past_the_end_of_their_segment() {
     let mut writer = start(&disk, 1).unwrap();
     writer.sizes = 2 << 20..=2 << 20;
     let ids = u64::MAX - 2_000..u64::MAX;
-    let mut write_to_all = |work: &dyn Fn() -> Work<T>| {
+    let mut write_to_all = |work: &dyn Fn() -> Work<DefaultIds>| {
         let round: Vec<_> = ids.clone().map(|id| (group(&writer, id), work())).collect();
         writer.round(&round).unwrap();
     };
     write_to_all(&|| Work::Purge(LogId::new(1, 1, FIRST - 1)));
     for index in FIRST..FIRST + 3 {
-        write_to_all(&|| Work::Append(entries(1, index..index + 1, 10)));
+        write_to_all(&|| Work::Append(entries(1, index..index + 1, 10).into()));
     }
     let (newest, mut index) = (writer.journal.newest, 0);
     while writer.journal.newest == newest {
-        write(&mut writer, 1, Work::Append(entries(1, index..index + 1, 1_000)));
+        write(&mut writer, 1, Work::Append(entries(1, index..index + 1, 1_000).into()));
         index += 1;
     }
     drop(writer);
