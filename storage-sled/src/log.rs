@@ -7,8 +7,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use openraft_adapters::engine::{RaftEntry, SavedVote};
 use openraft_adapters::{
-    EntryRange, IoFlushed, LogIdOf, LogState, RaftLogReader, RaftLogStorage, RaftTypeConfig, ReadError,
-    SavedVoteOf, StorageError, StoredMembershipOf,
+    EntryRange, IdsOf, IoFlushed, LogIdOf, LogState, RaftLogReader, RaftLogStorage, RaftTypeConfig,
+    ReadError, SavedVoteOf, StorageError, StoredMembershipOf,
 };
 use openraft_log_store::GroupLog;
 
@@ -25,7 +25,7 @@ use crate::handle::Handle;
 pub struct SledLog<C: RaftTypeConfig> {
     // Dropped before the handle, which unlocks the directory.
     log: Arc<GroupLog<C>>,
-    handle: Arc<Handle<C>>,
+    handle: Arc<Handle<IdsOf<C>>>,
     group: u64,
 }
 
@@ -36,8 +36,8 @@ impl<C: RaftTypeConfig> fmt::Debug for SledLog<C> {
 }
 
 impl<C: RaftTypeConfig> SledLog<C> {
-    pub(crate) fn new(handle: Arc<Handle<C>>, group: u64) -> Self {
-        Self { log: handle.logs.log(group), handle, group }
+    pub(crate) fn new(handle: Arc<Handle<IdsOf<C>>>, group: u64) -> Self {
+        Self { log: handle.logs.cast().log(group), handle, group }
     }
 
     /// Submits a write by `submit`. The write to a frozen store goes to sled's writer instead, which refuses
@@ -121,7 +121,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
 
 struct Reader<C: RaftTypeConfig> {
     reader: Arc<dyn RaftLogReader<C>>,
-    _handle: Arc<Handle<C>>,
+    _handle: Arc<Handle<IdsOf<C>>>,
 }
 
 #[async_trait]

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_adapters::engine::ClusterId;
-use openraft_adapters::{Identity, IdentityStore, RaftLogStorage, RaftTypeConfig, ReplicaOf, StorageError};
+use openraft_adapters::{
+    Identity, IdentityStore, IdsOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, StorageError,
+};
 use openraft_log_store::LogMetrics;
 
 use crate::db::metrics::SledMetrics;
@@ -23,9 +25,9 @@ use crate::snapshot::{SledSnapshots, SnapshotRegistry};
 /// writer finishes the queued writes, and the directory is unlocked.
 #[doc(alias = "data directory")]
 pub struct SledStore<C: RaftTypeConfig> {
-    pub(crate) handle: Arc<Handle<C>>,
-    pub(crate) identity: IdentityState<C>,
-    pub(crate) snapshots: SnapshotRegistry<C>,
+    pub(crate) handle: Arc<Handle<IdsOf<C>>>,
+    pub(crate) identity: IdentityState<IdsOf<C>>,
+    pub(crate) snapshots: SnapshotRegistry<IdsOf<C>>,
     /// The damage that the opening has found outside the log, in words.
     pub(crate) found: Vec<String>,
 }
@@ -33,12 +35,12 @@ pub struct SledStore<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> SledStore<C> {
     /// The log of `group`. A group is created by its first write. Only one core may write to each group.
     pub fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<C>> {
-        Arc::new(SledLog::new(self.handle.clone(), group))
+        Arc::new(SledLog::<C>::new(self.handle.clone(), group))
     }
 
     /// The snapshots of `group`.
     pub fn snapshots(&self, group: u64) -> SledSnapshots<C> {
-        self.snapshots.group(&self.handle, group)
+        SledSnapshots(self.snapshots.group(&self.handle, group))
     }
 
     /// The groups that have a snapshot, in ascending order.

@@ -211,7 +211,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
     }
 
     async fn copy_log(&self, group: u64, output: &mut BatchWriter<'_>) -> Result<(), StorageError> {
-        let (log, limits) = (self.handle.logs.log(group), &self.handle.shared.limits);
+        let (log, limits) = (self.handle.logs.cast::<C>().log(group), &self.handle.shared.limits);
         let log = openraft_adapters::RaftLogStorage::<C>::reader(&*log);
         let head = Head::<C>::of(&self.log(group).log_state().await?);
         let (mut old, mut indexes) = (OldLog::new(group, limits), head.indexes());

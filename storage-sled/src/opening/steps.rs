@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft_adapters::system::thread::SlowMutex;
-use openraft_adapters::{Identity, RaftTypeConfig};
+use openraft_adapters::{DefaultIds, Identity, IdsOf, RaftTypeConfig};
 use openraft_log_store::LogStore;
 use parking_lot::Mutex;
 
@@ -25,6 +25,7 @@ use super::writer_start::WriterStart;
 use crate::db::database::{self, Database, Sizes};
 use crate::db::evidence;
 use crate::db::shared::{Frozen, Limits, SharedStore};
+use crate::db::tree::Tree;
 use crate::directory::disk::{self, Disk};
 use crate::directory::error::OpenError;
 use crate::directory::files::Temporary;
@@ -48,22 +49,47 @@ pub(crate) struct Opening {
     pub(crate) cache_bytes: u64,
 }
 
+/// The fields of a [`SledStore`].
+struct Opened<C: RaftTypeConfig> {
+    handle: Arc<Handle<C>>,
+    identity: IdentityState<C>,
+    snapshots: SnapshotRegistry<C>,
+    found: Vec<String>,
+}
+
+/// [`legacy::upgrade::move_logs`], the only step that needs the type of the application's proposals.
+type MoveLogs<C> = fn(&Path, &Path, &Tree) -> Result<LogStore<C>, OpenError>;
+
+openraft_adapters::precompile!(Opening::open_or_catch::<DefaultIds>);
+
 impl Opening {
     /// Opens the store. With `new` it is one that is being created, for this identity.
     pub(crate) fn run<C: RaftTypeConfig>(
         self,
         new: Option<Identity<C::NodeId>>,
     ) -> Result<Arc<SledStore<C>>, OpenError> {
+        let Opened { handle, identity, snapshots, found } =
+            self.open_or_catch::<IdsOf<C>>(new, legacy::upgrade::move_logs::<C>)?;
+        Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
+    }
+
+    #[inline(never)]
+    fn open_or_catch<C: RaftTypeConfig>(
+        self,
+        new: Option<Identity<C::NodeId>>,
+        move_logs: MoveLogs<C>,
+    ) -> Result<Opened<C>, OpenError> {
         let dir = self.dir.clone();
         // sled returns an error for most damage, but panics for some.
-        catch_unwind(AssertUnwindSafe(|| self.open(new)))
+        catch_unwind(AssertUnwindSafe(|| self.open(new, move_logs)))
             .unwrap_or_else(|_| Err(OpenError::damaged(&dir, "sled panicked while it read its database")))
     }
 
     fn open<C: RaftTypeConfig>(
         self,
         new: Option<Identity<C::NodeId>>,
-    ) -> Result<Arc<SledStore<C>>, OpenError> {
+        move_logs: MoveLogs<C>,
+    ) -> Result<Opened<C>, OpenError> {
         let (dir, created) = (self.dir.as_path(), new.is_some());
         let mut found = Vec::new();
         let (db, identity) = self.open_with_identity::<C>(new, &mut found)?;
@@ -73,7 +99,7 @@ impl Opening {
 
         let frozen = self.frozen::<C>(&db)?;
         let mut temporary = None;
-        let logs = Arc::new(self.open_logs::<C>(&db, frozen, &mut temporary, &mut found)?);
+        let logs = Arc::new(self.open_logs::<C>(&db, frozen, &mut temporary, &mut found, move_logs)?);
         let mut snapshots = self.open_snapshots::<C>(&db, frozen, &mut temporary)?;
         if found.is_empty() && !logs.is_set_back() {
             found.extend(losses::of_records(&db, &logs, &snapshots, identity.replica()));
@@ -94,7 +120,7 @@ impl Opening {
         let thread = start.spawn()?;
         let handle = Arc::new(Handle::new(logs, shared, thread, is_set_back));
         let snapshots = SnapshotRegistry::new(&handle, snapshots.found);
-        Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
+        Ok(Opened { handle, identity, snapshots, found })
     }
 
     fn into_shared(
@@ -254,13 +280,14 @@ impl Opening {
         frozen: Option<Frozen>,
         temporary: &mut Option<Temporary>,
         found: &mut Vec<String>,
+        move_logs: MoveLogs<C>,
     ) -> Result<LogStore<C>, OpenError> {
         let (dir, format) = (self.dir.as_path(), self.marker.format);
         if self.marker.stage == Stage::Creating {
             return segments::create(dir, dir);
         }
         if format < SEGMENTS {
-            return legacy::upgrade::move_logs(dir, self.place::<C>(db, frozen, temporary)?, db);
+            return move_logs(dir, self.place::<C>(db, frozen, temporary)?, db);
         }
         let access = if frozen.is_some() { Access::ReadOnly } else { Access::ReadWrite };
         if let Some(logs) = segments::open(dir, format, access)? {

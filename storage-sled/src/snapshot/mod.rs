@@ -6,13 +6,15 @@
 //! - `stored`: one complete snapshot.
 //! - `dir`, `file`: the names of the files, and their format.
 //! - `io`: writes and reads them on blocking threads.
+//! - `typed`: the public types, which only add the application's type parameter.
 
 pub(crate) mod dir;
 pub(crate) mod file;
 mod io;
 mod stored;
+mod typed;
 
-use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -22,7 +24,7 @@ use dir as snapshot_dir;
 use litemap::LiteMap;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_adapters::{
-    RaftTypeConfig, Snapshot, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
+    DefaultIds, RaftTypeConfig, Snapshot, SnapshotMetaOf, SnapshotSink, SnapshotStore, StorageError,
 };
 use parking_lot::Mutex;
 
@@ -31,6 +33,7 @@ use crate::handle::Handle;
 use dir::FoundGroup;
 use io::{SnapshotOutput, Source};
 use stored::StoredSnapshot;
+pub use typed::{SledSnapshots, SnapshotWriter};
 
 /// Where a snapshot comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,13 +100,14 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
         Self(Mutex::new(Groups { known: groups, first_number: 1 }))
     }
 
-    pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> SledSnapshots<C> {
+    #[inline(never)]
+    pub(crate) fn group(&self, handle: &Arc<Handle<C>>, group: u64) -> GroupSnapshots<C> {
         let Groups { known, first_number } = &mut *self.0.lock();
         let of_group = known.entry(group).or_insert_with(|| Group::new(None, *first_number, false)).clone();
-        SledSnapshots { handle: handle.clone(), group, of_group }
+        GroupSnapshots { handle: handle.clone(), group, of_group }
     }
 
-    /// Forgets the groups that have no snapshot, have lost none, and of which nobody has a [`SledSnapshots`].
+    /// Forgets the groups that have no snapshot, have lost none, and of which nobody has a [`GroupSnapshots`].
     pub(crate) fn forget_unused(&self) {
         let Groups { known, first_number } = &mut *self.0.lock();
         known.retain(|_, group| {
@@ -123,41 +127,42 @@ impl<C: RaftTypeConfig> SnapshotRegistry<C> {
     }
 }
 
-/// The snapshots of one group, for a state machine. It is cheap to clone. The store stays open as long as a
-/// clone exists.
-pub struct SledSnapshots<C: RaftTypeConfig> {
+/// What is behind a [`SledSnapshots`], which documents the methods.
+pub(crate) struct GroupSnapshots<C: RaftTypeConfig> {
     handle: Arc<Handle<C>>,
     group: u64,
     of_group: Arc<Group<C>>,
 }
 
-impl<C: RaftTypeConfig> Clone for SledSnapshots<C> {
+impl<C: RaftTypeConfig> Clone for GroupSnapshots<C> {
     fn clone(&self) -> Self {
         Self { handle: self.handle.clone(), group: self.group, of_group: self.of_group.clone() }
     }
 }
 
-impl<C: RaftTypeConfig> fmt::Debug for SledSnapshots<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SledSnapshots(group {} in {})", self.group, self.handle.shared.dir.display())
-    }
-}
+openraft_adapters::precompile!(
+    SnapshotRegistry::<DefaultIds>::group,
+    GroupSnapshots::<DefaultIds>::as_store,
+    GroupSnapshots::<DefaultIds>::remove_all,
+);
 
-impl<C: RaftTypeConfig> SledSnapshots<C> {
-    /// The current snapshot. Its content can still be read if a newer snapshot replaces it.
-    pub fn current(&self) -> Option<Snapshot<C>> {
+impl<C: RaftTypeConfig> GroupSnapshots<C> {
+    /// Applications that call through this reuse the precompiled code.
+    #[inline(never)]
+    fn as_store(&self) -> &dyn SnapshotStore<C> {
+        self
+    }
+
+    fn current(&self) -> Option<Snapshot<C>> {
         self.of_group.state.lock().current.clone().map(|stored| self.snapshot_of(stored))
     }
 
-    /// Whether the group has had a snapshot whose description cannot be read any more, and has no other.
-    pub fn is_lost(&self) -> bool {
+    fn is_lost(&self) -> bool {
         let state = self.of_group.state.lock();
         state.found_lost && state.current.is_none()
     }
 
-    /// The snapshot `meta`, if it was received completely and is not installed yet. The state machine
-    /// restores it before it calls [`install`](Self::install).
-    pub fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
+    fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
         let received = self.of_group.state.lock().received.clone();
         received.filter(|stored| stored.meta() == meta).map(|stored| self.snapshot_of(stored))
     }
@@ -166,25 +171,11 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         Snapshot { meta: stored.meta().clone(), source: Box::new(Source::new(self.group, stored)) }
     }
 
-    /// Writes a snapshot. When this returns, it is durable and is the current one. But if the current
-    /// snapshot covers more, that one stays, and the new one is removed.
-    ///
-    /// # Errors
-    /// If the snapshot cannot be written. The current one stays.
-    pub async fn write(&self, meta: SnapshotMetaOf<C>, content: Bytes) -> Result<(), StorageError> {
-        let mut writer = self.writer(meta);
-        writer.write(content).await?;
-        writer.finish().await
+    fn writer(&self, meta: SnapshotMetaOf<C>) -> Writer<C> {
+        Writer::new(self.clone(), self.output(meta))
     }
 
-    /// Returns a writer for a snapshot of this node's own state. If the writer is dropped before it has
-    /// finished, what it has written is removed.
-    pub fn writer(&self, meta: SnapshotMetaOf<C>) -> SnapshotWriter<C> {
-        SnapshotWriter::new(self.clone(), self.output(meta))
-    }
-
-    /// Returns a sink for the snapshot `meta`, which another node is about to send.
-    pub fn sink(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink> {
+    fn sink(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink> {
         Box::new(Sink::new(self.clone(), self.output(meta.clone())))
     }
 
@@ -198,19 +189,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         SnapshotOutput::new(self.handle.clone(), path, meta)
     }
 
-    /// Makes the received snapshot `meta` the current one. This is atomic: after a crash, either this
-    /// snapshot is the current one, or the one before it. The change is durable when this returns. It also
-    /// replaces a current one with the same description, which may be damaged. If none was received since
-    /// `meta` became the current one, nothing changes.
-    ///
-    /// # Errors
-    /// If this snapshot was not received completely since the store was opened, if the write fails, or if the
-    /// current one covers more and can be read. If a read of the current one has failed, an older snapshot
-    /// replaces it: with the log behind that one, the node has its whole state again.
-    ///
-    /// # Cancellation
-    /// If the future is dropped after it was polled, the snapshot still becomes the current one.
-    pub async fn install(&self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
+    async fn install(&self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
         let (this, meta) = (self.clone(), meta.clone());
         self.replace(move |shared| {
             let refused = |reason: &str| {
@@ -250,15 +229,10 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
         Ok(())
     }
 
-    /// Removes all snapshots of the group, also damaged ones. Completes when it is durable that there is no
-    /// current one. No state machine may use them any more. A snapshot that was begun earlier and is finished
-    /// later fails.
-    ///
-    /// # Errors
-    /// If they cannot be removed.
-    pub async fn remove_all(&self) -> Result<(), StorageError> {
+    #[inline(never)]
+    fn remove_all(&self) -> Pin<Box<dyn Future<Output = Result<(), StorageError>> + Send + '_>> {
         let this = self.clone();
-        self.replace(move |shared| {
+        Box::pin(self.replace(move |shared| {
             let old = {
                 let mut state = this.of_group.state.lock();
                 (state.found_lost, state.removed_below) = (false, state.next_number);
@@ -268,8 +242,7 @@ impl<C: RaftTypeConfig> SledSnapshots<C> {
                 .map_err(|error| failed(shared, "removing", &error))?;
             drop(old);
             Ok(())
-        })
-        .await
+        }))
     }
 
     /// Runs `step` on a blocking thread, and no other one for this group meanwhile.
@@ -318,66 +291,53 @@ fn failed(shared: &SharedStore, action: &str, error: &std::io::Error) -> Storage
 }
 
 #[async_trait]
-impl<C: RaftTypeConfig> SnapshotStore<C> for SledSnapshots<C> {
+impl<C: RaftTypeConfig> SnapshotStore<C> for GroupSnapshots<C> {
     fn current(&self) -> Option<Snapshot<C>> {
-        SledSnapshots::current(self)
+        GroupSnapshots::current(self)
     }
 
     fn writer(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink> {
-        Box::new(SledSnapshots::writer(self, meta.clone()))
+        Box::new(GroupSnapshots::writer(self, meta.clone()))
     }
 
     fn sink(&self, meta: &SnapshotMetaOf<C>) -> Box<dyn SnapshotSink> {
-        SledSnapshots::sink(self, meta)
+        GroupSnapshots::sink(self, meta)
     }
 
     fn received(&self, meta: &SnapshotMetaOf<C>) -> Option<Snapshot<C>> {
-        SledSnapshots::received(self, meta)
+        GroupSnapshots::received(self, meta)
     }
 
     async fn install(&self, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
-        SledSnapshots::install(self, meta).await
+        GroupSnapshots::install(self, meta).await
     }
 }
 
-/// Writes a snapshot of this node's own state, in pieces of any size. See [`SledSnapshots::writer`].
-pub struct SnapshotWriter<C: RaftTypeConfig> {
-    snapshots: SledSnapshots<C>,
+/// Writes a snapshot of this node's own state.
+struct Writer<C: RaftTypeConfig> {
+    snapshots: GroupSnapshots<C>,
     output: SnapshotOutput<C>,
 }
 
-impl<C: RaftTypeConfig> SnapshotWriter<C> {
-    pub(crate) fn new(snapshots: SledSnapshots<C>, output: SnapshotOutput<C>) -> Self {
+impl<C: RaftTypeConfig> Writer<C> {
+    fn new(snapshots: GroupSnapshots<C>, output: SnapshotOutput<C>) -> Self {
         Self { snapshots, output }
     }
 
-    /// Adds `content` at the end. If the disk is slow, this waits for it.
-    ///
-    /// # Errors
-    /// If the store fails. Drop the writer then.
-    pub async fn write(&mut self, content: Bytes) -> Result<(), StorageError> {
-        self.output.write(content).await
-    }
-
-    /// Completes the snapshot after its last piece. When this returns, it is durable and is the current one,
-    /// unless the current one covers more.
-    ///
-    /// # Errors
-    /// If the snapshot could not be made durable. The current one stays.
-    pub async fn finish(self) -> Result<(), StorageError> {
+    async fn finish(self) -> Result<(), StorageError> {
         let stored = self.output.finish().await?;
         self.snapshots.keep_written(stored).await
     }
 }
 
 #[async_trait]
-impl<C: RaftTypeConfig> SnapshotSink for SnapshotWriter<C> {
+impl<C: RaftTypeConfig> SnapshotSink for Writer<C> {
     async fn write_at(&mut self, offset: u64, chunk: Bytes) -> Result<(), StorageError> {
         self.output.write_at("writing", offset, chunk).await
     }
 
     async fn finish(self: Box<Self>) -> Result<(), StorageError> {
-        SnapshotWriter::finish(*self).await
+        Writer::finish(*self).await
     }
 
     async fn abort(self: Box<Self>) {
@@ -387,12 +347,12 @@ impl<C: RaftTypeConfig> SnapshotSink for SnapshotWriter<C> {
 
 /// Receives a snapshot from another node.
 pub(crate) struct Sink<C: RaftTypeConfig> {
-    snapshots: SledSnapshots<C>,
+    snapshots: GroupSnapshots<C>,
     output: SnapshotOutput<C>,
 }
 
 impl<C: RaftTypeConfig> Sink<C> {
-    pub(crate) fn new(snapshots: SledSnapshots<C>, output: SnapshotOutput<C>) -> Self {
+    pub(crate) fn new(snapshots: GroupSnapshots<C>, output: SnapshotOutput<C>) -> Self {
         Self { snapshots, output }
     }
 }
@@ -427,7 +387,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = SledStore::<T>::open(dir.path(), SledOptions::new(1, "test")).unwrap();
         let known = || store.snapshots.0.lock().known.keys().copied().collect::<Vec<_>>();
-        let next_number = |group| store.snapshots(group).of_group.state.lock().next_number;
+        let next_number = |group| store.snapshots(group).0.of_group.state.lock().next_number;
         let meta = SnapshotMetaOf::<T> {
             last_log_id: None,
             membership: Default::default(),
