@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    GroupQuestion, GroupReply, GroupRequest, GroupServer, JoinReply, JoinRequest, JoinServer, RaftTypeConfig,
+    GroupQuestion, GroupReply, GroupRequest, GroupServer, JoinReply, JoinRequest, RaftTypeConfig,
 };
 use openraft_engine::ClusterId;
 

@@ -86,6 +86,8 @@
 //! Each module uses only those before it.
 //!
 //! - `error`, `parts`: the errors, and [`MultiParts`]. `concurrent`: the same work for many groups.
+//! - `erased`: the application's store, network and cores behind traits that do not name its commands. So the
+//!   modules from here on are compiled once for all applications.
 //! - `placement`: which nodes should have and lead which groups: [`place`], [`preferred_leader`].
 //! - `peers`: how a node asks others about a group.
 //! - `running`: one replica.
@@ -111,10 +113,12 @@
 //!   - `idle_logs`: lets idle groups purge their logs. `restoring`: starts replicas that have lost their
 //!     snapshot. `versions`: raises groups to the version of the cluster.
 //! - `handler`: answers the requests of other nodes.
-//! - `multi`: [`MultiRaft`], the handle.
+//! - `groups`: starts all of this, and has the calls. `multi`: [`MultiRaft`], the typed handle around it.
 
 mod concurrent;
+mod erased;
 mod error;
+mod groups;
 mod handler;
 mod lifecycle;
 mod multi;
@@ -125,8 +129,8 @@ mod running;
 mod table;
 mod upkeep;
 
+pub use erased::reading::ReplicaCheck;
 pub use error::{GroupError, MultiError};
-pub use lifecycle::checking::ReplicaCheck;
 pub use lifecycle::halting::{HaltedReplica, KeepCut};
 pub use multi::MultiRaft;
 pub use openraft_core::{Config, Raft, SharedBudget};

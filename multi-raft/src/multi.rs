@@ -4,46 +4,38 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use openraft_adapters::{LogIdOf, RaftLogStorage, RaftTypeConfig, SnapshotStore};
+use openraft_adapters::{GroupStore, IdsOf, LogIdOf, RaftLogStorage, RaftTypeConfig, SnapshotStore};
 use openraft_core::Raft;
 use openraft_engine::{ClusterId, StoreId};
+use tokio::sync::oneshot;
 
-use crate::concurrent::for_each;
+use crate::erased::reading::ReplicaCheck;
 use crate::error::{GroupError, MultiError};
-use crate::handler::GroupRequestHandler;
-use crate::lifecycle::checking::ReplicaCheck;
-use crate::lifecycle::founding::Founder;
-use crate::lifecycle::halting::{self, Halted, HaltedReplica, KeepCut};
+use crate::groups::{self, Groups};
+use crate::lifecycle::halting::{self, Halted, HaltedReplica, KeepAnyCut, KeepCut};
 use crate::lifecycle::joining::JoinAs;
-use crate::lifecycle::replicas::Replicas;
-use crate::lifecycle::{assigned, creation, discarding, excluded, joining, leaving};
 use crate::parts::{MultiParts, OWN_GROUP};
-use crate::running::address::tell_address;
 use crate::running::status::{GroupReplica, GroupStatus};
-use crate::upkeep;
-use crate::upkeep::leaders;
-use crate::upkeep::survey::SurveyCache;
 
 /// The Raft groups (shards) of one node. Cheap to clone; all clones are the same. When the last clone is
 /// dropped, all replicas stop.
 #[doc(alias("shard", "partition"))]
 pub struct MultiRaft<C: RaftTypeConfig> {
-    inner: Arc<Replicas<C>>,
-    founder: Arc<Founder<C>>,
+    groups: Arc<dyn Groups<IdsOf<C>>>,
+    store: Arc<dyn GroupStore<C>>,
 }
 
 impl<C: RaftTypeConfig> Clone for MultiRaft<C> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), founder: self.founder.clone() }
+        Self { groups: self.groups.clone(), store: self.store.clone() }
     }
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for MultiRaft<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let groups = self.inner.lock().all_running().count();
-        write!(f, "MultiRaft(node {}, {groups} groups)", self.inner.parts.node_id)
+        let groups = self.groups.replicas().lock().all_running().count();
+        write!(f, "MultiRaft(node {}, {groups} groups)", self.groups.replicas().parts.node_id)
     }
 }
 
@@ -59,20 +51,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         if parts.network.for_group(OWN_GROUP + 1).is_none() {
             return Err(MultiError::Network);
         }
-        let (records, logged) = (parts.store.records()?, parts.store.logged_groups()?);
-        let process = parts.store.draw()?;
-        let inner = Arc::new(Replicas::new(parts));
-        let founder = Arc::new(Founder::new(inner.parts.env.now()));
-        inner.restart_all(records, logged).await;
-        let (surveys, disk_is_stuck) = (Arc::new(SurveyCache::new()), Arc::new(AtomicBool::new(false)));
-        inner.parts.mailboxes.answer_by(Arc::new(GroupRequestHandler {
-            replicas: Arc::downgrade(&inner),
-            surveys: surveys.clone(),
-            process,
-            disk_is_stuck: disk_is_stuck.clone(),
-        }));
-        upkeep::spawn(&inner, surveys, disk_is_stuck);
-        Ok(Self { inner, founder })
+        let store = parts.store.clone();
+        Ok(Self { groups: groups::start(parts.erased()).await?, store })
     }
 
     /// Creates the group `group` with this node as its only member, and waits until it leads. If this node
@@ -92,7 +72,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
     pub async fn lead(&self, group: u64) -> Result<Raft<C>, GroupError> {
-        self.founder.lead(&self.inner, group).await
+        Ok(self.groups.lead(group).await?.typed().clone())
     }
 
     /// Creates the group `group` with these voters. Call it on each of them, with the same list, in any
@@ -114,7 +94,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         group: u64,
         voters: BTreeMap<C::NodeId, C::Node>,
     ) -> Result<Raft<C>, GroupError> {
-        creation::create(&self.inner, &self.founder, group, voters).await
+        Ok(self.groups.create(group, voters).await?.typed().clone())
     }
 
     /// Creates a replica of the group `group`, and asks `members` to admit it. One that answers is enough.
@@ -131,7 +111,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// If the future is dropped, the replica continues to ask, also after a restart. [`leave`](Self::leave)
     /// ends this.
     pub async fn join(&self, group: u64, members: Vec<C::Node>) -> Result<Raft<C>, GroupError> {
-        joining::join(&self.inner, group, members, JoinAs::Voter).await
+        Ok(self.groups.join(group, members, JoinAs::Voter).await?.typed().clone())
     }
 
     /// Like [`join`](Self::join), but the replica stays a learner: it receives the log and has no vote.
@@ -142,7 +122,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// Like [`join`](Self::join).
     pub async fn join_as_learner(&self, group: u64, members: Vec<C::Node>) -> Result<Raft<C>, GroupError> {
-        joining::join(&self.inner, group, members, JoinAs::Learner).await
+        Ok(self.groups.join(group, members, JoinAs::Learner).await?.typed().clone())
     }
 
     /// Removes this node from the group, and then its replica with all data. It may join again, as a new
@@ -159,7 +139,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the node leaves anyway.
     pub async fn leave(&self, group: u64) -> Result<(), GroupError> {
-        leaving::leave(&self.inner, group).await
+        self.groups.leave(group).await
     }
 
     /// Ends the whole group and removes its data on all nodes. Its number is refused from then on. Nodes that
@@ -172,7 +152,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the group may still be destroyed.
     pub async fn destroy(&self, group: u64) -> Result<(), GroupError> {
-        leaving::destroy(&self.inner, group).await
+        self.groups.destroy(group).await
     }
 
     /// Drops this node's replica of a group in whatever state it is: running, stopped, or failed at its
@@ -199,7 +179,15 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         T: Send + 'static,
         F: Future<Output = Result<T, String>> + Send,
     {
-        discarding::discard(&self.inner, group, keep).await
+        let (store, (tell, told)) = (self.store.clone(), oneshot::channel());
+        let keep = async move {
+            let kept = keep(store.log(group), store.snapshots(group)).await?;
+            // The caller may have given up.
+            let _ = tell.send(kept);
+            Ok(())
+        };
+        self.groups.discard(group, Box::pin(keep)).await?;
+        Ok(told.await.expect("a replica is discarded only after `keep` has succeeded"))
     }
 
     /// Creates a replica with the store `store_id`, in the group with the id `group_id`. It asks `members` to admit
@@ -221,7 +209,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         store_id: StoreId,
         members: Vec<C::Node>,
     ) -> Result<(), GroupError> {
-        assigned::create(&self.inner, group, group_id, store_id, members, true).await
+        self.groups.create_assigned(group, group_id, store_id, members, JoinAs::Voter).await
     }
 
     /// Like [`create_assigned`](Self::create_assigned), but a replica that joins stays a learner until the caller makes it
@@ -239,7 +227,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         store_id: StoreId,
         members: Vec<C::Node>,
     ) -> Result<(), GroupError> {
-        assigned::create(&self.inner, group, group_id, store_id, members, false).await
+        self.groups.create_assigned(group, group_id, store_id, members, JoinAs::Learner).await
     }
 
     /// **Deletes this node's replica** if its group has the id `group_id`, without asking anybody. The number stays
@@ -251,7 +239,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the replica is deleted anyway.
     pub async fn drop_abandoned(&self, group: u64, group_id: ClusterId) -> Result<(), GroupError> {
-        assigned::drop_abandoned(&self.inner, group, group_id).await
+        self.groups.drop_abandoned(group, group_id).await
     }
 
     /// Deletes this node's replica if it has neither entries nor a snapshot, without asking anybody. The group may
@@ -263,7 +251,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the replica is deleted anyway.
     pub async fn drop_empty(&self, group: u64) -> Result<(), GroupError> {
-        assigned::drop_empty(&self.inner, group).await
+        self.groups.drop_empty(group).await
     }
 
     /// Asks the group whether this node's replica is still a member, and deletes it if a leader confirms that it is
@@ -272,11 +260,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the replica may still be deleted.
     pub async fn drop_if_removed(&self, group: u64) {
-        if let Some(running) =
-            self.inner.running(group).filter(|running| running.identity.group_id().is_some())
-        {
-            excluded::check_member(&self.inner, &running, running.others()).await;
-        }
+        self.groups.drop_if_removed(group).await;
     }
 
     /// Reads the log, the snapshot and the state on disk of this node's replica, and says how much of it a recovery can
@@ -291,14 +275,14 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, a repair goes on.
     pub async fn check(&self, group: u64) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
-        halting::check(&self.inner, group).await
+        self.groups.check(group).await
     }
 
     /// From now on, this node's replica of the group with the id `group_id` [refuses clients](Raft::refuse_clients), and
     /// takes no messages from other members. It keeps its state, until it is [halted](Self::halt) or the node ends. This
     /// does not wait for anything, and does nothing if no such replica runs.
     pub fn close(&self, group: u64, group_id: ClusterId) {
-        halting::close(&self.inner, group, group_id);
+        halting::close(self.groups.replicas(), group, group_id);
     }
 
     /// [Checks](Self::check) this node's replica of the group with the id `group_id`, and then stops it **for good**, also
@@ -314,12 +298,12 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// # Cancellation
     /// If the future is dropped, the replica is halted anyway.
     pub async fn halt(&self, group: u64, group_id: ClusterId) -> Result<(), GroupError> {
-        halting::halt(&self.inner, group, group_id).await
+        self.groups.halt(group, group_id).await
     }
 
     /// This node's replica of a group, if it is halted.
     pub fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
-        self.inner.lock().halted(group).map(Halted::shown)
+        self.groups.replicas().lock().halted(group).map(Halted::shown)
     }
 
     /// Disaster recovery after the loss of a quorum: makes the halted replica of the group with the id `old`
@@ -341,7 +325,7 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         group_id: ClusterId,
         store_id: StoreId,
     ) -> Result<(), GroupError> {
-        halting::refound(&self.inner, group, old, group_id, store_id, None).await
+        self.groups.refound(group, old, group_id, store_id, None).await
     }
 
     /// Like [`refound`](Self::refound), but cuts a damaged log off only after `keep` has succeeded. That may copy the entries.
@@ -359,23 +343,24 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         store_id: StoreId,
         keep: KeepCut<C>,
     ) -> Result<(), GroupError> {
-        halting::refound(&self.inner, group, old, group_id, store_id, Some(keep)).await
+        let keep: KeepAnyCut<IdsOf<C>> = Box::new(|log, since| keep(log.typed(), since));
+        self.groups.refound(group, old, group_id, store_id, Some(keep)).await
     }
 
     /// This node's replica of a group, if it runs.
     pub fn group(&self, group: u64) -> Option<Raft<C>> {
-        self.inner.lock().running(group).map(|running| running.raft.clone())
+        self.groups.replicas().lock().running(group).map(|running| running.raft.typed().clone())
     }
 
     /// This node's replica of a group, with its [`Standing`](crate::Standing).
     pub fn replica(&self, group: u64) -> Option<GroupReplica<C>> {
-        self.inner.lock().running(group).map(|running| GroupReplica::of(running))
+        self.groups.replicas().lock().running(group).map(|running| GroupReplica::of(running))
     }
 
     /// All groups of which this node has a replica or had one when the group was destroyed. A replica is listed from
     /// before its first record is written until its data is gone.
     pub fn groups(&self) -> BTreeMap<u64, GroupStatus<C>> {
-        self.inner.lock().statuses()
+        self.groups.replicas().lock().statuses()
     }
 
     /// A number that grows when a replica of this node starts or stops, when it learns of another leader or
@@ -383,7 +368,8 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// program looks at all groups regularly, read this first: while it stays the same, you need not look
     /// again.
     pub fn revision(&self) -> u64 {
-        self.inner.revision(&self.inner.lock())
+        let replicas = self.groups.replicas();
+        replicas.revision(&replicas.lock())
     }
 
     /// Rebalances leaders: hands over the groups that this node leads and another one [should
@@ -395,35 +381,17 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// If the future is dropped, some groups may still get another leader.
     #[doc(alias = "rebalance")]
     pub async fn spread_leaders(&self) -> usize {
-        leaders::spread_now(&self.inner).await
+        self.groups.spread_leaders().await
     }
 
     /// Tells all groups the present address of this node, if they know another one. Call this after a start
     /// at a new address, once other nodes reach this one there.
     pub async fn tell_address(&self) {
-        let running: Vec<_> = self.inner.lock().all_running().cloned().collect();
-        for_each(running, |running| {
-            let inner = self.inner.clone();
-            async move { tell_address(&inner.parts, &running).await }
-        })
-        .await;
+        self.groups.tell_address().await;
     }
 
     /// Stops all replicas. Those that lead hand over first. When this returns, the store may be closed.
     pub async fn shutdown(&self) {
-        self.inner.changes.stop();
-        self.stop_all().await;
-        // A change that was under way may have started another replica.
-        self.inner.changes.all_ended().await;
-        self.stop_all().await;
-    }
-
-    async fn stop_all(&self) {
-        let running: Vec<_> = self.inner.lock().all_running().cloned().collect();
-        for_each(running, |running| {
-            let inner = self.inner.clone();
-            async move { inner.stop(&running).await }
-        })
-        .await;
+        self.groups.shutdown().await;
     }
 }

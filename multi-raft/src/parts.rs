@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft_adapters::{
     Env, GroupNetwork, GroupStore, MailboxMap, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig,
@@ -138,11 +137,6 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             env: Env::tokio(),
             probe: None,
         }
-    }
-
-    /// How long a call waits for a group's leader.
-    pub(crate) fn call_timeout(&self) -> Duration {
-        Duration::from_millis(self.config.write_timeout_ms)
     }
 }
 

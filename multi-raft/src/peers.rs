@@ -7,7 +7,7 @@ use futures::future::join_all;
 use openraft_adapters::{GroupQuestion, GroupReply, GroupRequest, RaftTypeConfig, ReplicaOf};
 use openraft_engine::{ClusterId, Node, NodeId, Replica, StoreId};
 
-use crate::parts::MultiParts;
+use crate::erased::parts::Parts;
 
 /// How long a node may take to answer a question.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ pub(crate) fn redirect<N: Node>(leader: Option<N>) -> GroupReply<N> {
 
 /// Sends requests about groups to other nodes.
 pub(crate) struct Peers<'a, C: RaftTypeConfig> {
-    pub(crate) parts: &'a MultiParts<C>,
+    pub(crate) parts: &'a Parts<C>,
 }
 
 impl<C: RaftTypeConfig> Clone for Peers<'_, C> {

@@ -86,7 +86,7 @@ impl<C: RaftTypeConfig> Life<C> {
         }
     }
 
-    fn status(&self) -> Option<GroupStatus<C>> {
+    fn status<T: RaftTypeConfig>(&self) -> Option<GroupStatus<T>> {
         match (self, self.failure()) {
             (_, Some(reason)) => Some(GroupStatus::Failed { reason: reason.to_owned() }),
             (Self::Running(running), _) => Some(GroupStatus::Running(GroupReplica::of(running))),
@@ -206,7 +206,7 @@ impl<C: RaftTypeConfig> GroupTable<C> {
     }
 
     /// All groups of which this node has a replica, or had one when the group was destroyed.
-    pub(crate) fn statuses(&self) -> BTreeMap<u64, GroupStatus<C>> {
+    pub(crate) fn statuses<T: RaftTypeConfig>(&self) -> BTreeMap<u64, GroupStatus<T>> {
         self.lives.iter().filter_map(|(group, life)| Some((*group, life.status()?))).collect()
     }
 }

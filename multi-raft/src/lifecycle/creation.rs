@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_adapters::{GroupReply, RaftTypeConfig};
-use openraft_core::Raft;
 
+use crate::erased::metrics::Metrics;
+use crate::erased::raft::AnyRaft;
 use crate::error::GroupError;
 use crate::lifecycle::founding::Founder;
 use crate::lifecycle::joining::{JoinAs, join};
@@ -23,7 +24,7 @@ pub(crate) async fn create<C: RaftTypeConfig>(
     founder: &Arc<Founder<C>>,
     group: u64,
     mut voters: BTreeMap<C::NodeId, C::Node>,
-) -> Result<Raft<C>, GroupError> {
+) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
     replicas.wait_until_restored(group).await?;
     replicas.may_have(group)?;
     if let Some(running) = replicas.running(group) {
@@ -43,10 +44,8 @@ pub(crate) async fn create<C: RaftTypeConfig>(
             _ => replicas.parts.env.sleep(PAUSE).await,
         }
     };
-    let complete = raft.wait_for_event(
-        |metrics| matches!(metrics.membership.membership.voters(), [voters] if voters.len() >= count),
-    );
-    complete.await.map_err(|fatal| GroupError::failed(group, fatal))?;
+    let is_complete = |metrics: &Metrics<C>| matches!(metrics.membership.membership.voters(), [voters] if voters.len() >= count);
+    raft.wait_for_event(&is_complete).await.map_err(|fatal| GroupError::failed(group, fatal))?;
     Ok(raft)
 }
 

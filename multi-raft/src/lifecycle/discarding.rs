@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use openraft_adapters::{GroupRecord, GroupStage, RaftLogStorage, RaftTypeConfig, SnapshotStore};
+use futures::future::BoxFuture;
+use openraft_adapters::{GroupRecord, GroupStage, RaftTypeConfig};
 use openraft_engine::{Replica, StoreId};
 
 use crate::error::GroupError;
@@ -11,16 +12,12 @@ use crate::lifecycle::replicas::Replicas;
 use crate::parts::OWN_GROUP;
 use crate::running::replica::LeftReplica;
 
-/// See [`MultiRaft::discard`](crate::MultiRaft::discard).
-pub(crate) async fn discard<C: RaftTypeConfig, T, F>(
+/// See [`MultiRaft::discard`](crate::MultiRaft::discard). `keep` is first polled when the replica has stopped.
+pub(crate) async fn discard<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
     group: u64,
-    keep: impl FnOnce(Arc<dyn RaftLogStorage<C>>, Arc<dyn SnapshotStore<C>>) -> F + Send + 'static,
-) -> Result<T, GroupError>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, String>> + Send,
-{
+    keep: BoxFuture<'static, Result<(), String>>,
+) -> Result<(), GroupError> {
     if group == OWN_GROUP {
         return Err(GroupError::Reserved);
     }
@@ -32,17 +29,15 @@ where
         } else if !owned.lock().has_failed(group) {
             return Err(GroupError::NoReplica { group });
         }
-        let store = &owned.parts.store;
-        let kept = keep(store.log(group), store.snapshots(group)).await;
-        match (kept, running) {
-            (Ok(kept), running) => {
+        match (keep.await, running) {
+            (Ok(()), running) => {
                 let members = running.map(|running| running.others()).unwrap_or_default();
                 let left = forget_replica(&owned, group).await?.map(|record| {
                     let replica = Replica { node_id: owned.parts.node_id, store_id: record.store_id };
                     let (group_id, asked_at) = (record.named_group(), owned.parts.env.now());
                     LeftReplica { group, group_id, replica, members, asked_at }
                 });
-                Ok((kept, left))
+                Ok(left)
             }
             (Err(reason), running) => {
                 if let Some(record) = running.map(|running| running.identity.record()) {
@@ -54,12 +49,11 @@ where
     };
     let owned = replicas.clone();
     let work = async move {
-        let (kept, left) = work.await?;
-        if let Some(left) = left {
+        if let Some(left) = work.await? {
             // After a shutdown, an operator removes the member.
             let _ = owned.changes.until_stopped(ask_to_leave(&owned, left)).await;
         }
-        Ok(kept)
+        Ok(())
     };
     replicas.carry_out(group, Box::pin(work)).await
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use litemap::LiteMap;
 use openraft_adapters::{GroupReply, GroupStage, RaftTypeConfig};
-use openraft_core::Raft;
 use openraft_engine::{ClusterId, Timestamp};
 use parking_lot::Mutex;
 
 use crate::concurrent::all_pass;
+use crate::erased::raft::{Action, AnyRaft};
 use crate::error::GroupError;
 use crate::lifecycle::replicas::Replicas;
 use crate::peers::has_replica;
@@ -47,7 +47,7 @@ impl<C: RaftTypeConfig> Founder<C> {
         self: &Arc<Self>,
         replicas: &Arc<Replicas<C>>,
         group: u64,
-    ) -> Result<Raft<C>, GroupError> {
+    ) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
         replicas.wait_until_restored(group).await?;
         replicas.may_have(group)?;
         if let Some(running) = replicas.running(group) {
@@ -59,7 +59,7 @@ impl<C: RaftTypeConfig> Founder<C> {
 
     /// Creates the group with this node as its only member, and waits until it leads. Call this in a change
     /// of the group.
-    async fn found(&self, replicas: &Replicas<C>, group: u64) -> Result<Raft<C>, GroupError> {
+    async fn found(&self, replicas: &Replicas<C>, group: u64) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
         replicas.may_have(group)?;
         if let Some(running) = replicas.running(group) {
             return Ok(running.raft.clone());
@@ -73,8 +73,8 @@ impl<C: RaftTypeConfig> Founder<C> {
         let created = created.await;
         replicas.lock().founding.remove(&group);
         let raft = created?.raft.clone();
-        raft.trigger().elect().await.map_err(|fatal| GroupError::failed(group, fatal))?;
-        raft.wait(None).leader().await.map_err(|error| GroupError::failed(group, error))?;
+        raft.trigger(Action::Elect).await.map_err(|fatal| GroupError::failed(group, fatal))?;
+        raft.wait_for_leader().await.map_err(|error| GroupError::failed(group, error))?;
         Ok(raft)
     }
 

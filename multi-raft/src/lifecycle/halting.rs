@@ -6,14 +6,13 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use openraft_adapters::{
     GroupRecord, GroupStage, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, StorageError, flushed,
-    recovery,
 };
 use openraft_engine::{ClusterId, Replica, StoreId};
 
+use crate::erased::reading::{Base, ReplicaCheck};
+use crate::erased::store::AnyLog;
 use crate::error::GroupError;
-use crate::lifecycle::checking::{
-    Base, ReplicaCheck, check_running, checkpoint, makes_up_for_state, read_state, read_stored,
-};
+use crate::lifecycle::checking::{check_running, checkpoint, makes_up_for_state};
 use crate::lifecycle::replicas::Replicas;
 use crate::table::Life;
 
@@ -72,9 +71,8 @@ pub(crate) async fn check<C: RaftTypeConfig>(
                 return Ok(check);
             }
             // The halt then clears its state.
-            let log = running.log.upgrade().ok_or(GroupError::Busy { group })?;
-            let snapshots = replicas.parts.store.snapshots(group);
-            match makes_up_for_state(&*log, &*snapshots, running.raft.replica()).await {
+            let log = running.raft.log().ok_or(GroupError::Busy { group })?;
+            match makes_up_for_state(&*log, running.raft.replica()).await {
                 Ok(true) => Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check }),
                 Ok(false) => Ok(check),
                 Err(error) => Err(GroupError::failed(group, error)),
@@ -123,7 +121,7 @@ async fn clear_state<C: RaftTypeConfig>(
     me: ReplicaOf<C>,
 ) -> Result<bool, StorageError> {
     let store = &replicas.parts.store;
-    if !makes_up_for_state(&*store.log(group), &*store.snapshots(group), me).await? {
+    if !makes_up_for_state(&*store.log(group), me).await? {
         return Ok(false);
     }
     let cleared = store.clear_state(group).await;
@@ -142,7 +140,7 @@ pub(crate) fn close<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64, group
     let mut groups = replicas.lock();
     if let Some(running) = groups.running(group).filter(|it| it.identity.group_id() == Some(group_id)) {
         running.raft.refuse_clients();
-        replicas.parts.mailboxes.close(group);
+        replicas.parts.cores.close_mailbox(group);
         groups.closed.insert((group, group_id));
     }
 }
@@ -171,7 +169,7 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                     tracing::warn!(group, reason, "the replica is not stopped for the recovery of its group");
                     return Err(GroupError::Timeout { group, reason });
                 }
-                base = checkpoint(&running.raft, &owned.parts.env).await.then_some(Base::Snapshot);
+                base = checkpoint(&*running.raft, &owned.parts.env).await.then_some(Base::Snapshot);
             }
             owned.stop(&running).await;
             let before = running.identity.record();
@@ -219,7 +217,7 @@ async fn read_halted<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     group_id: ClusterId,
-    base: Option<Base<C>>,
+    base: Option<Base<LogIdOf<C>>>,
 ) -> Result<ReplicaCheck<LogIdOf<C>>, GroupError> {
     let Halted { store_id, check, .. } = find(replicas, group, group_id)?;
     if let Some(check) = check {
@@ -234,9 +232,9 @@ async fn read_halted<C: RaftTypeConfig>(
         drop(log);
         let base = match base {
             Some(base) => base,
-            None => read_state(replicas, group, me).await?,
+            None => replicas.parts.cores.read_state(group, me).await?,
         };
-        let check = read_stored(&*store.log(group), &*store.snapshots(group), me, base).await?;
+        let check = store.log(group).read_stored(me, base).await?;
         if check.damage.is_some() && check.last_log_id.is_none() && clear_state(replicas, group, me).await? {
             return Ok(ReplicaCheck { last_log_id: check.reaches, damage: None, ..check });
         }
@@ -256,13 +254,17 @@ async fn read_halted<C: RaftTypeConfig>(
 pub type KeepCut<C> =
     Box<dyn FnOnce(Arc<dyn RaftLogStorage<C>>, u64) -> BoxFuture<'static, Result<(), String>> + Send>;
 
+/// A [`KeepCut`], for a log without the application's types.
+pub(crate) type KeepAnyCut<C> =
+    Box<dyn FnOnce(&dyn AnyLog<C>, u64) -> BoxFuture<'static, Result<(), String>> + Send>;
+
 /// Cuts the log of a halted replica off at its damage, if another read finds that too. It keeps all up to `kept`.
 async fn cut_off<C: RaftTypeConfig>(
     replicas: &Replicas<C>,
     group: u64,
     group_id: ClusterId,
     kept: LogIdOf<C>,
-    keep: Option<KeepCut<C>>,
+    keep: Option<KeepAnyCut<C>>,
 ) -> Result<(), GroupError> {
     note_check(replicas, group, None);
     let ReplicaCheck { last_log_id, damage, .. } = read_halted(replicas, group, group_id, None).await?;
@@ -272,7 +274,7 @@ async fn cut_off<C: RaftTypeConfig>(
     };
     let log = replicas.parts.store.log(group);
     if let Some(keep) = keep {
-        keep(log.clone(), last.index + 1).await.map_err(|reason| replicas.note_failure(group, reason))?;
+        keep(&*log, last.index + 1).await.map_err(|reason| replicas.note_failure(group, reason))?;
     }
     tracing::warn!(group, %last, damage, "the log is cut off at its damage");
     flushed(|io| log.truncate(last.index + 1, io)).await.map_err(|error| GroupError::failed(group, error))?;
@@ -300,7 +302,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
     old: ClusterId,
     group_id: ClusterId,
     store_id: StoreId,
-    keep: Option<KeepCut<C>>,
+    keep: Option<KeepAnyCut<C>>,
 ) -> Result<(), GroupError> {
     let owned = replicas.clone();
     let work = async move {
@@ -310,14 +312,7 @@ pub(crate) async fn refound<C: RaftTypeConfig>(
             let Some(last) = last_log_id else { return Err(GroupError::failed(group, damage)) };
             cut_off(&owned, group, old, last, keep).await?;
         }
-        let (parts, failed) = (&owned.parts, |error: StorageError| GroupError::failed(group, error));
-        let (log, me) = (parts.store.log(group), Replica { node_id: parts.node_id, store_id });
-        let snapshot = parts.store.snapshots(group).current().map(|snapshot| snapshot.meta);
-        recovery::leave_others(&*log, snapshot, me, parts.address.clone(), false).await.map_err(failed)?;
-        drop(log);
-        let stage = GroupStage::Joined { members: Vec::new(), promote: true };
-        let record = GroupRecord { store_id, group_id: Some(group_id), stage };
-        parts.store.record(group, Some(record.clone())).await.map_err(failed)?;
+        let record = owned.parts.cores.refound(group, group_id, store_id).await?;
         owned.run(group, record).await.map(drop)
     };
     replicas.carry_out(group, Box::pin(work)).await

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use openraft_adapters::{GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
-use openraft_core::Raft;
 
+use crate::erased::raft::AnyRaft;
 use crate::error::GroupError;
 use crate::lifecycle::excluded::{check_member, forget_if_never_admitted};
 use crate::lifecycle::replicas::Replicas;
@@ -24,7 +24,7 @@ pub(crate) async fn join<C: RaftTypeConfig>(
     group: u64,
     members: Vec<C::Node>,
     join_as: JoinAs,
-) -> Result<Raft<C>, GroupError> {
+) -> Result<Arc<dyn AnyRaft<C>>, GroupError> {
     replicas.wait_until_restored(group).await?;
     match replicas.may_have(group) {
         Err(GroupError::Destroyed { .. }) => check_that_duplicate_ended(replicas, group, &members).await?,

@@ -13,20 +13,22 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft_adapters::{GroupRecord, GroupStage, LogIdOf, RaftTypeConfig, StorageError};
-use openraft_core::{Raft, Sleepers, StartError, StartOptions};
+use openraft_core::{Sleepers, StartOptions};
 use openraft_engine::{ClusterId, StoreId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::concurrent::for_each;
+use crate::erased::cores::NotStarted;
+use crate::erased::parts::Parts;
 use crate::error::GroupError;
 use crate::lifecycle::changes::Changes;
-use crate::parts::{MultiParts, OWN_GROUP};
+use crate::parts::OWN_GROUP;
 use crate::peers::Peers;
 use crate::running::arrival::Arriving;
 use crate::running::identity::GroupIdentity;
 use crate::running::replica::{LeftReplica, Running};
-use crate::running::start::{Start, core_parts, finish_start};
+use crate::running::start::{Start, finish_start};
 use crate::table::{GroupTable, Life, Remains};
 
 const NO_RECORD: &str = "this node has a log of the group and no record of it, so its store is damaged. The log is kept. If other \
@@ -44,7 +46,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The replicas of this node. Handles keep this alive; tasks hold it only while they work.
 pub(crate) struct Replicas<C: RaftTypeConfig> {
-    pub(crate) parts: MultiParts<C>,
+    pub(crate) parts: Parts<C>,
     pub(crate) changes: Changes,
     /// The groups that have nothing to do.
     sleepers: Sleepers,
@@ -58,13 +60,13 @@ impl<C: RaftTypeConfig> Drop for Replicas<C> {
     fn drop(&mut self) {
         // The network's server has a handle of each replica.
         for running in self.groups.get_mut().all_running() {
-            self.parts.mailboxes.close(running.group);
+            self.parts.cores.close_mailbox(running.group);
         }
     }
 }
 
 impl<C: RaftTypeConfig> Replicas<C> {
-    pub(crate) fn new(parts: MultiParts<C>) -> Self {
+    pub(crate) fn new(parts: Parts<C>) -> Self {
         let sleepers =
             Sleepers::with_limits(parts.env.clone(), parts.campaigns_at_once, parts.heartbeats_per_second);
         let groups = Mutex::new(GroupTable::new());
@@ -200,7 +202,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let life = match &started {
             Ok(running) => Life::Running(running.clone()),
             Err(error) => {
-                self.parts.mailboxes.close(group);
+                self.parts.cores.close_mailbox(group);
                 let reason = match error {
                     GroupError::Failed { reason, .. } => log_failure(group, reason),
                     other => log_failure(group, other),
@@ -240,24 +242,23 @@ impl<C: RaftTypeConfig> Replicas<C> {
         let (name, store) = (parts.cluster_name.clone(), parts.store.clone());
         let identity = Arc::new(GroupIdentity::new(group, parts.node_id, name, store, record));
         crate::running::start::begin_after_cut(parts, group, identity.replica(), start).await?;
-        let core_parts = core_parts(parts, group, identity.replica())?;
-        let log = Arc::downgrade(&core_parts.log);
         let options = StartOptions::default().group(group).budget(&parts.budget).sleepers(&self.sleepers);
-        let started = Raft::start_with(core_parts, options.ask_for_snapshot_once()).await;
-        *awaited = match &started {
-            Err(StartError::NoSnapshotYet { .. }) => Some(Awaited::Snapshot),
-            Err(StartError::NoRoomYet { cause }) if start == Start::Founding => {
-                *awaited = Some(Awaited::Room);
-                return Err(GroupError::failed(group, cause));
+        let started = parts.cores.start(group, identity.replica(), options.ask_for_snapshot_once()).await;
+        let raft = started.map_err(|not_started| match not_started {
+            NotStarted::NoSnapshotYet(error) => {
+                *awaited = Some(Awaited::Snapshot);
+                error
             }
-            Err(StartError::NoRoomYet { .. }) => Some(Awaited::Room),
-            _ => None,
-        };
-        let raft = started.map_err(|error| GroupError::failed(group, error))?;
+            NotStarted::NoRoomYet { error, cause } => {
+                *awaited = Some(Awaited::Room);
+                if start == Start::Founding { GroupError::failed(group, cause) } else { error }
+            }
+            NotStarted::Failed(error) => error,
+        })?;
         if identity.group_id().is_some_and(|id| self.lock().closed.contains(&(group, id))) {
             raft.refuse_clients();
         }
-        finish_start(parts, group, raft, log, identity, start, &self.arrived).await
+        finish_start(parts, group, raft, identity, start, &self.arrived).await
     }
 
     /// Creates a replica with an empty log. With the stage `Led`, it is the first member of a new group.
@@ -302,8 +303,8 @@ impl<C: RaftTypeConfig> Replicas<C> {
 
     /// Whether the store has entries or a snapshot of a group of which no replica runs.
     pub(crate) async fn has_data(&self, group: u64) -> Result<bool, StorageError> {
-        let (log, snapshots) = (self.parts.store.log(group), self.parts.store.snapshots(group));
-        Ok(log.log_state().await?.last_log_id.is_some() || snapshots.current().is_some())
+        let (store, log) = (&self.parts.store, self.parts.store.log(group));
+        Ok(log.log_state().await?.last_log_id.is_some() || store.has_snapshot(group))
     }
 
     /// Stops a replica. When this returns, it acknowledges nothing more, and writes no record.
@@ -313,7 +314,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             tracing::debug!(group = running.group, %fatal, "the replica had stopped already");
         }
         running.joining_has_ended().await;
-        self.parts.mailboxes.close(running.group);
+        self.parts.cores.close_mailbox(running.group);
         self.advance(running.group, |life| match life {
             Some(Life::Running(it)) if std::ptr::eq(&*it, running) => {
                 Some(Life::Changing { had_failed: false })

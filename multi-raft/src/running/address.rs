@@ -6,13 +6,13 @@ use openraft_adapters::RaftTypeConfig;
 use openraft_core::join::Joining;
 use openraft_engine::MembershipChange;
 
-use crate::parts::MultiParts;
+use crate::erased::parts::Parts;
 use crate::running::join_requests::JoinRequester;
 use crate::running::replica::Running;
 
 /// Tells a group the present address of this node, if the membership has another one. Gives up after an
 /// error; the next call tries again.
-pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &MultiParts<C>, running: &Running<C>) {
+pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &Parts<C>, running: &Running<C>) {
     let me = running.identity.replica();
     let known = {
         let metrics = running.raft.metrics();
@@ -26,7 +26,7 @@ pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &MultiParts<C>, runni
     let others: Vec<C::Node> = running.others().into_iter().map(|(_, node)| node).collect();
     let told = if running.leads() || others.is_empty() {
         let change = MembershipChange::SetNodes(BTreeMap::from([(me.node_id, parts.address.clone())]));
-        running.raft.change_membership(change).await.map(drop).map_err(|error| error.to_string())
+        running.raft.change_membership_if(change, Vec::new()).await.map_err(|error| error.message)
     } else {
         let requester = JoinRequester::new(
             parts,

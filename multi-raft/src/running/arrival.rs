@@ -13,11 +13,11 @@ use futures::future::{join_all, select};
 use openraft_adapters::{
     GroupQuestion, GroupReply, GroupRequest, IdentityStore, RaftTypeConfig, StorageError, TaskHandle,
 };
-use openraft_core::RaftMetrics;
 use openraft_core::join::Joining;
 use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
+use crate::erased::metrics::Metrics;
 use crate::peers::ANSWER_WITHIN;
 use crate::running::join_requests::JoinRequester;
 
@@ -58,7 +58,7 @@ pub(super) struct Arrival<C: RaftTypeConfig> {
 }
 
 /// Whether this replica leads, and no change of the members is under way.
-fn leads<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
+fn leads<C: RaftTypeConfig>(metrics: &Metrics<C>) -> bool {
     metrics.current_leader == Some(metrics.id) && metrics.membership.log_id <= metrics.committed
 }
 
@@ -73,8 +73,8 @@ impl<C: RaftTypeConfig> Arrival<C> {
         match select(pin!(joined), pin!(settled)).await.factor_first().0 {
             Ok(()) => {
                 // The membership arrives with the leader's log. An error means that the replica has stopped.
-                let mut metrics = self.requester.raft.metrics();
-                let _ = metrics.wait_for(|m| !m.membership.membership.is_empty()).await;
+                let has_members = |metrics: &Metrics<C>| !metrics.membership.membership.is_empty();
+                let _ = self.requester.raft.wait_for(&has_members, "the membership").await;
                 Standing::Member
             }
             Err(reason) => Standing::Excluded(reason),
@@ -84,14 +84,13 @@ impl<C: RaftTypeConfig> Arrival<C> {
     /// Records the id of the group without an answer to the requests.
     async fn settle_by_log(&self) -> Result<(), StorageError> {
         let (me, named) = (self.requester.identity.replica(), || self.requester.identity.group_id());
-        let is_admitted = |metrics: &RaftMetrics<C>| {
+        let is_admitted = |metrics: &Metrics<C>| {
             metrics.membership.membership.knows(&me) && metrics.membership.log_id <= metrics.committed
         };
-        let can_settle =
-            |metrics: &RaftMetrics<C>| leads(metrics) || named().is_some() && is_admitted(metrics);
-        let mut metrics = self.requester.raft.metrics();
+        let can_settle = |metrics: &Metrics<C>| leads(metrics) || named().is_some() && is_admitted(metrics);
+        let raft = &self.requester.raft;
         loop {
-            let Ok(others) = metrics.wait_for(can_settle).await.map(|metrics| {
+            let Ok(others) = raft.wait_for(&can_settle, "admission").await.map(|metrics| {
                 let nodes = metrics.membership.membership.nodes().iter();
                 let others = nodes.filter(|(id, _)| **id != metrics.id);
                 others.map(|(id, member)| (*id, member.node.clone())).collect::<Vec<_>>()
@@ -111,7 +110,7 @@ impl<C: RaftTypeConfig> Arrival<C> {
                 return self.requester.identity.record_cluster(known).await;
             }
             let unknown = answers.iter().all(|answer| matches!(answer, Some(GroupReply::Joining)));
-            if unknown && leads(&metrics.borrow()) {
+            if unknown && leads(&raft.metrics().borrow()) {
                 return self.requester.identity.record_cluster(ClusterId(self.requester.store.draw()?)).await;
             }
             self.requester.env.sleep(ANSWER_WITHIN).await;

@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError,
+    GroupRecord, GroupStage, Identity, IdentityStore, RaftTypeConfig, ReplicaOf, StorageError,
 };
 use openraft_engine::{ClusterId, Replica};
 use parking_lot::Mutex;
+
+use crate::erased::store::AnyStore;
 
 /// The record of a replica. The id of its group takes the place of a cluster id.
 pub(crate) struct GroupIdentity<C: RaftTypeConfig> {
     group: u64,
     node_id: C::NodeId,
     cluster_name: String,
-    store: Arc<dyn GroupStore<C>>,
+    store: Arc<dyn AnyStore<C>>,
     record: Mutex<GroupRecord<C::Node>>,
 }
 
@@ -24,7 +26,7 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
         group: u64,
         node_id: C::NodeId,
         cluster_name: String,
-        store: Arc<dyn GroupStore<C>>,
+        store: Arc<dyn AnyStore<C>>,
         record: GroupRecord<C::Node>,
     ) -> Self {
         Self { group, node_id, cluster_name, store, record: Mutex::new(record) }

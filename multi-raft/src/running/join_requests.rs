@@ -11,15 +11,16 @@ use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft_adapters::{
-    Env, GroupQuestion, GroupReply, GroupRequest, GroupStore, JoinNetwork, JoinReply, JoinRequest,
+    Env, GroupNetwork, GroupQuestion, GroupReply, GroupRequest, JoinNetwork, JoinReply, JoinRequest,
     NetworkError, RaftTypeConfig,
 };
-use openraft_core::Raft;
 use openraft_engine::{ClusterId, Node, Timestamp};
 use parking_lot::Mutex;
 
+use crate::erased::parts::Parts;
+use crate::erased::raft::AnyRaft;
+use crate::erased::store::AnyStore;
 use crate::error::GroupError;
-use crate::parts::{MultiNetwork, MultiParts};
 use crate::peers::{
     ANSWER_WITHIN, ENDED_WITHOUT_ID, STILL_CREATING, STILL_JOINING, distinct, has_replica, inquiry,
 };
@@ -30,10 +31,10 @@ pub(crate) struct JoinRequester<C: RaftTypeConfig> {
     pub(crate) group: u64,
     /// The nodes that are asked in turn.
     pub(crate) members: Vec<C::Node>,
-    pub(crate) raft: Raft<C>,
+    pub(crate) raft: Arc<dyn AnyRaft<C>>,
     pub(crate) identity: Arc<GroupIdentity<C>>,
-    pub(crate) store: Arc<dyn GroupStore<C>>,
-    pub(crate) network: Arc<dyn MultiNetwork<C>>,
+    pub(crate) store: Arc<dyn AnyStore<C>>,
+    pub(crate) network: Arc<dyn GroupNetwork<C>>,
     pub(crate) env: Env,
     pub(crate) asked: Arc<JoinAttempts>,
 }
@@ -86,10 +87,10 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for JoinRequester<C> {
 
 impl<C: RaftTypeConfig> JoinRequester<C> {
     pub(crate) fn new(
-        parts: &MultiParts<C>,
+        parts: &Parts<C>,
         group: u64,
         members: Vec<C::Node>,
-        raft: &Raft<C>,
+        raft: &Arc<dyn AnyRaft<C>>,
         identity: &Arc<GroupIdentity<C>>,
         asked: &Arc<JoinAttempts>,
     ) -> Self {

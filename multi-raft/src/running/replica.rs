@@ -1,19 +1,18 @@
 //! `Running`: a replica that was started. `LeftReplica`: what is remembered of it after it has left its
 //! group.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Weak};
 
 use openraft_adapters::{
-    GroupReply, GroupStage, LogIdOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, StoredMembershipOf,
+    GroupReply, GroupStage, JoinServer, LogIdOf, RaftTypeConfig, ReplicaOf, StoredMembershipOf,
 };
-use openraft_core::join::Admission;
-use openraft_core::{ChangeMembershipError, Raft, ReadIndexError, ReadPolicy};
-use openraft_engine::{
-    ChangePrecondition, ChangeRefused, ClusterId, InvalidChange, MembershipChange, Misfit, Replica, Timestamp,
-};
+use openraft_core::ReadPolicy;
+use openraft_engine::{ChangePrecondition, ClusterId, MembershipChange, Misfit, Node, Replica, Timestamp};
 use parking_lot::Mutex;
 
+use crate::erased::metrics::Metrics;
+use crate::erased::raft::{AnyRaft, CallError, CallErrorKind};
 use crate::peers::{Addressee, not_now, redirect, refused};
 use crate::running::arrival::{Arriving, Standing};
 use crate::running::identity::GroupIdentity;
@@ -21,12 +20,10 @@ use crate::running::join_requests::JoinAttempts;
 
 pub(crate) struct Running<C: RaftTypeConfig> {
     pub(crate) group: u64,
-    pub(crate) raft: Raft<C>,
-    /// The log that its core has. A store need not open one twice.
-    pub(crate) log: Weak<dyn RaftLogStorage<C>>,
+    pub(crate) raft: Arc<dyn AnyRaft<C>>,
     pub(crate) identity: Arc<GroupIdentity<C>>,
     /// Admits other replicas while this one leads.
-    pub(crate) admission: Admission<C>,
+    pub(crate) admission: Box<dyn JoinServer<C>>,
     /// Whether the log has said that this replica has failed.
     pub(crate) failure_is_logged: AtomicBool,
     pub(super) asked: Arc<JoinAttempts>,
@@ -164,15 +161,11 @@ impl<C: RaftTypeConfig> Running<C> {
     ) -> Result<Arc<StoredMembershipOf<C>>, GroupReply<C::Node>> {
         let confirmed = match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(confirmed) => confirmed,
-            Err(ReadIndexError::NotLeader(forward)) => {
-                return Err(redirect(forward.leader.map(|(_, node)| node)));
-            }
-            Err(error) => return Err(not_now(error)),
+            Err(error) => return Err(reply_for(error)),
         };
         // The metrics are published a little later.
-        let wait = self.raft.wait(None);
-        let metrics = wait.metrics(|metrics| metrics.applied >= Some(confirmed), "the confirmed entry").await;
-        let metrics = metrics.map_err(not_now)?;
+        let is_applied = |metrics: &Metrics<C>| metrics.applied >= Some(confirmed);
+        let metrics = self.raft.wait_for(&is_applied, "the confirmed entry").await.map_err(not_now)?;
         match metrics.membership.log_id <= metrics.committed {
             true => Ok(metrics.membership),
             false => Err(not_now("a membership change is under way")),
@@ -196,18 +189,18 @@ impl<C: RaftTypeConfig> Running<C> {
         // The change names only nodes. In another membership, one of them may have another replica.
         let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
         let change = MembershipChange::RemoveNodes(ids.into_iter().collect());
-        match self.raft.change_membership_if(change, unchanged).await {
-            Ok(_) => Ok(nodes),
-            Err(ChangeMembershipError::NotLeader(forward)) => {
-                Err(redirect(forward.leader.map(|(_, node)| node)))
-            }
-            Err(ChangeMembershipError::Refused(ChangeRefused::Invalid(InvalidChange::NoVoters))) => {
-                Err(refused(
-                    "no voter would remain. Let another node join before, or destroy the group".to_owned(),
-                ))
-            }
-            Err(error) => Err(not_now(error)),
+        self.raft.change_membership_if(change, unchanged).await.map(|()| nodes).map_err(reply_for)
+    }
+}
+
+/// The answer to another node whose request has failed with `error`.
+fn reply_for<N: Node>(error: CallError<N>) -> GroupReply<N> {
+    match error.kind {
+        CallErrorKind::NotLeader(leader) => redirect(leader),
+        CallErrorKind::NoVoters => {
+            refused("no voter would remain. Let another node join before, or destroy the group".to_owned())
         }
+        CallErrorKind::Other => not_now(error.message),
     }
 }
 

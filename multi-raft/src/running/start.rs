@@ -1,21 +1,18 @@
 //! Starts one replica: gives its core the parts of the group, and then founds the group or begins to ask for
 //! admission.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Weak};
 
-use openraft_adapters::{
-    GroupStage, RaftLogStorage, RaftNetworkFactory, RaftTypeConfig, ReplicaOf, recovery,
-};
-use openraft_core::join::{Admission, Joining};
-use openraft_core::{Raft, RaftParts};
+use openraft_adapters::{GroupStage, RaftTypeConfig, ReplicaOf};
+use openraft_core::join::Joining;
 use openraft_engine::ClusterVersion;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::erased::parts::Parts;
+use crate::erased::raft::{Action, AnyRaft};
 use crate::error::GroupError;
-use crate::parts::MultiParts;
 use crate::running::arrival::{Arrival, Arriving, Standing};
 use crate::running::identity::GroupIdentity;
 use crate::running::join_requests::{JoinAttempts, JoinRequester};
@@ -35,32 +32,9 @@ pub(crate) enum Start {
     Existing,
 }
 
-fn network_of<C: RaftTypeConfig>(
-    group: u64,
-    network: &dyn RaftNetworkFactory<C>,
-) -> Result<Arc<dyn RaftNetworkFactory<C>>, GroupError> {
-    network.for_group(group).ok_or_else(|| GroupError::failed(group, "its network carries only one group"))
-}
-
-/// The parts with which the core of `replica` starts.
-pub(crate) fn core_parts<C: RaftTypeConfig>(
-    parts: &MultiParts<C>,
-    group: u64,
-    replica: ReplicaOf<C>,
-) -> Result<RaftParts<C>, GroupError> {
-    Ok(RaftParts {
-        config: parts.config.clone(),
-        replica,
-        env: parts.env.clone(),
-        network: network_of(group, &*parts.network)?,
-        log: parts.store.log(group),
-        state_machine: (parts.state_machine)(group, parts.store.snapshots(group)),
-    })
-}
-
 /// Writes the first membership before the core starts, if the terms of a new group must be above those of a lost one.
 pub(crate) async fn begin_after_cut<C: RaftTypeConfig>(
-    parts: &MultiParts<C>,
+    parts: &Parts<C>,
     group: u64,
     replica: ReplicaOf<C>,
     start: Start,
@@ -68,45 +42,38 @@ pub(crate) async fn begin_after_cut<C: RaftTypeConfig>(
     if start != Start::Founding || !(parts.may_have_history)(group) {
         return Ok(());
     }
-    let log = parts.store.log(group);
-    let begun = recovery::begin_after_cut(&*log, replica, parts.address.clone(), (parts.version)());
-    begun.await.map_err(|error| GroupError::failed(group, error))
+    parts.cores.begin_after_cut(group, replica).await.map_err(|error| GroupError::failed(group, error))
 }
 
 /// Makes a running replica of the core `raft`, which has just started. If it is no member yet, it begins to
 /// ask for admission. Otherwise it shares `arrived` with the other members.
 pub(crate) async fn finish_start<C: RaftTypeConfig>(
-    parts: &MultiParts<C>,
+    parts: &Parts<C>,
     group: u64,
-    raft: Raft<C>,
-    log: Weak<dyn RaftLogStorage<C>>,
+    raft: Arc<dyn AnyRaft<C>>,
     identity: Arc<GroupIdentity<C>>,
     start: Start,
     arrived: &Arc<Arriving>,
 ) -> Result<Arc<Running<C>>, GroupError> {
     let failed = |cause: String| GroupError::Failed { group, reason: cause };
-    let (replica, stage) = (identity.replica(), identity.record().stage.without_asked_group());
+    let stage = identity.record().stage.without_asked_group();
     raft.avoid_as_leaders(parts.undialled.clone());
     let joins = matches!(&stage, GroupStage::Joined { members, .. } if !members.is_empty());
     if start == Start::Founding {
-        let alone = BTreeMap::from([(replica.node_id, (replica.store_id, parts.address.clone()))]);
         if !raft.is_initialized() {
-            raft.initialize(alone).await.map_err(|error| failed(error.to_string()))?;
+            raft.initialize_alone(parts.address.clone()).await.map_err(failed)?;
         }
         identity.record_founded().await.map_err(|error| failed(error.to_string()))?;
-        begin_with(group, (parts.version)(), &raft).await.map_err(failed)?;
+        begin_with(group, (parts.version)(), &*raft).await.map_err(failed)?;
     } else if !joins && !raft.is_initialized() {
         // An error means that it has stopped already.
         let _ = raft.shutdown().await;
         return Err(failed(LOG_IS_GONE.to_owned()));
     }
-    let mut admission = Admission::new(identity.clone(), raft.clone());
-    if let Some((network, show)) = &parts.probe {
-        admission = admission.verify_by(network_of(group, &**network)?, *show);
-    }
+    let admission = parts.cores.admission(group, &*raft, identity.clone())?;
     // Before it asks anyone: the leader calls back.
     if !raft.refuses_clients() {
-        parts.mailboxes.open(group, Arc::new(raft.clone()));
+        parts.cores.open_mailbox(group, &*raft);
     }
 
     let asked = Arc::<JoinAttempts>::default();
@@ -133,9 +100,8 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
     });
     Ok(Arc::new(Running {
         group,
-        _attached: parts.on_start.as_ref().map(|on_start| on_start(group, identity.group_id(), &raft)),
+        _attached: parts.cores.on_start(group, identity.group_id(), &*raft),
         raft,
-        log,
         identity,
         admission,
         failure_is_logged: AtomicBool::new(false),
@@ -148,12 +114,12 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
 async fn begin_with<C: RaftTypeConfig>(
     group: u64,
     version: ClusterVersion,
-    raft: &Raft<C>,
+    raft: &dyn AnyRaft<C>,
 ) -> Result<(), String> {
     if version > ClusterVersion::FIRST {
-        raft.trigger().elect().await.map_err(|fatal| fatal.to_string())?;
-        raft.wait(None).leader().await.map_err(|error| error.to_string())?;
-        if let Err(error) = raft.raise_version(Some(version)).await {
+        raft.trigger(Action::Elect).await.map_err(|fatal| fatal.to_string())?;
+        raft.wait_for_leader().await?;
+        if let Err(error) = raft.raise_version(version).await {
             // Upkeep tries again.
             tracing::debug!(group, %version, %error, "a new group begins with the first version");
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use openraft_adapters::RaftTypeConfig;
-use openraft_core::{Fatal, Raft, RaftMetrics};
+use openraft_core::{Fatal, Raft};
 use openraft_engine::ClusterId;
 use tokio::sync::watch;
 
@@ -31,22 +31,22 @@ impl<C: RaftTypeConfig> fmt::Debug for GroupReplica<C> {
     }
 }
 
-/// Why the replica with these metrics has stopped, if nobody has asked it to.
-pub(crate) fn failure<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> Option<Fatal> {
-    metrics.fatal.clone().filter(|fatal| *fatal != Fatal::Stopped)
+/// Why a replica whose metrics show `fatal` has stopped, unless it was asked to.
+pub(crate) fn failure(fatal: Option<Fatal>) -> Option<Fatal> {
+    fatal.filter(|fatal| *fatal != Fatal::Stopped)
 }
 
 impl<C: RaftTypeConfig> GroupReplica<C> {
     /// Why the replica has stopped by itself, if it has. For example, its state machine has panicked. The
     /// next start of the node starts it again.
     pub fn failure(&self) -> Option<Fatal> {
-        failure(&self.raft.metrics().borrow())
+        failure(self.raft.metrics().borrow().fatal.clone())
     }
 
-    pub(crate) fn of(running: &Running<C>) -> Self {
+    pub(crate) fn of<I: RaftTypeConfig>(running: &Running<I>) -> Self {
         let arriving = running.arriving();
         Self {
-            raft: running.raft.clone(),
+            raft: running.raft.typed().clone(),
             group_id: running.identity.record().group_id,
             named_group: running.identity.group_id(),
             standing: arriving.standing.clone(),

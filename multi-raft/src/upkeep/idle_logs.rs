@@ -8,6 +8,7 @@ use std::time::Duration;
 use litemap::LiteMap;
 use openraft_adapters::{LogIdOf, RaftTypeConfig};
 
+use crate::erased::raft::Action;
 use crate::lifecycle::replicas::Replicas;
 
 /// How often the store is asked for old logs, in rounds of upkeep. A group is idle if it has had no entry
@@ -92,7 +93,7 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
                         replicas.parts.env.timeout(ANSWER_WITHIN, running.raft.current_snapshot()).await;
                     matches!(present, Ok(Ok(present)) if present.as_ref().is_none_or(|it| it.source.len() <= log_bytes))
                 };
-            let begun = pays && running.raft.trigger().snapshot().await == Ok(true);
+            let begun = pays && running.raft.trigger(Action::Snapshot).await == Ok(true);
             let covers = applied.filter(|_| begun);
             self.building.push(Building { group, covers, last_round: round + LONGEST_SNAPSHOT });
         }
@@ -103,7 +104,7 @@ impl<C: RaftTypeConfig> IdleLogs<C> {
             let Some(running) = replicas.running(building.group) else { continue };
             if running.raft.metrics().borrow().snapshot < building.covers && round < building.last_round {
                 self.building.push(building);
-            } else if running.raft.trigger().purge().await == Ok(true) {
+            } else if running.raft.trigger(Action::Purge).await == Ok(true) {
                 tracing::debug!(group = building.group, "the log of an idle group is purged");
             }
         }

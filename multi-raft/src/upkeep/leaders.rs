@@ -1,15 +1,16 @@
 //! Spreads the leaders of the groups over the nodes. After a node was restarted, the others lead its groups;
 //! without this, they would go on doing so.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use litemap::LiteMap;
 use openraft_adapters::{RaftTypeConfig, VoteOf};
-use openraft_core::Raft;
 use openraft_engine::Timestamp;
 
 use crate::concurrent::for_each;
+use crate::erased::raft::AnyRaft;
 use crate::lifecycle::replicas::Replicas;
 use crate::placement::preferred_leader;
 
@@ -47,7 +48,7 @@ impl<C: RaftTypeConfig> Leading<C> {
 }
 
 /// A group that this node leads, and the node that should lead it.
-type Misplaced<C> = (u64, Raft<C>, <C as RaftTypeConfig>::NodeId);
+type Misplaced<C> = (u64, Arc<dyn AnyRaft<C>>, <C as RaftTypeConfig>::NodeId);
 
 /// The groups that this node leads although another voter should, which answers, can be dialled and has the
 /// whole log.

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::RaftTypeConfig;
-use openraft_core::{Raft, RaftMetrics};
 use openraft_engine::Timestamp;
 
 use crate::concurrent::{AT_ONCE, any_succeeds};
+use crate::erased::metrics::Metrics;
+use crate::erased::raft::AnyRaft;
 use crate::lifecycle::replicas::Replicas;
 use crate::upkeep::round::UpkeepRound;
 use crate::upkeep::survey::SurveyCache;
@@ -60,7 +61,7 @@ impl DiskWatch {
             "the disk does not finish a write: this node hands over the groups that it leads"
         );
         for some in led.chunks(AT_ONCE) {
-            let attempts = some.iter().map(|running| hand_over(replicas, &running.raft).boxed()).collect();
+            let attempts = some.iter().map(|running| hand_over(replicas, &*running.raft).boxed()).collect();
             let has_moved = any_succeeds(attempts).await;
             // If no group has moved, the other disks may be stuck too. Then the remaining leaders can at
             // least serve reads.
@@ -72,7 +73,7 @@ impl DiskWatch {
 }
 
 /// Whether the followers that answer can elect a leader without this node, which cannot store a vote.
-fn others_are_a_quorum<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
+fn others_are_a_quorum<C: RaftTypeConfig>(metrics: &Metrics<C>) -> bool {
     let answers = |id: &&C::NodeId| metrics.followers.get(id).is_some_and(|follower| follower.reachable);
     metrics
         .membership
@@ -83,11 +84,11 @@ fn others_are_a_quorum<C: RaftTypeConfig>(metrics: &RaftMetrics<C>) -> bool {
 }
 
 /// Returns whether another node leads now, or this replica has ended.
-async fn hand_over<C: RaftTypeConfig>(replicas: &Replicas<C>, raft: &Raft<C>) -> bool {
+async fn hand_over<C: RaftTypeConfig>(replicas: &Replicas<C>, raft: &dyn AnyRaft<C>) -> bool {
     // Only the next leader shows whether it has worked.
     let _ = raft.transfer_leader(None).await;
     let followed =
-        raft.wait_for_event(|metrics| metrics.current_leader.is_some_and(|leader| leader != metrics.id));
+        raft.wait_for_event(&|metrics| metrics.current_leader.is_some_and(|leader| leader != metrics.id));
     let within = Duration::from_millis(replicas.parts.config.election_timeout_max_ms);
     replicas.parts.env.timeout(within, followed).await.is_ok()
 }

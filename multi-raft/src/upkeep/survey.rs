@@ -44,7 +44,7 @@ impl<C: RaftTypeConfig> Survey<C> {
         let (group, metrics) = (running.group, running.raft.metrics());
         self.arriving.extend((running.standing() != Standing::Member).then_some(group));
         let metrics = metrics.borrow();
-        if let Some(cause) = failure(&metrics)
+        if let Some(cause) = failure(metrics.fatal.clone())
             && !running.failure_is_logged.swap(true, Ordering::Relaxed)
         {
             tracing::error!(group, %cause, "a replica has failed; the other replicas are not affected");

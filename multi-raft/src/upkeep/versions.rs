@@ -22,7 +22,7 @@ pub(super) async fn raise_versions<C: RaftTypeConfig>(replicas: &Replicas<C>, su
         .map(|(group, _)| *group)
         .collect();
     for_each(replicas.running_of(&behind), |running| async move {
-        let raised = running.raft.raise_version(Some(version));
+        let raised = running.raft.raise_version(version);
         // A later round tries again.
         if let Ok(Err(error)) = replicas.parts.env.timeout(RAISED_WITHIN, raised).await {
             tracing::debug!(group = running.group, %version, %error, "the version is not raised yet");

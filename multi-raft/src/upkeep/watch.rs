@@ -10,6 +10,7 @@ use litemap::LiteMap;
 use openraft_adapters::{GroupQuestion, GroupReply, RaftTypeConfig};
 use openraft_engine::{Replica, StoreId};
 
+use crate::erased::raft::Action;
 use crate::lifecycle::replicas::Replicas;
 use crate::parts::OWN_GROUP;
 use crate::upkeep::lost_groups::LostGroups;
@@ -104,12 +105,12 @@ impl<C: RaftTypeConfig> Watched<C> {
         // They do not all campaign at the same time, because a campaign needs a ticket.
         for running in replicas.running_of(&doubted) {
             // A replica that has ended needs no leader.
-            let _ = running.raft.trigger().doubt_leader().await;
+            let _ = running.raft.trigger(Action::DoubtLeader).await;
         }
         for some in woken.chunks(TOLD_AT_ONCE) {
             for running in replicas.running_of(some) {
                 // A replica that has ended has no followers.
-                let _ = running.raft.trigger().heartbeat().await;
+                let _ = running.raft.trigger(Action::Heartbeat).await;
             }
             replicas.parts.env.sleep(WAKE_PAUSE).await;
         }

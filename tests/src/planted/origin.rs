@@ -28,8 +28,7 @@ impl Commit {
     /// If files other than the results differ from it, because then no commit has the code that would be
     /// tested.
     pub fn of(root: &Path) -> Result<Self, String> {
-        let changed =
-            git(root, &["status", "--porcelain", "--", ".", &format!(":!{KEPT}")])?;
+        let changed = git(root, &["status", "--porcelain", "--", ".", &format!(":!{KEPT}")])?;
         if !changed.is_empty() {
             return Err(format!(
                 "a stored result names its commit, so commit these changes first:\n{changed}"

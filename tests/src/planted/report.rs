@@ -16,7 +16,6 @@ const NOTHING: &str = "(nothing planted)";
 /// The file with the results, relative to the workspace.
 pub const KEPT: &str = "tests/planted/results.json";
 
-
 /// What is known of each defect.
 #[derive(Debug, Default, PartialEq)]
 pub struct Results {

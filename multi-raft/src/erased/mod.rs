@@ -1,0 +1,12 @@
+//! The application's parts behind traits that name only the ids of its type configuration.
+//!
+//! Generic code is compiled again in every application. So only this directory, `multi` and `running::status` know the
+//! types of commands and replies. Everywhere else, `C` stands for [`IdsOf`](openraft_adapters::IdsOf), and the code is
+//! compiled once, with this crate.
+
+pub(crate) mod cores;
+pub(crate) mod metrics;
+pub(crate) mod parts;
+pub(crate) mod raft;
+pub(crate) mod reading;
+pub(crate) mod store;
