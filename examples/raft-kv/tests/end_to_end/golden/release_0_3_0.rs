@@ -1,4 +1,4 @@
-//! What release 0.3.0 wrote is opened whole. `tests/golden/data-0.3.0/README.md` says what it holds.
+//! Data from releases 0.3.0 and 0.4.0 opens whole. `tests/golden/data-0.3.0/README.md` describes both archives.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -10,9 +10,16 @@ use raft_kv::state::{Command, KvState, Versioned};
 
 use super::{PATIENCE, unpack};
 
-const ARCHIVE: &str = "data-0.3.0/data.tar.gz";
 const CLUSTER: [(u64, &str); 3] = [(1, "127.0.0.1:11391"), (2, "127.0.0.1:11392"), (3, "127.0.0.1:11393")];
 const LAST_WRITE: (&str, &str, u64) = ("after", "the backup", 12);
+
+/// Each archive, and the id of its cluster.
+fn archives() -> [(&'static str, String); 2] {
+    [
+        ("data-0.3.0/data.tar.gz", id_of_the_list()),
+        ("data-0.4.0.tar.gz", "db05ede4892461ec471933316a0ebaba".into()),
+    ]
+}
 
 fn token(dir: &Path) -> Token {
     Token::open(dir.join("token")).unwrap()
@@ -46,7 +53,15 @@ async fn has_the_keys(node: &Node<KvState>, more: &[(&str, &str, u64)]) {
 
 #[tokio::test]
 async fn a_killed_cluster_goes_on_and_still_requires_its_token() {
-    let dir = unpack(ARCHIVE);
+    // The archives use the same ports, so they cannot run in parallel.
+    for (archive, cluster_id) in archives() {
+        killed_cluster_continues(archive, &cluster_id).await;
+        until_the_ports_are_free().await;
+    }
+}
+
+async fn killed_cluster_continues(archive: &str, cluster_id: &str) {
+    let dir = unpack(archive);
     let member = |id: u64| {
         Node::<KvState>::builder(id, dir.path().join(id.to_string())).name("raft-kv").cluster(CLUSTER)
     };
@@ -60,7 +75,7 @@ async fn a_killed_cluster_goes_on_and_still_requires_its_token() {
             has_the_keys(node, &[LAST_WRITE]).await;
         }
         nodes[0].write(Command::Delete { key: "nothing".to_owned() }).await.unwrap();
-        assert!(nodes.iter().all(|node| node.status().cluster_id == Some(id_of_the_list())));
+        assert!(nodes.iter().all(|node| node.status().cluster_id.as_deref() == Some(cluster_id)));
         for node in nodes {
             node.shutdown().await.unwrap();
         }
@@ -77,7 +92,7 @@ async fn a_killed_cluster_goes_on_and_still_requires_its_token() {
         nodes.push(builder.name("raft-kv").cluster(CLUSTER).start().await.unwrap());
     }
     tokio::time::timeout(PATIENCE, nodes[0].ready()).await.unwrap().unwrap();
-    assert!(nodes[0].status().cluster_id.is_some_and(|id| id != id_of_the_list()));
+    assert!(nodes[0].status().cluster_id.is_some_and(|id| id != cluster_id));
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -85,7 +100,13 @@ async fn a_killed_cluster_goes_on_and_still_requires_its_token() {
 
 #[tokio::test]
 async fn the_backup_and_what_restore_and_recover_have_made_become_clusters() {
-    let dir = unpack(ARCHIVE);
+    for (archive, _) in archives() {
+        copies_become_clusters(archive).await;
+    }
+}
+
+async fn copies_become_clusters(archive: &str) {
+    let dir = unpack(archive);
     let backup = Backup::open(dir.path().join("backup")).await.unwrap();
     backup.restore(dir.path().join("new"), 1, CLUSTER[0].1, None).await.unwrap();
     for (name, own, more) in [

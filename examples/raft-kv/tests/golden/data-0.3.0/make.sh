@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Writes data.tar.gz beside this script, with the program `raft-kv` of release 0.3.0.
+# Writes an archive with the `raft-kv` of release 0.3.0 or later. README.md lists its contents.
+# Usage: bash make.sh RAFT_KV [ARCHIVE]. The default is data.tar.gz beside this script.
 set -euo pipefail
-kv=$(realpath "$1") archive=$(realpath "$(dirname "$0")")/data.tar.gz
-[ ! -e "$archive" ] || { echo "data.tar.gz is there already: what a release wrote is not written again"; exit 1; }
+kv=$(realpath "$1") archive=$(realpath -m "${2:-$(dirname "$0")/data.tar.gz}")
+[ ! -e "$archive" ] || { echo "$archive already exists, and a fixture must never be replaced"; exit 1; }
 
 cd "$(mktemp -d)"
 nodes=()
@@ -31,6 +32,7 @@ sleep 1
 "$kv" cas colour 3 green
 "$kv" delete --if-version 8 key-3
 "$kv" backup backup
+"$kv" status --json | grep -o '"cluster_version": *[0-9]*'
 sleep 1
 kill -9 "${nodes[3]}"
 sleep 3
