@@ -15,6 +15,7 @@ sleep 4
 "$program" snapshot
 "$program" backup backup
 "$program" set b logged
+"$program" status --json | grep -oE '"(cluster|app)_version": *[0-9]+'
 kill -9 $!
 wait || true
 tar -czf "$archive" --owner 0 --group 0 --numeric-owner node backup token

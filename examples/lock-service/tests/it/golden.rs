@@ -1,9 +1,9 @@
-//! Directories and backups of release 0.3.0 and before open for ever. `tests/golden/make.sh` says what they
+//! Directories and backups of release 0.4.0 and earlier open in every later release. `tests/golden/make.sh` says what they
 //! have.
 
 use std::path::{Path, PathBuf};
 
-use lock_service::{Answer, Command, Query, Reply, Rules};
+use lock_service::{Answer, Command, Event, Query, Reply, Rules};
 use openraft_node::tables::{Store, TableApp, View, Writer};
 use openraft_node::{Backup, Consistency, Examination, LogId, Node, Protocol, StateError, StateOpener};
 use openraft_test_support::files::unpack_into;
@@ -13,7 +13,7 @@ const ADDRESS: &str = "127.0.0.1:17393";
 
 #[tokio::test]
 async fn a_state_on_disk_and_its_backup_open_whole() {
-    for archive in ["c51daad2.tar.gz", "111d759d.tar.gz"] {
+    for archive in ["436b47de.tar.gz", "c51daad2.tar.gz", "111d759d.tar.gz"] {
         opens_whole(archive).await;
     }
 }
@@ -120,6 +120,10 @@ async fn opens_whole(archive: &str) {
             let answer = node.read(Query::Get { name: name.into() }, Consistency::Linearizable).await;
             assert_eq!(answer, Ok(Answer::Value(value.map(str::to_owned))));
         }
+        let mut events = vec![(1, Event::Locked("a".into())), (2, Event::Set("a".into()))];
+        events.extend(last.map(|_| (3, Event::Set("b".into()))));
+        let answer = node.read(Query::Events { after: 0 }, Consistency::Linearizable).await;
+        assert_eq!(answer, Ok(Answer::Events(events)), "{archive}: {name}");
         let renewal = Command::Acquire { name: "a".into(), holder: "me".into(), ttl_ms: 1 };
         // A restore raises the tokens of the locks that it keeps.
         let token = node.history_cuts().last().map_or(token, |cut| cut.resumed_at);
