@@ -349,7 +349,7 @@ fn a_plan_is_begun_once_and_moved_only_from_where_it_stands() {
 /// `golden/make.sh` says what they have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_with_a_plan_and_a_backup_of_its_groups_open_for_ever() {
-    for archive in ["c51daad2.tar.gz", "70022294.tar.gz"] {
+    for archive in ["436b47de.tar.gz", "c51daad2.tar.gz", "70022294.tar.gz"] {
         opens_whole(archive).await;
     }
 }
@@ -371,6 +371,9 @@ async fn opens_whole(archive: &str) {
         let reached: Reached = get(node.address(), "reach?vertex=a&hops=9").await;
         assert_eq!(reached.keys().map(|vertex| &**vertex).collect::<String>(), vertices);
         assert_eq!(get::<Vec<serde_json::Value>>(node.address(), "partitions").await.len(), 3);
+        load(node.address(), &[("e".to_owned(), "z".to_owned())]).await;
+        let reached: Reached = get(node.address(), "reach?vertex=a&hops=9").await;
+        assert_eq!((reached.len(), reached["z"]), (vertices.len() + 1, 5), "{archive}: {name}");
         node.shutdown().await.unwrap();
     }
 }

@@ -12,6 +12,7 @@ sleep 4
 printf 'a b\nb c\nc d\nd e\n' | "$graph" load - --nodes $address
 "$raftctl" backup backup --endpoints $address
 echo 'e f' | "$graph" load - --nodes $address
+"$raftctl" status --json --endpoints $address | grep -oE '"(cluster|app)_version": *[0-9]+'
 kill -9 $!
 wait || true
 tar -czf "$archive" --owner 0 --group 0 --numeric-owner node backup
