@@ -1,6 +1,8 @@
-//! The service in a `TestCluster`.
+//! The service in a `TestCluster`, and in `golden` on the stored data of earlier releases.
 #![allow(clippy::disallowed_methods)]
-// The time of these tests is virtual.
+// The time of these tests is virtual, except in `golden`, which runs real processes.
+
+mod golden;
 
 use std::time::Duration;
 
