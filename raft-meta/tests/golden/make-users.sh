@@ -24,6 +24,7 @@ root=("$etcdctl" --user root:root)
 "$etcdctl" --user ada:ada put b refused && exit 1
 "${root[@]}" user add bob --no-password
 "${root[@]}" member add late --peer-urls http://127.0.0.1:1
+"$program" status --json | grep -oE '"(cluster|app)_version": *[0-9]+'
 kill -9 $!
 wait || true
 tar -czf "$archive" --owner 0 --group 0 --numeric-owner member saved

@@ -26,6 +26,7 @@ printf 'value("b") = "1"\n\ndel b\nput --lease 8 brief 1\n\n\n' | "$etcdctl" txn
 "$etcdctl" lease keep-alive --once 7
 post maintenance/alarm '{"action": "DEACTIVATE", "memberID": 1, "alarm": "NOSPACE"}'
 sleep 4
+"$program" status --json | grep -oE '"(cluster|app)_version": *[0-9]+'
 kill -9 $!
 wait || true
 tar -czf "$archive" --owner 0 --group 0 --numeric-owner member backup

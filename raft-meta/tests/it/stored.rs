@@ -1,4 +1,4 @@
-//! What is on disk: the library's conformance suite, and the files of release 0.3.0 and before.
+//! What is on disk: the library's conformance suite, and the files of release 0.4.0 and earlier.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -102,8 +102,8 @@ fn damage_in_the_former_file_is_not_migrated() {
 
 /// `tests/golden/make.sh` says what they have.
 #[tokio::test]
-async fn a_directory_and_a_backup_of_release_0_3_0_open_whole() {
-    for archive in ["c51daad2.tar.gz", "b08577b8.tar.gz"] {
+async fn a_directory_and_a_backup_of_each_release_open_whole() {
+    for archive in ["436b47de.tar.gz", "c51daad2.tar.gz", "b08577b8.tar.gz"] {
         keys_and_leases_are_whole(archive).await;
     }
 }
@@ -123,14 +123,16 @@ async fn keys_and_leases_are_whole(archive: &str) {
         assert_eq!(client.get("a").await, "synced");
         let lease = client.ok("lease/timetolive", json!({"ID": 7, "keys": true})).await;
         assert_eq!((&lease["grantedTTL"], &lease["keys"]), (&json!(1_000_000), &json!(["leased"])));
+        client.put("a", "new").await;
+        assert_eq!(client.get("a").await, "new");
         processes.nodes.stop(0, "TERM");
     }
 }
 
 /// `tests/golden/make-users.sh` says what they have.
 #[tokio::test]
-async fn a_directory_and_a_snapshot_of_release_0_3_0_with_users_open_whole() {
-    for archive in ["c51daad2-users.tar.gz", "158459a6-users.tar.gz"] {
+async fn a_directory_and_a_snapshot_of_each_release_with_users_open_whole() {
+    for archive in ["436b47de-users.tar.gz", "c51daad2-users.tar.gz", "158459a6-users.tar.gz"] {
         users_are_whole(archive).await;
     }
 }
@@ -151,6 +153,9 @@ async fn users_are_whole(archive: &str) {
         assert_eq!(ada.get("a").await, "of ada");
         assert_eq!(ada.ask("kv/range", json!({"key": "b"})).await, Err(Error::PERMISSION_DENIED));
         assert!(root.get("b").await.is_null());
+        assert_eq!(root.ok("auth/role/list", json!({})).await["roles"], json!(["ada", "root"]));
+        ada.put("a", "new").await;
+        assert_eq!(root.get("a").await, "new");
         processes.nodes.stop(0, "TERM");
     }
 }
