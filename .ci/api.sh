@@ -6,10 +6,10 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-declare -A commits=([0.2.0]=deae7ef [0.3.0]=c51daad2)
-releases=(0.2.0 0.3.0)
+declare -A commits=([0.2.0]=deae7ef [0.3.0]=c51daad2 [0.4.0]=436b47de)
+releases=(0.2.0 0.3.0 0.4.0)
 lists=$PWD/tests/api
-packages=(engine adapters replication core multi log-store storage-sled network-http client node logs)
+packages=(engine adapters replication core multi log-store storage-sled tables network-http client node logs)
 
 # Rustdoc's JSON is not stable. The variable that allows it makes cargo compile some dependencies again, so they have a
 # directory of their own.
@@ -31,7 +31,8 @@ each_package() {
     local name
     document "${packages[@]/#/--package=openraft-}"
     for name in "${packages[@]//-/_}"; do
-        each_release "$1" "$name"
+        # The tables came with release 0.4.0.
+        since=$([ "$name" != tables ] || echo 0.4.0) each_release "$1" "$name"
     done
     # This package hides modules from its documentation which the releases have promised.
     more_flags=--document-hidden-items document --package=openraft-ctl
@@ -45,15 +46,15 @@ each_package() {
     [ "${releases[*]}" != 0.2.0 ] || return 0
     document --package=openraft-{adapters,node} --features testing
     for name in adapters node; do
-        but=0.2.0 each_release "$1" $name testing
+        since=0.3.0 each_release "$1" $name testing
     done
 }
 
-# The same for the package $2, as it was documented last, with the features $3.
+# The same for the package $2, as it was documented last, with the features $3. It skips releases before `since`.
 each_release() {
     local release
     for release in "${releases[@]}"; do
-        [ "$release" = "${but-}" ] || "$1" "$json/openraft_$2.json" "$release/openraft_$2${3:+-with-$3}.txt"
+        [[ $release < ${since-} ]] || "$1" "$json/openraft_$2.json" "$release/openraft_$2${3:+-with-$3}.txt"
     done
 }
 
