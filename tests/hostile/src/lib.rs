@@ -110,7 +110,7 @@ pub fn feed(decoder: &Decoder) {
     let asked = std::env::var_os("PROPTEST_CASES").is_some();
     let config =
         Config { cases: if asked { config.cases } else { CASES }, failure_persistence: None, ..config };
-    let chance = TestRng::from_seed(RngAlgorithm::ChaCha, &[0x5e; 32]);
+    let chance = TestRng::from_seed(RngAlgorithm::XorShift, &[0x5e; 16]);
     let fed = TestRunner::new_with_rng(config, chance).run(&inputs((decoder.seeds)()), |input| {
         check(decoder, &input);
         Ok(())
