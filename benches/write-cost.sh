@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Counts the instructions of a write in the cases of multi-raft/tests/write_cost.rs, with callgrind. The count repeats, whatever
+# Counts the instructions of a write in the cases of tests/simulation/tests/write_cost.rs, with callgrind. The count repeats, whatever
 # else the machine does.
 #   benches/write-cost.sh [CASE...]    a to e; by default all
 # With PROFILES=DIR, the profiles stay there for callgrind_annotate.
@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v valgrind >/dev/null || { echo "write-cost.sh needs valgrind" >&2; exit 2; }
 
-built=$(cargo test --release --locked --package openraft-multi --test write_cost --no-run 2>&1) || { echo "$built" >&2; exit 1; }
+built=$(cargo test --release --locked --package openraft-simulation --test write_cost --no-run 2>&1) || { echo "$built" >&2; exit 1; }
 program=$(sed -n 's/.*Executable.*(\(.*\))$/\1/p' <<<"$built")
 profiles=${PROFILES:-$(mktemp -d)}
 [ -n "${PROFILES:-}" ] || trap 'rm -rf "$profiles"' EXIT

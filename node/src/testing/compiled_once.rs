@@ -27,7 +27,7 @@ impl App for Sum {
 }
 
 /// Calls what most programs call. Nobody runs it.
-#[cfg(all(debug_assertions, feature = "sled"))]
+#[cfg(all(debug_assertions, feature = "sled", not(test)))]
 pub fn program() -> futures::future::BoxFuture<'static, Option<()>> {
     use crate::{Consistency, Node};
     Box::pin(async {

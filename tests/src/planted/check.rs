@@ -49,6 +49,8 @@ enum Target {
 /// This test reads the engine's source, and would fail because of the twins.
 const READS_THE_SOURCE: &str = "every_call_that_changes_the_engine";
 
+const EVERY_SCENARIO: &str = "scenarios::every_scenario_says_what_happens";
+
 /// The packages of the protocol, and the directories of their code.
 const ENGINE: &str = "openraft-engine";
 const REPLICATION: &str = "openraft-replication";
@@ -74,6 +76,7 @@ const STORE: &str = "openraft-tables";
 
 /// The simulation of whole nodes.
 const NODES: &str = "openraft-node-simulation";
+const NODE_SCENARIOS: &str = "openraft-node-scenarios";
 
 /// The seeds that may find a defect.
 const SEEDS: &str = "0..200";
@@ -114,7 +117,7 @@ pub const CHECKS: &[Check] = &[
         name: "scenarios",
         what: "`tests/scenarios`",
         runs: PROTOCOL,
-        programs: &[test(TESTS, "scenarios", &["--exact", "every_scenario_says_what_happens"])],
+        programs: &[test(TESTS, "it", &["--exact", EVERY_SCENARIO])],
         limit: Duration::from_secs(60),
         searches: false,
         seeds: None,
@@ -123,7 +126,7 @@ pub const CHECKS: &[Check] = &[
         name: "walks",
         what: "random steps over several engines (`tests/tests/world`)",
         runs: PROTOCOL,
-        programs: &[test(TESTS, "world", &[])],
+        programs: &[test(TESTS, "it", &["world::"])],
         limit: Duration::from_secs(60),
         searches: false,
         seeds: None,
@@ -132,7 +135,7 @@ pub const CHECKS: &[Check] = &[
         name: "lanes",
         what: "the order in which a core submits writes to its log store (`tests/tests/lanes.rs`)",
         runs: PROTOCOL,
-        programs: &[test(TESTS, "lanes", &[])],
+        programs: &[test(TESTS, "it", &["lanes::"])],
         limit: Duration::from_secs(60),
         searches: false,
         seeds: None,
@@ -141,7 +144,7 @@ pub const CHECKS: &[Check] = &[
         name: "core",
         what: "unit tests of `openraft-core`, and clusters in memory on virtual time (`tests/tests/clusters`)",
         runs: &["openraft-core/"],
-        programs: &[unit(CORE, &[]), test(TESTS, "clusters", &[])],
+        programs: &[unit(CORE, &[]), test(TESTS, "it", &["clusters::"])],
         limit: Duration::from_secs(120),
         searches: false,
         seeds: None,
@@ -267,7 +270,7 @@ pub const CHECKS: &[Check] = &[
             "multi-raft/src/table.rs",
             "storage-sled/src/states.rs",
         ],
-        programs: &[test(NODES, "nodes", &["::"])],
+        programs: &[test(NODE_SCENARIOS, "nodes", &["::"])],
         limit: Duration::from_secs(1_200),
         searches: false,
         seeds: None,
@@ -401,13 +404,13 @@ const BUILT_TOGETHER: &[&[&str]] = &[
     &[MULTI],
     &[LOG, SLED, HTTP],
     &[STORE],
-    &[NODES],
+    &[NODES, NODE_SCENARIOS],
     &[META],
 ];
 
 /// Cargo builds a package's binaries, with the same features, whenever it builds one of its integration
 /// tests. This test is built to get the binaries.
-const BESIDE_THE_PROGRAMS: &str = "scenarios";
+const BESIDE_THE_PROGRAMS: &str = "it";
 
 /// Builds what `checks` run.
 ///
@@ -451,7 +454,7 @@ fn build_together(
     programs: &[&Program],
 ) -> Result<Executables, String> {
     let mut cargo = cargo(scratch, &scratch.target);
-    if packages == [NODES] {
+    if packages.contains(&NODES) {
         cargo.args(["build", "--profile", "simulation", "--bins"]);
         // Whole nodes use little of the other simulation, and it is built again for each defect.
         cargo.args(["--config", "profile.simulation.package.openraft-simulation.opt-level=0"]);
@@ -464,7 +467,7 @@ fn build_together(
     }
     let mut tests: BTreeSet<&str> = programs.iter().filter_map(|program| program.target.test()).collect();
     // That test is in another package.
-    tests.retain(|test| packages != [NODES] || *test != BESIDE_THE_PROGRAMS);
+    tests.retain(|test| !packages.contains(&NODES) || *test != BESIDE_THE_PROGRAMS);
     cargo.args(tests.iter().flat_map(|test| ["--test", test]));
     cargo.args(["--locked", "--message-format=json-render-diagnostics"]);
     cargo.args(packages.iter().flat_map(|package| ["--package", package]));
@@ -531,7 +534,7 @@ impl Check {
                 }
                 Ended { hung: true, .. } => return Ok(Verdict::Hung { seconds }),
                 Ended { output, .. } => {
-                    return Ok(Verdict::Noticed { seconds, by: clue(&program.target, &output) });
+                    return Ok(Verdict::Noticed { seconds, by: clue(program, &output) });
                 }
             }
         }
@@ -555,7 +558,7 @@ impl Check {
                 program.arguments.iter().map(|it| if *it == SEEDS { &seeds } else { *it }).collect();
             let ended = program.run(executables, None, &arguments, self.limit)?;
             if !ended.passed {
-                return Err(format!("with nothing planted: {}", clue(&program.target, &ended.output)));
+                return Err(format!("with nothing planted: {}", clue(program, &ended.output)));
             }
         }
         Ok(())
@@ -614,7 +617,7 @@ fn out_of_memory(output: &str) -> bool {
 }
 
 /// A short description of a failure: the failed scenarios, the violated invariant, or the name of the test.
-fn clue(target: &Target, output: &str) -> String {
+fn clue(program: &Program, output: &str) -> String {
     let lines = || output.lines().map(str::trim);
     let scenarios: Vec<&str> =
         lines().filter_map(|line| Some(line.split_once(" does not say what happens")?.0)).collect();
@@ -629,9 +632,9 @@ fn clue(target: &Target, output: &str) -> String {
         line.split_once("BROKEN: ").map(|(_, what)| what).or(line.starts_with("broken by ").then_some(line))
     });
     let panic = lines().skip_while(|line| !line.contains(" panicked at ")).nth(1);
-    let said = match target {
+    let said = match (&program.target, program.arguments) {
         _ if !scenarios.is_empty() => Some(scenarios.join(" ")),
-        Target::Bin(_) | Target::Test("scenarios" | "world") => {
+        (Target::Bin(_), _) | (_, ["world::"] | [_, EVERY_SCENARIO]) => {
             scope.or(broken.or(panic).or(test).map(str::to_owned))
         }
         _ => test.or(broken).or(panic).map(str::to_owned),

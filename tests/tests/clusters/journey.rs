@@ -3,7 +3,7 @@
 use openraft_core::Config;
 use openraft_tests::cluster::Cluster;
 
-use crate::logs::Lines;
+use super::logs::Lines;
 
 #[tokio::test(start_paused = true)]
 async fn a_write_is_found_in_the_log_of_every_node_by_its_log_id() {

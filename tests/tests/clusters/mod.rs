@@ -1,5 +1,4 @@
-//! Tests of clusters of real cores in memory, on virtual time, and of the page on limits. They are one
-//! program, because each further program would compile the library again.
+//! Tests of clusters of real cores in memory, on virtual time, and of the page on limits.
 
 mod basics;
 mod bounds;

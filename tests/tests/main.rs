@@ -1,0 +1,7 @@
+//! The tests of this package. They are one program, because each further one would compile the library again.
+
+mod clusters;
+mod lanes;
+mod scenarios;
+mod tools;
+mod world;
