@@ -1,6 +1,6 @@
 //! What it costs to notice a log that became shorter: rounds a second on raw files, in four ways, by turns.
 //!
-//! `cargo run --release -p openraft-log-store --example evidence_cost -- DIRECTORY`
+//! `cargo run --release -p openraft-log-store --features benchmarks --example evidence_cost -- DIRECTORY`
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,7 +1,7 @@
 //! Writes a long log and opens it again: how long this takes, and how much memory it and a reader of old
 //! entries need.
 //!
-//! `cargo run --release -p openraft-log-store --example long_log DIRECTORY [GIB]`
+//! `cargo run --release -p openraft-log-store --features benchmarks --example long_log DIRECTORY [GIB]`
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

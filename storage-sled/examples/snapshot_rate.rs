@@ -1,6 +1,6 @@
 //! Measures durable appends of one client, alone and while snapshots are written.
 //!
-//! `cargo run --release -p openraft-storage-sled --example snapshot_rate [DIRECTORY] [MIB] [SNAPSHOTS]`
+//! `cargo run --release -p openraft-storage-sled --features benchmarks --example snapshot_rate [DIRECTORY] [MIB] [SNAPSHOTS]`
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -8,9 +8,19 @@ mod former;
 mod messages;
 mod rules;
 
+use futures::future::BoxFuture;
+use openraft_node::{Node, NodeBuilder, NodeTypes, OfApp, StartError};
+
 pub use expiry::end_expired_locks;
 pub use messages::{Answer, Command, Event, Lock, Query, Reply};
 pub use rules::Rules;
 
 /// The state of one replica.
 pub type Locks = openraft_node::tables::Store<Rules>;
+
+/// Starts a node. This is not generic, so the program and its tests share one compiled copy of the library.
+pub fn start(
+    builder: NodeBuilder<NodeTypes<Locks>, OfApp<Locks>>,
+) -> BoxFuture<'static, Result<Node<Locks>, StartError>> {
+    Box::pin(builder.start())
+}

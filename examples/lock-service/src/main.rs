@@ -94,7 +94,7 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                     _ => builder.cluster(cluster.iter()),
                 };
                 let builder = if existing { builder.existing() } else { builder }.fence_differing_states();
-                builder.start().await.map(Running::new).map_err(start_failure)
+                lock_service::start(builder).await.map(Running::new).map_err(start_failure)
             };
             return serve::run(stop, start).await;
         }

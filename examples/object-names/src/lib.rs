@@ -3,8 +3,11 @@
 //! The bucket is the routing key. So one group has all its names, in order, and the library may move it to another.
 #![allow(missing_docs, reason = "the fields of the messages are described with their variants")]
 
+use futures::future::BoxFuture;
 use openraft_node::tables::{SlottedTable, Store, Table, TableApp, View, Writer};
-use openraft_node::{Key, Keys, ListedRow, LogId, Protocol, StateError};
+use openraft_node::{
+    Key, Keys, ListedRow, LogId, Node, NodeBuilder, NodeTypes, OfApp, Protocol, StartError, StateError,
+};
 use serde::{Deserialize, Serialize};
 
 /// The table that `Client::list` reads, for all buckets at once.
@@ -21,6 +24,13 @@ pub struct Namespace;
 
 /// The state of one replica.
 pub type Names = Store<Namespace>;
+
+/// Starts a node. This is not generic, so the program and its tests share one compiled copy of the library.
+pub fn start(
+    builder: NodeBuilder<NodeTypes<Names>, OfApp<Names>>,
+) -> BoxFuture<'static, Result<Node<Names>, StartError>> {
+    Box::pin(builder.start())
+}
 
 /// What a name stands for. Each put gives it a greater `version`, also after a delete or a move to another group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
