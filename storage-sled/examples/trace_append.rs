@@ -2,6 +2,8 @@
 //!
 //! `strace -f -y -e trace=openat,pwrite64,write,sync_file_range,fdatasync,fsync,ftruncate,rename \
 //!  target/debug/examples/trace_append DIRECTORY`
+//!
+//! Build it with `--features benchmarks`.
 
 use openraft_adapters::engine::{LogId, Vote};
 use openraft_adapters::flushed;

@@ -459,8 +459,7 @@ fn build_together(
         // Whole nodes use little of the other simulation, and it is built again for each defect.
         cargo.args(["--config", "profile.simulation.package.openraft-simulation.opt-level=0"]);
     } else {
-        // Unlike the tests, the checks simulate many seeds.
-        cargo.args(["test", "--no-run", "--config", "profile.test.package.openraft-simulation.opt-level=2"]);
+        cargo.args(["test", "--no-run"]);
         if programs.iter().any(|program| matches!(program.target, Target::Unit)) {
             cargo.arg("--lib");
         }
