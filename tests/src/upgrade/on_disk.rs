@@ -43,6 +43,8 @@ struct Run<'a> {
     nodes: BTreeMap<u64, Process>,
     /// The format of a directory of the earlier release.
     first_format: String,
+    /// Whether the earlier release keeps its state in tables too.
+    had_tables: bool,
     operations: Vec<Operation>,
 }
 
@@ -64,8 +66,8 @@ pub(super) fn run(settings: &Settings) -> Result<bool, String> {
     let addresses = free_addresses(NODES as usize).map_err(|error| error.to_string())?;
     let [values, acknowledged, unknown] = Default::default();
     let clients = Clients { settings, addresses, values, acknowledged, unknown };
-    let (nodes, first_format, operations) = Default::default();
-    let mut run = Run { settings, clients, nodes, first_format, operations };
+    let (nodes, first_format, had_tables, operations) = Default::default();
+    let mut run = Run { settings, clients, nodes, first_format, had_tables, operations };
     run.begin()?;
     let steps = [
         ("upgrade", 1, to, End::Shutdown),
@@ -105,6 +107,7 @@ impl Run<'_> {
         }
         (1..=NODES).try_for_each(|id| self.clients.ask(id, &json!("Locks")).map(drop))?;
         self.first_format = format_of(&self.clients.data(1))?;
+        self.had_tables = self.clients.data(1).join("app-states/0/1/openraft-tables").exists();
         for name in 0..NAMES {
             let is_set = || {
                 self.operations.push(self.clients.register(0, from, Op::Put, name));
@@ -155,8 +158,9 @@ impl Run<'_> {
             way_back(&self.settings.to, &data, &self.first_format)?;
         }
         let log = || std::fs::read_to_string(clients.log(id)).unwrap_or_default();
-        // The earlier release cannot read the tables, to which its state was moved. It fetches the state from another node.
-        let fetches = log().matches(FETCHED).count() + usize::from(end == End::StateLost || goes_back);
+        // A release without tables cannot read the migrated state, so it fetches the state from another node.
+        let lacks_state = end == End::StateLost || (goes_back && !self.had_tables);
+        let fetches = log().matches(FETCHED).count() + usize::from(lacks_state);
         let node = clients.serve(id, program)?;
         clients.ask(id, &json!("Locks"))?;
         poll_within(PATIENCE, || (log().matches(FETCHED).count() == fetches).then_some(()))

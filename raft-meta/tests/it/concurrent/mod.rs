@@ -128,7 +128,10 @@ async fn members_of_an_earlier_release_are_replaced_under_load() {
     sweep_in_long_steps(&clients).await;
     states_are_equal().await;
 
-    assert!(!processes.run("raise-version --app").status.success());
+    // Application version 2 came with release 0.4.0.
+    let release = std::process::Command::new(earlier).arg("-V").output().unwrap().stdout;
+    let knows_version = !String::from_utf8_lossy(&release).contains(" 0.3.");
+    assert_eq!(processes.run("raise-version --app").status.success(), knows_version);
     processes.nodes.stop(2, "TERM");
     processes.launch(2, &flags);
     processes.wait_for(2);
