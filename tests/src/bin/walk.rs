@@ -5,6 +5,8 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::error::Error;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
@@ -29,6 +31,10 @@ struct Arguments {
     /// Keep the clone and the files of the walk.
     #[arg(long)]
     keep: bool,
+    /// Take the workspace's programs from this directory instead of compiling them in the clone, and give the
+    /// reader's own packages one set of features. The library is then compiled once instead of three times.
+    #[arg(long, value_name = "DIRECTORY")]
+    programs: Option<PathBuf>,
 }
 
 #[tokio::main]
@@ -89,6 +95,16 @@ async fn walk(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     // The clone's own crates are compiled again; what they depend on is shared with earlier walks.
     let mut walker = Walker::new(&scratch.path, &clone, manifest, Some(clone.join("Cargo.lock")))
         .with_variable("CARGO_TARGET_DIR", &target);
+    if let Some(programs) = &arguments.programs {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let directories = || std::env::split_paths(&path);
+        let cargo = directories().map(|directory| directory.join("cargo")).find(|cargo| cargo.is_file());
+        let path = std::env::join_paths([scratch.wrap_cargo()?].into_iter().chain(directories()))?;
+        walker = walker
+            .with_variable("WALK_CARGO", cargo.ok_or("cargo is not on the PATH")?)
+            .with_variable("WALK_PROGRAMS", std::path::absolute(programs)?)
+            .with_variable("PATH", path);
+    }
     for page in pages::WALKED {
         if !arguments.pages.is_empty() && !arguments.pages.iter().any(|wanted| wanted == page) {
             continue;
@@ -144,6 +160,15 @@ impl ScratchDir {
         let directory = self.path.join(".cargo");
         std::fs::create_dir_all(&directory)?;
         std::fs::write(directory.join("config.toml"), PROFILE)
+    }
+
+    /// Returns a directory with the `cargo` that `--programs` uses.
+    fn wrap_cargo(&self) -> std::io::Result<PathBuf> {
+        let directory = self.path.join("bin");
+        std::fs::create_dir_all(&directory)?;
+        std::fs::write(directory.join("cargo"), include_str!("../walk/cargo.sh"))?;
+        std::fs::set_permissions(directory.join("cargo"), Permissions::from_mode(0o755))?;
+        Ok(directory)
     }
 }
 

@@ -16,12 +16,12 @@
 //! | `in NAME` | `text` | a conversation in that terminal |
 //! | `file PATH` | `rust`, `toml` | the file's content; the paragraph before must name the file |
 //! | `program` | `rust` | a whole `src/main.rs`, for a package such as the guide makes; the next `text` shows what it prints |
-//! | `not run: REASON` | `sh` | only for the test command |
+//! | `not run: REASON` | `sh` | only for the test commands |
 //! | `interrupt NAME`, `kill NAME`, `close NAME` | | Ctrl-C, SIGKILL, the end of input, in that terminal |
 //! | `end of NAME` | | the program there exits by itself, successfully |
 
 use super::Failure;
-use super::pages::TEST_COMMAND;
+use super::pages::TEST_COMMANDS;
 
 /// What a page consists of.
 #[derive(Debug)]
@@ -389,14 +389,14 @@ impl Reading<'_> {
     fn not_run(&mut self, block: &Block, reason: &str) -> Result<(), Failure> {
         let commands = self.commands(block)?;
         match &commands[..] {
-            [command] if command.text == TEST_COMMAND && !reason.is_empty() => {
+            [command] if TEST_COMMANDS.contains(&command.text.as_str()) && !reason.is_empty() => {
                 self.steps.push(Step::NotRun { command: command.clone(), reason: reason.to_owned() });
                 Ok(())
             }
             _ => Err(self.wrong(
                 block.line,
                 "a block that is not run",
-                &format!("commands are run, all but `{TEST_COMMAND}`, which gives its reason"),
+                &format!("commands are run, all but {TEST_COMMANDS:?}, which give their reason"),
                 &block.text(),
             )),
         }

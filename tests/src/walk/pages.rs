@@ -45,9 +45,8 @@ pub const FOR_CONTRIBUTORS: [(&str, &str); 5] = [
     ("benches/peers/README.md", "its command measures, and builds a workspace of its own"),
 ];
 
-/// The one command that the walk cannot run, because it runs the walk: `.ci/run` takes it out of the README
-/// and runs it.
-pub const TEST_COMMAND: &str = "cargo test --workspace --locked";
+/// The only commands that the walk does not run: those of the quick and the full test suite. `.ci/run` runs them.
+pub const TEST_COMMANDS: [&str; 2] = ["cargo test --locked", "bash .ci/run tests simulated"];
 
 /// Reads a page.
 ///

@@ -59,10 +59,13 @@ fn every_page_of_the_repository_can_be_walked_or_says_why_not() {
 fn the_test_command_alone_is_not_run_and_stands_on_one_page() {
     let all =
         pages::WALKED.iter().flat_map(|page| steps(page, &pages::read(&root(), page).unwrap()).unwrap());
-    let not_run: Vec<_> = all.filter(|step| matches!(step, Step::NotRun { .. })).collect();
-    assert!(matches!(&not_run[..], [Step::NotRun { command, .. }] if command.text == pages::TEST_COMMAND));
+    let not_run = all.filter_map(|step| match step {
+        Step::NotRun { command, .. } => Some(command.text),
+        _ => None,
+    });
+    assert_eq!(not_run.collect::<Vec<_>>(), pages::TEST_COMMANDS);
     let failure = read(&["<!-- walk: not run: too long -->", "```sh", "make", "```"]).unwrap_err();
-    assert!(failure.expected.contains(pages::TEST_COMMAND), "{failure}");
+    assert!(failure.expected.contains(pages::TEST_COMMANDS[0]), "{failure}");
 }
 
 #[test]
