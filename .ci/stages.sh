@@ -9,30 +9,45 @@ export MALLOC_CONF
 programs=$(realpath -m "${CARGO_TARGET_DIR:-target}")/debug
 # shellcheck disable=SC2034
 optimized=${programs%/debug}/simulation
-not_checked=()
+# What the stages and their lanes record for the summary.
+records=$(mktemp -d)
+trap 'rm -rf "$records"' EXIT
+touch "$records"/{stages,tests,left-out}
 
-# Builds the named programs, of `explore`, `simulate` and `simulate-nodes`, in `optimized`: with debug assertions and overflow checks.
+# The packages that are built in `optimized`. Naming them all every time keeps the features of the library the same.
+simulated=(--locked --profile simulation --package={openraft-tests,openraft-checkers,openraft-simulation,openraft-node-{simulation,scenarios}})
+
+# Builds their programs and tests.
 build_simulators() {
-    cargo build --quiet --locked --profile simulation --package openraft-tests --package openraft-node-simulation "${@/#/--bin=}"
+    cargo build --quiet "${simulated[@]}" --bins --tests
 }
 
 took() {
     echo "$(($1 / 60)) min $(($1 % 60)) s"
 }
 
+# Runs one stage in a subshell, whose children are all that it has started. Records their processor time, and the wall time.
+timed_stage() (
+    start=$SECONDS
+    "stage_${1//-/_}"
+    # Not in a pipeline: there, `times` would report on a new subshell.
+    times >"$records/$1.times"
+    processor=$(tr , . <"$records/$1.times" | awk -F '[ms ]+' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { print int(sum) }')
+    echo "$processor 0 $((SECONDS - start)) $1" >>"$records/stages"
+    echo "== $1: $(took "$processor") of processor time, $(took $((SECONDS - start))) of wall time"
+)
+
 # Runs the stages with these names, and prints the time of each.
 stages() {
-    local name start
+    local name
     for name; do
         declare -F "stage_${name//-/_}" >/dev/null && continue
         echo "there is no stage $name; there are: $(compgen -A function stage_ | sed 's/^stage_//; s/_/-/g' | xargs)"
         exit 2
     done
     for name; do
-        start=$SECONDS
         echo "== $name"
-        "stage_${name//-/_}"
-        echo "== $name: $(took $((SECONDS - start)))"
+        timed_stage "$name"
     done
 }
 
@@ -43,12 +58,24 @@ left_out() {
         exit 1
     fi
     echo "left out: $1, because $2"
-    not_checked+=("$1")
+    echo "$1" >>"$records/left-out"
 }
 
-# The last line of a run.
+# Prints the $3 slowest entries of the record $1, under the heading $2. Its lines have user, system and wall seconds, and a name.
+slowest() {
+    [ -s "$records/$1" ] || return 0
+    printf '\n%10s %10s  %s\n' "processor" "wall" "$2"
+    awk '$1 ~ /^[0-9]+$/ { printf "%8d s %8d s  %s\n", $1 + $2, $3, $4 }' "$records/$1" | sort -rn | sed -n "1,$3p"
+}
+
+# The last lines of a run.
 summary() {
-    echo "== all: $(took $SECONDS)${not_checked[*]:+; left out: ${not_checked[*]}}"
+    local processor left_out
+    slowest stages stage '$'
+    slowest tests "test program" 10
+    processor=$(awk '{ sum += $1 } END { print sum + 0 }' "$records/stages")
+    left_out=$(xargs <"$records/left-out")
+    echo "== all: $(took "$processor") of processor time, $(took $SECONDS) of wall time${left_out:+; left out: $left_out}"
 }
 
 # Sets `etcd` to a directory with etcd and etcdctl of Debian 13, which has release 3.5. They are unpacked, not installed.
