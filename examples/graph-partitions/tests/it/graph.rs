@@ -1,6 +1,5 @@
 //! Nodes in one process, on real sockets and directories. Every answer must be that of a plain computation in
 //! memory.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Real sockets keep real time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -346,7 +345,7 @@ fn a_plan_is_begun_once_and_moved_only_from_where_it_stands() {
     assert_eq!(plan.placement(), placement(3));
 }
 
-/// `golden/make.sh` says what they have.
+/// `tests/golden/make.sh` says what they have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_with_a_plan_and_a_backup_of_its_groups_open_for_ever() {
     for archive in ["436b47de.tar.gz", "c51daad2.tar.gz", "70022294.tar.gz"] {

@@ -15,7 +15,6 @@ fn graph(line: &str, options: &[String]) -> Command {
 }
 
 #[tokio::test]
-#[allow(clippy::disallowed_methods, reason = "real processes run in real time")]
 async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_token() {
     let addresses = free_addresses(2).unwrap();
     let (first, second) = (addresses[0], addresses[1]);

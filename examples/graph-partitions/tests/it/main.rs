@@ -1,0 +1,5 @@
+//! The graph database, with its nodes in one process and in real processes.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // Real sockets keep real time.
+
+mod graph;
+mod guarded;
