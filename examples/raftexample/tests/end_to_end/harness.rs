@@ -65,6 +65,15 @@ impl Cluster {
         self.nodes.log(id)
     }
 
+    /// Waits until one of the founders reports that it is the leader, and returns its id.
+    pub(crate) fn leader(&self) -> usize {
+        let is_leader = |id: &usize| {
+            let status = request(&self.peer_addresses[id - 1].to_string(), "GET", "/node/v1/status", b"");
+            status.is_ok_and(|status| status.json()["role"] == "leader")
+        };
+        eventually("a leader", || (1..=self.founders).find(is_leader))
+    }
+
     /// SIGKILL, and waits until the process is gone.
     pub(crate) fn kill(&mut self, id: usize) {
         self.nodes.kill(&[id]);

@@ -33,6 +33,23 @@ fn a_put_is_acknowledged_once_it_is_committed_and_then_every_node_reads_it() {
 }
 
 #[test]
+fn no_put_is_lost_when_the_leader_is_killed() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.put_until_done(1, "/first", "before the kill");
+    let leader = cluster.leader();
+    cluster.kill(leader);
+
+    let survivor = leader % 3 + 1;
+    assert_eq!(cluster.get(survivor, "/first").as_deref(), Some("before the kill"));
+    cluster.put_until_done(survivor, "/second", "after the kill");
+    cluster.start_node(leader);
+    for id in 1..=3 {
+        assert_eq!(cluster.get(id, "/first").as_deref(), Some("before the kill"));
+        assert_eq!(cluster.get(id, "/second").as_deref(), Some("after the kill"));
+    }
+}
+
+#[test]
 fn requests_that_are_not_understood_are_answered_with_what_there_is() {
     let cluster = Cluster::start(1, &[]);
     assert_eq!(cluster.get(1, "/nothing"), None);
