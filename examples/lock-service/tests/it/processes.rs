@@ -54,6 +54,35 @@ impl Service {
 }
 
 #[test]
+fn no_lock_or_value_is_lost_when_the_leader_is_killed() {
+    let mut service = Service { nodes: NodeProcesses::default(), addresses: addresses(3) };
+    (1..=3).for_each(|id| service.serve(id, &id.to_string(), &[1, 2, 3]));
+    // A holder keeps its token when it locks again, and each name gets only one value. So every command here is
+    // safe to retry after an unknown outcome.
+    let retry = |service: &Service, line: &str| {
+        let output = eventually(line, || Some(service.run(line)).filter(|output| output.status.success()));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let token = retry(&service, "lock a me 600000");
+    retry(&service, &format!("set a first --token {}", token.trim()));
+
+    let is_leader = |id: &usize| {
+        let status = request(&service.addresses[id - 1].1, "GET", "/node/v1/status", b"");
+        status.is_ok_and(|status| status.json()["role"] == "leader")
+    };
+    let leader = eventually("a leader", || (1..=3).find(is_leader));
+    service.nodes.kill(&[leader]);
+
+    const FIRST: &str = r#"{"Value":"first"}"#;
+    assert_eq!(service.value_on(leader % 3 + 1), FIRST);
+    assert_eq!(retry(&service, "lock a me 600000"), token, "the lock is kept");
+    retry(&service, "set b second");
+    service.serve(leader, &leader.to_string(), &[1, 2, 3]);
+    (1..=3).for_each(|id| assert_eq!(service.value_on(id), FIRST));
+    assert_eq!(retry(&service, "get b"), "second\n");
+}
+
+#[test]
 fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered() {
     let mut service = Service { nodes: NodeProcesses::default(), addresses: addresses(3) };
     (1..=3).for_each(|id| service.serve(id, &id.to_string(), &[1, 2, 3]));
