@@ -6,6 +6,7 @@
 //! - `members`: a simulated cluster. `processes`: a real one.
 //! - `certificates`: their kinds, their renewal and their end.
 //! - `differ`: the same requests to etcd and to us. `concurrent`: many clients under faults.
+//! - `failover`: a real cluster loses its leader.
 //! - `keys`, `lists`, `watches`, `leases`, `locks`, `users`, `program`, `operating`, `moving`, `stored`: what
 //!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc`, `installers` and `sharing`.
 #![allow(clippy::disallowed_methods)]
@@ -17,6 +18,7 @@ mod certificates;
 mod client;
 mod concurrent;
 mod differ;
+mod failover;
 mod grpc;
 mod installers;
 mod keys;
