@@ -23,12 +23,6 @@ pub(crate) trait Batch<C: RaftTypeConfig>: Debug + Send + Sync {
     fn encoded(&self) -> SmallVec<[&[u8]; 1]>;
 }
 
-impl<C: RaftTypeConfig> From<EntryRange<C>> for Box<dyn Batch<IdsOf<C>>> {
-    fn from(entries: EntryRange<C>) -> Self {
-        Box::new(entries)
-    }
-}
-
 impl<C: RaftTypeConfig> Batch<IdsOf<C>> for EntryRange<C> {
     fn weight(&self) -> u64 {
         EntryRange::weight(self)

@@ -89,7 +89,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     fn append(&self, entries: EntryRange<C>, flushed: IoFlushed) {
-        self.submit(Work::Append(entries.into()), Some(flushed));
+        self.submit(Work::Append(Box::new(entries)), Some(flushed));
     }
 
     fn truncate(&self, since: u64, flushed: IoFlushed) {
@@ -121,7 +121,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
     }
 
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
-        self.submit(Work::Repair(entries.into()), Some(flushed));
+        self.submit(Work::Repair(Box::new(entries)), Some(flushed));
     }
 }
 

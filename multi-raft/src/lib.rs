@@ -86,8 +86,8 @@
 //! Each module uses only those before it.
 //!
 //! - `error`, `parts`: the errors, and [`MultiParts`]. `concurrent`: the same work for many groups.
-//! - `erased`: the application's store, network and cores behind traits that do not name its commands. So the
-//!   modules from here on are compiled once for all applications.
+//! - `erased`: the application's store, network and cores behind traits that do not name its commands. So most of
+//!   this crate is compiled once for all applications.
 //! - `placement`: which nodes should have and lead which groups: [`place`], [`preferred_leader`].
 //! - `peers`: how a node asks others about a group.
 //! - `running`: one replica.

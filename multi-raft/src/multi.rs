@@ -1,5 +1,4 @@
-//! `MultiRaft`: the handle to the groups of one node. Each call passes its work on to `lifecycle` or
-//! `upkeep`.
+//! `MultiRaft`: the public handle. It adds the application's types to the calls in `groups`.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -142,17 +142,17 @@ fn written() -> Vec<Vec<u8>> {
     // Each truncation adds a point. With three, they are stored at the end of the segment.
     let first = vec![
         Work::Vote(Vote::new(1, 1).into()),
-        Work::Append(entries(0..3).into()),
+        Work::Append(Box::new(entries(0..3))),
         Work::Truncate(2),
-        Work::Append(entries(2..5).into()),
+        Work::Append(Box::new(entries(2..5))),
         Work::Truncate(4),
-        Work::Append(entries(4..6).into()),
+        Work::Append(Box::new(entries(4..6))),
     ];
     let second = vec![
         Work::Committed(LogId::new(1, 1, 4)),
         Work::Purge(LogId::new(1, 1, 0)),
-        Work::Repair(entries(2..3).into()),
-        Work::Append(entries(6..8).into()),
+        Work::Repair(Box::new(entries(2..3))),
+        Work::Append(Box::new(entries(6..8))),
         Work::Mark(Mark::SetBack),
     ];
     let files = Files::with([vec![0; FILE_BYTES as usize], vec![0; FILE_BYTES as usize]]);

@@ -71,11 +71,11 @@ fn random_work(shape: &Shape, random: &mut SmallRng, model: &Model) -> Work<Defa
         7 if random.random_bool(0.1) => Work::Remove,
         8 if next > first => {
             let from = random.random_range(0..model.entries.len());
-            Work::Repair(model.copy(from, random.random_range(1..5)).into())
+            Work::Repair(Box::new(model.copy(from, random.random_range(1..5))))
         }
         _ => {
             let bytes = [10, 200, 2_000, 9_000][random.random_range(0..100usize).saturating_sub(60) / 11];
-            Work::Append(entries(term, next..next + random.random_range(1..5), bytes).into())
+            Work::Append(Box::new(entries(term, next..next + random.random_range(1..5), bytes)))
         }
     }
 }
@@ -183,7 +183,7 @@ fn a_second_power_failure_after_a_torn_end_loses_nothing_either() {
         // There are no live entries, so only the vote holds the segment.
         writer.round(&[(group(&writer, 1), vote(7))]).unwrap();
         disk.power_for(1);
-        writer.round(&[(group(&writer, 1), Work::Append(entries(7, 0..3, 2_000).into()))]).unwrap_err();
+        writer.round(&[(group(&writer, 1), Work::Append(Box::new(entries(7, 0..3, 2_000))))]).unwrap_err();
         drop(writer);
         disk.restart();
         let mut writer = start(&disk, 2).unwrap();

@@ -29,12 +29,12 @@ pub(super) fn written(disk: &MemoryDisk) -> (Model, u64, u64) {
     write(&mut writer, vote(1));
     let mut next = 0;
     while writer.journal.next_number < 4 {
-        write(&mut writer, Work::Append(entries(1, next..next + 3, 700).into()));
+        write(&mut writer, Work::Append(Box::new(entries(1, next..next + 3, 700))));
         next += 3;
     }
     write(&mut writer, Work::Purge(LogId::new(1, 1, 2)));
     write(&mut writer, vote(2));
-    write(&mut writer, Work::Append(entries(2, next..next + 1, 30).into()));
+    write(&mut writer, Work::Append(Box::new(entries(2, next..next + 1, 30))));
     let files: Vec<u64> = writer.journal.segments.values().map(|segment| segment.file.id()).collect();
     (model, *files.last().unwrap(), files[0])
 }
@@ -120,7 +120,7 @@ fn a_store_that_may_have_lost_votes_says_so_at_every_start() {
         assert!((5..40).contains(&term), "what is known is of before the damage: {term}");
         let number = writer.journal.next_number;
         while writer.journal.next_number < number + 2 {
-            super::write(&mut writer, 7, Work::Append(entries(50, next..next + 1, 700).into()));
+            super::write(&mut writer, 7, Work::Append(Box::new(entries(50, next..next + 1, 700))));
             next += 1;
         }
     }
@@ -180,12 +180,12 @@ fn repaired_entries_are_read_again_also_after_a_start() {
             for index in damaged_entries(&group, &model).unwrap() {
                 let (log_id, data) = &model.entries[(index - model.first()) as usize];
                 let entry = Entry::new(*log_id, EntryPayload::Normal(data.clone().into()));
-                let repair = Work::Repair(EntryRange::from_entries(vec![entry]).into());
+                let repair = Work::Repair(Box::new(EntryRange::from_entries(vec![entry])));
                 writer.round(&[(group.clone(), repair)]).unwrap();
                 repairs += 1;
             }
             assert_eq!(damaged_entries(&group, &model), Ok(vec![]));
-            let next = Work::Append(entries(2, model.next()..model.next() + 4, 300).into());
+            let next = Work::Append(Box::new(entries(2, model.next()..model.next() + 4, 300)));
             model.change(&next);
             writer.round(&[(group, next)]).unwrap();
         }
@@ -199,7 +199,7 @@ fn an_entry_of_another_leader_repairs_nothing() {
     written(&disk);
     let mut writer = start(&disk, 2).unwrap();
     let group = the_group(&writer);
-    let refused = writer.round(&[(group, Work::Repair(entries(9, 5..6, 10).into()))]).unwrap();
+    let refused = writer.round(&[(group, Work::Repair(Box::new(entries(9, 5..6, 10))))]).unwrap();
     assert!(refused[&0].to_string().contains("instead of"), "{refused:?}");
 }
 
@@ -242,9 +242,11 @@ fn a_repair_that_a_purge_has_overtaken_stores_what_is_left_of_it() {
     let (mut model, _, _) = written(&disk);
     let mut writer = start(&disk, 2).unwrap();
     let (purged, partly_purged) = (model.copy(0, 2), model.copy(1, 4));
-    for work in
-        [Work::Purge(model.entries[2].0), Work::Repair(purged.into()), Work::Repair(partly_purged.into())]
-    {
+    for work in [
+        Work::Purge(model.entries[2].0),
+        Work::Repair(Box::new(purged)),
+        Work::Repair(Box::new(partly_purged)),
+    ] {
         model.change(&work);
         let refused = writer.round(&[(the_group(&writer), work)]).unwrap();
         assert!(refused.is_empty(), "{refused:?}");
@@ -261,7 +263,7 @@ fn a_first_sector_that_was_never_written_does_not_bring_back_the_earlier_use_of_
     let mut next = 0;
     let mut write = |writer: &mut Writer<DefaultIds>| {
         let group = the_group(writer);
-        writer.round(&[(group.clone(), Work::Append(entries(1, next..next + 1, 700).into()))]).unwrap();
+        writer.round(&[(group.clone(), Work::Append(Box::new(entries(1, next..next + 1, 700))))]).unwrap();
         writer.round(&[(group, Work::Purge(LogId::new(1, 1, next)))]).unwrap();
         next += 1;
     };

@@ -22,7 +22,7 @@ use crate::writer::Writer;
 const OF_A_FILE: Call = Call::Sync { evidence: true };
 
 fn append(writer: &mut Writer<DefaultIds>, indexes: std::ops::Range<u64>) {
-    indexes.for_each(|index| write(writer, 7, Work::Append(entries(1, index..index + 1, 100).into())));
+    indexes.for_each(|index| write(writer, 7, Work::Append(Box::new(entries(1, index..index + 1, 100)))));
 }
 
 fn mark_of(disk: &MemoryDisk) -> Mark {
@@ -152,7 +152,7 @@ fn a_writer_that_waits_for_room_syncs_the_files_first() {
         let (call, bytes) =
             [(Call::Write { evidence: false }, 1), (Call::Create, 100_000)][seed as usize % 2];
         disk.fail(call, 1, Errno::NOSPC);
-        writer.round(&[(the_group(&writer), Work::Append(entries(1, 3..4, bytes).into()))]).unwrap_err();
+        writer.round(&[(the_group(&writer), Work::Append(Box::new(entries(1, 3..4, bytes))))]).unwrap_err();
         disk.restart();
         go_back();
         assert_eq!(mark_of(&disk), Mark::SetBack, "seed {seed}");

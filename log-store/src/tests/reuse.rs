@@ -16,7 +16,7 @@ use crate::writer::Writer;
 /// Appends entries of 1,000 bytes and keeps the last 20.
 fn append_and_purge(writer: &mut Writer<DefaultIds>, id: u64, indexes: std::ops::Range<u64>) {
     for index in indexes {
-        write(writer, id, Work::Append(entries(1, index..index + 1, 1_000).into()));
+        write(writer, id, Work::Append(Box::new(entries(1, index..index + 1, 1_000))));
         if index % 10 == 9 && index >= 20 {
             write(writer, id, Work::Purge(LogId::new(1, 1, index - 20)));
         }
@@ -39,7 +39,7 @@ fn a_group_that_writes_seldom_holds_back_no_segments() {
     let mut writer = start(&disk, 1).unwrap();
     let mut written = 0;
     for id in 10..40 {
-        write(&mut writer, id, Work::Append(entries(1, 0..2, 30).into()));
+        write(&mut writer, id, Work::Append(Box::new(entries(1, 0..2, 30))));
         append_and_purge(&mut writer, 1, written..written + 50);
         written += 50;
     }
@@ -87,14 +87,14 @@ fn a_removed_group_gives_back_its_room_and_may_begin_anew() {
     for gone in [Work::Remove, Work::Purge(LogId::new(1, 1, 199))] {
         let disk = MemoryDisk::new(6);
         let mut writer = start(&disk, 1).unwrap();
-        write(&mut writer, 2, Work::Append(entries(1, 0..200, 1_000).into()));
+        write(&mut writer, 2, Work::Append(Box::new(entries(1, 0..200, 1_000))));
         write(&mut writer, 2, vote(7));
         let next = if matches!(gone, Work::Remove) { 0 } else { 200 };
         write(&mut writer, 2, gone);
         if next == 0 {
             assert_eq!(Model::of(&group(&writer, 2)), Model::default());
         }
-        write(&mut writer, 2, Work::Append(entries(3, next..next + 2, 10).into()));
+        write(&mut writer, 2, Work::Append(Box::new(entries(3, next..next + 2, 10))));
         append_and_purge(&mut writer, 1, 0..2_000);
         rooms.push(disk.bytes());
         drop(writer);
@@ -140,11 +140,11 @@ fn the_points_of_many_groups_do_not_grow_past_the_end_of_their_segment() {
     };
     write_to_all(&|| Work::Purge(LogId::new(1, 1, FIRST - 1)));
     for index in FIRST..FIRST + 3 {
-        write_to_all(&|| Work::Append(entries(1, index..index + 1, 10).into()));
+        write_to_all(&|| Work::Append(Box::new(entries(1, index..index + 1, 10))));
     }
     let (newest, mut index) = (writer.journal.newest, 0);
     while writer.journal.newest == newest {
-        write(&mut writer, 1, Work::Append(entries(1, index..index + 1, 1_000).into()));
+        write(&mut writer, 1, Work::Append(Box::new(entries(1, index..index + 1, 1_000))));
         index += 1;
     }
     drop(writer);

@@ -53,16 +53,16 @@ fn a_read_during_which_the_log_is_replaced_returns_the_new_one() {
     let read = group(&writer, 1);
     // They lie in several segments, so that the read takes several steps.
     (0..100)
-        .for_each(|index| write(&mut writer, 1, Work::Append(entries(1, index..index + 1, 1_000).into())));
+        .for_each(|index| write(&mut writer, 1, Work::Append(Box::new(entries(1, index..index + 1, 1_000)))));
     disk.during_next_read(move || {
         write(&mut writer, 1, Work::Truncate(0));
-        write(&mut writer, 1, Work::Append(entries(2, 0..100, 1_000).into()));
+        write(&mut writer, 1, Work::Append(Box::new(entries(2, 0..100, 1_000))));
     });
     let mut expected = Model::default();
-    expected.change(&Work::Append(entries(2, 0..100, 1_000).into()));
+    expected.change(&Work::Append(Box::new(entries(2, 0..100, 1_000))));
     let found = crate::log::read::<T>(&read, 0..100, u64::MAX).unwrap();
     let mut model = Model::default();
-    model.change(&Work::Append(found.into()));
+    model.change(&Work::Append(Box::new(found)));
     assert!(model == expected, "{:?}", model.entries.iter().map(|(log_id, _)| log_id).collect::<Vec<_>>());
 }
 

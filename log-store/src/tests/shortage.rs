@@ -24,7 +24,7 @@ fn a_round_goes_on_when_the_shortage_is_over() {
         disk.fail(call, 1, errno);
         // The first fits into the segment, and the second needs a new file.
         for bytes in [5_000, 100_000] {
-            let work = Work::Append(entries(2, model.next()..model.next() + 1, bytes).into());
+            let work = Work::Append(Box::new(entries(2, model.next()..model.next() + 1, bytes)));
             model.change(&work);
             write(&mut writer, 7, work);
         }

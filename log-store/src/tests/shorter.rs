@@ -51,7 +51,7 @@ fn lose_last_blocks(disk: &MemoryDisk, id: u64, blocks: usize) {
 /// Appends and purges so much that segments could be used again.
 fn churn(writer: &mut Writer<DefaultIds>, indexes: Range<u64>) {
     for index in indexes {
-        write(writer, 1, Work::Append(entries(1, index..index + 1, 3_000).into()));
+        write(writer, 1, Work::Append(Box::new(entries(1, index..index + 1, 3_000))));
         write(writer, 1, Work::Purge(LogId::new(1, 1, index)));
     }
 }
@@ -89,7 +89,7 @@ fn the_first_round_of_a_segment_is_never_ambiguous() {
         let mut writer = start(&disk, 1).unwrap();
         let mut next = 0;
         while writer.journal.newest < Some(2) {
-            write(&mut writer, 1, Work::Append(entries(1, next..next + 1, 3_000).into()));
+            write(&mut writer, 1, Work::Append(Box::new(entries(1, next..next + 1, 3_000))));
             next += 1;
         }
         disk.restart();
@@ -112,7 +112,8 @@ fn when_the_last_blocks_are_lost_in_a_power_failure_only_the_newest_round_can_go
             relied_on = Model::of(&group(&writer, 1)).next();
             disk.power_for(operations);
             let mut append = |writer: &mut Writer<DefaultIds>, index| {
-                let work = Work::Append(entries(1, index..index + 1, random.random_range(0..2_500)).into());
+                let work =
+                    Work::Append(Box::new(entries(1, index..index + 1, random.random_range(0..2_500))));
                 writer.round(&[(group(writer, 1), work)]).is_ok()
             };
             while append(&mut writer, relied_on) {

@@ -16,7 +16,7 @@ fn large_entries(disk: &MemoryDisk) -> (Model, [u64; 2]) {
     let (mut writer, mut model) = (start(disk, 1).unwrap(), Model::default());
     writer.sizes = 64 << 10..=64 << 10;
     for index in 0..8 {
-        let work = Work::Append(entries(1, index..index + 1, 10_000).into());
+        let work = Work::Append(Box::new(entries(1, index..index + 1, 10_000)));
         model.change(&work);
         write(&mut writer, 7, work);
     }
@@ -35,7 +35,7 @@ fn entries_in_an_unreadable_block_are_damaged_and_can_be_repaired() {
         let damaged = damaged_entries(&the_group(&writer), &model).unwrap();
         assert_eq!(damaged, expected, "block {block} of segment {segment}");
         for index in damaged {
-            write(&mut writer, 7, Work::Repair(model.copy(index as usize, 1).into()));
+            write(&mut writer, 7, Work::Repair(Box::new(model.copy(index as usize, 1))));
         }
         assert_eq!(Model::of(&the_group(&start(&disk, 3).unwrap())), model);
     }
@@ -74,7 +74,7 @@ fn a_block_that_is_unreadable_or_cut_off_is_never_a_torn_end() {
     for bytes in 3_700..3_900 {
         let disk = MemoryDisk::new(4);
         let mut writer = start(&disk, 1).unwrap();
-        write(&mut writer, 7, Work::Append(entries(1, 0..1, bytes).into()));
+        write(&mut writer, 7, Work::Append(Box::new(entries(1, 0..1, bytes))));
         let (segment, end) = (writer.journal.segments[&1].clone(), writer.journal.reach);
         let mut rounds = crate::rounds::Rounds::new(&segment);
         while rounds.next(|_| Ok::<_, crate::OpenError>(())).unwrap() {}

@@ -98,7 +98,7 @@ impl<C: RaftTypeConfig> AnyCores<IdsOf<C>> for MultiParts<C> {
                 _ => NotStarted::Failed(error),
             }
         })?;
-        Ok(Arc::new(TypedRaft { raft, group, log, store: self.store.clone() }))
+        Ok(Arc::new(TypedRaft { raft, group, log, store: Arc::downgrade(&self.store) }))
     }
 
     fn admission(
@@ -183,6 +183,14 @@ impl<C: RaftTypeConfig> IdentityStore<C> for TypedIdentity<C> {
 
     async fn record_cluster(&self, group_id: ClusterId) -> Result<(), StorageError> {
         self.0.record_cluster(group_id).await
+    }
+
+    fn replaced_clusters(&self) -> Vec<ClusterId> {
+        self.0.replaced_clusters()
+    }
+
+    async fn record_replaced_clusters(&self, ids: Vec<ClusterId>) -> Result<(), StorageError> {
+        self.0.record_replaced_clusters(ids).await
     }
 }
 

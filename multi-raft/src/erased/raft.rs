@@ -102,11 +102,12 @@ impl<C: RaftTypeConfig> dyn AnyRaft<C> {
     }
 }
 
+/// Like a [`Raft`], it does not keep the store open.
 pub(super) struct TypedRaft<C: RaftTypeConfig> {
     pub(super) raft: Raft<C>,
     pub(super) group: u64,
     pub(super) log: Weak<dyn RaftLogStorage<C>>,
-    pub(super) store: Arc<dyn GroupStore<C>>,
+    pub(super) store: Weak<dyn GroupStore<C>>,
 }
 
 #[async_trait]
@@ -144,7 +145,7 @@ impl<C: RaftTypeConfig> AnyRaft<IdsOf<C>> for TypedRaft<C> {
     }
 
     fn log(&self) -> Option<Box<dyn AnyLog<IdsOf<C>>>> {
-        Some(Box::new(TypedLog { log: self.log.upgrade()?, store: self.store.clone(), group: self.group }))
+        Some(Box::new(TypedLog { log: self.log.upgrade()?, store: self.store.upgrade()?, group: self.group }))
     }
 
     fn current_metrics(&self) -> Metrics<IdsOf<C>> {

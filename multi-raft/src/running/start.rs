@@ -1,5 +1,4 @@
-//! Starts one replica: gives its core the parts of the group, and then founds the group or begins to ask for
-//! admission.
+//! The steps around the start of one replica's core: it founds the group, or begins to ask for admission.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
