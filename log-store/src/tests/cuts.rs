@@ -16,7 +16,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::disk::MemoryDisk;
-use super::model::{Model, T, entries, vote};
+use super::model::{Model, entries, vote};
 use super::{group, start, start_demanding};
 use crate::group::Work;
 use crate::mark::Mark;

@@ -180,7 +180,7 @@ fn repaired_entries_are_read_again_also_after_a_start() {
             for index in damaged_entries(&group, &model).unwrap() {
                 let (log_id, data) = &model.entries[(index - model.first()) as usize];
                 let entry = Entry::new(*log_id, EntryPayload::Normal(data.clone().into()));
-                let repair = Work::Repair(Box::new(EntryRange::from_entries(vec![entry])));
+                let repair = Work::Repair(Box::new(EntryRange::<T>::from_entries(vec![entry])));
                 writer.round(&[(group.clone(), repair)]).unwrap();
                 repairs += 1;
             }

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 
 use super::damage::{the_group, written};
 use super::disk::{Call, MemoryDisk};
-use super::model::{Model, T, entries, vote};
+use super::model::{Model, entries, vote};
 use super::{open, start, start_demanding, write};
 use crate::disk::EVIDENCE;
 use crate::evidence::Reach;

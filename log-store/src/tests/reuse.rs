@@ -7,7 +7,7 @@ use openraft_adapters::engine::LogId;
 use openraft_adapters::{IoFlushed, RaftLogStorage, flushed};
 
 use super::disk::MemoryDisk;
-use super::model::{Model, T, entries, vote};
+use super::model::{Model, entries, vote};
 use super::{group, open, start, write};
 use crate::entries;
 use crate::group::Work;

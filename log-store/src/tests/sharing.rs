@@ -5,7 +5,7 @@ use openraft_adapters::engine::LogId;
 use openraft_adapters::{RaftLogStorage, flushed};
 
 use super::disk::MemoryDisk;
-use super::model::{Model, entries, vote};
+use super::model::{Model, T, entries, vote};
 use super::{group, open, start, write};
 use crate::group::Work;
 use crate::queue::Submission;
