@@ -106,6 +106,7 @@ planted)
     ;;
 write)
     releases=("${2:?api: name the release, one of: ${releases[*]}}")
+    [[ $2 > 0.3.0 ]] || read -ra packages <<<"${packages[*]/tables/}"
     git archive "${commits[$2]:?api: there is no release $2}" | tar -xmC "$copy"
     cd "$copy"
     each_package write
