@@ -282,7 +282,7 @@ pub const CHECKS: &[Check] = &[
         programs: &[
             unit(META, &["server::hub", "server::notices"]),
             test(META, "it", &["sharing::", "--skip", "main_thread"]),
-            test(META, "it", &["simulated_clients"]),
+            test(META, "it", &["--ignored", "simulated_clients"]),
             test(
                 META,
                 "it",
@@ -294,6 +294,9 @@ pub const CHECKS: &[Check] = &[
                     "leases::",
                     "keys::",
                     "differ::",
+                    "--include-ignored",
+                    "--skip",
+                    "beside_etcd",
                     "--skip",
                     "a_process",
                 ],
