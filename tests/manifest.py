@@ -110,6 +110,11 @@ class Pod:
         with DIRECT.open(f"http://{self.address}:2379/v3/{method}", body.encode(), timeout=30) as answer:
             return dict(json.load(answer))
 
+    def members_in_reach(self) -> int:
+        """How many members answer this one, including itself."""
+        with DIRECT.open(f"http://{self.address}:2380/node/v1/cluster", timeout=30) as answer:
+            return len(json.load(answer))
+
 
 class Cluster:
     """The controller of the StatefulSet, the kubelets and the name server."""
@@ -257,6 +262,11 @@ def serves_as_etcd(cluster: Cluster) -> None:
     assert cluster.gets_ready(90), "the pods do not come back"
     [first] = [member["ID"] for member in cluster.pods[1].call("cluster/member/list")["members"] if member["name"] == "raft-meta-0"]
     cluster.lose_volumes(0)
+    # A member that does not answer is only removed, and the others may still be dialling the old pod.
+    end = time.monotonic() + 90
+    while cluster.pods[1].members_in_reach() < 3:
+        assert time.monotonic() < end, "the other members do not reach the new pod"
+        time.sleep(0.2)
     cluster.job("raft-meta", "member", "replace", first, "--endpoints=raft-meta-1.raft-meta:2380", "--timeout-ms=50000")
     assert cluster.gets_ready(90), "the pod that was replaced does not come back"
     assert cluster.pods[0].call("kv/range", key="city")["count"] == "1"
