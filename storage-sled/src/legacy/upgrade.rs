@@ -10,7 +10,7 @@ use std::path::Path;
 
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_adapters::system::thread::block_on;
-use openraft_adapters::{IdsOf, IoFlushed, RaftLogStorage, RaftTypeConfig, StorageError, flushed};
+use openraft_adapters::{IoFlushed, RaftLogStorage, RaftTypeConfig, StorageError, flushed};
 use openraft_log_store::{GroupLog, LogStore};
 
 use super::logs::{self, Head, OldLogError};
@@ -27,14 +27,14 @@ pub(crate) fn move_logs<C: RaftTypeConfig>(
     dir: &Path,
     place: &Path,
     db: &Tree,
-) -> Result<LogStore<IdsOf<C>>, OpenError> {
+) -> Result<LogStore<C>, OpenError> {
     let heads = logs::heads::<C>(db).map_err(|e| OpenError::damaged(dir, e))?;
     let bytes: u64 = heads.values().map(|head| head.log_bytes).sum();
     tracing::info!(dir = %dir.display(), groups = heads.len(), bytes, "the logs are copied from sled into segments");
     remove(place)?;
-    let store = create::<IdsOf<C>>(dir, place)?;
+    let store = create(dir, place)?;
     for (group, head) in heads {
-        copy(db, group, &head, &store.cast().log(group)).map_err(|error| match error {
+        copy(db, group, &head, &store.log(group)).map_err(|error| match error {
             CopyError::Read(error) => OpenError::damaged(dir, error),
             CopyError::Write(error) => OpenError::io(dir, "writing segments", std::io::Error::other(error)),
         })?;

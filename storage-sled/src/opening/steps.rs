@@ -68,8 +68,9 @@ impl Opening {
         self,
         new: Option<Identity<C::NodeId>>,
     ) -> Result<Arc<SledStore<C>>, OpenError> {
-        let Opened { handle, identity, snapshots, found } =
-            self.open_or_catch::<IdsOf<C>>(new, legacy::upgrade::move_logs::<C>)?;
+        let move_logs: MoveLogs<IdsOf<C>> =
+            |dir, place, db| Ok(legacy::upgrade::move_logs::<C>(dir, place, db)?.cast());
+        let Opened { handle, identity, snapshots, found } = self.open_or_catch(new, move_logs)?;
         Ok(Arc::new(SledStore { handle, identity, snapshots, found }))
     }
 
