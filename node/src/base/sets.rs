@@ -10,12 +10,12 @@ pub(crate) fn is_quorum(voter_sets: &[BTreeSet<u64>], votes: impl Fn(u64) -> boo
     voter_sets.iter().all(|voters| voters.iter().filter(|id| votes(**id)).count() > voters.len() / 2)
 }
 
-/// "the group 7", "the groups 7, 8", and so on. Of many, only the first are named.
+/// "group 7", "groups 7, 8", and so on. Of many, only the first are named.
 pub(crate) fn named(what: &str, numbers: &BTreeSet<u64>) -> String {
     let first: Vec<String> = numbers.iter().take(NAMED).map(u64::to_string).collect();
     match numbers.len() {
-        1 => format!("the {what} {}", first[0]),
-        ..=NAMED => format!("the {what}s {}", first.join(", ")),
-        all => format!("the {what}s {} and {} more", first.join(", "), all - NAMED),
+        1 => format!("{what} {}", first[0]),
+        ..=NAMED => format!("{what}s {}", first.join(", ")),
+        all => format!("{what}s {} and {} more", first.join(", "), all - NAMED),
     }
 }
