@@ -26,12 +26,13 @@ use crate::directory::fences::{self, why_fenced};
 /// As after a crash: repeat the call.
 pub async fn go_back(dir: impl AsRef<Path>) -> Result<(), GoBackError> {
     if let Some(why) = why_any_is_fenced(dir.as_ref()).await? {
-        return Err(StorageError::message("going back to a release that fences no state", why).into());
+        return Err(StorageError::message("downgrading to a release that cannot fence a state", why).into());
     }
     SledStore::<AnyTypes>::go_back(dir.as_ref()).await?;
     // The record says that this node knows a version which the earlier release may not know.
-    VersionRecord::remove(dir.as_ref())
-        .map_err(|error| StorageError::new("removing the record that the cluster is new", &error).into())
+    VersionRecord::remove(dir.as_ref()).map_err(|error| {
+        StorageError::new("removing the record that marks the cluster as new", &error).into()
+    })
 }
 
 /// The note of a replica that the node no longer has does not count.
@@ -45,6 +46,6 @@ async fn why_any_is_fenced(dir: &Path) -> Result<Option<String>, GoBackError> {
     let mut replicas =
         held.map(|(group, record)| (*group, record.store_id)).chain([(0, store.identity().replica.store_id)]);
     Ok(replicas.find_map(|(group, store_id)| {
-        why_fenced(dir, group, store_id).map(|why| format!("in the group {group}, {why}"))
+        why_fenced(dir, group, store_id).map(|why| format!("in group {group}, {why}"))
     }))
 }

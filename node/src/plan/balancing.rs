@@ -85,7 +85,7 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
             continue;
         };
         if let Some(change) = balancer.decide(&view, &measured, env.now()) {
-            tracing::info!(?change, "the plan evens out the load of the nodes");
+            tracing::info!(?change, "rebalancing the load across nodes");
             if submit(node, change.edits(&view)).await.is_err() {
                 balancer.ordered = None;
             }
@@ -168,7 +168,8 @@ impl Balancer {
                     tracing::warn!(
                         group,
                         node,
-                        "a replica has not arrived: for a day, the plan exchanges no replica of that group, and none with that node"
+                        "a replica move did not complete: the balancer will not swap replicas of this group, \
+                         or onto this node, for a day"
                     );
                     self.avoided.insert((group, node), now);
                 }

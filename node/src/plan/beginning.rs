@@ -41,11 +41,11 @@ pub(crate) async fn begin_plan(node: &Replica, size: Size, existing: Existing) -
                 first_edits(node, &planning.tables.table(0), size, existing).await.map_err(refused)?,
             )
             .await?;
-            tracing::info!(size.groups, size.replicas, "the cluster has a plan of groups");
+            tracing::info!(size.groups, size.replicas, "the group plan has started");
         }
         match planning.confirmed_view(node).await {
             Ok(Some(_)) => Ok(()),
-            Ok(None) => Err(unconfirmed(&"another node has tried to begin the plan at the same time")),
+            Ok(None) => Err(unconfirmed(&"another node tried to start the plan at the same time")),
             Err(reason) => Err(WriteError::OutcomeUnknown { reason }),
         }
     };
@@ -63,16 +63,16 @@ async fn first_edits(
 ) -> Result<Vec<PlanEdit>, String> {
     if node.raft.metrics().membership.membership.version() < ClusterVersion::PLAN {
         return Err(format!(
-            "it needs the version {} of the cluster: upgrade all nodes, then run `raftctl raise-version`",
+            "a plan needs cluster version {}: upgrade all nodes, then run `raftctl raise-version`",
             ClusterVersion::PLAN
         ));
     }
     let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
     let silent = inventory.unheard();
     if !silent.is_empty() {
-        return Err(format!("{} must answer first", named("node", &silent)));
+        return Err(format!("{} must respond first", named("node", &silent)));
     }
-    let cluster = node.cluster_id().ok_or("the node has ended")?;
+    let cluster = node.cluster_id().ok_or("the node has stopped")?;
     let (slots, is_adopted) = (SlotMap::even(size.groups), existing == Existing::Adopted);
     let mut layout = Layout { slots, replicas: size.replicas, begun_by: None, is_adopted, moves: None };
     let mut edits = Vec::new();
@@ -96,7 +96,8 @@ fn creator(inventory: &Inventory, layout: &Layout, cluster: ClusterId) -> Result
     if let Some(size) = held().filter_map(|held| held.plan_size).find(|size| *size != layout.slots.groups) {
         let asked = layout.slots.groups;
         return Err(format!(
-            "the groups are of a plan of {size} groups, and this program asks for {asked}: start it with {size}"
+            "the existing groups belong to a plan of {size} groups, but this application asks for {asked}: \
+             start it with {size}"
         ));
     }
     // A group that states the size of this plan was added to it later.
@@ -104,7 +105,7 @@ fn creator(inventory: &Inventory, layout: &Layout, cluster: ClusterId) -> Result
         held().filter(|held| held.is_planned && held.plan_size.is_none()).map(|held| held.info.group);
     if let Some(last) = of_any_size.max().filter(|last| !layout.groups().contains(last)) {
         return Err(format!(
-            "the group {last} was in a larger plan: run the program that asked for that one"
+            "group {last} belonged to a larger plan: run the application version that asked for that plan"
         ));
     }
     let own =
@@ -113,7 +114,7 @@ fn creator(inventory: &Inventory, layout: &Layout, cluster: ClusterId) -> Result
     match taken.is_empty() {
         true => Ok(kept.is_empty().then_some(cluster)),
         false => Err(format!(
-            "the program has created {} itself: only `adopt_groups` takes over groups",
+            "the application created {} itself: use `adopt_groups` to bring existing groups into the plan",
             named("group", &taken)
         )),
     }
@@ -135,11 +136,12 @@ fn row_of(inventory: &Inventory, group: &FoundGroup<'_>, replicas: usize) -> Res
         group.replicas.iter().find(|(_, held)| held.has_data() && held.store_id.is_none())
     {
         return Err(format!(
-            "the replica of the group {number} on node {node} has failed: restart the node, or discard it"
+            "the replica of group {number} on node {node} has failed: restart the node, or discard the \
+             replica"
         ));
     }
     let (Some(id), Some(newest)) = (group.id, group.newest(|_, _| true)) else {
-        return Err(format!("the group {number} is not created yet"));
+        return Err(format!("group {number} has not been created yet"));
     };
     let seat = |(node, store): (&u64, &_)| Seat {
         node: *node,

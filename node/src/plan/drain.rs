@@ -44,10 +44,10 @@ pub(crate) async fn set_draining(
     drains: Option<bool>,
 ) -> Result<Drain, WriteError> {
     let no_plan = || match Planning::on(&replica.host).and_then(|planning| planning.settings.wish) {
-        Some(_) => {
-            refused("the plan of groups has not begun yet: the status of the leader says why".to_owned())
+        Some(_) => refused("the group plan has not started yet: the leader's status shows why".to_owned()),
+        None => {
+            refused("the cluster has no group plan, so the application must move groups itself".to_owned())
         }
-        None => refused("the cluster has no plan of groups, so its program must move them".to_owned()),
     };
     let planning = Planning::on(&replica.host).ok_or_else(no_plan)?;
     for attempt in 0..=ATTEMPTS {
@@ -56,7 +56,7 @@ pub(crate) async fn set_draining(
             _ => WriteError::OutcomeUnknown { reason },
         };
         let view = planning.confirmed_view(replica).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
-        let store = view.store_of(node).ok_or_else(|| refused(format!("node {node} is no member")))?;
+        let store = view.store_of(node).ok_or_else(|| refused(format!("node {node} is not a member")))?;
         let row = view.node(node).unwrap_or(NodeRow {
             store,
             address: view.address_of(node).unwrap_or_default().to_owned(),
@@ -83,7 +83,9 @@ pub(crate) async fn set_draining(
             submit(replica, vec![edit]).await?;
         }
     }
-    Err(WriteError::OutcomeUnknown { reason: "the nodes in the plan change all the time".to_owned() })
+    Err(WriteError::OutcomeUnknown {
+        reason: "the plan's node records kept changing during the request: try again".to_owned(),
+    })
 }
 
 fn progress(view: &View, node: u64, state: NodeState, answers: bool) -> Drain {
@@ -99,7 +101,8 @@ fn check(view: &View, inventory: &Inventory, node: u64) -> Result<(), String> {
     let own: BTreeSet<u64> = own.map(|group| group.number).collect();
     if !own.is_empty() {
         return Err(format!(
-            "node {node} is in {}, outside the plan: its program must move that first",
+            "node {node} is in {}, outside the plan: the application must move unplanned groups off the node \
+             first",
             named("group", &own)
         ));
     }
@@ -112,8 +115,9 @@ fn check(view: &View, inventory: &Inventory, node: u64) -> Result<(), String> {
     let (places, replicas) = (view.node_ids().filter(takes_replicas).count(), view.layout.replicas.into());
     if places < replicas {
         return Err(format!(
-            "there is no place for the replicas of node {node}: each group has {replicas}, and of the other nodes only {places} \
-             answer, take replicas and have room. Add a node first"
+            "there is nowhere to move the replicas of node {node}: each group needs {replicas}, but only \
+             {places} of the other nodes are reachable, accept replicas and have free space. Add a node \
+             first"
         ));
     }
     let may_vote = |other: u64| {
@@ -121,6 +125,6 @@ fn check(view: &View, inventory: &Inventory, node: u64) -> Result<(), String> {
     };
     match view.node_ids().filter(takes_replicas).any(may_vote) {
         true => Ok(()),
-        false => Err(format!("no other node could vote in place of node {node}: promote one first")),
+        false => Err(format!("no other node can replace node {node} as a voter: promote one first")),
     }
 }

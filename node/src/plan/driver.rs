@@ -120,7 +120,7 @@ impl Driver<'_> {
             .change_membership(change, unchanged, VoterCheck::Ask)
             .await
             .map_err(|error| error.to_string())?;
-        tracing::info!(?voters, "the plan has changed the voters of the cluster");
+        tracing::info!(?voters, "the plan changed the cluster's voters");
         Ok(())
     }
 
@@ -145,7 +145,8 @@ impl Driver<'_> {
         {
             tracing::warn!(
                 node = id,
-                "a node counts as dead: its replicas are made again where there is a place, unless other nodes are silent too"
+                "a node is considered dead: its replicas will be rebuilt on other nodes where possible, \
+                 unless other nodes are unreachable too"
             );
         }
         if presences != self.presences {

@@ -59,14 +59,14 @@ impl Planning {
             return match view.zip(row).and_then(|(view, row)| view.claimed(&row, node)) == Some(new.store_id)
             {
                 true => Ok(()),
-                false => Err(format!("the plan on node {me} does not have this replica of node {node}")),
+                false => Err(format!("the plan on node {me} does not list this replica of node {node}")),
             };
         }
         // A node that has lost its cluster knows only old members. Its groups must still be able to move away.
         let knows_cluster =
             !own.removed && own.misfit.is_none() && own.fatal.is_none() && own.current_leader.is_some();
         match knows_cluster && !own.membership.membership.nodes().contains_key(&node) {
-            true => Err(format!("node {node} is no member of the cluster, as far as node {me} knows")),
+            true => Err(format!("node {node} is not a member of the cluster, as far as node {me} knows")),
             false => Ok(()),
         }
     }
@@ -89,7 +89,7 @@ pub(crate) fn check_not_planned(node: &Replica, group: u64) -> Result<(), GroupE
         Some(last) if (1..=last).contains(&group) => Err(GroupError::Refused {
             group,
             reason: format!(
-                "the plan places the groups 1 to {last} by itself: give your own ones greater numbers"
+                "groups 1 to {last} are managed by the plan: use higher numbers for your own groups"
             ),
         }),
         _ => Ok(()),

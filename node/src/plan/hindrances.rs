@@ -116,7 +116,10 @@ impl Watch {
         if watched.reached != before {
             watched.since = now;
         } else if now.since(watched.since) >= STUCK_AFTER && self.stuck.insert(key, now).is_none() {
-            tracing::warn!(group_id = %key.0, node = key.1, "a move makes no progress: it gets another target, if there is one");
+            tracing::warn!(
+                group_id = %key.0, node = key.1,
+                "a replica move is making no progress: the plan will choose another target if there is one"
+            );
         }
     }
 
@@ -144,7 +147,10 @@ impl Watch {
             if has_room {
                 self.full.remove(&id);
             } else if self.full.insert(id) {
-                tracing::warn!(node = id, "the disk of a node is nearly full: the plan gives it no replicas");
+                tracing::warn!(
+                    node = id,
+                    "a node's disk is nearly full: the plan will not place new replicas on it"
+                );
                 // Their transfers may be what fills it. It has room again once they are given up.
                 let moves = self.moves.keys().filter(|(_, target)| *target == id);
                 self.stuck.extend(moves.map(|key| (*key, node.host.env.now())));

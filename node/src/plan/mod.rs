@@ -91,7 +91,8 @@ impl Size {
         match (1..=SLOTS).contains(&groups) && (1..=MAX_REPLICAS).contains(&replicas) {
             true => Ok(()),
             false => Err(format!(
-                "a plan has 1 to {SLOTS} groups with 1 to {MAX_REPLICAS} replicas, and not {groups} with {replicas}"
+                "a plan needs 1 to {SLOTS} groups with 1 to {MAX_REPLICAS} replicas each, not {groups} with \
+                 {replicas}"
             )),
         }
     }
@@ -182,7 +183,7 @@ impl PlanSettings {
         self.size().map_or(Ok(()), Size::check)?;
         match self.zone.as_ref().filter(|zone| zone.is_empty() || zone.len() > MAX_ZONE_BYTES) {
             Some(zone) => {
-                Err(format!("the name of a zone has 1 to {MAX_ZONE_BYTES} bytes, and not {}", zone.len()))
+                Err(format!("a zone name must be 1 to {MAX_ZONE_BYTES} bytes long, not {}", zone.len()))
             }
             None => Ok(()),
         }

@@ -65,10 +65,10 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
 fn may_write(node: &Replica) -> Result<(), String> {
     let (me, members) = (node.raft.replica(), node.raft.metrics().membership);
     if !members.membership.knows(&me) {
-        return Err("it is no member of the cluster".to_owned());
+        return Err("the node is not a member of the cluster".to_owned());
     }
     match members.membership.version() < ClusterVersion::PLAN {
-        true => Err(format!("the cluster does not have the version {}", ClusterVersion::PLAN)),
+        true => Err(format!("the cluster has not reached cluster version {}", ClusterVersion::PLAN)),
         false => Ok(()),
     }
 }
@@ -87,7 +87,7 @@ async fn write_row(node: &Replica, planning: &Planning, may_be_cleared: &mut boo
             return Ok(());
         }
         if written_over.is_some() {
-            return Err("its row or its groups have changed meanwhile".to_owned());
+            return Err("the node's record or its groups changed during the update".to_owned());
         }
         // An old table may lack the row, and the plan.
         if is_confirmed {
@@ -131,7 +131,7 @@ pub(crate) async fn record_own_groups(node: &Replica) {
     if is_late.load(Ordering::Relaxed) {
         return;
     }
-    let mut reason = "no leader has answered".to_owned();
+    let mut reason = "no leader responded".to_owned();
     let attempts = async {
         // A cluster that has just formed gets its version a moment later.
         while let Err(failure) = ensure_row(node, planning).await {
@@ -144,8 +144,8 @@ pub(crate) async fn record_own_groups(node: &Replica) {
         tracing::warn!(
             id = node.raft.replica().node_id,
             reason,
-            "the group 0 has not recorded yet that this node has groups. Until it has, a backup that does not hear \
-             from this node may lack them"
+            "group 0 has not yet recorded that this node has unplanned groups. Until it does, a backup that \
+             cannot reach this node may miss them"
         );
     }
 }

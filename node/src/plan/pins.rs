@@ -68,7 +68,8 @@ fn refused(reason: String) -> WriteError {
 
 /// See [`Node::move_group`](crate::Node::move_group).
 pub(crate) async fn move_group(node: &Replica, group: u64, order: GroupMove) -> Result<(), WriteError> {
-    let no_plan = || refused("the cluster has no plan of groups, so its program must move them".to_owned());
+    let no_plan =
+        || refused("the cluster has no group plan, so the application must move groups itself".to_owned());
     let planning = Planning::on(&node.host).ok_or_else(no_plan)?;
     for attempt in 0..=ATTEMPTS {
         let unconfirmed = |reason| match attempt {
@@ -81,7 +82,7 @@ pub(crate) async fn move_group(node: &Replica, group: u64, order: GroupMove) -> 
             && let Some(store_id) = view.store_of(to).filter(|_| attempt == 0)
             && !hears(&*node.raft, &node.host, openraft_engine::Replica { node_id: to, store_id }).await
         {
-            return Err(refused(format!("node {to} does not answer")));
+            return Err(refused(format!("node {to} is not responding")));
         }
         // The pin comes first, so that the plan does not take the move back.
         let edit = match (row, order) {
@@ -92,7 +93,10 @@ pub(crate) async fn move_group(node: &Replica, group: u64, order: GroupMove) -> 
             (_, GroupMove::Leader(to)) => {
                 let transfer = Box::pin(ask::<()>(node, &view, group, Call::Transfer(to))).await;
                 let reason = |reason| {
-                    format!("node {to} is noted as the leader, and takes over when it can: {reason}")
+                    format!(
+                        "node {to} is recorded as the preferred leader and will take over when it can: \
+                         {reason}"
+                    )
                 };
                 return transfer.map_err(|cause| WriteError::OutcomeUnknown { reason: reason(cause) });
             }
@@ -102,13 +106,15 @@ pub(crate) async fn move_group(node: &Replica, group: u64, order: GroupMove) -> 
             submit(node, vec![edit]).await?;
         }
     }
-    Err(WriteError::OutcomeUnknown { reason: "the group changes in the plan all the time".to_owned() })
+    Err(WriteError::OutcomeUnknown {
+        reason: "the group's plan record kept changing during the request: try again".to_owned(),
+    })
 }
 
 /// The pin that the group must have, and its row if that must change.
 fn decide(view: &View, group: u64, order: GroupMove) -> Result<(Pin, Option<GroupRow>), String> {
     if view.members.membership.version() < ClusterVersion::SLOTS {
-        return Err(needs_version("the move of a group"));
+        return Err(needs_version("moving a group"));
     }
     let row = view.group(group).filter(|_| view.layout.groups().contains(&group));
     let row = row.ok_or(format!("the plan has no group {group}"))?;
@@ -119,22 +125,25 @@ fn decide(view: &View, group: u64, order: GroupMove) -> Result<(Pin, Option<Grou
         GroupMove::Leader(to) if has(to) && view.is_in_place(&row, to) => {
             Ok((Pin { leader: Some(to), ..pin }, None))
         }
-        GroupMove::Leader(to) => Err(format!("node {to} is no voter of the group {group}")),
+        GroupMove::Leader(to) => Err(format!("node {to} is not a voter of group {group}")),
         // It is a repetition.
         GroupMove::Replica { from, to } if has(to) && !has(from) => Ok((pin, None)),
         GroupMove::Replica { from, .. } if !has(from) => {
-            Err(format!("node {from} has no replica of the group {group}"))
+            Err(format!("node {from} has no replica of group {group}"))
         }
         GroupMove::Replica { to, .. } if has(to) => {
-            Err(format!("node {to} has a replica of the group {group} already"))
+            Err(format!("node {to} already has a replica of group {group}"))
         }
         GroupMove::Replica { to, .. }
             if view.state_of(to) != Some(NodeState::Up) || row.declined.contains(&to) =>
         {
-            Err(format!("node {to} takes no replica: it is no member, is drained, or has a failed one"))
+            Err(format!(
+                "node {to} cannot take the replica: it is not a member, is draining or drained, or has a \
+                 failed replica of this group"
+            ))
         }
         GroupMove::Replica { .. } if !view.is_settled(&row) || row.recovery.is_some() => {
-            Err(format!("the replicas of the group {group} are moving: wait until that has ended"))
+            Err(format!("the replicas of group {group} are moving: wait until the move finishes"))
         }
         GroupMove::Replica { from, to } => Ok((pin, Some(row.with_replica_moved(from, to)))),
     }

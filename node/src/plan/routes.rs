@@ -13,9 +13,12 @@ pub(crate) fn slot_map(node: &Replica) -> Result<SlotMap, ErrorBody> {
     match planning.and_then(|planning| planning.layout()) {
         Some(layout) => Ok(layout.slots),
         None if planning.is_some_and(|planning| planning.settings.wish.is_some()) => {
-            Err(ErrorBody::new(Code::NotReady, "this node has no plan of groups yet"))
+            Err(ErrorBody::new(Code::NotReady, "this node has no group plan yet"))
         }
-        None => Err(ErrorBody::new(Code::Refused, "keys have no group: the nodes were built without a plan")),
+        None => Err(ErrorBody::new(
+            Code::Refused,
+            "keys cannot be routed to groups: the nodes were built without a plan",
+        )),
     }
 }
 

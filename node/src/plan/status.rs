@@ -88,18 +88,14 @@ pub(crate) fn plan_status(node: &Replica) -> Option<PlanStatus> {
 pub(crate) fn waits_for_plan(node: &Replica) -> Option<String> {
     let planning = Planning::on(&node.host).filter(|_| node.group().is_none())?;
     let Some(View { layout, .. }) = planning.present_view(node) else {
-        return planning
-            .obstacle
-            .lock()
-            .as_ref()
-            .map(|reason| format!("to begin the plan of groups: {reason}"));
+        return planning.obstacle.lock().as_ref().map(|reason| format!("to start the group plan: {reason}"));
     };
     let wish = planning.settings.size()?;
     let (groups, replicas) = (layout.first_groups(), layout.replicas);
     ((groups, replicas) != (wish.groups, wish.replicas)).then(|| {
         format!(
-            "for a program that asks for the plan that the cluster has and keeps: {groups} groups of {replicas} replicas, and \
-             not {} of {}",
+            "for an application that asks for the cluster's existing plan, which stays in effect: {groups} \
+             groups of {replicas} replicas, not {} of {}",
             wish.groups, wish.replicas
         )
     })

@@ -157,7 +157,7 @@ impl Planning {
         let within = Duration::from_millis(node.host.config.read_timeout_ms);
         match node.host.env.timeout(within, node.raft.wait_for(is_new)).await {
             Ok(Some(metrics)) => Ok(View::of(table, metrics.membership)),
-            _ => Err("a change of the members of the cluster is under way".to_owned()),
+            _ => Err("a cluster membership change is in progress".to_owned()),
         }
     }
 }

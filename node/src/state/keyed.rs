@@ -42,8 +42,8 @@ pub(crate) async fn write_by_key<A: Protocol>(
     let refused = |reason: String| WriteError::Refused { reason };
     let slot = one_slot(named, keys::<A>().of_command(&command)).map_err(refused)?;
     let slot = slot.ok_or_else(|| refused(NAMES_NO_GROUP.to_owned()))?;
-    let encoded =
-        postcard::to_stdvec(&command).map_err(|error| refused(format!("it does not encode: {error}")))?;
+    let encoded = postcard::to_stdvec(&command)
+        .map_err(|error| refused(format!("the command cannot be encoded: {error}")))?;
     let (group, reply) = calls::write(node, slot, encoded.into()).await?;
     let unknown =
         |cause: String| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) };
@@ -73,7 +73,7 @@ impl<A: Protocol> GroupStates<A> {
     fn usable(&self, group: u64) -> Result<SharedState<A>, ReadError> {
         let state = self
             .get(group)
-            .ok_or_else(|| ReadError::Unavailable { reason: "its replica has ended".to_owned() })?;
+            .ok_or_else(|| ReadError::Unavailable { reason: "its replica has stopped".to_owned() })?;
         state.check().map(|()| state)
     }
 }
@@ -85,7 +85,7 @@ impl<A: Protocol> Keyed for GroupStates<A> {
             |cause: String| WriteError::Refused { reason: values::foreign_command::<A::Command>(&cause) };
         let written = write_in::<A>(replica, None, values::decode(command).map_err(foreign)?).await?;
         postcard::to_stdvec(&written.reply).map_err(|error| WriteError::OutcomeUnknown {
-            reason: format!("it took effect, but the reply does not encode: {error}"),
+            reason: format!("it took effect, but the reply cannot be encoded: {error}"),
         })
     }
 

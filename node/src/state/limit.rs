@@ -55,7 +55,8 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         match size.filter(|size| *size >= limit) {
             None => Ok(()),
             Some(size) => Err(format!(
-                "the state has {size} bytes, and its limit is {limit}: delete data, or raise the limit on all nodes"
+                "the state is {size} bytes, and its limit is {limit}: delete data, or raise the limit on all \
+                 nodes"
             )),
         }
     }

@@ -60,8 +60,7 @@ pub(crate) fn downcast<A: Protocol, T: AnyState<A>>(state: SharedState<A>) -> Ar
 }
 
 /// Only a type that implements both traits can meet this.
-pub(crate) const OTHER_KIND: &str =
-    "a call for an App was made on a node of a DiskApp, or the other way round";
+pub(crate) const OTHER_KIND: &str = "an App method was called on a DiskApp node, or vice versa";
 
 /// Fails while `fence` is raised.
 pub(crate) fn check_fence(fence: Option<&Arc<StateFence<u64>>>) -> Result<(), ReadError> {

@@ -59,7 +59,7 @@ pub(crate) fn read(
     Ok(match heads {
         Ok(_) if !input.fill_buf()?.is_empty() => Err(OTHER_CHECKSUM.to_owned()),
         Ok(heads) if heads[0].group != 0 => {
-            Err(format!("it is only a part of a backup: it begins with the group {}", heads[0].group))
+            Err(format!("it is only part of a backup: it starts with group {}", heads[0].group))
         }
         heads => heads,
     })
@@ -69,7 +69,7 @@ fn read_parts(mut input: Hashing<'_>, content: GroupContent<'_>) -> io::Result<R
     let mut line = Vec::new();
     input.by_ref().take(MAX_HEAD_BYTES).read_until(b'\n', &mut line)?;
     let Ok(Contents { parts: parts @ 1.. }) = serde_json::from_slice(&line) else {
-        return Ok(Err("its second line is damaged".to_owned()));
+        return Ok(Err("its second line is corrupt".to_owned()));
     };
     let mut heads: Vec<Head> = Vec::new();
     while heads.len() < parts {
@@ -82,7 +82,7 @@ fn read_parts(mut input: Hashing<'_>, content: GroupContent<'_>) -> io::Result<R
         }
         match format::read(&first, &mut input, content)? {
             Ok(head) if Some(head.group) > last => heads.push(head),
-            Ok(head) => return Ok(Err(format!("it is damaged: the group {} is out of order", head.group))),
+            Ok(head) => return Ok(Err(format!("it is corrupt: group {} is out of order", head.group))),
             Err(reason) => return Ok(Err(format!("in part {} of {parts}, {reason}", heads.len() + 1))),
         }
     }

@@ -57,7 +57,8 @@ impl Head {
     pub(super) fn check_version(&self) -> Result<(), String> {
         if self.cluster_version > ClusterVersion::NEWEST.0 {
             return Err(format!(
-                "its cluster had version {}, and this program knows versions up to {}: restore it with a newer release",
+                "it has cluster version {}, but this binary supports only versions up to {}: restore it with \
+                 a newer release",
                 self.cluster_version,
                 ClusterVersion::NEWEST
             ));
@@ -152,17 +153,17 @@ pub(super) fn read(
     if first != FIRST_LINE.as_bytes() && !is_in_pieces {
         let other = first.starts_with(b"openraft backup ");
         return Ok(Err(if other {
-            "a newer release wrote it: restore it with that release".to_owned()
+            "it was written by a newer release: restore it with that release".to_owned()
         } else {
-            "it is not a backup of this library".to_owned()
+            "it is not an openraft backup".to_owned()
         }));
     }
     let mut line = Vec::new();
     input.take(MAX_HEAD_BYTES).read_until(b'\n', &mut line)?;
     let mut head: Head = match serde_json::from_slice::<Head>(&line) {
         Ok(head) if is_unknown(&head.bytes) == is_in_pieces => head,
-        Ok(_) => return Ok(Err("its second line is damaged: it does not fit the first".to_owned())),
-        Err(error) => return Ok(Err(format!("its second line is damaged: {error}"))),
+        Ok(_) => return Ok(Err("its second line is corrupt: it does not match the first".to_owned())),
+        Err(error) => return Ok(Err(format!("its second line is corrupt: {error}"))),
     };
     if let Err(reason) = head.check_version() {
         return Ok(Err(reason));
@@ -178,8 +179,8 @@ pub(super) fn read(
         let held = copying.up_to(head.bytes, content)?;
         if held < head.bytes {
             return Ok(Err(format!(
-                "it is only a part of a backup: it has {held} of the {} bytes of the state. Copy it again, or take an \
-                 earlier one",
+                "it is only part of a backup: it has {held} of the state's {} bytes. Copy it again, or use \
+                 an earlier backup",
                 head.bytes
             )));
         }
@@ -199,9 +200,9 @@ pub(super) fn check_last_line(input: &mut dyn BufRead, hasher: Sha256) -> io::Re
 }
 
 pub(super) const OTHER_CHECKSUM: &str =
-    "it is damaged: its checksum does not match. Copy it again, or take an earlier one";
+    "it is corrupt: its checksum does not match. Copy it again, or use an earlier backup";
 pub(super) const END_IS_MISSING: &str =
-    "it is only a part of a backup: its end is missing. Copy it again, or take an earlier one";
+    "it is only part of a backup: its end is missing. Copy it again, or use an earlier backup";
 
 type Content<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 

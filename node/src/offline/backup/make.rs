@@ -59,7 +59,7 @@ impl Backup {
         change: impl FnOnce(&mut dyn Read, &mut dyn Write) -> Result<(), StateError>,
     ) -> Result<(), StateError> {
         let [head] = &self.heads[..] else {
-            return Err(StateError::new("the state of a backup with groups cannot be changed"));
+            return Err(StateError::new("cannot rewrite the state of a backup that has groups"));
         };
         let version = ClusterVersion(head.cluster_version);
         write(out, &Head { bytes: UNKNOWN_LENGTH, ..head.clone() }, |content| {
@@ -72,11 +72,13 @@ impl Backup {
                 content.write_all(&sessions.encode(version))?;
                 change(&mut old, content)?;
                 if io::copy(&mut old, &mut io::sink())? > 0 {
-                    return Err(StateError::new("a part of the old state was not read"));
+                    return Err(StateError::new("part of the old state was not read"));
                 }
                 match reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))? == *self {
                     true => Ok(()),
-                    false => Err(StateError::new("another backup has replaced it since it was checked")),
+                    false => {
+                        Err(StateError::new("the file was replaced by another backup after it was checked"))
+                    }
                 }
             })
         })

@@ -37,7 +37,7 @@ pub enum BackupError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The node could not take a snapshot, or not read it.
-    #[error("the node has no snapshot to give: {reason}")]
+    #[error("the node could not provide a snapshot: {reason}")]
     NoSnapshot {
         /// Why.
         reason: String,
@@ -159,5 +159,5 @@ async fn on_disk<T: Send + 'static>(
 ) -> Result<T, BackupError> {
     spawn_blocking(work)
         .await
-        .unwrap_or_else(|panic| Err(StorageError::new("working on a backup", &panic).into()))
+        .unwrap_or_else(|panic| Err(StorageError::new("processing a backup", &panic).into()))
 }

@@ -56,12 +56,11 @@ impl FromStr for BackupOrigin {
     type Err = StateError;
 
     fn from_str(text: &str) -> Result<Self, StateError> {
-        let damaged = |what: &dyn fmt::Display| {
-            StateError::new(format!("what it says of its cluster is damaged: {what}"))
-        };
+        let damaged =
+            |what: &dyn fmt::Display| StateError::new(format!("its cluster metadata is corrupt: {what}"));
         let head: Head = serde_json::from_str(text).map_err(|error| damaged(&error))?;
         if head.group != GROUP || head.bytes != UNKNOWN_LENGTH {
-            return Err(damaged(&"it names a group or a length"));
+            return Err(damaged(&"it contains an unexpected group or length"));
         }
         head.check_version().map_err(StateError::new)?;
         Ok(Self(head))

@@ -81,7 +81,9 @@ impl Backup {
         check::reachable(&format!("node {id}"), address)
             .map_err(|error| BackupError::Directory { reason: error.into_reason() })?;
         if matches!(fs::entry(&self.file), Ok(Entry::Dir | Entry::Other)) {
-            return Err(self.refused("it is read twice, so it must be a file: save it in one first"));
+            return Err(
+                self.refused("it must be a regular file, because it is read twice: save it to a file first")
+            );
         }
         let dir = dir.as_ref().to_owned();
         let target = on_disk(move || Target::prepare(&dir)).await?;
@@ -143,7 +145,9 @@ impl Backup {
         let (written, read) = futures::join!(writing, reading);
         written?;
         if read? != *self {
-            return Err(self.refused("another backup has replaced it since it was checked: restore it again"));
+            return Err(self.refused(
+                "the file was replaced by another backup after it was checked: run the restore again",
+            ));
         }
         Ok(())
     }

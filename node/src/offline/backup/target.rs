@@ -79,7 +79,10 @@ impl Target {
     /// Removes what this restore has made, as far as the disk allows.
     pub(super) fn abandon(&self) {
         if let Err(error) = remove_unfinished(&self.dir) {
-            tracing::warn!(dir = %self.dir.display(), %error, "a failed restore has left files; the next one removes them");
+            tracing::warn!(
+                dir = %self.dir.display(), %error,
+                "a failed restore left files behind; the next restore will remove them"
+            );
         }
         remove_created(&self.created);
     }
@@ -113,7 +116,7 @@ fn claim(dir: &Path) -> Result<File, BackupError> {
     let lock = File::open(dir).map_err(failed(dir))?;
     // A file system that cannot lock a directory is no reason to fail.
     if let Err(TryLockError::WouldBlock) = lock.try_lock(LockKind::Exclusive) {
-        let reason = format!("another restore is writing to {}: wait for it", dir.display());
+        let reason = format!("another restore is writing to {}: wait for it to finish", dir.display());
         return Err(BackupError::Directory { reason });
     }
     if fs::exists(&dir.join(MARKER)) {
@@ -157,7 +160,8 @@ fn name_of(path: &Path) -> String {
 
 fn not_empty(dir: &Path, found: &str) -> BackupError {
     let reason = format!(
-        "{} is not empty (found {found:?}): a restored node needs an empty or a new directory. Move the old files aside first",
+        "{} is not empty (found {found:?}): a restored node needs an empty or new directory. Move the old \
+         files aside first",
         dir.display()
     );
     BackupError::Directory { reason }

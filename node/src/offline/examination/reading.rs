@@ -84,10 +84,10 @@ pub(crate) fn has_ended(record: &GroupRecord<BasicNode>) -> bool {
 
 pub(super) fn describe(fault: LogFault) -> &'static str {
     match fault {
-        LogFault::LostVote => "the log has lost a part, perhaps with the last vote",
-        LogFault::SetBack => "the directory was set back: it has lost writes that it had acknowledged",
+        LogFault::LostVote => "part of the log is lost, possibly including the last vote",
+        LogFault::SetBack => "the directory was rolled back: it has lost writes that it had acknowledged",
         LogFault::Contradicted => {
-            "a leader has contradicted committed entries; these here may be the true ones"
+            "a leader contradicted committed entries; this directory may have the correct ones"
         }
     }
 }
@@ -245,7 +245,7 @@ mod tests {
         let without_vote = LogState { vote: SavedVote::lost(Vote::new(1, 1)), ..whole };
         assert!(damage(&without_vote, purged).contains("vote"));
         let set_back = LogState { vote: SavedVote::set_back(Vote::new(1, 1)), ..without_vote };
-        assert!(damage(&set_back, purged).contains("set back"));
+        assert!(damage(&set_back, purged).contains("rolled back"));
         let contradicted = LogState { vote: SavedVote::contradicted(Vote::new(1, 1)), ..set_back };
         assert!(damage(&contradicted, purged).contains("contradicted"));
     }

@@ -20,7 +20,7 @@ pub(crate) fn stored_state(
     opener: &StateOpener,
 ) -> Result<StoredState, StorageError> {
     let place = StatePlace::new(store.dir(), group);
-    let number = newest(&place)?.ok_or_else(|| StorageError::message(reading(&place), "it is gone"))?;
+    let number = newest(&place)?.ok_or_else(|| StorageError::message(reading(&place), "it is missing"))?;
     Ok(StoredState { opener: opener.clone(), place, number })
 }
 
@@ -76,7 +76,7 @@ impl GroupExamination {
                 Ok(found) => position = Some(found),
                 Err(error) if error.is_damage() => damage = Some(error.to_string()),
                 Err(error) if opener.only_inspects_tables => {
-                    tracing::warn!(group, %error, "the tables are not examined");
+                    tracing::warn!(group, %error, "could not examine the tables");
                     state.examined = false;
                 }
                 Err(error) => return Err(StorageError::message(reading(&place), error)),

@@ -78,7 +78,7 @@ impl Combination {
                 groups,
                 losses: Vec::new(),
                 cautions: vec![
-                    "this finishes a recovery that was begun, and loses what that one has named".to_owned(),
+                    "this finishes an interrupted recovery, with the losses that it reported".to_owned(),
                 ],
                 target,
                 taken: BTreeMap::new(),
@@ -90,7 +90,7 @@ impl Combination {
         Self::of_examined(&found).map_err(|error| {
             match (error, survivors.iter().find(|one| one.needs_no_recovery())) {
                 (RecoveryError::NotCombined { reason }, Some(done)) => refused(format!(
-                    "{reason}. If an earlier call has recovered {}, start that node",
+                    "{reason}. If an earlier run already recovered {}, start that node",
                     done.dir.display()
                 )),
                 (error, _) => error,
@@ -123,7 +123,7 @@ impl Combination {
         let best = ranking::best(
             usable.filter_map(|(at, plan)| Some((at, Candidate::up_to(plan.last_kept(GROUP)?)))),
         );
-        let (target, _) = best.ok_or_else(|| refused("none has a group 0 that can be used".to_owned()))?;
+        let (target, _) = best.ok_or_else(|| refused("none has a usable group 0".to_owned()))?;
         let own_plan = plans.swap_remove(target);
         let (own, others) = (found[target], without(target));
         let sources = [&others[..], &[own]].concat();
@@ -188,11 +188,13 @@ impl Combination {
         let cautions = [
             (
                 outdated,
-                "only nodes that the cluster does not know as members have {}, perhaps from long ago: all later writes are lost",
+                "only nodes that the cluster does not list as members have {}, and their data may be very \
+                 old: all later writes are lost",
             ),
             (
                 doubtful,
-                "the directories are no majority of {}: acknowledged writes that only the lost nodes had are gone",
+                "the directories are not a majority of {}: acknowledged writes that only the lost nodes had \
+                 are gone",
             ),
             (missing, "no directory has {}"),
         ];
@@ -201,9 +203,9 @@ impl Combination {
             .cautions
             .extend(cautions.map(|(groups, words)| words.replace("{}", &named("group", &groups))));
         let last = combination.groups.keys().last().copied().unwrap_or(GROUP);
-        combination.cautions.push(format!(
-            "a group that is not named here is lost, also one with a greater number than {last}"
-        ));
+        combination
+            .cautions
+            .push(format!("any group not listed here is lost, including any numbered above {last}"));
         Ok(combination)
     }
 }
@@ -255,13 +257,13 @@ impl Taken {
         let dir = sources[source].dir.display();
         if replica.has_own_snapshot {
             return Err(refused(format!(
-                "the program keeps the snapshot of the group {group} outside {dir}"
+                "the application stores the snapshot of group {group} outside {dir}"
             )));
         }
         if replica.state.as_ref().is_some_and(|state| !state.examined) {
             return Err(refused(format!(
-                "{dir} has the group {group} in a state on disk, which only the application can copy: use `recover` of its own \
-                 command line"
+                "{dir} holds group {group} as a state on disk, which only the application can copy: use the \
+                 application's own `recover` command"
             )));
         }
         let from = match kept.snapshot {

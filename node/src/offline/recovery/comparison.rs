@@ -65,9 +65,10 @@ impl Comparison {
         let found: Vec<_> = survivors.iter().map(|survivor| &survivor.examination).collect();
         match survivors.iter().find(|survivor| survivor.unfinished) {
             // Its logs end with entries of the new cluster, which would outrank those of the old one.
-            Some(begun) if survivors.len() > 1 => {
-                Self::apart(&found, format!("a recovery of {} was begun: finish it", begun.dir.display()))
-            }
+            Some(begun) if survivors.len() > 1 => Self::apart(
+                &found,
+                format!("a recovery of {} was interrupted: finish it first", begun.dir.display()),
+            ),
             _ => Self::of_examined(&found),
         }
     }
@@ -76,7 +77,8 @@ impl Comparison {
         if let Some([one, other]) = found.array_windows().find(|[one, other]| !one.is_of_same_cluster(other))
         {
             let verdict = if one.has_lost_cluster_id() || other.has_lost_cluster_id() {
-                "may belong to different clusters: the id is lost, and neither knows the other as a member"
+                "may belong to different clusters: the cluster id is lost, and neither lists the other as a \
+                 member"
             } else {
                 "belong to different clusters"
             };
@@ -124,7 +126,7 @@ impl Choice {
         let learners =
             own.groups.iter().filter(|group| plan.last_kept(group.group).is_some() && !is_voter(group));
         let caution = |group: &GroupExamination| {
-            format!("group {}: this node was no voter; it may still have been catching up", group.group)
+            format!("group {}: this node was not a voter; it may still have been catching up", group.group)
         };
         Self {
             dir: own.dir.clone(),
@@ -141,8 +143,9 @@ impl Choice {
     pub(super) fn doubt(&self) -> Option<String> {
         (!self.uncompared.is_empty()).then(|| {
             format!(
-                "in {}, a shorter log ends among purged entries, which cannot be compared. It counts as a part of the same \
-                 history. If a node has gone on from an old copy of its directory, that may be wrong, and its writes are lost",
+                "in {}, a shorter log ends among purged entries, which cannot be compared. It is assumed to \
+                 belong to the same history. If a node continued from an old copy of its directory, that \
+                 may be wrong, and its writes are lost",
                 named("group", &self.uncompared)
             )
         })
@@ -161,8 +164,9 @@ impl Choice {
         let dir = other.dir.display();
         let (Some(own), Some(kept)) = (own, kept) else {
             let why =
-                if own.is_some() { "nothing of it can be used here" } else { "this node has no replica" };
-            self.losses.push(format!("group {group}: all that {dir} has, up to entry {}; {why}", last.index));
+                if own.is_some() { "this node's replica is unusable" } else { "this node has no replica" };
+            self.losses
+                .push(format!("group {group}: everything in {dir}, up to entry {}; {why}", last.index));
             return;
         };
         // Entries that `own` has purged were committed, and count as equal unless their ids are out of order.
@@ -171,12 +175,13 @@ impl Choice {
         let committed = theirs.committed.filter(|id| theirs.holds(*id)).max(theirs.snapshot).min(Some(last));
         let contradicted = [own, theirs].iter().any(|one| one.fault == Some(LogFault::Contradicted));
         let loss = if own.id.is_some() != theirs.id.is_some() {
-            format!("perhaps all that {dir} has: one of the two has lost the id of the group")
+            format!("possibly everything in {dir}: one of the two directories has lost the group's id")
         } else if own.id != theirs.id {
-            format!("all that {dir} has: that is another group with the same number")
+            format!("everything in {dir}: it holds a different group with the same number")
         } else if !own.is_of_same_group(theirs) {
             format!(
-                "perhaps all that {dir} has: both have lost the id of the group, and they know no common member"
+                "possibly everything in {dir}: both directories have lost the group's id, and they list no \
+                 member in common"
             )
         } else if last > kept && theirs.holds(kept) {
             format!("{} of {dir}", entries(&(Some(kept).next_index()..Some(last).next_index())))
@@ -193,7 +198,8 @@ impl Choice {
             }
             if lacks(last) {
                 self.cautions.push(format!(
-                    "group {group}: a later leader has replaced the last entries of {dir}, which were not known to be committed"
+                    "group {group}: a later leader replaced the last entries of {dir}, which were not known \
+                     to be committed"
                 ));
             }
             return;

@@ -25,7 +25,7 @@ pub(super) fn copies(dir: &Path) -> Vec<PathBuf> {
 /// Copies `dir` to `place`, which appears when the copy is complete and durable. Earlier copies are left out.
 pub(super) async fn copy(dir: &Path, place: &Path) -> Result<(), StorageError> {
     let action = format!(
-        "keeping a copy in {} (nothing else was changed; the disk needs room for it)",
+        "saving a copy in {} (nothing else was changed; the disk needs free space for the copy)",
         place.display()
     );
     let (dir, place) = (dir.to_owned(), place.to_owned());

@@ -60,7 +60,7 @@ pub(super) async fn forget_notes(store: &Store) -> Result<(), StorageError> {
         [fences::FILE, NOTE_FILE].into_iter().try_for_each(|name| remove_note(&dir, name))
     });
     let removed = removing.await.unwrap_or_else(|panic| Err(panic.into()));
-    removed.map_err(|error| StorageError::new("removing the notes of the old cluster", &error))
+    removed.map_err(|error| StorageError::new("removing the old cluster's marker files", &error))
 }
 
 async fn mend(store: &Store, group: u64, kept: &KeptState, sources: &[Survivor]) -> Result<(), StorageError> {
@@ -120,8 +120,8 @@ async fn take(store: &Store, group: u64, taken: &Taken, sources: &[Survivor]) ->
 async fn check_whole(store: &Store, group: u64, last: LogId<u64>) -> Result<(), StorageError> {
     let found = examine(store, group, None, None, false).await?;
     if found.snapshot_is_damaged || !found.damaged_entries.is_empty() || found.reach() != Some(last) {
-        let reason = format!("it should be whole up to entry {}: {}", last.index, found.damage.join("; "));
-        return Err(StorageError::message(format!("reading group {group} back"), reason));
+        let reason = format!("it should be intact up to entry {}: {}", last.index, found.damage.join("; "));
+        return Err(StorageError::message(format!("verifying group {group}"), reason));
     }
     Ok(())
 }
@@ -148,7 +148,7 @@ async fn copy_snapshot(source: &Survivor, to: &Store, group: u64) -> Result<(), 
         return states::export(from, to, group, opener).await;
     }
     let lacks = || {
-        StorageError::message(format!("copying a snapshot from {}", from.dir().display()), "it ends early")
+        StorageError::message(format!("copying a snapshot from {}", from.dir().display()), "it is truncated")
     };
     let Snapshot { meta, source } = from.snapshots(group).current().ok_or_else(lacks)?;
     let (mut writer, mut offset) = (writer_in_place_of_own(to, group, meta).await?, 0);
@@ -175,7 +175,8 @@ async fn copy_entries(
     while !indexes.is_empty() {
         let read = reader.read(indexes.clone(), CHUNK_BYTES as u64).await;
         let entries = read.map_err(|error| StorageError::new(action(), &error))?;
-        indexes.start = entries.end_index().ok_or_else(|| StorageError::message(action(), "it has none"))?;
+        indexes.start =
+            entries.end_index().ok_or_else(|| StorageError::message(action(), "the entries are missing"))?;
         flushed(|io| write(&*log, entries, io)).await?;
     }
     Ok(())

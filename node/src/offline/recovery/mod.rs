@@ -88,21 +88,22 @@ pub enum RecoveryError {
     #[error(transparent)]
     Directory(#[from] OpenError),
     /// It was never part of a cluster.
-    #[error("{} belongs to no cluster yet: there is nothing to recover", dir.display())]
+    #[error("{} does not belong to a cluster yet: there is nothing to recover", dir.display())]
     NoCluster {
         /// The directory.
         dir: PathBuf,
     },
     /// The node needs nobody else, and its directory is sound.
-    #[error("node {id} is the only voter of its cluster: start it as it is, without a recovery")]
+    #[error("node {id} is the only voter in its cluster and needs no recovery: start it normally")]
     OnlyVoter {
         /// The node.
         id: u64,
     },
     /// The old cluster still runs, or a part of it.
     #[error(
-        "{}. While a member runs, the old cluster can go on, and there would be two. If enough of its nodes can be \
-         started, start them instead. Otherwise stop these nodes permanently first", answering.join("; ")
+        "{}. While a member is running, the old cluster can continue, and there would be two clusters. If \
+         enough of its nodes can be started, start them instead. Otherwise stop these nodes permanently \
+         first", answering.join("; ")
     )]
     MembersAnswer {
         /// Who answers, and where.
@@ -115,7 +116,7 @@ pub enum RecoveryError {
         reason: String,
     },
     /// The directory is damaged in such a way that this call makes no cluster from it.
-    #[error("{} is damaged: {reason}", dir.display())]
+    #[error("{} is corrupt: {reason}", dir.display())]
     Damaged {
         /// The directory.
         dir: PathBuf,
@@ -123,7 +124,7 @@ pub enum RecoveryError {
         reason: String,
     },
     /// A directory from which damage should be filled belongs to another cluster.
-    #[error("{} belongs to another cluster, so its entries are other ones: leave it out", dir.display())]
+    #[error("{} belongs to another cluster, so its entries do not apply: leave it out", dir.display())]
     OtherCluster {
         /// That directory.
         dir: PathBuf,
@@ -234,17 +235,17 @@ impl Survivor {
             .await
         {
             Found::Node(status) if is_of_old_cluster(&status) => {
-                Some(format!("node {} runs at {address}", status.id))
+                Some(format!("node {} is running at {address}", status.id))
             }
             Found::Silent => Some(format!(
-                "something accepts connections at {address}, the address of node {id}, and says nothing"
+                "something accepts connections at {address}, the address of node {id}, but does not respond"
             )),
             Found::Closed => Some(format!(
-                "a node that requires TLS or a token runs at {address}, the address of node {id}"
+                "a node that requires TLS or a token is running at {address}, the address of node {id}"
             )),
-            Found::Unavailable(reason) => {
-                Some(format!("a node runs at {address}, the address of node {id}, and answers: {reason}"))
-            }
+            Found::Unavailable(reason) => Some(format!(
+                "a node is running at {address}, the address of node {id}, and answers: {reason}"
+            )),
             // A new node that waits there for its cluster holds nothing of the old one.
             Found::Node(_) | Found::Other | Found::Nobody => None,
         }
@@ -274,7 +275,8 @@ impl Survivor {
     pub async fn found_new_cluster(self, address: Option<&str>) -> Result<(), RecoveryError> {
         let recovery = self.with_own_snapshots().prepare(address, Vec::new()).await?;
         if recovery.plan.gives_up() {
-            let reason = format!("{}. Survivor::prepare recovers what is left", recovery.changes.join("; "));
+            let reason =
+                format!("{}. Use Survivor::prepare to recover what remains", recovery.changes.join("; "));
             return Err(RecoveryError::Damaged { dir: recovery.survivor.dir, reason });
         }
         recovery.carry_out().await
@@ -360,8 +362,8 @@ impl Survivor {
         }
         if let Some(obstacle) = plan.obstacle() {
             let reason = format!(
-                "{obstacle}. Nothing was changed. Fill it from the directory of another node, recover that one instead, or \
-                 restore a backup"
+                "{obstacle}. Nothing was changed. Fill it from another node's directory, recover that \
+                 directory instead, or restore a backup"
             );
             return Err(RecoveryError::Damaged { dir: self.dir, reason });
         }
@@ -393,8 +395,9 @@ impl Survivor {
         });
         let address = given.or(own.map(|member| member.address.as_str())).ok_or_else(|| {
             let reason = format!(
-                "node {} is no longer in the membership, so its address is not known: give the one at which others will \
-                 find it", self.id
+                "node {} is no longer in the membership, so its address is unknown: specify the address at \
+                 which other nodes will reach it",
+                self.id
             );
             RecoveryError::Address { reason }
         })?;
@@ -407,7 +410,7 @@ impl Survivor {
 /// A recovery that is possible, and has changed nothing yet. [`Survivor::prepare`] returns it. Its fields are
 /// for showing.
 #[non_exhaustive]
-#[must_use = "nothing is recovered before `carry_out`"]
+#[must_use = "nothing is recovered until you call `carry_out`"]
 pub struct Recovery {
     /// The node that becomes the only member.
     pub id: u64,

@@ -131,15 +131,15 @@ impl RecoveryPlan {
             Some(GroupPlan::GivenUp(reason)) => reason,
             Some(GroupPlan::Empty) | None => "its log is empty",
         };
-        Some(format!("nothing of the group 0 can be used, because {reason}"))
+        Some(format!("group 0 is unusable, because {reason}"))
     }
 
     /// Why only the application can recover the directory, if that is so.
     pub(super) fn needs_application(&self) -> Option<String> {
         self.unexamined.map(|group| {
             format!(
-                "the state on disk of group {group} may have entries that its log lacks, and only the application can read \
-                 it: use `recover` of the application's own command line"
+                "the state on disk of group {group} may have entries that its log lacks, and only the \
+                 application can read it: use the application's own `recover` command"
             )
         })
     }
@@ -202,14 +202,14 @@ impl RecoveryPlan {
         let mut said = Vec::new();
         if self.is_incomplete {
             said.push(
-                "a part of the store is lost, perhaps with acknowledged writes, unless an interrupted recovery has marked it so; \
-                 what is left is kept"
+                "part of the store is lost, possibly including acknowledged writes, unless an interrupted \
+                 recovery only marked it as rolled back; what remains is kept"
                     .to_owned(),
             );
             said.extend(self.fork.iter().map(|[one, other]| {
                 format!(
-                    "{} and {} contradict each other, so no other directory replaces that part: leave out the one whose node went \
-                     on from an old copy",
+                    "{} and {} contradict each other, so the lost part is not filled from another directory: \
+                     leave out the one whose node continued from an old copy",
                     one.display(),
                     other.display()
                 )
@@ -219,17 +219,17 @@ impl RecoveryPlan {
             let steps = match group_plan {
                 GroupPlan::Kept(kept) => self.describe_steps(*group, kept),
                 GroupPlan::Empty => {
-                    vec!["it is left out, because this node has received nothing of it".to_owned()]
+                    vec!["it is left out, because this node never received any of its data".to_owned()]
                 }
                 GroupPlan::Taken(Taken { kept, .. }) => self.describe_steps(*group, kept),
-                GroupPlan::GivenUp(reason) => vec![format!("it is given up, because {reason}")],
+                GroupPlan::GivenUp(reason) => vec![format!("it is abandoned, because {reason}")],
             };
             said.extend(steps.into_iter().map(|step| format!("group {group}: {step}")));
         }
         if !self.uncompared.is_empty() {
             said.push(format!(
-                "in {}, the directory of that snapshot has purged all entries that are left here, so the two cannot be compared. \
-                 Leave it out if its node has gone on from an old copy",
+                "in {}, the directory that provides the snapshot has purged all entries that remain here, so \
+                 the two cannot be compared. Leave it out if its node continued from an old copy",
                 named("group", &self.uncompared)
             ));
         }
@@ -245,21 +245,24 @@ impl RecoveryPlan {
         match snapshot {
             SnapshotStep::Keep => {}
             SnapshotStep::Remove => {
-                said.push("the damaged snapshot is removed; the log is used instead".to_owned())
+                said.push("the corrupt snapshot is removed; the log is used instead".to_owned())
             }
             SnapshotStep::TakeFrom(source) => {
                 let source = self.sources[*source].display();
                 said.push(format!(
-                    "the snapshot is taken from {source}, in place of all that it covers here"
+                    "the snapshot is taken from {source}, and replaces everything that it covers here"
                 ));
             }
         }
         if let Some(upto) = purge {
-            said.push(format!("the snapshot replaces the log up to entry {}, which has damage", upto.index));
+            said.push(format!(
+                "the snapshot replaces the log up to entry {}, which contains corrupt entries",
+                upto.index
+            ));
         }
         for (indexes, source) in fills {
             said.push(format!(
-                "the damage in {} is filled from {}",
+                "the corruption in {} is repaired from {}",
                 entries(indexes),
                 self.sources[*source].display()
             ));
@@ -267,12 +270,13 @@ impl RecoveryPlan {
         if !cut.is_empty() {
             let settings = match group {
                 GROUP => {
-                    ". If they raised the version of the cluster, repeat `raftctl raise-version`. If `raftctl status` no \
-                     longer says that the nodes demand the token, repeat `raftctl require-token`"
+                    ". If that undoes a raise of the cluster version, rerun `raftctl raise-version`. If \
+                     `raftctl status` no longer shows that the nodes require the token, rerun \
+                     `raftctl require-token`"
                 }
                 _ => "",
             };
-            said.push(format!("the log is cut off at its damage, and loses {}{settings}", entries(cut)));
+            said.push(format!("the log is truncated at the corruption, losing {}{settings}", entries(cut)));
         }
         said
     }
@@ -290,7 +294,7 @@ fn fork_among(own: &Examination, sources: &[&Examination]) -> Option<[PathBuf; 2
 pub(super) fn entries(indexes: &Range<u64>) -> String {
     match indexes.end - indexes.start {
         1 => format!("entry {}", indexes.start),
-        _ => format!("the entries {} to {}", indexes.start, indexes.end - 1),
+        _ => format!("entries {} to {}", indexes.start, indexes.end - 1),
     }
 }
 
@@ -324,8 +328,8 @@ impl GroupPlan {
         match ways.reduce(|best, way| if way.last.index > best.last.index { way } else { best }) {
             Some(kept) => Self::Kept(kept),
             None if own.reach().is_none() && !own.snapshot_is_damaged => Self::Empty,
-            None if beginnings.is_empty() => Self::GivenUp("its snapshot is damaged or missing"),
-            None => Self::GivenUp("its first entry is damaged or missing"),
+            None if beginnings.is_empty() => Self::GivenUp("its snapshot is corrupt or missing"),
+            None => Self::GivenUp("its first entry is corrupt or missing"),
         }
     }
 }

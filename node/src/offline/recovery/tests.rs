@@ -161,7 +161,7 @@ fn a_missing_snapshot_is_an_obstacle_unless_the_state_machine_keeps_its_own() {
 fn the_directory_that_holds_most_of_every_group_is_recommended() {
     let found = compare([log(0, 9), log(7, 5)], [log(0, 9), log(7, 1005)]);
     assert_eq!(found.best, Some(1));
-    assert_eq!(found.choices[0].losses, ["group 7: the entries 6 to 1005 of b"]);
+    assert_eq!(found.choices[0].losses, ["group 7: entries 6 to 1005 of b"]);
     let most: Vec<_> = found.groups.iter().map(|group| (group.group, group.holds_most.len())).collect();
     assert_eq!(most, [(0, 2), (7, 1)]);
 }
@@ -171,17 +171,13 @@ fn nothing_is_recommended_if_each_directory_loses_something() {
     let contradicted = GroupExamination { fault: Some(LogFault::Contradicted), ..log(7, 9) };
     let committed = GroupExamination { committed: Some(id(1, 8)), ..log(7, 9) };
     for (a, b, said) in [
-        (vec![log(7, 9), log(8, 5)], vec![log(7, 5), log(8, 9)], "group 8: the entries 6 to 9 of b"),
+        (vec![log(7, 9), log(8, 5)], vec![log(7, 5), log(8, 9)], "group 8: entries 6 to 9 of b"),
         (vec![log(7, 9)], vec![log(8, 9)], "has no replica"),
-        (vec![log(7, 90).named("a")], vec![log(7, 9).named("b")], "another group with the same number"),
-        (vec![log(7, 90)], vec![log(7, 9).named("b")], "has lost the id"),
+        (vec![log(7, 90).named("a")], vec![log(7, 9).named("b")], "a different group with the same number"),
+        (vec![log(7, 90)], vec![log(7, 9).named("b")], "has lost the group's id"),
         (vec![log(7, 20).next_term(6)], vec![committed], "contradict"),
         (vec![log(7, 20).next_term(6)], vec![contradicted], "contradict"),
-        (
-            vec![log(7, 15)],
-            vec![log(7, 20).with_damaged_snapshot(10).purged(10)],
-            "the entries 16 to 20 of b",
-        ),
+        (vec![log(7, 15)], vec![log(7, 20).with_damaged_snapshot(10).purged(10)], "entries 16 to 20 of b"),
     ] {
         let found = compare([vec![log(0, 3)], a].concat(), [vec![log(0, 3)], b].concat());
         assert_eq!(found.best, None, "{found:?}");
@@ -236,7 +232,7 @@ fn groups_in_which_the_node_was_still_catching_up_are_named() {
     let learner = GroupExamination { members: Vec::new(), ..log(7, 2) };
     let admitted = GroupExamination { group: 8, ..GroupExamination::default() };
     let found = Comparison::of_examined(&[&dir("a", [log(0, 9), learner, admitted])]);
-    assert!(found.choices[0].cautions[0].starts_with("group 7: this node was no voter"), "{found:?}");
+    assert!(found.choices[0].cautions[0].starts_with("group 7: this node was not a voter"), "{found:?}");
     assert!(found.choices[0].changes[0].starts_with("group 8: it is left out"), "{found:?}");
 }
 
@@ -404,7 +400,7 @@ fn a_combination_takes_no_replaced_id_and_no_destroyed_group_and_names_a_twin() 
     let first = Examination { destroyed: [(8, Some(ClusterId(8)))].into(), ..first };
     let (sources, losses) = combined(&[first, second]);
     assert_eq!(sources, "aaa");
-    assert!(matches!(&losses[..], [loss] if loss.starts_with("group 9: all that b has")), "{losses:?}");
+    assert!(matches!(&losses[..], [loss] if loss.starts_with("group 9: everything in b")), "{losses:?}");
 }
 
 #[test]
@@ -435,8 +431,8 @@ fn a_combination_names_the_groups_that_are_missing_or_come_only_from_removed_nod
     let removed = Examination { id: 2, ..dir("b", [log(0, 5), log(3, 5).named("3")]) };
     let cautions = Combination::of_examined(&[&member, &removed]).unwrap().cautions.join("\n");
     assert!(
-        cautions.contains("have the group 3, perhaps from long ago")
-            && cautions.contains("no directory has the group 2\n"),
+        cautions.contains("have group 3, and their data may be very old")
+            && cautions.contains("no directory has group 2\n"),
         "{cautions}"
     );
 }
@@ -496,7 +492,7 @@ fn during_a_change_of_members_the_directories_must_be_a_majority_of_both_sets() 
             .unwrap()
             .cautions
             .concat()
-            .contains("no majority of the group 7")
+            .contains("not a majority of group 7")
     };
     assert!(!warns(Vec::new()));
     assert!(warns(vec![[1, 2, 3].into(), [2, 3].into()]));

@@ -57,5 +57,5 @@ async fn in_directory<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, StorageError> {
     let done = spawn_blocking(work).await.map_err(io::Error::from).and_then(|done| done);
-    done.map_err(|error| StorageError::new(format!("changing the file {FILE}"), &error))
+    done.map_err(|error| StorageError::new(format!("updating the file {FILE}"), &error))
 }

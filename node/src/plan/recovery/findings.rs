@@ -52,8 +52,9 @@ impl Findings<'_> {
         let stored = self.view.group(group).unwrap_or_default();
         let mut row = stored.clone();
         let (state, detail) = if !self.view.layout.groups().contains(&group) {
-            let advice = "`raftctl discard` keeps the data of a replica, and `raftctl recover` is for the whole cluster";
-            (LostState::Refused, format!("the plan does not have it; {advice}"))
+            let advice = "use `raftctl discard` to set a replica's data aside, or `raftctl recover` for \
+                          the whole cluster";
+            (LostState::Refused, format!("it is not in the plan; {advice}"))
         } else if let Some(recovery) = stored.recovery_in(self.cluster) {
             self.progress(group, &row, recovery, found)
                 .unwrap_or_else(|| self.what_is_left(group, &mut row, found))
@@ -89,13 +90,13 @@ impl Findings<'_> {
         };
         let detail = match is_older {
             true => format!(
-                "only older replicas are left, or ones that had not caught up. Node {node} has most, up to entry {}. All later \
-                 writes are lost, which may be many",
+                "only older replicas remain, or ones that had not caught up. Node {node} is the most \
+                 advanced, up to entry {}. All later writes are lost, and there may be many",
                 last.index
             ),
             false => format!(
-                "node {node} has most of it, up to entry {}. Later writes that only the lost nodes had are lost, also \
-                 acknowledged ones",
+                "node {node} is the most advanced, up to entry {}. Later writes that only the lost nodes had \
+                 are lost, even if they were acknowledged",
                 last.index
             ),
         };
@@ -182,18 +183,21 @@ impl Findings<'_> {
                 return Some(self.heir_has_nothing(group, row, heir, found));
             }
             (Some(heir), _) if !is_lost => format!(
-                "node {heir} founds it again. If `raftctl groups` shows that its replica fails, make room on its disk and \
-                 restart the node. Only if the replica is damaged, leave it out with `raftctl discard`, and repeat this"
+                "node {heir} is recreating it. If `raftctl groups` shows that its replica has failed, free \
+                 some disk space and restart the node. Only if the replica is corrupt, drop it with \
+                 `raftctl discard` and rerun this command"
             ),
             (_, Choice::WaitsFor(nodes)) => format!(
-                "it waits for {}, whose replicas must stop first. For that, a node must run and have room on its disk",
+                "it is waiting for {}, whose replicas must stop first. A node must be running and have free \
+                 disk space to do that",
                 named("node", &nodes.into_iter().collect())
             ),
-            (None, Choice::Best(node)) => format!("node {node} has most of it"),
+            (None, Choice::Best(node)) => format!("node {node} is the most advanced"),
             (None, Choice::Less { node, last, named }) => {
                 let detail = format!(
-                    "its recovery has stopped, because less is left than the order has named: node {node} has most of it, up to \
-                     entry {} and not {}. Another order accepts that loss too{}",
+                    "its recovery has stopped, because less data remains than was accepted: node {node} is \
+                     the most advanced, up to entry {} instead of {}. Rerun this command to accept that \
+                     loss too{}",
                     last.index,
                     named.index,
                     damage(found)
@@ -202,12 +206,13 @@ impl Findings<'_> {
             }
             (Some(heir), Choice::Best(node) | Choice::Less { node, .. }) => {
                 let detail = format!(
-                    "node {heir} is lost in its recovery, with what only it had. Node {node} has most of the rest{}",
+                    "node {heir} was lost during the recovery, along with data that only it had. Node {node} \
+                     is the most advanced of the rest{}",
                     damage(found)
                 );
                 return unless_unready(detail);
             }
-            (None, Choice::Nothing) if recovery.may_be_empty => "it begins empty".to_owned(),
+            (None, Choice::Nothing) if recovery.may_be_empty => "it is restarting empty".to_owned(),
             (_, Choice::Nothing) => return None,
         };
         Some((LostState::UnderWay, detail))
@@ -236,18 +241,21 @@ impl Findings<'_> {
         others.extend(replicas(found).filter(may_have_more).map(|(node, _)| node));
         others.extend(row.recovery.iter().flat_map(|recovery| ahead_of_heir(self.view, row, recovery)));
         let stopped = format!(
-            "its recovery has stopped, because the log that node {heir} has kept ends before the group has taken any data{}",
+            "its recovery has stopped, because the log that node {heir} kept ends before the group accepted \
+             any data{}",
             damage(found)
         );
         if others.is_empty() {
-            let lost = "With --empty it begins empty, and all that the lost nodes had is lost";
-            let cut =
-                format!("If a damaged log was cut, its later entries are in set-aside-cut-group-{group}-N");
+            let lost = "With --empty it restarts empty, and everything that the lost nodes had is lost";
+            let cut = format!(
+                "If a corrupt log was truncated, its later entries are in set-aside-cut-group-{group}-N"
+            );
             return (LostState::NothingLeft, format!("{stopped}. {lost}. {cut}{}", older_data(group, row)));
         }
         let detail = format!(
-            "{stopped}. But {} may have more. Start what can be started, and remove what is lost. If a replica has more, \
-             or all members answer, leave the empty one out with `raftctl discard {group} --node {heir}`. Then repeat this",
+            "{stopped}. But {} may have more. Start the nodes that you can, and remove those that are lost. \
+             If a replica has more, or all members respond, drop the empty one with \
+             `raftctl discard {group} --node {heir}`. Then rerun this command",
             named("node", &others)
         );
         (LostState::Refused, detail)
@@ -257,24 +265,22 @@ impl Findings<'_> {
     fn nothing_left(&self, group: u64, row: &GroupRow, found: &[FoundGroup<'_>]) -> (LostState, String) {
         if let Some((node, _)) = replicas(found).find(|(_, held)| reports_data(row, held)) {
             let detail = format!(
-                "node {node} has a replica, but none can be used{}. Restart the node, or move the replica aside with \
-                 `raftctl discard {group} --node {node}`",
+                "node {node} has a replica, but no replica is usable{}. Restart the node, or move the \
+                 replica aside with `raftctl discard {group} --node {node}`",
                 damage(found)
             );
             return (LostState::Refused, detail);
         }
         let silent = self.silent();
         if !silent.is_empty() {
-            let advice = "Start what can be started, and remove what is lost with `raftctl member remove`";
+            let advice = "Start the nodes that you can, and remove lost ones with `raftctl member remove`";
             let silent = named("node", &silent);
             return (
                 LostState::Refused,
-                format!(
-                    "no member that answers has its data, but {silent} may have an older replica. {advice}"
-                ),
+                format!("no reachable member has its data, but {silent} may have an older replica. {advice}"),
             );
         }
-        let (lost, aside) = ("If it begins empty, all of that is lost", older_data(group, row));
+        let (lost, aside) = ("If it restarts empty, all of that data is lost", older_data(group, row));
         (
             LostState::NothingLeft,
             format!("no member of the cluster has a replica with its data. {lost}{aside}"),
@@ -295,8 +301,8 @@ impl Findings<'_> {
         let silent: BTreeSet<u64> = claimants.filter(|node| !self.answers(*node)).collect();
         if !silent.is_empty() {
             return Some(format!(
-                "the cluster still has {}, whose replicas do not answer. Start what can be started. Switch what is lost off for \
-                 good, and remove it with `raftctl member remove`",
+                "the cluster still has {}, whose replicas are not responding. Start the nodes that you can. \
+                 Switch lost nodes off permanently, and remove them with `raftctl member remove`",
                 named("node", &silent)
             ));
         }
@@ -311,8 +317,9 @@ impl Findings<'_> {
             // Such a node neither halts nor discards a replica.
             if held.quarantine == Some(Quarantine::SetBack) {
                 return Some(format!(
-                    "the directory of node {node} was set back, so its replica does not count. Switch the node off, keep its \
-                     directory, and remove it with `raftctl member remove {node} --despite-groups`"
+                    "the directory of node {node} was rolled back, so its replica does not count. Switch the \
+                     node off, keep its directory, and remove the node with \
+                     `raftctl member remove {node} --despite-groups`"
                 ));
             }
             let is_claimed = held.store_id.is_some() && self.view.claimed(row, *node) == held.store_id;
@@ -324,8 +331,9 @@ impl Findings<'_> {
                 && row.seat(*node).is_none();
             if !is_survivor && !was_removed && !held.group_id.is_some_and(is_over) {
                 return Some(format!(
-                    "node {node} has a replica that has failed, or that the plan does not count. Make room on its disk if that is \
-                     full, and restart the node. If that does not help, leave the replica out with `raftctl discard {group} --node {node}`"
+                    "node {node} has a replica that has failed, or that the plan does not list. Free some \
+                     space if its disk is full, and restart the node. If that does not help, drop the \
+                     replica with `raftctl discard {group} --node {node}`"
                 ));
             }
         }
@@ -343,8 +351,9 @@ impl Findings<'_> {
     fn unasked(&self, node: u64, is_known: bool) -> Option<String> {
         (!is_known && !self.lost_nodes_are_off).then(|| {
             format!(
-                "the cluster no longer knows at which address node {node} had its replica, so it cannot ask there. If an earlier \
-                 machine with this id still runs, the group could go on there. Make sure that none does, and repeat this with \
+                "the cluster no longer knows the address at which node {node} ran its replica, so it cannot \
+                 check that the node is off. If an earlier machine with this id is still running, the group \
+                 could continue there. Make sure that none is, then rerun this command with \
                  --lost-nodes-are-off (&lost_nodes_are_off=true)"
             )
         })
@@ -358,7 +367,10 @@ impl Findings<'_> {
         };
         self.removed.get(&node)?.as_ref().is_none_or(runs).then(|| {
             let address = removed::addresses_of(self.view, self.inventory, node).join(" or ");
-            format!("the removed node {node} still answers at {address}, so the group could go on there. Switch it off for good")
+            format!(
+                "removed node {node} still answers at {address}, so the group could continue there. Switch \
+                 it off permanently"
+            )
         })
     }
 
@@ -417,23 +429,24 @@ fn not_ready(node: u64, held: &HeldReplica) -> Option<String> {
     let group = held.info.group;
     match &held.checked {
         _ if held.role() == ReplicaRole::Changing => {
-            Some(format!("node {node} is starting or stopping its replica. Repeat this in a moment"))
+            Some(format!("node {node} is starting or stopping its replica. Try again in a moment"))
         }
         Checked::NotYet => Some(format!(
-            "node {node} is still reading its replica, or writes a snapshot of it. Repeat this in a moment"
+            "node {node} is still reading its replica, or writing a snapshot of it. Try again in a moment"
         )),
         Checked::Read(read) if read.is_unsaved => Some(format!(
-            "the log of node {node} is damaged, and it could not write a snapshot of its state yet. Do not restart it: make \
-             room on its disk, and repeat this"
+            "the log of node {node} is corrupt, and the node has not been able to snapshot its state yet. Do \
+             not restart it: free some space on its disk, and rerun this command"
         )),
         Checked::Failed(reason) => Some(format!(
-            "node {node} cannot read its replica ({reason}). Mend its disk and repeat this, or leave the replica out with \
-             `raftctl discard {group} --node {node} --force`"
+            "node {node} cannot read its replica ({reason}). Fix its disk and rerun this command, or drop \
+             the replica with `raftctl discard {group} --node {node} --force`"
         )),
         // It would go on with less than was named, and stop a replica whose memory has the only whole copy.
         Checked::EarlierRelease if held.has_data() => Some(format!(
-            "node {node} runs release 0.3.0 or an earlier one, which does not keep to what this command names. Upgrade it, and \
-             repeat this. If its log may be damaged, take a `backup --stale` of it before you stop it"
+            "node {node} runs release 0.3.0 or earlier, which may keep less data than this command reports. \
+             Upgrade it, and rerun this command. If its log may be corrupt, take a `backup --stale` of it \
+             before you stop it"
         )),
         Checked::Read(_) | Checked::EarlierRelease | Checked::Unknown => None,
     }
@@ -443,10 +456,10 @@ fn not_ready(node: u64, held: &HeldReplica) -> Option<String> {
 fn damage(found: &[FoundGroup<'_>]) -> String {
     let sentence = |(node, held): (u64, &HeldReplica)| {
         let read = held.readable()?;
-        let counts = read
-            .last
-            .map_or("does not count".to_owned(), |last| format!("is cut off after entry {}", last.index));
-        Some(format!(". The replica of node {node} is damaged, and {counts}: {}", read.damage.as_ref()?))
+        let counts = read.last.map_or("does not count".to_owned(), |last| {
+            format!("will be truncated after entry {}", last.index)
+        });
+        Some(format!(". The replica on node {node} is corrupt and {counts}: {}", read.damage.as_ref()?))
     };
     replicas(found).filter_map(sentence).collect()
 }

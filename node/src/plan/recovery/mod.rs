@@ -54,7 +54,7 @@ pub(super) async fn take(
             hand_over_state(node, group, halted.store).await?;
             let founded = refound(node, groups, group, halted.group_id, heir).await;
             founded.map_err(|error| error.to_string())?;
-            tracing::warn!(group, last = ?halted.last, "the group is founded again from this node's replica");
+            tracing::warn!(group, last = ?halted.last, "recreated the group from this node's replica");
             Ok(())
         }
         RecoveryStep::SetAside => set_aside(node, group).await,
@@ -100,10 +100,10 @@ async fn hand_over_state(_: &Replica, _: u64, _: StoreId) -> Result<(), String> 
 async fn set_aside(node: &Replica, group: u64) -> Result<(), String> {
     let kept =
         discard::drop_replica(node, Discard::of(group)).await.map(drop).map_err(|error| error.to_string());
-    kept.inspect_err(|error| tracing::warn!(group, error, "a replaced replica cannot be moved aside"))
+    kept.inspect_err(|error| tracing::warn!(group, error, "could not move a replaced replica aside"))
 }
 
 #[cfg(not(feature = "sled"))]
 async fn set_aside(_: &Replica, _: u64) -> Result<(), String> {
-    Err("the program must discard the replica".to_owned())
+    Err("the application must discard the replica".to_owned())
 }

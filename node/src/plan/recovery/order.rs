@@ -49,7 +49,7 @@ impl GroupRecovery {
         match self.at_least.get(&lost.group) {
             Some(shown) if left < Some(*shown) && lost.state != LostState::UnderWay => {
                 lost.detail = format!(
-                    "it was shown up to entry {}, and is not recovered with less: {}",
+                    "the earlier check showed data up to entry {}, so it will not be recovered with less: {}",
                     shown.index, lost.detail
                 );
                 false
@@ -105,7 +105,8 @@ pub(crate) async fn recover_groups(
     node: &Replica,
     mut order: GroupRecovery,
 ) -> Result<Vec<LostGroup>, WriteError> {
-    let reason = "the cluster has no plan of groups: `raftctl recover` makes a new cluster from what is left";
+    let reason =
+        "the cluster has no group plan: use `raftctl recover` to create a new cluster from what remains";
     let no_plan = || WriteError::Refused { reason: reason.to_owned() };
     let (planning, cluster) = Planning::on(&node.host).zip(node.cluster_id()).ok_or_else(no_plan)?;
     for attempt in 0..=ATTEMPTS {
@@ -153,7 +154,9 @@ pub(crate) async fn recover_groups(
             submit(node, edits).await?;
         }
     }
-    Err(WriteError::OutcomeUnknown { reason: "the groups in the plan change all the time".to_owned() })
+    Err(WriteError::OutcomeUnknown {
+        reason: "the plan's group records kept changing during the request: try again".to_owned(),
+    })
 }
 
 /// Asks the members, and the removed nodes that are still members of groups.

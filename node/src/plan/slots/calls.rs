@@ -68,7 +68,7 @@ fn by_slot<'a>(
                 return Err(WriteError::NoMember { reason });
             }
             let reason = match Planning::on(&node.host).and_then(|planning| planning.present_view(node)) {
-                None => "this node has no plan of groups yet".to_owned(),
+                None => "this node has no group plan yet".to_owned(),
                 Some(view) => {
                     let group = view.layout.slots.group_of(slot);
                     match attempt(node, &view, group, call, end.since(env.now())).await.into_result() {
@@ -117,15 +117,17 @@ async fn read_by_slot(node: &Replica, slot: u16, call: &Call) -> Result<(u64, Ve
 pub(crate) async fn list(node: &Replica, listing: Listing) -> Result<Page, ReadError> {
     let refused = |reason: String| ReadError::Refused { reason };
     if !routes_by_key(node) {
-        return Err(refused("a listing needs a plan of groups, and an application with keys".to_owned()));
+        return Err(refused("listing rows needs a group plan and an application with keys".to_owned()));
     }
     if node.raft.is_initialized() && node.host.versions.for_groups() < ClusterVersion::SLOTS {
-        return Err(refused(needs_version("a listing")));
+        return Err(refused(needs_version("listing rows")));
     }
     if !(1..=MOST_ROWS).contains(&listing.limit) {
-        return Err(refused(format!("a page has 1 to {MOST_ROWS} rows, and not {}", listing.limit)));
+        return Err(refused(format!("the page limit must be 1 to {MOST_ROWS} rows, not {}", listing.limit)));
     }
-    let slot = first_slot(&listing).ok_or_else(|| refused("no page has named this beginning".to_owned()))?;
+    let slot = first_slot(&listing).ok_or_else(|| {
+        refused("the start position is invalid: use one that an earlier page returned".to_owned())
+    })?;
     let (_, page) = read_by_slot(node, slot, &Call::Look(Look::List(listing))).await?;
     codec::decode_value(&page).map_err(refused)
 }
@@ -148,7 +150,7 @@ pub(in crate::plan) async fn ask<T: DeserializeOwned>(
 ) -> Result<T, String> {
     let answer = attempt(node, view, group, &call, call.time_limit(&node.host)).await.into_result();
     let decoded = answer.map_err(WriteError::into_reason).and_then(|answer| codec::decode_value(&answer));
-    decoded.map_err(|reason| format!("the group {group}: {reason}"))
+    decoded.map_err(|reason| format!("group {group}: {reason}"))
 }
 
 /// Writes `edits`, if there are any, and returns what the group says afterwards.
@@ -183,14 +185,15 @@ fn attempt<'a>(
             (&node.host, node.raft.replica().node_id, view.group(group).unwrap_or_default());
         let Some((planning, group_id)) = Planning::on(host).zip(row.id().filter(|_| row.is_complete()))
         else {
-            return Outcome::NotTaken(format!("the group {group} is not complete yet"));
+            return Outcome::NotTaken(format!("group {group} has not been fully created yet"));
         };
         let (end, failures) = (host.env.now() + within, &planning.failures.0);
         let mut holders = view.holders_in_order(group, &row);
         let has_failed =
             |id: &u64| failures.lock().get(id).is_some_and(|at| host.env.now() < *at + AVOIDED_FOR);
         holders.sort_by_key(|id| (*id != me, has_failed(id)));
-        let mut outcome = Outcome::NotTaken(format!("no member of the cluster has the group {group}"));
+        let mut outcome =
+            Outcome::NotTaken(format!("no member of the cluster has a replica of group {group}"));
         let mut may_come_back = None;
         for (at, id) in holders.iter().enumerate() {
             let left = end.since(host.env.now());
@@ -248,7 +251,7 @@ impl Calls for Planning {
         match codec::decode_value(call) {
             Ok(call) => answer(self, host, (group, group_id), call, within).await,
             Err(cause) => {
-                Outcome::NotTaken(format!("the node does not know this call ({cause}): upgrade it"))
+                Outcome::NotTaken(format!("the node does not support this call ({cause}): upgrade it"))
             }
         }
     }
@@ -269,16 +272,16 @@ async fn answer(
     let Some(replica) =
         replica.filter(|replica| replica.cluster_id() == Some(group_id) && !replica.raft.refuses_clients())
     else {
-        return Outcome::NotTaken(format!("no replica of the group {group} serves at {}", host.address));
+        return Outcome::NotTaken(format!("no replica of group {group} is serving at {}", host.address));
     };
     let answering = async {
         match (call, &planning.keyed) {
             (Call::Transfer(to), _) => {
                 submit::request::<u64>(&replica, LeaderRequest::Transfer(Some(to))).await.map(|_| Vec::new())
             }
-            (_, None) => {
-                Err(WriteError::NotWritten { reason: format!("the program at {} has no keys", host.address) })
-            }
+            (_, None) => Err(WriteError::NotWritten {
+                reason: format!("the application at {} does not define keys", host.address),
+            }),
             (Call::Write(command), Some(keyed)) => keyed.write(&replica, &command).await,
             (Call::Read(consistency, query), Some(keyed)) => {
                 keyed.read(&replica, &query, consistency).await.map_err(unread)

@@ -100,7 +100,8 @@ impl Hold {
                 // A stale backup is for a cluster that cannot finish the move. A restore gives its slots to one side.
                 (_, Some((moving, _))) if consistency != Consistency::Stale => {
                     return Err(format!(
-                        "the slots {} are still on their way from the group {} to {}. `raftctl groups resize` shows why",
+                        "slots {} are still moving from group {} to group {}. `raftctl groups resize` shows \
+                         why",
                         moving.slots(),
                         moving.from,
                         moving.to
@@ -115,7 +116,10 @@ impl Hold {
     pub(crate) async fn check(self, node: &Replica) -> Result<(), String> {
         match standing(node, self.consistency).await? == self.before {
             true => Ok(()),
-            false => Err("slots have moved meanwhile, or the version was raised: take it again".to_owned()),
+            false => {
+                Err("slots moved or the cluster version was raised during the backup: take it again"
+                    .to_owned())
+            }
         }
     }
 }

@@ -11,7 +11,8 @@ use super::losses::{Gap, Losses};
 pub(crate) const HOLDINGS: PlanKey = (5, 0);
 
 /// Why a replica without tables stops, where it could come to differ from the others.
-pub(crate) const NEEDS_TABLES: &str = "this group keeps its rows by slots, so its program must be a TableApp";
+pub(crate) const NEEDS_TABLES: &str =
+    "this group stores its rows by slot, so the application must be a TableApp";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holdings {

@@ -15,7 +15,7 @@ use crate::plan::rows::{self, GROUP, GroupRow, Layout};
 
 /// What a caller is told whose request has no key, and names no group.
 pub(crate) const NAMES_NO_GROUP: &str =
-    "the cluster has a plan of groups, and the request has no key: name its group";
+    "the cluster has a group plan, but the request has no key: name its group";
 
 /// The states of an application with keys, without its types. Requests and results are in postcard.
 #[async_trait]
@@ -83,10 +83,10 @@ impl Planning {
         let slot = key.slot();
         match self.layout().map(|layout| (layout.slots.group_of(slot), layout)) {
             _ if group == 0 => {
-                Err("a command with a key belongs to a group of the plan, and not to the group 0".to_owned())
+                Err("a command with a key must go to a planned group, not to group 0".to_owned())
             }
             Some((owner, layout)) if owner != group && layout.groups().contains(&group) => Err(format!(
-                "the key of the command has the slot {slot}, which belongs to the group {owner}, and not to {group}"
+                "the command's key is in slot {slot}, which belongs to group {owner}, not group {group}"
             )),
             _ => Ok(()),
         }
@@ -126,7 +126,7 @@ pub(crate) fn moved() -> ReadError {
 /// What a state that is not in the library's tables answers to `look`.
 pub(crate) fn without_tables(look: &Look) -> Result<Vec<u8>, ReadError> {
     let reason =
-        "only the rows of slotted tables can move or be listed, and this application is no `TableApp`"
+        "only rows of slotted tables can be moved or listed, and this application is not a `TableApp`"
             .to_owned();
     match look {
         Look::Obstacle => Ok(openraft_adapters::codec::encode_value(&Some(reason))),

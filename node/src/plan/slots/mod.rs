@@ -49,15 +49,13 @@ pub(super) async fn drive(node: &Replica, planning: &Planning) {
 /// Why `what` is refused in an older cluster.
 pub(super) fn needs_version(what: &str) -> String {
     let version = openraft_engine::ClusterVersion::SLOTS;
-    format!(
-        "{what} needs the version {version} of the cluster: upgrade all nodes, then run `raftctl raise-version`"
-    )
+    format!("{what} needs cluster version {version}: upgrade all nodes, then run `raftctl raise-version`")
 }
 
 /// Lets operators see why no slots move, unless the plan has changed since `view`.
 async fn tell(node: &Replica, view: &View, reason: String) {
     if view.layout.moves.as_ref().is_some_and(|moves| moves.obstacle.as_ref() != Some(&reason)) {
-        tracing::warn!(reason, "slots do not move");
+        tracing::warn!(reason, "slot moves are blocked");
         // If this fails, the next one tells it.
         let _ = submit(
             node,

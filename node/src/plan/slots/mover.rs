@@ -60,7 +60,7 @@ struct Side {
 
 impl Side {
     fn of(group: u64, survey: Survey) -> Result<Self, String> {
-        let holdings = survey.reconciled().ok_or(format!("the group {group} does not know its slots yet"))?;
+        let holdings = survey.reconciled().ok_or(format!("group {group} does not know its slots yet"))?;
         Ok(Self { survey, holdings })
     }
 }
@@ -103,19 +103,20 @@ impl<'a> Mover<'a> {
             return Err(if count == 0 {
                 Refusal::TooLarge
             } else {
-                "the slots have grown".to_owned().into()
+                "the slots have grown since they were measured".to_owned().into()
             });
         }
         if look(node, view, to, Look::HasRows(moving.range())).await? {
             return Err(Refusal::Never(format!(
-                "the group {to} has rows in the slots {}, which belong to the group {from}: they were written before keys were checked",
+                "group {to} has rows in slots {}, which belong to group {from}: they were written before key \
+                 checks were enabled",
                 moving.slots()
             )));
         }
         let limit = Capacity::on(&node.host).states.as_ref().and_then(|states| states.limit());
         if target.survey.size.zip(limit).is_some_and(|(size, limit)| size + bytes > limit) {
             return Err(format!(
-                "the state of the group {to} would pass its limit: delete data, or raise the limit"
+                "the state of group {to} would exceed its limit: delete data, or raise the limit"
             )
             .into());
         }
@@ -125,10 +126,10 @@ impl<'a> Mover<'a> {
         let holders = view.holders(&view.group(to).unwrap_or_default());
         let asked: Vec<_> = holders.into_iter().map(|id| is_full(id).boxed()).collect();
         match join_all(asked).await.into_iter().flatten().next() {
-            Some(id) => {
-                Err(format!("node {id} has no room for more data in the group {to}: make room on its disk")
-                    .into())
-            }
+            Some(id) => Err(format!(
+                "node {id} has no space for more data in group {to}: free some space on its disk"
+            )
+            .into()),
             None => Ok(()),
         }
     }
@@ -149,7 +150,7 @@ impl<'a> Mover<'a> {
             Side::of(group, survey(self.node, view, group, side.survey.edits(&holdings, &change)).await?)?;
         (after.holdings == holdings)
             .then_some(after)
-            .ok_or(format!("the group {group} has changed since it was asked"))
+            .ok_or(format!("group {group} changed since it was last checked"))
     }
 
     /// Takes the next step of `moving`.
@@ -186,7 +187,7 @@ impl<'a> Mover<'a> {
             }
             Step::Copy => return self.copy(view, &moving, &source?, target?).await,
             Step::BeginEmpty => {
-                tracing::warn!(group = to, slots = %moving.slots(), "a recovery has lost all rows of these slots");
+                tracing::warn!(group = to, slots = %moving.slots(), "a recovery lost all rows of these slots");
                 let (source, target) = (source?, target?);
                 let shipment = Shipment::of(epoch, &moving, &source.survey, Content::default());
                 let piece = shipment.piece(&target.survey, &target.holdings, 0, Bytes::new());

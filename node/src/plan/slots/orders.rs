@@ -57,12 +57,12 @@ fn refused(reason: impl Into<String>) -> WriteError {
 
 /// See [`Node::resize`](crate::Node::resize).
 pub(crate) async fn resize(node: &Replica, order: ResizeOrder) -> Result<Resize, WriteError> {
-    let no_plan = || refused("the cluster has no plan of groups");
+    let no_plan = || refused("the cluster has no group plan");
     let planning = Planning::on(&node.host).ok_or_else(no_plan)?;
     let goal = match order {
         ResizeOrder::To(groups @ 1..=SLOTS) => Some(Goal::Groups(groups)),
         ResizeOrder::To(groups) => {
-            return Err(refused(format!("a plan has 1 to {SLOTS} groups, and not {groups}")));
+            return Err(refused(format!("a plan needs 1 to {SLOTS} groups, not {groups}")));
         }
         ResizeOrder::Stop | ResizeOrder::Look => None,
     };
@@ -95,7 +95,9 @@ pub(crate) async fn resize(node: &Replica, order: ResizeOrder) -> Result<Resize,
             submit(node, vec![view.set_layout(&layout)]).await?;
         }
     }
-    Err(WriteError::OutcomeUnknown { reason: "the slots in the plan change all the time".to_owned() })
+    Err(WriteError::OutcomeUnknown {
+        reason: "the plan's slot assignment kept changing during the request: try again".to_owned(),
+    })
 }
 
 /// Why no slot can move in this cluster yet.
@@ -103,16 +105,19 @@ fn why_not(planning: &Planning, view: &View, cluster: Option<ClusterId>) -> Opti
     let not_yet = |reason: &str| Some(WriteError::NotWritten { reason: reason.to_owned() });
     if planning.keyed.is_none() {
         Some(refused(
-            "the application does not tell the library its keys (`Protocol::keys`), so its groups stay as they are",
+            "the application does not define keys (`Protocol::keys`), so its groups cannot be resized",
         ))
     } else if view.members.membership.version() < ClusterVersion::SLOTS {
-        Some(refused(needs_version("a move of slots")))
+        Some(refused(needs_version("moving slots")))
     } else if view.layout.moves.is_none() {
-        not_yet("keys are not checked yet: all members must answer once, with a program that has keys")
+        not_yet(
+            "key checks are not enabled yet: all members must respond once, running an application that \
+             defines keys",
+        )
     } else if view.agreed_moves(cluster).is_none() {
         let obstacle = view.layout.moves.as_ref().and_then(|moves| moves.obstacle.as_ref());
         not_yet(&format!(
-            "the plan is still being compared with the groups{}",
+            "the plan is still being reconciled with the groups{}",
             obstacle.map(|it| format!(": {it}")).unwrap_or_default()
         ))
     } else {

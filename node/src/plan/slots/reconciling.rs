@@ -48,13 +48,16 @@ fn unreconciled(view: &View) -> Vec<u64> {
 
 /// Returns whether there is nothing to do.
 async fn round(node: &Replica, planning: &Planning, hint: &View) -> Result<bool, String> {
-    let cluster = node.cluster_id().ok_or("the node has ended")?;
+    let cluster = node.cluster_id().ok_or("the node has stopped")?;
     let has_version = |view: &View| view.members.membership.version() >= ClusterVersion::SLOTS;
     if !has_version(hint) || (hint.agreed_moves(Some(cluster)).is_some() && unreconciled(hint).is_empty()) {
         return Ok(true);
     }
-    let view =
-        planning.confirmed_view(node).await?.filter(has_version).ok_or("the version is not committed")?;
+    let view = planning
+        .confirmed_view(node)
+        .await?
+        .filter(has_version)
+        .ok_or("the cluster version is not committed yet")?;
     if view.agreed_moves(Some(cluster)).is_none() {
         let edits = agree(node, &view, cluster, !planning.tables.cuts(0).is_empty()).await?;
         return submit(node, edits).await.map(|()| false).map_err(|error| error.to_string());
@@ -71,11 +74,11 @@ async fn reconcile(node: &Replica, view: &View, group: u64) -> Result<(), String
     if found.reconciled().is_none() && found.may_check_keys {
         let (holdings, change) = steps::reconciled(&view.layout, group, &found);
         found = survey(node, view, group, found.edits(&holdings, &change)).await?;
-        tracing::info!(group, slots = %holdings.served, "the group checks keys, and knows its slots");
+        tracing::info!(group, slots = %holdings.served, "the group now checks keys and knows its slots");
     }
     found
         .reconciled()
-        .ok_or(format!("the group {group} does not have the version {} yet", ClusterVersion::SLOTS))?;
+        .ok_or(format!("group {group} has not reached cluster version {} yet", ClusterVersion::SLOTS))?;
     let id = view.group(group).and_then(|row| row.id()).ok_or("the group has no id")?;
     submit(node, vec![rows::write(&view.table, (RECONCILED, group), &id)])
         .await
@@ -92,13 +95,13 @@ async fn agree(
 ) -> Result<Vec<PlanEdit>, String> {
     let (inventory, layout) = (inventory::take(node, None, INVENTORY_WITHIN).await, &view.layout);
     let silent = inventory.unheard();
-    let must_answer = || format!("{} must answer first", named("node", &silent));
+    let must_answer = || format!("{} must respond first", named("node", &silent));
     if layout.moves.is_none() {
         let without: BTreeSet<u64> =
             inventory.answers.iter().filter(|(_, it)| !it.has_keys).map(|(id, _)| *id).collect();
         return match (silent.is_empty(), without.is_empty()) {
             (false, _) => Err(must_answer()),
-            (_, false) => Err(format!("the program on {} has no keys", named("node", &without))),
+            (_, false) => Err(format!("the application on {} does not define keys", named("node", &without))),
             _ => Ok(vec![view.set_layout(&layout.with_moves(|_| ()))]),
         };
     }
@@ -125,8 +128,8 @@ async fn agree(
     let unanswered: BTreeSet<u64> =
         surveys.iter().filter(|(_, it)| it.is_none()).map(|(group, _)| *group).collect();
     if !unanswered.is_empty() {
-        let advice = "`raftctl groups` shows why not, and `raftctl discard` leaves a failed replica out";
-        return Err(format!("{} must answer first; {advice}", named("group", &unanswered)));
+        let advice = "`raftctl groups` shows what is wrong, and `raftctl discard` drops a failed replica";
+        return Err(format!("{} must respond first; {advice}", named("group", &unanswered)));
     }
     let being_created = layout.groups().filter(|_| layout.begun_by == Some(cluster));
     being_created.for_each(|group| _ = surveys.entry(group).or_default());
@@ -137,7 +140,7 @@ async fn agree(
     if !silent.is_empty() && (emptied.is_some() || !missing.is_empty()) {
         return Err(must_answer());
     }
-    emptied.inspect(|slots| tracing::warn!(%slots, "no group has kept the rows of these slots"));
+    emptied.inspect(|slots| tracing::warn!(%slots, "the rows of these slots did not survive in any group"));
     // A lost group without slots needs no word of an operator.
     let owners = agreed.slots.owners();
     let made_anew = missing.into_iter().filter(|group| owners[group].is_empty()).map(|group| {

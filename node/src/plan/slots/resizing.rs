@@ -171,7 +171,7 @@ impl Resizer<'_> {
     }
 
     async fn give_up(&mut self, view: &View, reason: String) -> Result<(), String> {
-        tracing::warn!(reason, "the groups stay as they are");
+        tracing::warn!(reason, "abandoning the resize or split");
         let end = |moves: &mut Moves| {
             let is_split = matches!(moves.goal.take(), Some(Goal::Split { .. }));
             moves.obstacle = Some(if is_split { format!("{NOT_SPLIT}{reason}") } else { reason });
@@ -201,7 +201,7 @@ impl Resizer<'_> {
             let silent = inventory.unheard();
             if !silent.is_empty() && may_have_own_groups(self.node) {
                 return Err(format!(
-                    "the program creates groups itself, so {} must answer first",
+                    "the application creates its own groups, so {} must respond first",
                     named("node", &silent)
                 ));
             }
@@ -210,7 +210,7 @@ impl Resizer<'_> {
             }
             return self.write(edits).await;
         }
-        tracing::info!(groups, "the plan adds groups");
+        tracing::info!(groups, "adding groups to the plan");
         let layout = view
             .layout
             .with_groups(groups)
@@ -220,12 +220,12 @@ impl Resizer<'_> {
 
     async fn begin_move(&mut self, view: &View, moves: &Moves, goal: Goal) -> Result<(), String> {
         let Some(wish) = goal.next(&view.layout.slots, &moves.too_large) else {
-            tracing::info!(?goal, too_large = %moves.too_large, "all slots have moved that can");
+            tracing::info!(?goal, too_large = %moves.too_large, "all movable slots have moved");
             return self.change(view, |moves| (moves.goal, moves.obstacle) = (None, None)).await;
         };
         check_may_change(view)?;
         if let Some(group) = [wish.from, wish.to].into_iter().find(|group| !view.is_reconciled(*group)) {
-            return Err(format!("the group {group} is being created or recovered"));
+            return Err(format!("group {group} is being created or recovered"));
         }
         match self.mover.begin(view, wish).await {
             Ok(()) => Ok(()),
@@ -235,7 +235,7 @@ impl Resizer<'_> {
                 tracing::warn!(
                     slot = wish.first,
                     group = wish.from,
-                    "a slot is too large to move, and stays"
+                    "a slot is too large to move and stays in its group"
                 );
                 let slot = SlotSet::from(wish.first..=wish.first);
                 self.change(view, |moves| moves.too_large = &moves.too_large | &slot).await
@@ -251,7 +251,7 @@ impl Resizer<'_> {
         let holdings = found
             .reconciled()
             .filter(|it| it.epoch <= view.layout.epoch() && view.layout.slots_of(group).is_empty());
-        let holdings = holdings.ok_or(format!("the group {group} does not know its slots yet"))?;
+        let holdings = holdings.ok_or(format!("group {group} does not know its slots yet"))?;
         let is_empty = look::<Option<String>>(node, view, group, Look::Obstacle).await?.is_none()
             && !look::<bool>(node, view, group, Look::HasRows(0..=SLOTS - 1)).await?;
         if holdings.is_closed != is_empty {
@@ -259,9 +259,9 @@ impl Resizer<'_> {
             return survey(node, view, group, edits).await.map(drop);
         }
         if !is_empty {
-            return Err(format!("the group {group} has no slots, but it has rows, so it is not removed"));
+            return Err(format!("group {group} has no slots but still has rows, so it cannot be removed"));
         }
-        tracing::info!(group, "the plan removes a group that has no slots");
+        tracing::info!(group, "removing a group that has no slots");
         let layout = view
             .layout
             .with_groups(groups - 1)
@@ -303,7 +303,7 @@ impl Resizer<'_> {
         tracing::info!(
             group = from,
             bytes = loads[&from].bytes,
-            "a group has passed the size at which it is split"
+            "splitting a group that exceeds the split size"
         );
         self.change(view, |moves| (moves.goal, moves.obstacle) = (Some(goal), None)).await
     }
@@ -322,7 +322,7 @@ impl Resizer<'_> {
             // The words of an error vary, and each new obstacle is a write to the plan.
             let found = found.unwrap_or_else(|reason| {
                 tracing::debug!(reason, "a large group does not answer");
-                Some(format!("the group {group} does not answer, or has no quorum"))
+                Some(format!("group {group} is not responding or has no quorum"))
             });
             let Some(reason) = found else { return Some(group) };
             obstacle.get_or_insert(reason);
@@ -343,7 +343,7 @@ fn check_may_change(view: &View) -> Result<(), String> {
     if late.is_empty() {
         Ok(())
     } else {
-        Err(format!("keys are not checked yet in {}", named("group", &late)))
+        Err(format!("key checks are not enabled yet in {}", named("group", &late)))
     }
 }
 
@@ -357,7 +357,10 @@ pub(super) fn check_numbers(view: &View, inventory: &Inventory, groups: u16) -> 
     if taken.is_empty() {
         Ok(())
     } else {
-        Err(format!("the program has created {} itself", named("group", &taken)))
+        Err(format!(
+            "the application created {} itself, but the plan needs those numbers",
+            named("group", &taken)
+        ))
     }
 }
 

@@ -190,8 +190,6 @@ fn store_at<A: DiskApp>(app: &A, records: Vec<Record>, cut: Option<HistoryCut>) 
 fn check_has_run(has_run: bool) -> Result<(), StateError> {
     match has_run {
         true => Ok(()),
-        false => Err(StateError::new(
-            "DiskApp::apply has returned no error, although Batch::run has not succeeded",
-        )),
+        false => Err(StateError::new("DiskApp::apply returned Ok without a successful call to Batch::run")),
     }
 }

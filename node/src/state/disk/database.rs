@@ -110,7 +110,8 @@ impl<'a> Export<'a> {
     /// Opens a view, and reads in it how far it is.
     pub(crate) fn of(database: &'a dyn Database) -> Result<Self, StateError> {
         let view = database.view()?;
-        let stored = view.records()?.ok_or_else(|| StateError::damaged("the library's records are gone"))?;
+        let stored =
+            view.records()?.ok_or_else(|| StateError::damaged("the library's records are missing"))?;
         let sessions = stored.sessions::<AnyTypes>()?.encode(stored.position.membership.membership.version());
         Ok(Self { view, position: stored.position, sessions })
     }
@@ -187,7 +188,7 @@ impl StateOpener {
             let unread = io::copy(input, &mut io::sink())?;
             if unread > 0 {
                 return Err(StateError::new(format!(
-                    "DiskApp::restore has left {unread} bytes of the snapshot unread"
+                    "DiskApp::restore left {unread} bytes of the snapshot unread"
                 )));
             }
             (position.applied, position.membership) = (meta.last_log_id, meta.membership.clone());

@@ -68,7 +68,7 @@ impl StateError {
 impl fmt::Display for StateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_damage {
-            f.write_str("the state is damaged: ")?;
+            f.write_str("the state is corrupt: ")?;
         }
         self.cause.fmt(f)
     }

@@ -72,7 +72,9 @@ impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
 impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
     /// See [`Group::hold_view`](crate::Group::hold_view).
     pub(crate) async fn hold(self: Arc<Self>, patience: Patience) -> Result<HeldView<A>, ReadError> {
-        let busy = |_| ReadError::Unavailable { reason: format!("{HELD_AT_ONCE} views are held already") };
+        let busy = |_| ReadError::Unavailable {
+            reason: format!("{HELD_AT_ONCE} views are already held, which is the limit"),
+        };
         let _place = self.held.clone().try_acquire_owned().map_err(busy)?;
         self.check_room_for_views()?;
         let opening = self.in_turn(move |state| {

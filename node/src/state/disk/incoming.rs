@@ -50,8 +50,7 @@ impl Sink {
     }
 
     async fn result(&mut self) -> Result<(), StorageError> {
-        let panicked =
-            |_| Err(StorageError::message("receiving a snapshot", "DiskApp::restore has panicked"));
+        let panicked = |_| Err(StorageError::message("receiving a snapshot", "DiskApp::restore panicked"));
         (&mut self.restored).await.unwrap_or_else(panicked)
     }
 }
@@ -60,13 +59,15 @@ impl Sink {
 impl SnapshotSink for Sink {
     async fn write_at(&mut self, offset: u64, chunk: Bytes) -> Result<(), StorageError> {
         if offset != self.offset {
-            let reason = format!("a chunk at byte {offset} where {} are there", self.offset);
+            let reason = format!("got a chunk at byte {offset}, but expected byte {}", self.offset);
             return Err(StorageError::message("receiving a snapshot", reason));
         }
         // The log and the other states need the reserve.
         if let Some(disk) = self.disk.status().filter(|disk| disk.free_bytes < disk.needed_bytes) {
-            let reason =
-                format!("the disk has {} MiB left, and needs room for two states", disk.free_bytes >> 20);
+            let reason = format!(
+                "the disk has only {} MiB left, and needs space for both the old and the new state",
+                disk.free_bytes >> 20
+            );
             let cause = StorageError::message("receiving a snapshot", reason);
             self.state.note_shortage(Some(cause.clone()));
             return Err(cause);
@@ -108,7 +109,7 @@ fn content(mut arriving: mpsc::Receiver<Option<Bytes>>, mut closing: BoxFuture<'
         }
         match end {
             Some(End::Whole) => Ok(None),
-            _ => Err(io::Error::other("the transfer was given up")),
+            _ => Err(io::Error::other("the transfer was abandoned")),
         }
     })
 }

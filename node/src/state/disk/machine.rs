@@ -329,10 +329,10 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
         self.state.current()?;
-        self.state.await_room("noting a cut of the history in", Purpose::Checkpoint).await?;
+        self.state.await_room("recording a history cut in", Purpose::Checkpoint).await?;
         let (mut ledger, meta) =
             (self.ledger.take().expect("a state without a fault has its ledger"), meta.clone());
-        let passing = self.change("noting a cut of the history in", move |opened| {
+        let passing = self.change("recording a history cut in", move |opened| {
             // Otherwise a start after a crash would take the log for an older copy.
             opened.site.place.note_lack_of_checkpoint()?;
             ledger.pass_cut(opened.database().typed(), cut, &meta).map(|()| ledger)
@@ -364,7 +364,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
             });
             let failed = |error: &StateError| {
                 let (group, error) = (opened.site.owner.group, state.read_failed(&opened, error));
-                tracing::warn!(group, %error, "the state was not hashed");
+                tracing::warn!(group, %error, "could not hash the state");
             };
             hashed.inspect_err(failed).ok()?
         });

@@ -69,7 +69,7 @@ impl SnapshotSource for Source {
 pub(super) fn ended() -> StorageError {
     StorageError::message(
         "reading a view of the state",
-        "its time is over, its replica has ended, the disk is full, or it has panicked",
+        "the view expired, its replica stopped, the disk is full, or the application panicked",
     )
 }
 
@@ -124,9 +124,7 @@ impl Chunks {
                 Some(Stop::NoReader) => break,
                 Some(Stop::Rewind) => {}
                 Some(Stop::Differs) => {
-                    return Err(StateError::new(
-                        "DiskApp::snapshot has written other bytes for the same view",
-                    ));
+                    return Err(StateError::new("DiskApp::snapshot wrote different bytes for the same view"));
                 }
             }
         }
@@ -189,7 +187,7 @@ impl Chunks {
 }
 
 fn stopped() -> io::Error {
-    io::Error::other("the reader wants no more")
+    io::Error::other("the reader stopped reading")
 }
 
 impl Write for Chunks {

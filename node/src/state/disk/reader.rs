@@ -113,8 +113,9 @@ impl<A: DiskApp> DiskReader<A> {
         &self,
         write: impl FnOnce(&A::View, &mut dyn Write) -> Result<(), StateError> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<Bytes, ReadError>>, ReadError> {
-        let busy =
-            |_| ReadError::Unavailable { reason: format!("{STREAMS_AT_ONCE} streams are open already") };
+        let busy = |_| ReadError::Unavailable {
+            reason: format!("{STREAMS_AT_ONCE} streams are already open, which is the limit"),
+        };
         let place = self.streams.clone().try_acquire_owned().map_err(busy)?;
         self.check_room_for_views()?;
         let opening = outgoing::stream(&self.state, FOR_STREAMS, move |opened, producer| {
@@ -140,15 +141,15 @@ impl<A: DiskApp> DiskReader<A> {
         drop((opened, self));
         let failed =
             |cause| StorageError::message(format!("shrinking the state in {}", dir.display()), cause);
-        let shrinking = shrinking.ok_or_else(|| failed("its database cannot do that".to_owned()))?;
+        let shrinking =
+            shrinking.ok_or_else(|| failed("its database does not support shrinking".to_owned()))?;
         shrinking.await.map_err(|error| failed(error.to_string()))
     }
 
     pub(super) fn check_room_for_views(&self) -> Result<(), ReadError> {
         let site = self.state.site().map_err(unavailable)?;
         if site.opener.pool.made.get().is_some_and(|pool| !pool.has_room_for_views()) {
-            let reason =
-                "streams and snapshots under way keep half of the memory for tables; try again later";
+            let reason = "open streams and snapshots are holding half of the table memory; try again later";
             return Err(ReadError::Unavailable { reason: reason.to_owned() });
         }
         Ok(())

@@ -130,7 +130,8 @@ impl Stored {
             head.zip(membership).filter(fit)
         else {
             return Err(StateError::damaged(
-                "the library's records do not fit together; DiskApp::apply must store and delete all that it is given",
+                "the library's records are inconsistent; DiskApp::apply must store and delete all the \
+                 records that it is given",
             ));
         };
         Ok(Some(Self { position: Position { owner, applied, membership }, session_time_ms, sessions, plan }))
@@ -169,7 +170,7 @@ fn unseal<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], StateError> {
     match value.split_last_chunk().filter(|(sealed, stated)| checksum(key, sealed) == **stated) {
         Some(([FORMAT, content @ ..], _)) => Ok(content),
         Some(([_, ..], _)) => Err(of_newer_release()),
-        _ => Err(StateError::damaged("a record of the library does not match its checksum")),
+        _ => Err(StateError::damaged("one of the library's records does not match its checksum")),
     }
 }
 
@@ -178,7 +179,7 @@ fn decode<T: DeserializeOwned>(content: &[u8]) -> Result<T, StateError> {
 }
 
 fn of_newer_release() -> StateError {
-    StateError::new("a newer release of the library has written its records: run that release")
+    StateError::new("its records were written by a newer release of the library: run that release")
 }
 
 #[cfg(test)]

@@ -78,8 +78,8 @@ impl StateReporter {
             state.gauges.note_database_waiting(waits);
             let group = site.owner.group;
             match waits {
-                true => tracing::error!(group, "the disk is full: the state waits for room"),
-                false => tracing::info!(group, "the state no longer waits for room"),
+                true => tracing::error!(group, "the disk is full: the state is waiting for free space"),
+                false => tracing::info!(group, "the state is no longer waiting for free space"),
             }
         }
     }

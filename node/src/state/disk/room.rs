@@ -74,7 +74,7 @@ impl Site {
     pub(super) fn check_room(&self, action: &str, purpose: Purpose) -> Result<(), StorageError> {
         match self.lacking(purpose).div_ceil(1 << 20) {
             0 => Ok(()),
-            mib => Err(self.failed(action, format!("the disk is full, and needs {mib} MiB more"))),
+            mib => Err(self.failed(action, format!("the disk is full and needs {mib} MiB more"))),
         }
     }
 }
@@ -103,7 +103,7 @@ impl DiskState {
             return Failure::Fault(self.write_failed(site, action, error));
         }
         let cause = site.failed(action, error);
-        tracing::error!(group = site.owner.group, error = %cause, "the disk is full: the state is opened again");
+        tracing::error!(group = site.owner.group, error = %cause, "the disk is full: reopening the state");
         self.withdraw(&cause);
         Failure::NoRoom(cause)
     }
@@ -170,7 +170,10 @@ impl DiskState {
         is_over: impl Fn() -> bool,
     ) -> Result<(), StorageError> {
         if self.may_wait() && !self.gauges.note_waiting(true) {
-            tracing::error!(group = site.owner.group, error = %cause, "the state waits for room, and applies nothing");
+            tracing::error!(
+                group = site.owner.group, error = %cause,
+                "the state is waiting for free space and is not applying entries"
+            );
         }
         loop {
             tokio::select! {
@@ -236,7 +239,7 @@ impl<A: DiskApp> DiskMachine<A> {
     /// Notes that the state has what it has waited for, if it has waited.
     pub(super) fn end_waiting(&self) {
         if self.state.gauges.note_waiting(false) {
-            tracing::info!(group = self.group, "the state no longer waits for room");
+            tracing::info!(group = self.group, "the state is no longer waiting for free space");
         }
     }
 
@@ -297,7 +300,7 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Applies the entries before the index `end` that `opened` lacks, and syncs it. Their callers have their replies.
     async fn replay(&mut self, opened: &Arc<Opened>, mut ledger: Ledger<A>, end: u64) -> Result<(), Failure> {
-        let ended = || opened.site.failed("opening", "the node has ended");
+        let ended = || opened.site.failed("opening", "the node has stopped");
         let log = self.context.store.upgrade().ok_or_else(ended)?.log(self.group).reader();
         while let next = ledger.position.applied.next_index()
             && next < end

@@ -142,7 +142,7 @@ impl<A: DiskApp> DiskReader<A> {
         });
         let _queued = self.enqueue(read, &site.env);
         drop(site);
-        let stopped = |_| ReadError::Unavailable { reason: "the runtime of the node has ended".to_owned() };
+        let stopped = |_| ReadError::Unavailable { reason: "the node's runtime has shut down".to_owned() };
         told.await.map_err(stopped)?.unwrap_or_else(|panic| resume_unwind(panic))
     }
 

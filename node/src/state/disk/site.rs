@@ -88,7 +88,7 @@ impl Site {
         let stored = database
             .view()?
             .records()?
-            .ok_or_else(|| StateError::damaged("its database is empty or gone"))?;
+            .ok_or_else(|| StateError::damaged("its database is empty or missing"))?;
         let (fate, is_wanted_back) = (Mutex::new(Fate::Stays), watch::Sender::new(false));
         Ok((
             Opened { database: Some(database), reporter, number, fate, site: self.clone(), is_wanted_back },
@@ -101,7 +101,7 @@ impl Site {
     pub(super) fn open_from_device(self: &Arc<Self>, number: u64) -> Result<(Opened, Stored), StateError> {
         self.place.forget_cached(number)?;
         catch_unwind(AssertUnwindSafe(|| self.open(number)))
-            .unwrap_or_else(|panic| Err(StateError::damaged(format!("it panics: {}", panic_text(&*panic)))))
+            .unwrap_or_else(|panic| Err(StateError::damaged(format!("it panicked: {}", panic_text(&*panic)))))
     }
 
     /// Makes a new state beside the others, from a snapshot or else an empty one.
@@ -133,7 +133,10 @@ impl Site {
             }),
         };
         if let Err(error) = retired {
-            tracing::warn!(group = self.owner.group, dir = %self.place.state(number).display(), %error, "an old state stays where it is");
+            tracing::warn!(
+                group = self.owner.group, dir = %self.place.state(number).display(), %error,
+                "could not remove or move aside an old state"
+            );
         }
     }
 }
@@ -191,7 +194,7 @@ impl Part {
     /// Applies entries that directly follow this state, syncs it, and returns its new description.
     pub(super) fn apply<A: DiskApp>(&self, entries: &EntryRange<NodeTypes<A>>) -> Result<Meta, StateError> {
         let database = self.site.opener.open(self.site.owner.group, &self.dir)?;
-        let stored = database.view()?.records()?.ok_or_else(|| StateError::new("its records are gone"))?;
+        let stored = database.view()?.records()?.ok_or_else(|| StateError::new("its records are missing"))?;
         let mut ledger = Ledger::<A> { sessions: stored.sessions()?, position: stored.position };
         ledger.apply(database.typed(), entries)?;
         database.sync().map(|()| ledger.position.meta())

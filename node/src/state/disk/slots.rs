@@ -46,13 +46,14 @@ pub(super) fn look<A: DiskApp>(
 fn obstacle<A: DiskApp>(view: &A::View, tables: &View) -> Result<Option<String>, StateError> {
     if let Some(name) = tables.plain_table()? {
         return Ok(Some(format!(
-            "the table {name} has rows and is not slotted, so the groups stay as they are: use `Table::slotted`"
+            "table {name} has rows but is not slotted, so the groups cannot be resized: use `Table::slotted`"
         )));
     }
     // Both fail when they have written so much.
     let (mut own, mut usual) = ([0; HEAD_BYTES], [0; HEAD_BYTES]);
     drop((A::snapshot(view, &mut &mut own[..]), tables.export(&mut &mut usual[..])));
-    let reason = "the application has a snapshot of its own, which would lack rows on their way, so the groups stay as they are";
+    let reason = "the application has its own snapshot format, which would miss rows in transit, so the \
+                  groups cannot be resized";
     Ok((own != usual).then(|| reason.to_owned()))
 }
 

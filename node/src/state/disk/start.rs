@@ -20,14 +20,14 @@ use crate::base::pipe::CHUNK_BYTES;
 use crate::base::threads::CHANGES;
 use crate::base::types::NodeTypes;
 
-pub(crate) const OF_ANOTHER_HISTORY: &str = "committed entries of the log contradict it, so the two are copies from \
-    different times. Put the right files back, or move that directory away: the node then gets the state from the \
-    other members";
+pub(crate) const OF_ANOTHER_HISTORY: &str = "committed log entries contradict it, so the log and the state \
+    are copies from different times. Put the right files back, or move that directory aside: the node then \
+    fetches the state from the other members";
 
 impl<A: DiskApp> DiskMachine<A> {
     /// Returns the last applied entry. For a lost state, that is the one of its checkpoint.
     pub(super) async fn start(&mut self) -> Result<Option<LogIdOf<NodeTypes<A>>>, StorageError> {
-        let ended = || StorageError::message("opening the state", "the node has ended");
+        let ended = || StorageError::message("opening the state", "the node has stopped");
         let store = self.context.store.upgrade().ok_or_else(ended)?;
         let log = store.log(self.group).log_state().await?;
         let site = match self.state.site() {
@@ -84,7 +84,7 @@ impl<A: DiskApp> DiskMachine<A> {
             }
             Verdict::Create => {
                 if let Some(error) = unusable {
-                    tracing::error!(group = self.group, %error, "the state is made again from the log");
+                    tracing::error!(group = self.group, %error, "rebuilding the state from the log");
                     self.state.report(StateFault::Lost(error));
                 }
                 self.state.await_room("creating", Purpose::Checkpoint).await?;
@@ -132,7 +132,7 @@ impl<A: DiskApp> DiskMachine<A> {
         tracing::info!(
             group = self.group,
             snapshot = meta.snapshot_id,
-            "the stored snapshot becomes the state on disk"
+            "restoring the state on disk from the stored snapshot"
         );
         let (mut sink, mut offset) = (Sink::open(&self.state, &meta)?, 0);
         loop {
@@ -153,7 +153,7 @@ impl<A: DiskApp> DiskMachine<A> {
 }
 
 pub(crate) fn why_lost(is_there: bool) -> String {
-    let what = if is_there { "it is older than the log and the checkpoint allow" } else { "it is gone" };
+    let what = if is_there { "it is older than the log and the checkpoint allow" } else { "it is missing" };
     format!("{what}. If no other member has it, restore a backup")
 }
 
@@ -182,7 +182,7 @@ fn open_newest(site: &Arc<Site>) -> Result<Option<(Opened, Stored)>, StateError>
 /// Says that a state is of another replica.
 pub(super) fn foreign(found: StateOwner, expected: StateOwner) -> String {
     format!(
-        "it belongs to another replica: to {found}, and this is {expected}. Put the right files back, or move that \
-         directory away: the node then gets the state from the other members"
+        "it belongs to another replica: {found}, not {expected}. Put the right files back, or move that \
+         directory aside: the node then fetches the state from the other members"
     )
 }

@@ -47,7 +47,7 @@ impl Inner {
 const ROOM_FACTOR: u64 = 4;
 
 fn closed() -> StorageError {
-    StorageError::message("using the state", "its replica does not run")
+    StorageError::message("using the state", "its replica is not running")
 }
 
 impl DiskState {

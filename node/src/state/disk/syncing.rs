@@ -169,7 +169,7 @@ impl<A: DiskApp> SnapshotBuilder<NodeTypes<A>> for CheckpointBuilder<A> {
             let failed = |cause: String| StorageError::message("syncing the state", cause);
             syncing.await.map_err(|error| failed(error.to_string()))?;
             if !state.is_current(&opened) {
-                return Err(failed("it was replaced meanwhile".to_owned()));
+                return Err(failed("it was replaced during the sync".to_owned()));
             }
         }
         checkpoint::write(snapshots.writer(&meta)).await.map(|()| meta)

@@ -134,7 +134,7 @@ impl<A: App> AppMachine<A> {
             {
                 return Err(StorageError::message(
                     ACTION,
-                    format!("the disk lacks {bytes} bytes: make room"),
+                    format!("the disk needs {bytes} more bytes: free some space"),
                 ));
             }
             let view = self.state.view().await;
@@ -245,8 +245,8 @@ fn fail_apply(name: &str, log_id: impl Display, command: &impl Debug, panic: &(d
         shown.push('…');
     }
     resume_unwind(Box::new(format!(
-        "{name}::apply panicked at entry {log_id}, on the command {shown}: {}. It will panic again at every start, on every node: \
-         run a program whose apply answers this command instead; the log is kept",
+        "{name}::apply panicked at entry {log_id}, on the command {shown}: {}. It will panic again at every \
+         start, on every node: deploy a build whose apply handles this command; the log is kept",
         panic_text(panic)
     )))
 }
@@ -276,7 +276,7 @@ async fn read<A: App>(
 ) -> Result<(ClientSessions<NodeTypes<A>>, A), StorageError> {
     let Snapshot { meta, source } = snapshot;
     if source.len() == CHECKPOINT.len() as u64 && source.read_at(0, CHECKPOINT.len()).await? == CHECKPOINT {
-        let reason = "this node keeps its state on disk: run the program that implements DiskApp";
+        let reason = "this node keeps its state on disk: run the application that implements DiskApp";
         return Err(StorageError::message(format!("restoring snapshot {:?}", meta.snapshot_id), reason));
     }
     let version = meta.membership.membership.version();

@@ -36,7 +36,8 @@ pub(super) async fn wait_if_full<A: App>(view: A, group: u64, disk: &AnyDisk, en
     tracing::error!(
         group,
         lacking_bytes,
-        "the disk is full: the start waits for room for the snapshot that follows a restore or a recovery"
+        "the disk is full: startup is waiting for free space to write the snapshot that follows a restore or \
+         recovery"
     );
     while lacking() > 0 {
         env.sleep(PAUSE).await;

@@ -101,11 +101,11 @@ fn feed<'a>(
 
 fn remedy(id: &str) -> String {
     format!(
-        "restoring snapshot {id:?}: App::restore must read what App::snapshot wrote, also what an earlier version of the \
-         program wrote; run that version, or fix restore"
+        "restoring snapshot {id:?} (App::restore must read what App::snapshot wrote, even in an earlier \
+         version of the application; run that version, or fix restore)"
     )
 }
 
 fn unrestorable() -> &'static str {
-    "reading back the snapshot that was just written, which App::restore must do before the log may be purged for it,"
+    "reading back the new snapshot (App::restore must be able to read it before the log can be purged)"
 }
