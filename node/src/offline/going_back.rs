@@ -12,18 +12,20 @@ use crate::arrival::versions::record::VersionRecord;
 use crate::base::any_types::AnyTypes;
 use crate::directory::fences::{self, why_fenced};
 
-/// Makes the directory of a node that does not run ready for the oldest release that knows the version of its
-/// cluster: 0.1.0 for version 4, and 0.2.0 for versions 5 and 6.
-/// [`Release::oldest_for`](openraft_storage_sled::Release::oldest_for) then says which it is. Nothing is
-/// lost. The node can return to this release at any time: it changes the directory again when it starts.
+/// Converts a stopped node's directory for a downgrade to the oldest release that supports its cluster
+/// version: 0.1.0 for cluster version 4, and 0.2.0 for versions 5 and 6. Afterwards,
+/// [`Release::oldest_for`](openraft_storage_sled::Release::oldest_for) tells you which release that is.
+///
+/// No data is lost. The node can return to this release at any time, and converts the directory back when it
+/// starts.
 ///
 /// # Errors
-/// If no earlier release knows the version of the cluster, the store is rolled back or contradicted, the state
-/// is on disk or fenced, the directory is in use, or something cannot be read or written. Then this release can still use the
-/// directory.
+/// Fails if no earlier release supports the cluster version, the store is rolled back or contradicted, the
+/// state is on disk or fenced, the directory is in use, or something cannot be read or written. This release
+/// can still use the directory afterwards.
 ///
 /// # Cancellation
-/// As after a crash: repeat the call.
+/// Cancelling has the same effect as a crash. Repeat the call.
 pub async fn go_back(dir: impl AsRef<Path>) -> Result<(), GoBackError> {
     if let Some(why) = why_any_is_fenced(dir.as_ref()).await? {
         return Err(StorageError::message("downgrading to a release that cannot fence a state", why).into());

@@ -16,19 +16,20 @@ use crate::request::hears::hears;
 /// How often the row is written. An attempt fails if the row of any node has changed meanwhile.
 const ATTEMPTS: u32 = 5;
 
-/// How far the drain of a node is. From [`RaftNode::drain`](crate::RaftNode::drain).
+/// The progress of draining a node. Returned by [`RaftNode::drain`](crate::RaftNode::drain).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Drain {
-    /// The node.
+    /// The id of the node.
     pub node: u64,
-    /// The node may be switched off when this is [`NodeState::Drained`]. Only the node itself records that.
+    /// The node may be switched off once this is [`NodeState::Drained`]. Only the node itself sets that
+    /// state.
     pub state: NodeState,
-    /// The planned groups in which it still has a replica.
+    /// The planned groups in which the node still has a replica.
     pub groups: Vec<u64>,
-    /// Whether it still votes in the group 0.
+    /// Whether the node is still a voter in group 0.
     pub votes: bool,
-    /// Whether it answers.
+    /// Whether the node is reachable.
     pub answers: bool,
 }
 

@@ -1,12 +1,14 @@
-//! The plan of groups: which groups (shards) there are, and which nodes have their replicas. It is kept in the group 0.
+//! The group plan: which groups (shards) exist, and which nodes hold their replicas. It is stored in group 0.
 //!
-//! Give all nodes the same [`GroupPlan`], with [`NodeBuilder::plan`](crate::NodeBuilder::plan). The library creates the groups,
-//! spreads their replicas over nodes and zones, rebalances when a node joins, and makes the replicas of a dead node again. A key
-//! belongs to a [slot](crate::slot_of), and a slot to a group.
+//! Pass the same [`GroupPlan`] to [`NodeBuilder::plan`](crate::NodeBuilder::plan) on every node. The library
+//! then creates the groups, spreads their replicas over nodes and zones, rebalances when a node joins, and
+//! rebuilds the replicas of a dead node. Each key belongs to a [slot](crate::slot_of), and each slot to a
+//! group.
 //!
-//! [`Node::plan`](crate::Node::plan) shows the plan, and [`Node::drain`](crate::Node::drain) empties a node before it is removed.
-//! With [keys](crate::Protocol::keys) and slotted tables, [`Node::resize`](crate::Node::resize) splits and merges groups while they serve.
-//! `docs/groups.md` in the repository is the guide.
+//! [`Node::plan`](crate::Node::plan) returns the current plan, and [`Node::drain`](crate::Node::drain)
+//! empties a node before you remove it. With [keys](crate::Protocol::keys) and slotted tables,
+//! [`Node::resize`](crate::Node::resize) splits and merges groups while they keep serving. See
+//! `docs/groups.md` in the repository for a guide.
 
 // `docs/internals/plan.md` has the rules of the plan and the reasons for them.
 //
@@ -98,7 +100,8 @@ impl Size {
     }
 }
 
-/// How many groups a cluster has, and how many replicas each. For [`NodeBuilder::plan`](crate::NodeBuilder::plan).
+/// How many groups a cluster has, and how many replicas each group has. Pass it to
+/// [`NodeBuilder::plan`](crate::NodeBuilder::plan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(alias = "placement", alias = "rebalance", alias = "sharding")]
 pub struct GroupPlan {
@@ -112,14 +115,17 @@ pub struct GroupPlan {
 }
 
 impl GroupPlan {
-    /// The groups 1 to `groups`, at most 16,384. Each has `replicas` replicas, at most 9, or one on every node if
-    /// there are fewer nodes. The number of replicas cannot be changed later, and that of groups only by
-    /// [`Node::resize`](crate::Node::resize). Go on giving the first one then.
+    /// Creates a plan for groups 1 to `groups` (at most 16,384). Each group has `replicas` replicas (at most
+    /// 9), or one on every node if the cluster has fewer nodes.
+    ///
+    /// The replica count cannot be changed later, and the group count only with
+    /// [`Node::resize`](crate::Node::resize). After a resize, keep passing the original group count here.
     pub fn new(groups: u16, replicas: u8) -> Self {
         Self { size: Some(Size { groups, replicas }), ..Self::deferred() }
     }
 
-    /// A plan whose numbers the program gives later, with [`RaftNode::begin_plan`](crate::RaftNode::begin_plan) or
+    /// Creates a plan whose group and replica counts the application supplies later, with
+    /// [`RaftNode::begin_plan`](crate::RaftNode::begin_plan) or
     /// [`adopt_groups`](crate::RaftNode::adopt_groups).
     pub fn deferred() -> Self {
         Self {
@@ -132,35 +138,41 @@ impl GroupPlan {
         }
     }
 
-    /// After this time of silence, the replicas of a node are made again on other nodes. Default: ten minutes. It
-    /// should be longer than a restart of a machine, or each one copies all its data twice.
+    /// Sets how long a node may be unreachable before its replicas are rebuilt on other nodes. Default: ten
+    /// minutes.
+    ///
+    /// Make this longer than a machine takes to reboot. Otherwise every reboot copies all of the node's data
+    /// twice.
     #[must_use]
     pub fn repair_after(self, repair_after: Duration) -> Self {
         Self { repair_after, ..self }
     }
 
-    /// A group whose state has more than `bytes` gives half of its slots to a new group, unless it has only one. This needs what
-    /// [`Node::resize`](crate::Node::resize) does. Default: no group is split by itself.
+    /// Splits a group whose state exceeds `bytes` by moving half of its slots to a new group. A group with a
+    /// single slot is not split. This has the same requirements as [`Node::resize`](crate::Node::resize). By
+    /// default, groups are never split automatically.
     #[must_use]
     pub fn split_above(self, bytes: u64) -> Self {
         Self { split_above: Some(bytes), ..self }
     }
 
-    /// Slots move in ranges that have about so many `bytes`, from 1 KiB on. Their keys wait meanwhile. A single slot may have
-    /// eight times as much; a larger one stays in its group. Default: 2 MiB.
+    /// Sets the approximate size of each range of slots that is moved in one step (at least 1 KiB). Requests
+    /// for keys in the range wait while it moves. A single slot can be moved if it is up to eight times this
+    /// size; a larger one stays in its group. Default: 2 MiB.
     #[must_use]
     pub fn move_at_once(self, bytes: u64) -> Self {
         Self { move_bytes: bytes.max(1 << 10), ..self }
     }
 
-    /// How many bytes of slots move in a second, on average and at most; from 1 KiB on. Default: 16 MiB.
+    /// Limits the average rate of slot moves, in bytes per second (at least 1 KiB). Default: 16 MiB.
     #[must_use]
     pub fn move_rate(self, bytes: u64) -> Self {
         Self { move_rate: bytes.max(1 << 10), ..self }
     }
 
-    /// How long a group without slots stays. Only its sessions know what has become of a write in doubt: afterwards the outcome
-    /// of a repetition is unknown. Default: an hour, the life of a session.
+    /// Sets how long a group without slots is kept before it is removed. Only its client sessions know
+    /// whether an in-doubt write took effect, so once it is gone, the outcome of a retry is unknown. Default:
+    /// one hour, the lifetime of a session.
     #[must_use]
     pub fn keep_empty_for(self, time: Duration) -> Self {
         Self { keep_empty_for: time, ..self }
@@ -182,9 +194,7 @@ impl PlanSettings {
     pub(crate) fn check(&self) -> Result<(), String> {
         self.size().map_or(Ok(()), Size::check)?;
         match self.zone.as_ref().filter(|zone| zone.is_empty() || zone.len() > MAX_ZONE_BYTES) {
-            Some(zone) => {
-                Err(format!("a zone name must be 1 to {MAX_ZONE_BYTES} bytes long, not {}", zone.len()))
-            }
+            Some(zone) => Err(format!("a zone name needs 1 to {MAX_ZONE_BYTES} bytes, not {}", zone.len())),
             None => Ok(()),
         }
     }

@@ -16,20 +16,20 @@ use crate::request::hears::hears;
 /// How often the rows are written. An attempt fails if one has changed meanwhile.
 const ATTEMPTS: u32 = 5;
 
-/// What an operator wants of one group of the plan. For [`Node::move_group`](crate::Node::move_group).
+/// An operator's request to move a planned group. Pass it to [`Node::move_group`](crate::Node::move_group).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupMove {
-    /// The group gets a replica on another node, and then loses one.
+    /// Moves a replica. The new replica is added before the old one is removed.
     Replica {
-        /// The node that loses its replica.
+        /// The node that gives up its replica.
         from: u64,
-        /// The node that gets one.
+        /// The node that receives the new replica.
         to: u64,
     },
-    /// This voter leads the group from now on, whenever it can.
+    /// Makes this voter the preferred leader: from now on, it leads the group whenever it can.
     Leader(u64),
-    /// The plan may move the group again, to even out the nodes.
+    /// Unpins the group, so that the plan may move it again to balance the nodes.
     Release,
 }
 

@@ -112,16 +112,16 @@ pub(super) struct NodeRow {
     pub(super) state: NodeState,
 }
 
-/// Whether a node takes replicas.
+/// Whether a node accepts replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum NodeState {
-    /// It gets its share.
+    /// The node receives its share of the replicas.
     Up,
-    /// Its replicas move to other nodes.
+    /// The node's replicas are being moved to other nodes.
     Draining,
-    /// It has recorded that it has no replica and creates none. It may be switched off.
+    /// The node has confirmed that it holds no replicas and will create none. It may be switched off.
     Drained,
 }
 

@@ -8,15 +8,15 @@ use super::rows::{GroupRow, NodeState};
 use super::view::View;
 use crate::host::replica::Replica;
 
-/// The plan of groups, as far as one node has applied it. From [`RaftNode::plan`](crate::RaftNode::plan).
+/// The group plan, as far as one node has applied it. Returned by [`RaftNode::plan`](crate::RaftNode::plan).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlanStatus {
-    /// The group of each slot.
+    /// The group that owns each slot.
     pub slots: SlotMap,
-    /// How many replicas each group should have.
+    /// The number of replicas that each group should have.
     pub replicas: u8,
-    /// The members of the cluster that have entered themselves.
+    /// The cluster members that have registered themselves in the plan.
     pub nodes: Vec<PlannedNode>,
     /// All groups, in ascending order.
     pub groups: Vec<PlannedGroup>,
@@ -26,11 +26,11 @@ pub struct PlanStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlannedNode {
-    /// Its id.
+    /// The node's id.
     pub id: u64,
-    /// Its [zone](crate::NodeBuilder::zone).
+    /// The node's [zone](crate::NodeBuilder::zone).
     pub zone: Option<String>,
-    /// Whether it takes replicas.
+    /// Whether the node accepts replicas.
     pub state: NodeState,
 }
 
@@ -38,17 +38,18 @@ pub struct PlannedNode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlannedGroup {
-    /// Its number.
+    /// The group's number.
     pub group: u64,
-    /// Whether it has been on all its nodes once. It takes no data before.
+    /// Whether the group has ever been running on all of its assigned nodes. It accepts no data until then.
     pub is_complete: bool,
     /// The nodes that should have a replica.
     pub wanted: Vec<u64>,
-    /// The members of the cluster that vote in it, as its leader has last reported.
+    /// The cluster members that are voters in the group, as last reported by its leader.
     pub voters: Vec<u64>,
-    /// Whether it has exactly the wanted nodes as members, and all vote.
+    /// Whether the group's members are exactly the wanted nodes, and all of them are voters.
     pub is_settled: bool,
-    /// Whether an operator has [moved it](crate::Node::move_group), so that only a repair or a drain does.
+    /// Whether an operator has [moved the group](crate::Node::move_group). If so, the plan moves it only for
+    /// a repair or a drain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pinned: bool,
 }

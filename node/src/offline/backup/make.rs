@@ -14,12 +14,14 @@ use crate::base::pipe::CHUNK_BYTES;
 use crate::state::disk::error::StateError;
 
 impl Backup {
-    /// Writes a backup to `out` whose state comes from another system. [Restore](Self::restore) it to begin a cluster with
-    /// that data. `state` writes what your application's `restore` reads. The new cluster's terms are above `term`, which
-    /// matters if clients keep terms as fencing tokens. This call blocks.
+    /// Writes a backup to `out` from state that comes from another system. [Restore](Self::restore) it to
+    /// start a cluster with that data.
+    ///
+    /// `state` must write what your application's `restore` reads. The new cluster's terms are higher than
+    /// `term`, which matters if clients use terms as fencing tokens. This call blocks.
     ///
     /// # Errors
-    /// Those of `state` and `out`. What was written by then is no whole backup.
+    /// Returns any error from `state` or `out`. The output is then not a complete backup.
     pub fn write_state(
         out: &mut dyn Write,
         cluster: &str,
@@ -29,11 +31,12 @@ impl Backup {
         Self::write_state_from(&BackupOrigin::elsewhere(cluster, term, 0), out, state)
     }
 
-    /// Like [`write_state`](Self::write_state), for a state that was saved at `origin`. A cluster that is restored from it
-    /// replaces the one of `origin`, has its versions, and goes on above its terms.
+    /// Like [`write_state`](Self::write_state), but for state that was saved at `origin`. A cluster restored
+    /// from this backup replaces the origin's cluster, inherits its versions, and continues with higher
+    /// terms.
     ///
     /// # Errors
-    /// Like [`write_state`](Self::write_state).
+    /// The same as for [`write_state`](Self::write_state).
     pub fn write_state_from(
         origin: &BackupOrigin,
         out: &mut dyn Write,
@@ -47,12 +50,12 @@ impl Backup {
         })
     }
 
-    /// Writes this backup to `out` with another state. `change` reads the old one to its end, in the form of your
-    /// application's snapshots, and writes the new one. This call blocks.
+    /// Writes a copy of this backup to `out`, with a different state. `change` must read the old state to its
+    /// end, in your application's snapshot format, and write the new one. This call blocks.
     ///
     /// # Errors
-    /// Those of `change` and `out`, if the backup has groups, and if its file has changed since it was opened. What was
-    /// written by then is no whole backup.
+    /// Returns any error from `change` or `out`. Also fails if the backup has groups, or if its file has
+    /// changed since it was opened. The output is then not a complete backup.
     pub fn rewrite_state(
         &self,
         out: &mut dyn Write,

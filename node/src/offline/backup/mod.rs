@@ -29,45 +29,45 @@ use openraft_storage_sled::OpenError;
 use self::format::{GroupContent, Head};
 use crate::base::pipe::CHUNK_BYTES;
 
-/// Why there is no backup, or why it was not restored.
+/// Why a backup could not be taken or restored.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// The node could not make sure that it has every acknowledged write.
+    /// The node could not confirm that it has every acknowledged write.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The node could not take a snapshot, or not read it.
+    /// The node could not take or read a snapshot.
     #[error("the node could not provide a snapshot: {reason}")]
     NoSnapshot {
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The cluster has groups, and one of them would or might be missing from the backup.
+    /// The cluster has groups, and the backup would or might miss one of them.
     #[error("{reason}")]
     HasGroups {
-        /// Which groups, and on which nodes.
+        /// Which groups are affected, and which nodes hold them.
         reason: String,
     },
-    /// The file cannot be read, or the directory not be written.
+    /// The backup file could not be read, or the directory could not be written.
     #[error("{}: {source}", path.display())]
     Io {
-        /// Which.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// What the system answered.
+        /// The error from the operating system.
         source: io::Error,
     },
-    /// The file is no backup, or not a whole one. Nothing was restored.
+    /// The file is not a backup, or is incomplete or corrupt. Nothing was restored.
     #[error("{} cannot be restored: {reason}", file.display())]
     Damaged {
-        /// Which.
+        /// The path of the file.
         file: PathBuf,
-        /// What is wrong with it, and what to do.
+        /// What is wrong with the file, and what to do about it.
         reason: String,
     },
     /// The directory for the new node cannot be used.
     #[error("{reason}")]
     Directory {
-        /// Why, and what to do.
+        /// What is wrong, and what to do about it.
         reason: String,
     },
     /// The new directory could not be written.
@@ -88,38 +88,42 @@ impl From<Fatal> for BackupError {
     }
 }
 
-/// A backup in a file, found whole.
+/// A backup file that has been verified to be intact.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backup {
-    /// The file.
+    /// The path of the file.
     pub file: PathBuf,
-    /// The name of the cluster that it was taken from.
+    /// The name of the cluster that the backup was taken from.
     pub cluster: String,
-    /// The last entry of the group 0 whose effect is in it.
+    /// The last entry of group 0 that the backup includes.
     pub last_log_id: LogId<u64>,
-    /// The length of the application's snapshots in it, of all groups together.
+    /// The total size of the application's snapshots across all groups, in bytes.
     pub bytes: u64,
-    /// The other groups in it, in ascending order. Each was saved at a moment of its own.
+    /// The groups in the backup besides group 0, in ascending order. Each was captured at a different moment.
     pub groups: Vec<u64>,
-    /// Whether its cluster required the token. Then the restored node starts only with one, which may be a
-    /// new one.
+    /// Whether the cluster required a token. If so, the restored node needs a token to start, though it may
+    /// be a new one.
     pub requires_token: bool,
-    /// The version of the application in its cluster. The restored node starts only with a program that knows it.
+    /// The cluster's application version. The restored node starts only with a build that supports this
+    /// version.
     pub app_version: u16,
-    /// When it began, in seconds since 1970 by the clock of the node that gave it. `None` if it is of release 0.2.0.
+    /// When the backup started, in seconds since 1970, by the clock of the node that provided it. `None` for
+    /// a backup from release 0.2.0.
     pub taken_at: Option<u64>,
-    /// Whether no leader was asked, so that it may lack writes from before that time.
+    /// Whether the backup was taken without consulting a leader. If so, it may lack writes made before it
+    /// started.
     pub is_stale: bool,
     /// Of all groups.
     heads: Vec<Head>,
 }
 
 impl Backup {
-    /// Reads the whole file and compares it with its checksum.
+    /// Reads the whole file and verifies its checksum.
     ///
     /// # Errors
-    /// If it cannot be read, is no backup, is only a part of one, or a newer release wrote it.
+    /// Fails if the file cannot be read, is not a backup, is incomplete or corrupt, or was written by a newer
+    /// release.
     pub async fn open(file: impl AsRef<Path>) -> Result<Self, BackupError> {
         let file = file.as_ref().to_owned();
         on_disk(move || Self::read(file, &mut |_, _| Ok(()))).await

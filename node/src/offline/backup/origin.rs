@@ -10,16 +10,19 @@ use super::format::Head;
 use crate::base::requirements::GROUP;
 use crate::state::disk::error::StateError;
 
-/// Where and when a state was saved: the name, ids and versions of its cluster, and its last entry.
+/// Where and when a state was saved: its cluster's name, ids and versions, and its last entry.
 ///
-/// [`Node::hold_backup`](crate::Node::hold_backup) gives one. Keep its text in your file, parse that, and give it to
-/// [`Backup::write_state_from`](crate::Backup::write_state_from). Later releases read the text of this one.
+/// You get one from [`Node::hold_backup`](crate::Node::hold_backup). Store its text form in your own file. To
+/// restore, parse that text and pass the result to
+/// [`Backup::write_state_from`](crate::Backup::write_state_from). Later releases can parse the text that this
+/// release writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupOrigin(pub(crate) Head);
 
 impl BackupOrigin {
-    /// For a state from another system. The new cluster has the name `cluster`, terms above `term`, and this
-    /// [version of the application](crate::NodeBuilder::app_version). It replaces none.
+    /// Creates an origin for state that comes from another system. The new cluster is named `cluster`, has
+    /// terms higher than `term`, and has the given [application version](crate::NodeBuilder::app_version). It
+    /// does not replace any cluster.
     pub fn elsewhere(cluster: &str, term: u64, app_version: u16) -> Self {
         Self(Head {
             cluster: cluster.to_owned(),
@@ -35,12 +38,12 @@ impl BackupOrigin {
         })
     }
 
-    /// The last entry whose effect is in the state.
+    /// The last entry that the state includes.
     pub fn last_log_id(&self) -> LogId<u64> {
         self.0.last_log_id
     }
 
-    /// The version of the application that the cluster had committed by that entry.
+    /// The application version that the cluster had committed as of that entry.
     pub fn app_version(&self) -> u16 {
         self.0.app_version
     }

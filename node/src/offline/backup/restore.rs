@@ -23,26 +23,30 @@ const PIECES_AHEAD: usize = 4;
 const MOST_NAMED: usize = 16;
 
 impl Backup {
-    /// The clusters that a [restore](Self::restore) replaces, the oldest first: those that the cluster of this backup had
-    /// replaced, and then that one. Empty for a backup of release 0.3.0 or earlier, and for data from another system.
+    /// The ids of the clusters that a [restore](Self::restore) replaces, oldest first: those that the
+    /// backed-up cluster had itself replaced, followed by its own. Empty for a backup from release 0.3.0 or
+    /// earlier, and for data from another system.
     pub fn cluster_ids(&self) -> &[ClusterId] {
         &self.heads[0].cluster_ids
     }
 
-    /// Makes the directory of a node that is the only member of a new cluster, with all groups of the backup.
-    /// Start the node on it, and let others [`join`](crate::NodeBuilder::join). Restore on one machine only:
-    /// each call makes a cluster with an id of its own, whose nodes and those of any other refuse each other.
+    /// Creates the data directory for the only member of a new cluster, with all the groups in the backup.
+    /// Start the node on it, and let other nodes [`join`](crate::NodeBuilder::join).
     ///
-    /// `dir` is any directory in which a node would begin empty, or is not there. `address` is where others
-    /// will find the node, `host:port`. `name` is what the node gives to [`name`](crate::NodeBuilder::name);
-    /// without one, that of the old cluster.
+    /// Restore on one machine only. Each call creates a cluster with its own id, and nodes of different
+    /// clusters reject each other.
+    ///
+    /// `dir` must either not exist, or be a directory in which a node would start empty. `address` is the
+    /// `host:port` at which other nodes will reach this one. `name` is the cluster name that the node will
+    /// pass to [`name`](crate::NodeBuilder::name), and defaults to the old cluster's name.
     ///
     /// # Errors
-    /// If the directory holds something or cannot be written, or the file has changed since it was opened.
-    /// What the call has made is removed then.
+    /// Fails if the directory is not empty or cannot be written, or if the file has changed since it was
+    /// opened. Anything that the call created is then removed.
     ///
     /// # Cancellation
-    /// As after a crash: no node starts on a directory that is half restored. Repeat the call.
+    /// Cancelling has the same effect as a crash: no node will start on a half-restored directory. Repeat the
+    /// call.
     pub async fn restore(
         &self,
         dir: impl AsRef<Path>,
@@ -53,15 +57,16 @@ impl Backup {
         self.restore_replacing(dir, id, address, name, &[]).await
     }
 
-    /// Like [`restore`](Self::restore), and the new cluster also replaces the clusters with the ids in `others`, 16 at
-    /// most: their clients follow to it, and their nodes stop when they find it and have no leader. Name those that the
-    /// backup [does not know](Self::cluster_ids), such as an earlier restore of the same file.
+    /// Like [`restore`](Self::restore), but the new cluster also replaces the clusters in `others` (at most
+    /// 16). Their clients switch to the new cluster, and their nodes stop if they find it while they have no
+    /// leader. Use this for clusters that the backup [does not know about](Self::cluster_ids), such as an
+    /// earlier restore of the same file.
     ///
     /// # Errors
-    /// Like [`restore`](Self::restore), and if there are too many `others`.
+    /// The same as for [`restore`](Self::restore). Also fails if `others` is too long.
     ///
     /// # Cancellation
-    /// Like [`restore`](Self::restore).
+    /// The same as for [`restore`](Self::restore).
     pub async fn restore_replacing(
         &self,
         dir: impl AsRef<Path>,

@@ -11,19 +11,19 @@ use serde::Serialize;
 use super::{Examination, ExaminationError, open};
 use crate::base::any_types::AnyTypes;
 
-/// An entry of a log.
+/// A summary of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ListedEntry {
-    /// Its place in the log.
+    /// The entry's index in the log.
     pub index: u64,
-    /// The term in which it was written. `None` if it is damaged.
+    /// The term in which the entry was written. `None` if the entry is corrupt.
     pub term: Option<u64>,
-    /// `write`, `members`, `plan`, `blank` or `damaged`.
+    /// One of `write`, `members`, `plan`, `blank` or `damaged`.
     pub kind: &'static str,
-    /// Its stored size.
+    /// The entry's stored size, in bytes.
     pub bytes: u64,
-    /// The voters and learners of a membership, or why the entry cannot be read.
+    /// The voters and learners of a membership entry, or why the entry cannot be read.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
@@ -50,10 +50,10 @@ impl ListedEntry {
 }
 
 impl Examination {
-    /// The entries with these `indexes` that a stopped node has in the log of `group`. This changes no byte.
+    /// Lists the entries at `indexes` in a stopped node's log of `group`. This does not modify the directory.
     ///
     /// # Errors
-    /// Like [`read`](Self::read).
+    /// The same as for [`read`](Self::read).
     pub async fn entries(
         dir: impl AsRef<Path>,
         group: u64,

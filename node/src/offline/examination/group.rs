@@ -9,27 +9,27 @@ use serde::Serialize;
 
 use crate::base::status::MemberStatus;
 
-/// What a node has of one group.
+/// What a node's directory holds for one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct GroupExamination {
-    /// The number of the group.
+    /// The group's number.
     pub group: u64,
     /// The term of the last vote.
     pub term: u64,
-    /// The node for which it voted; `None` if it has never voted.
+    /// The node that this node last voted for. `None` if it has never voted.
     pub voted_for: Option<u64>,
-    /// The last entry that is no longer in the log, because a snapshot covers it.
+    /// The last entry that was purged from the log because a snapshot covers it.
     pub purged: Option<LogId<u64>>,
-    /// The last entry of the log.
+    /// The last entry in the log.
     pub last_log_id: Option<LogId<u64>>,
-    /// The last entry that the node knew to be committed. It may be behind.
+    /// The last entry that the node knew to be committed. The group may have committed more.
     pub committed: Option<LogId<u64>>,
-    /// How many entries the log has.
+    /// The number of entries in the log.
     pub entries: u64,
-    /// How many of them are writes of the application.
+    /// How many of the entries are application writes.
     pub writes: u64,
-    /// How many bytes the entries have.
+    /// The total size of the entries, in bytes.
     pub bytes: u64,
     /// The index of the largest entry.
     pub largest_index: Option<u64>,
@@ -37,26 +37,26 @@ pub struct GroupExamination {
     pub largest_bytes: u64,
     /// The last entry that the snapshot covers.
     pub snapshot: Option<LogId<u64>>,
-    /// The length of the snapshot, in bytes.
+    /// The size of the snapshot, in bytes.
     pub snapshot_bytes: u64,
-    /// The members, by the last membership in log or snapshot.
+    /// The members, according to the latest membership in the log or snapshot.
     pub members: Vec<MemberStatus>,
-    /// What cannot be read, or does not fit its checksum.
+    /// Descriptions of anything that is unreadable or does not match its checksum.
     pub damage: Vec<String>,
-    /// The random id of the group. Groups with the same number and different ids have nothing in common.
-    /// `None` for the group 0, which has the id of the cluster, and for a replica that was not admitted yet.
+    /// The group's random id. Groups with the same number but different ids are unrelated. `None` for group
+    /// 0, which uses the cluster id, and for a replica that has not been admitted yet.
     pub group_id: Option<String>,
     /// The indexes of the entries that cannot be read, in ascending order.
     pub damaged_entries: Vec<Range<u64>>,
     /// Whether the replica has a snapshot that cannot be read.
     pub snapshot_is_damaged: bool,
-    /// Why the replica takes no part in its group, if it does not.
+    /// Why the replica is quarantined, if it is.
     pub fault: Option<LogFault>,
-    /// Whether the node has left the group, or the group has ended. The next start removes what is left of
-    /// it.
+    /// Whether the node has left the group, or the group was destroyed. The node removes what remains of it
+    /// at its next start.
     pub has_ended: bool,
-    /// The state on disk, if the application keeps one. Once it is examined and sound, it counts as the
-    /// [`snapshot`](Self::snapshot). Otherwise that is its last checkpoint.
+    /// The state on disk, if the application keeps one. If it was examined and is intact, it counts as the
+    /// [`snapshot`](Self::snapshot). Otherwise `snapshot` refers to its last checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateExamination>,
     /// What `group_id` shows.
@@ -76,16 +76,16 @@ pub struct GroupExamination {
     pub(crate) joint_voters: Vec<BTreeSet<u64>>,
 }
 
-/// What a node has of a state on disk.
+/// What a node's directory holds of a state on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct StateExamination {
-    /// The lengths of its files.
+    /// The total size of the state's files, in bytes.
     pub bytes: u64,
-    /// Whether it was read. Unless it is in [tables](crate::tables), that needs the application: see
-    /// [`Examination::read_with`](crate::Examination::read_with).
+    /// Whether the state was read. Unless it is stored in [tables](crate::tables), only the application can
+    /// read it: see [`Examination::read_with`](crate::Examination::read_with).
     pub examined: bool,
-    /// The last entry that it has, if it was read and is sound.
+    /// The last entry applied to the state, if it was read and is intact.
     pub applied: Option<LogId<u64>>,
     /// Whether it was read, and a start would use it.
     #[serde(skip)]
@@ -101,15 +101,15 @@ pub struct StateExamination {
     pub(crate) is_stored_whole: bool,
 }
 
-/// Why a replica takes no part in its group.
+/// Why a replica is quarantined, so that it neither votes nor acknowledges writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum LogFault {
-    /// A part of the log is lost, perhaps with the last vote.
+    /// Part of the log is lost, possibly including the last vote.
     LostVote,
-    /// The directory has lost writes that it had acknowledged, or is an older copy.
+    /// The directory was rolled back: it has lost writes that it had acknowledged, or is an older copy.
     SetBack,
-    /// A leader had other entries in the place of committed ones. This directory may have the true ones.
+    /// A leader had different entries in place of committed ones. This directory may have the correct ones.
     Contradicted,
 }

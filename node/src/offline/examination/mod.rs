@@ -23,10 +23,10 @@ use crate::base::requirements::GROUP;
 use crate::safeguards::succession;
 use crate::state::disk::database::StateOpener;
 
-/// What the directory of a node holds. The node must not run.
+/// A report on the contents of a stopped node's directory.
 ///
-/// [`read`](Self::read) reads every entry and every snapshot, and compares each with its checksum. It changes
-/// no byte, also in a directory of an earlier release, and works on a read-only disk.
+/// [`read`](Self::read) reads every entry and snapshot, and verifies their checksums. It never modifies the
+/// directory, even one written by an earlier release, and works on a read-only disk.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), openraft_node::ExaminationError> {
@@ -41,23 +41,24 @@ use crate::state::disk::database::StateOpener;
 #[non_exhaustive]
 #[doc(alias = "corrupt", alias = "fsck", alias = "doctor")]
 pub struct Examination {
-    /// The directory.
+    /// The path of the directory.
     pub dir: PathBuf,
-    /// The node that ran on it.
+    /// The id of the node that ran on the directory.
     pub id: u64,
-    /// The name of its cluster.
+    /// The name of the node's cluster.
     pub cluster: String,
-    /// The id of the store, which the cluster knows.
+    /// The store id by which the cluster knows this directory.
     pub store_id: String,
-    /// The id of the cluster; `None` if the node was in none yet, or its database has lost the id.
+    /// The cluster id. `None` if the node had not joined a cluster yet, or its database has lost the id.
     pub cluster_id: Option<String>,
-    /// Its groups. The group 0 belongs to the cluster as a whole.
+    /// The node's groups. Group 0 belongs to the cluster as a whole.
     pub groups: Vec<GroupExamination>,
-    /// What is wrong with the store as a whole: for example, its log has become shorter, or its database is
-    /// behind its log.
+    /// Problems with the store as a whole, such as a log that has become shorter, or a database that is
+    /// behind the log.
     pub damage: Vec<String>,
-    /// Why no node starts on it, although its data may be whole, and what to do: a recovery is not finished, its
-    /// cluster was replaced, or a note about that or about a `member replace` cannot be read.
+    /// Why no node can start on the directory even if its data is intact, and what to do about it. The causes
+    /// are an unfinished recovery, a cluster that was replaced, or an unreadable record of such a replacement
+    /// or of a `member replace`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,
     /// The groups of which the node knows that they have ended, with their ids.
@@ -65,34 +66,35 @@ pub struct Examination {
     pub(crate) destroyed: BTreeMap<u64, Option<ClusterId>>,
 }
 
-/// Why a directory was not examined.
+/// Why a directory could not be examined.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExaminationError {
     /// The directory cannot be opened.
     #[error(transparent)]
     Directory(#[from] OpenError),
-    /// Something that concerns all groups cannot be read.
+    /// Data that all groups share cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
 impl Examination {
-    /// Reads everything in the directory of a node that does not run, except a state in a database of the application.
+    /// Reads everything in a stopped node's directory, except for a state in the application's own database.
     ///
     /// # Errors
-    /// If there is no store, it is in use, or it is damaged in such a way that it cannot be opened. Other
-    /// damage is a part of the result.
+    /// Fails if the directory has no store, or the store is in use or too corrupt to open. Any other
+    /// corruption is reported in the result.
     pub async fn read(dir: impl AsRef<Path>) -> Result<Self, ExaminationError> {
         Self::read_with(dir, None).await
     }
 
-    /// Like [`read`](Self::read). With `opener`, it also reads each state on disk as for a snapshot, so that the
-    /// application finds its damage. It opens a copy in the system's temporary directory, which needs room for the
-    /// largest state.
+    /// Like [`read`](Self::read), but uses `opener` to also read each state on disk as if taking a snapshot,
+    /// so that the application can detect corruption. Each state is opened as a copy in the system's
+    /// temporary directory, which needs enough free space for the largest one.
     ///
     /// # Errors
-    /// Like [`read`](Self::read), and if the application fails with another error than damage.
+    /// The same as for [`read`](Self::read). Also fails if the application returns an error other than
+    /// corruption.
     pub async fn read_with(
         dir: impl AsRef<Path>,
         opener: Option<&StateOpener>,
@@ -148,18 +150,18 @@ impl Examination {
         })
     }
 
-    /// Whether anything is damaged, missing, rolled back or contradicted.
+    /// Whether anything is corrupt, missing, rolled back or contradicted.
     pub fn is_damaged(&self) -> bool {
         !self.damage.is_empty() || self.groups.iter().any(|group| !group.damage.is_empty())
     }
 
-    /// What the directory has of the group with this number.
+    /// Returns what the directory holds for the given group.
     pub fn group(&self, group: u64) -> Option<&GroupExamination> {
         let at = self.groups.binary_search_by_key(&group, |found| found.group).ok()?;
         Some(&self.groups[at])
     }
 
-    /// Whether this node is the only voter of its cluster and of each of its groups.
+    /// Whether this node is the only voter in its cluster and in each of its groups.
     pub fn is_only_voter(&self) -> bool {
         let members = self.groups.iter().filter(|group| !group.has_ended).flat_map(|group| &group.members);
         let mut voters = members.filter(|member| member.voter).peekable();

@@ -22,13 +22,14 @@ use crate::plan::recovery::ranking::{self, Candidate};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Combination {
-    /// The directory that becomes the node. It has most of the group 0. The others are only read.
+    /// The directory that becomes the node: the one that is most advanced in group 0. The others are only
+    /// read.
     pub dir: PathBuf,
-    /// The directory from which each other group is taken.
+    /// The directory from which each of the other groups is taken.
     pub groups: BTreeMap<u64, PathBuf>,
-    /// What a directory has, and the new cluster would lack.
+    /// Data that one of the directories has, but the new cluster would lack.
     pub losses: Vec<String>,
-    /// What else it may lack.
+    /// Warnings about other data that the new cluster may lack.
     pub cautions: Vec<String>,
     /// The index of `dir`.
     #[serde(skip)]
@@ -63,10 +64,10 @@ fn refused(reason: String) -> RecoveryError {
 }
 
 impl Combination {
-    /// Chooses the best replica of each group. It changes nothing.
+    /// Chooses the best replica of each group, without changing anything.
     ///
     /// # Errors
-    /// If the directories cannot be compared, or none has the group 0.
+    /// Fails if the directories cannot be compared, or none of them has group 0.
     pub fn of(survivors: &[Survivor]) -> Result<Self, RecoveryError> {
         if let Some(target) = survivors.iter().position(|survivor| survivor.unfinished) {
             // It has taken all groups before it has begun the new cluster.

@@ -12,50 +12,50 @@ use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault};
 
-/// What a recovery of each surviving directory would keep and lose. It only computes.
+/// What recovering each of the surviving directories would keep and lose. Comparing changes nothing on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Comparison {
-    /// One for each directory, in their order.
+    /// One choice for each directory, in the order given.
     pub choices: Vec<Choice>,
-    /// Every group that a directory has, in ascending order. Empty if the directories cannot be compared.
+    /// Every group that any of the directories has, in ascending order. Empty if they cannot be compared.
     pub groups: Vec<GroupComparison>,
-    /// Why the directories cannot be compared, if they cannot.
+    /// Why the directories cannot be compared. `None` if they can.
     pub incomparable: Option<String>,
-    /// The index of the choice that loses nothing that another directory has. Of several, the least damaged.
-    /// `None` if each loses something.
+    /// The index of the choice that loses nothing that another directory has. If several qualify, this is the
+    /// least corrupt one. `None` if every choice loses something.
     pub best: Option<usize>,
 }
 
-/// What the recovery of one directory would mean.
+/// The consequences of recovering one directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Choice {
-    /// The directory.
+    /// The path of the directory.
     pub dir: PathBuf,
-    /// Why no node could start on it.
+    /// Why no node could start on the directory, if that is the case.
     pub obstacle: Option<String>,
-    /// The directories from which its damage is filled. The other fields assume that [`Survivor::prepare`]
-    /// gets them.
+    /// The directories from which its corrupt parts are repaired. The other fields assume that you pass these
+    /// to [`Survivor::prepare`].
     pub fill_from: Vec<PathBuf>,
-    /// What would be mended, cut off or given up.
+    /// What would be repaired, truncated or abandoned.
     pub changes: Vec<String>,
-    /// What other directories have, and the new cluster would lack.
+    /// Data that other directories have, but the new cluster would lack.
     pub losses: Vec<String>,
-    /// What else it may lack.
+    /// Warnings about other data that the new cluster may lack.
     pub cautions: Vec<String>,
     /// The groups in which it has purged all that another directory has.
     #[serde(skip)]
     uncompared: BTreeSet<u64>,
 }
 
-/// Which directories hold most of a group.
+/// Which directories are the most advanced in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct GroupComparison {
-    /// The number of the group.
+    /// The group's number.
     pub group: u64,
-    /// Those whose recovery keeps all that any directory has of it. There may be none.
+    /// The directories whose recovery keeps everything that any directory has of this group. May be empty.
     pub holds_most: Vec<PathBuf>,
 }
 

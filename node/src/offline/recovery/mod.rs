@@ -37,11 +37,11 @@ use crate::state::disk::database::StateOpener;
 
 /// The directory of a node whose cluster has permanently lost its majority.
 ///
-/// No node may run on it meanwhile. [`open`](Survivor::open) reads everything in the directory and changes
-/// nothing. If several directories are left, a [`Comparison`](crate::Comparison) says which one to take.
-/// [`found_new_cluster`](Survivor::found_new_cluster) makes a cluster of this node alone from it, to which
-/// others can [`join`](crate::NodeBuilder::join). [`prepare`](Survivor::prepare) does so also for a directory
-/// that is damaged.
+/// No node may run on the directory while you work with it. [`open`](Survivor::open) reads everything in it
+/// without changing anything. If several directories survive, a [`Comparison`](crate::Comparison) tells you
+/// which one to use. [`found_new_cluster`](Survivor::found_new_cluster) turns the directory into a
+/// single-node cluster, which other nodes can then [`join`](crate::NodeBuilder::join). For a corrupt
+/// directory, use [`prepare`](Survivor::prepare) instead.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), openraft_node::RecoveryError> {
@@ -54,107 +54,110 @@ use crate::state::disk::database::StateOpener;
 #[non_exhaustive]
 #[doc(alias = "disaster recovery", alias = "quorum loss", alias = "force-new-cluster")]
 pub struct Survivor {
-    /// The directory.
+    /// The path of the directory.
     pub dir: PathBuf,
-    /// The node that ran on it.
+    /// The id of the node that ran on the directory.
     pub id: u64,
-    /// The name of its cluster.
+    /// The name of the node's cluster.
     pub cluster: String,
-    /// The last entry of its log, or of its snapshot if that reaches further. This and the next three fields
-    /// are of the group 0, and say nothing of damage: use a [`Comparison`](crate::Comparison) to choose
-    /// between directories.
+    /// The last entry in the log, or in the snapshot if that is further ahead.
+    ///
+    /// This field and the next three describe only group 0, and ignore corruption. To choose between
+    /// directories, use a [`Comparison`](crate::Comparison).
     pub last_log_id: Option<LogId<u64>>,
-    /// The last entry that it knew to be committed. It may be behind.
+    /// The last entry that the node knew to be committed. The cluster may have committed more.
     pub committed: Option<LogId<u64>>,
-    /// The last entry that its snapshot covers.
+    /// The last entry that the node's snapshot covers.
     pub snapshot: Option<LogId<u64>>,
-    /// The members of the old cluster, by the last membership in the log.
+    /// The members of the old cluster, according to the latest membership in the log.
     pub members: Vec<MemberStatus>,
-    /// Whether a recovery of this directory was begun and not finished.
+    /// Whether a recovery of this directory was started but not finished.
     pub unfinished: bool,
-    /// All its groups, and what is damaged.
+    /// The details of all groups in the directory, including any corruption.
     pub examination: Examination,
     /// It is opened read-only.
     store: Store,
     opener: Option<StateOpener>,
 }
 
-/// Why a directory was not made into a cluster of its own. It is as it was, unless the error is `Storage` or
-/// comes from [`Recovery::carry_out`].
+/// Why a directory could not be turned into a new cluster. The directory is unchanged, unless the error is
+/// `Storage` or comes from [`Recovery::carry_out`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
     /// The directory cannot be opened.
     #[error(transparent)]
     Directory(#[from] OpenError),
-    /// It was never part of a cluster.
+    /// The directory was never part of a cluster.
     #[error("{} does not belong to a cluster yet: there is nothing to recover", dir.display())]
     NoCluster {
-        /// The directory.
+        /// The path of the directory.
         dir: PathBuf,
     },
-    /// The node needs nobody else, and its directory is sound.
+    /// No recovery is needed: the node is the only voter, and its directory is intact.
     #[error("node {id} is the only voter in its cluster and needs no recovery: start it normally")]
     OnlyVoter {
-        /// The node.
+        /// The id of the node.
         id: u64,
     },
-    /// The old cluster still runs, or a part of it.
+    /// All or part of the old cluster is still running.
     #[error(
         "{}. While a member is running, the old cluster can continue, and there would be two clusters. If \
          enough of its nodes can be started, start them instead. Otherwise stop these nodes permanently \
          first", answering.join("; ")
     )]
     MembersAnswer {
-        /// Who answers, and where.
+        /// A description of each node that responded, with its address.
         answering: Vec<String>,
     },
-    /// The new address of the node is not valid.
+    /// The node's new address is not valid.
     #[error("{reason}")]
     Address {
-        /// Why, and what to give.
+        /// What is wrong with the address, and what to pass instead.
         reason: String,
     },
-    /// The directory is damaged in such a way that this call makes no cluster from it.
+    /// The directory is too corrupt for this call to create a cluster from it.
     #[error("{} is corrupt: {reason}", dir.display())]
     Damaged {
-        /// The directory.
+        /// The path of the directory.
         dir: PathBuf,
-        /// What is missing, and what to do.
+        /// What is missing, and what to do about it.
         reason: String,
     },
-    /// A directory from which damage should be filled belongs to another cluster.
+    /// A directory that was given as a source for repairs belongs to another cluster.
     #[error("{} belongs to another cluster, so its entries do not apply: leave it out", dir.display())]
     OtherCluster {
-        /// That directory.
+        /// The path of that directory.
         dir: PathBuf,
     },
-    /// The groups of the directories cannot be put together.
+    /// The groups in the directories cannot be combined.
     #[error("the directories cannot be combined: {reason}")]
     NotCombined {
-        /// Why.
+        /// Why they cannot be combined.
         reason: String,
     },
-    /// Something could not be read or written. If the recovery had begun, the same call continues it.
+    /// Something could not be read or written. If the recovery had already started, repeat the call to resume
+    /// it.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
 impl Survivor {
-    /// Opens the directory of a node that does not run, and reads every entry and snapshot in it. This
-    /// changes no byte, and works on a read-only disk.
+    /// Opens a stopped node's directory, and reads every entry and snapshot in it. This does not modify the
+    /// directory, and works on a read-only disk.
     ///
     /// # Errors
-    /// If there is no store, it is in use or too damaged to open, or it was never part of a cluster.
+    /// Fails if the directory has no store, or the store is in use, is too corrupt to open, or was never part
+    /// of a cluster.
     pub async fn open(dir: impl AsRef<Path>) -> Result<Self, RecoveryError> {
         Self::open_with(dir, None).await
     }
 
-    /// Like [`open`](Self::open). With `opener`, it also reads each state on disk, like
-    /// [`Examination::read_with`]. A recovery needs that if the directory is damaged.
+    /// Like [`open`](Self::open), but uses `opener` to also read each state on disk, as
+    /// [`Examination::read_with`] does. Recovering a corrupt directory requires this.
     ///
     /// # Errors
-    /// Like [`open`](Self::open).
+    /// The same as for [`open`](Self::open).
     pub async fn open_with(
         dir: impl AsRef<Path>,
         opener: Option<&StateOpener>,
@@ -181,23 +184,23 @@ impl Survivor {
         })
     }
 
-    /// For a program whose state machine keeps its snapshots outside the store: purged entries that no
-    /// snapshot in the directory covers are no damage then.
+    /// Declares that the application's state machine keeps its snapshots outside the store. Purged entries
+    /// that no snapshot in the directory covers then do not count as corruption.
     #[must_use]
     pub fn with_own_snapshots(mut self) -> Self {
         self.examination.groups.iter_mut().for_each(|group| group.assume_own_snapshot());
         self
     }
 
-    /// Whether the node can be started as it is: its directory is sound, and it is the only voter of all its
-    /// groups.
+    /// Whether the node can be started normally, because its directory is intact and it is the only voter in
+    /// all its groups.
     pub fn needs_no_recovery(&self) -> bool {
         !self.unfinished && !self.examination.is_damaged() && self.examination.is_only_voter()
     }
 
-    /// Contacts the other members of all groups, and returns the id and address of each that answers. An
-    /// address that accepts the connection and then sends nothing counts too, because it may be a member that
-    /// hangs.
+    /// Contacts the other members of all groups, and returns the id and address of each one that responds. An
+    /// address that accepts the connection but then sends nothing is included, because it may be a hung
+    /// member.
     pub async fn answering(&self) -> Vec<String> {
         self.answering_with(&[]).await
     }
@@ -251,27 +254,28 @@ impl Survivor {
         }
     }
 
-    /// Makes this node the only member of a new cluster that has the logs and the snapshots of the old one.
+    /// Makes this node the only member of a new cluster that keeps the old cluster's logs and snapshots.
     ///
     /// Writes that the old cluster acknowledged are lost if this node had not received them, and so are
-    /// groups of which it has no replica. Writes that were under way may take effect, because the whole log
-    /// counts as committed from now on.
+    /// groups of which it has no replica. In-flight writes may take effect, because the whole log is treated
+    /// as committed.
     ///
-    /// The new cluster has ids of its own, so that its nodes and those of the old one refuse each other. The
-    /// old ones could still serve clients among themselves. Switch them off and move their directories aside
-    /// first; here they are only asked whether they answer. Delete these directories only when the new
-    /// cluster serves.
+    /// The new cluster gets new ids, so its nodes and the old cluster's nodes reject each other. However, the
+    /// old nodes could still serve clients among themselves. Switch them off and move their directories aside
+    /// first: this call only checks whether they respond. Do not delete those directories until the new
+    /// cluster is serving.
     ///
-    /// `address` is where the others will find the node, `host:port`, if it is not the address that it had.
+    /// If the node's address changes, pass the new `host:port` as `address`.
     ///
-    /// This call cuts nothing off. If a group has no snapshot file at all, it assumes that the state machine
-    /// keeps [its own](Self::with_own_snapshots); [`prepare`](Self::prepare) does not.
+    /// This call never truncates a log. If a group has no snapshot file at all, it assumes that the state
+    /// machine keeps [its own snapshots](Self::with_own_snapshots), which [`prepare`](Self::prepare) does not
+    /// assume.
     ///
     /// # Errors
-    /// See [`RecoveryError`]. It is `Damaged` if entries or groups would have to be given up.
+    /// See [`RecoveryError`]. Returns `Damaged` if entries or groups would have to be abandoned.
     ///
     /// # Cancellation
-    /// The recovery may have begun then: repeat the call.
+    /// The recovery may already have started. Repeat the call.
     pub async fn found_new_cluster(self, address: Option<&str>) -> Result<(), RecoveryError> {
         let recovery = self.with_own_snapshots().prepare(address, Vec::new()).await?;
         if recovery.plan.gives_up() {
@@ -282,22 +286,25 @@ impl Survivor {
         recovery.carry_out().await
     }
 
-    /// Like [`found_new_cluster`](Self::found_new_cluster) in two steps, and for a damaged directory too.
-    /// This step changes nothing. It checks that the recovery is possible, and says what it will do.
+    /// The first step of a two-step [`found_new_cluster`](Self::found_new_cluster) that also handles corrupt
+    /// directories. This step changes nothing: it checks that recovery is possible, and reports what it will
+    /// do.
     ///
-    /// Damaged entries and snapshots are taken from `sources`, other directories of the same cluster, which
-    /// are only read. If none has an entry, the log is cut off before it. A group of which nothing can be
-    /// used is given up.
+    /// Corrupt entries and snapshots are repaired from `sources`, which are other directories of the same
+    /// cluster and are only read. If no source has a missing entry, the log is truncated before it. A group
+    /// with no usable data is abandoned.
     ///
     /// # Errors
-    /// See [`RecoveryError`]. It is `Damaged` if nothing of the group 0 can be used.
+    /// See [`RecoveryError`]. Returns `Damaged` if group 0 has no usable data.
     pub async fn prepare(self, address: Option<&str>, sources: Vec<Self>) -> Result<Recovery, RecoveryError> {
         self.prepare_with(address, sources, BTreeMap::new()).await
     }
 
-    /// Like [`prepare`](Self::prepare), with each group from the directory that has most of it. The one with most of the
-    /// group 0 becomes the node, and the others are only read. [`Combination`] says beforehand what is lost. If the
-    /// recovery is interrupted, repeat it with the same directories in the same order.
+    /// Like [`prepare`](Self::prepare), but takes each group from the directory that is most advanced in it.
+    /// The directory that is most advanced in group 0 becomes the node, and the others are only read.
+    /// [`Combination`] tells you beforehand what will be lost.
+    ///
+    /// If the recovery is interrupted, repeat it with the same directories in the same order.
     ///
     /// # Errors
     /// See [`RecoveryError`].
@@ -310,9 +317,12 @@ impl Survivor {
         Ok(Recovery { copy, ..recovery })
     }
 
-    /// A [combination](Self::combine) that was interrupted may have removed a replica whose entries were to fill the damage of
-    /// its successor. It has kept a copy of the directory first. This adds that copy to `survivors`, if more is kept with it.
-    /// `combine` does so itself: call this before [`Combination::of`], so that both say the same.
+    /// Adds the safety copy left by an interrupted [combination](Self::combine) to `survivors`, if that
+    /// preserves more data.
+    ///
+    /// An interrupted combination may have removed a replica whose entries were needed to repair its
+    /// replacement, but it copies the directory first. `combine` calls this automatically. Call it yourself
+    /// before [`Combination::of`], so that both report the same result.
     pub async fn add_copy_of_interrupted(survivors: &mut Vec<Self>) {
         let Ok(without) = Combination::of(survivors) else { return };
         let target = &survivors[without.target];
@@ -407,23 +417,24 @@ impl Survivor {
     }
 }
 
-/// A recovery that is possible, and has changed nothing yet. [`Survivor::prepare`] returns it. Its fields are
-/// for showing.
+/// A recovery that has been checked, but has not changed anything yet. Returned by [`Survivor::prepare`]. Its
+/// fields are only for display.
 #[non_exhaustive]
 #[must_use = "nothing is recovered until you call `carry_out`"]
 pub struct Recovery {
-    /// The node that becomes the only member.
+    /// The id of the node that becomes the only member.
     pub id: u64,
-    /// Its directory. No other one is changed.
+    /// The node's directory. No other directory is modified.
     pub dir: PathBuf,
-    /// Where others will find the node.
+    /// The address at which other nodes will reach this one.
     pub address: String,
-    /// The last entry of the group 0 that the new cluster will have.
+    /// The last entry of group 0 that the new cluster will have.
     pub last_log_id: Option<LogId<u64>>,
-    /// What will be mended, cut off or given up, in sentences. Empty if the directory is taken as it is.
+    /// Human-readable descriptions of what will be repaired, truncated or abandoned. Empty if the directory
+    /// is used as it is.
     pub changes: Vec<String>,
-    /// Where a copy of the whole directory is kept before anything is changed, if it is damaged or a group is
-    /// given up.
+    /// Where the whole directory is copied before anything is changed. A copy is made if the directory is
+    /// corrupt or a group is abandoned.
     pub copy: Option<PathBuf>,
     plan: RecoveryPlan,
     survivor: Survivor,
@@ -431,14 +442,15 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Keeps the copy, makes the changes, and makes the node the only member of a new cluster. All of it is
-    /// durable when this returns.
+    /// Saves the copy, applies the changes, and makes the node the only member of a new cluster. Everything
+    /// is durable when this returns.
     ///
     /// # Errors
-    /// If something cannot be read or written. Open the directory again to continue.
+    /// Fails if something cannot be read or written. Open the directory again to resume.
     ///
     /// # Cancellation
-    /// As after an error. Once something is cut off, the node takes no part in the old cluster any more.
+    /// Cancelling has the same effect as an error. Once anything has been truncated, the node can no longer
+    /// participate in the old cluster.
     pub async fn carry_out(self) -> Result<(), RecoveryError> {
         let Self { address, copy, plan, survivor, mut sources, .. } = self;
         let Survivor { dir, store: read_only, examination, opener, .. } = survivor;

@@ -19,26 +19,29 @@ use crate::plan::view::{View, submit};
 /// How often the rows are written. An attempt fails for a row that has changed meanwhile.
 const ATTEMPTS: u32 = 5;
 
-/// The order to recover groups of the plan. For [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
+/// A request to recover planned groups. Pass it to
+/// [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupRecovery {
-    /// The groups. If there are none, the call shows all that have no majority, and recovers none.
+    /// The groups to recover. If this is empty, the call lists every group without a majority and recovers
+    /// none.
     pub groups: BTreeSet<u64>,
-    /// Go on, although acknowledged writes may be lost. Without this, the call only looks.
+    /// Whether to proceed even though acknowledged writes may be lost. If `false`, the call is a dry run.
     pub accepts_loss: bool,
-    /// Let a group of which nothing is left begin empty. Without this, it stays down.
+    /// Whether a group with no surviving data may restart empty. If `false`, such a group stays down.
     pub may_be_empty: bool,
-    /// For some of the groups, the highest of the [`survivors`](LostGroup::survivors) that a look has shown. If less is
-    /// left now, the group is not recovered.
+    /// For any of the groups, the highest log id among the [`survivors`](LostGroup::survivors) that a dry run
+    /// reported. If less than that remains now, the group is not recovered.
     pub at_least: BTreeMap<u64, LogId<u64>>,
-    /// The operator has made sure that the machines of removed members are off. A group needs this if the cluster no longer
-    /// knows the address of one, and so cannot ask it. One that answers at a known address is an obstacle all the same.
+    /// Confirms that the machines of removed members are switched off. This is required if the cluster no
+    /// longer knows the address of such a member, and so cannot check. A member that responds at a known
+    /// address still blocks the recovery.
     pub lost_nodes_are_off: bool,
 }
 
 impl GroupRecovery {
-    /// An order that only looks at `groups`.
+    /// Creates a dry-run request for `groups`.
     pub fn of(groups: impl IntoIterator<Item = u64>) -> Self {
         Self { groups: groups.into_iter().collect(), ..Self::default() }
     }
@@ -62,23 +65,26 @@ impl GroupRecovery {
     }
 }
 
-/// What is left of a group. From [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
+/// What remains of a group. Returned by [`RaftNode::recover_groups`](crate::RaftNode::recover_groups).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LostGroup {
-    /// Its number.
+    /// The group's number.
     pub group: u64,
-    /// Whether it can be recovered.
+    /// Whether the group can be recovered.
     pub state: LostState,
-    /// What would be lost, why it is refused, or what it waits for, in a sentence.
+    /// A human-readable explanation of what would be lost, why recovery is refused, or what it is waiting
+    /// for.
     pub detail: String,
-    /// The members of the cluster from whose replicas it can go on, each with the last entry that it would keep.
+    /// The cluster members whose replicas the group could continue from, each with the last entry that it
+    /// would keep.
     pub survivors: BTreeMap<u64, LogId<u64>>,
-    /// Whether it is refused while a node is still reading, starting or stopping its replica. That may change the answer:
-    /// ask again soon.
+    /// Whether recovery is refused while a node is still reading, starting or stopping its replica. The
+    /// result may change when the node is done, so try again soon.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pending: bool,
-    /// The slots that may lose writes in its recovery: its own, and those on their way to it. Empty unless slots can move.
+    /// The slots that may lose writes in the recovery: the group's own, and those being moved to it. Always
+    /// empty in a cluster whose slots cannot move.
     #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
     pub slots: SlotSet,
 }
@@ -88,15 +94,15 @@ pub struct LostGroup {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum LostState {
-    /// It has a majority, and needs no recovery.
+    /// The group has a majority and needs no recovery.
     HasMajority,
-    /// It can be recovered from a survivor.
+    /// The group can be recovered from a surviving replica.
     Recoverable,
-    /// It can only begin empty.
+    /// None of the group's data remains, so it can only restart empty.
     NothingLeft,
-    /// The nodes are recovering or creating it.
+    /// The group is being recovered or created.
     UnderWay,
-    /// An operator must do something else first.
+    /// Recovery is refused until an operator resolves the problem in [`LostGroup::detail`].
     Refused,
 }
 

@@ -187,7 +187,10 @@ impl<'a> Mover<'a> {
             }
             Step::Copy => return self.copy(view, &moving, &source?, target?).await,
             Step::BeginEmpty => {
-                tracing::warn!(group = to, slots = %moving.slots(), "a recovery lost all rows of these slots");
+                tracing::warn!(
+                    group = to, slots = %moving.slots(),
+                    "a recovery lost all rows of these slots"
+                );
                 let (source, target) = (source?, target?);
                 let shipment = Shipment::of(epoch, &moving, &source.survey, Content::default());
                 let piece = shipment.piece(&target.survey, &target.holdings, 0, Bytes::new());

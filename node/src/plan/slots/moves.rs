@@ -33,17 +33,17 @@ pub(in crate::plan) struct Moves {
     pub(super) obstacle: Option<String>,
 }
 
-/// A range of slots on its way to another group.
+/// A range of slots that is being moved to another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SlotMove {
-    /// The first slot.
+    /// The first slot in the range.
     pub first: u16,
-    /// The last one.
+    /// The last slot in the range (inclusive).
     pub last: u16,
-    /// The group that they leave.
+    /// The source group.
     pub from: u64,
-    /// The group that gets them.
+    /// The target group.
     pub to: u64,
 }
 

@@ -18,29 +18,31 @@ use crate::plan::view::{View, submit};
 /// How often the row is written. An attempt fails if a move has taken a step meanwhile.
 const ATTEMPTS: u32 = 20;
 
-/// How far a change of the number of groups is. From [`Node::resize`](crate::Node::resize).
+/// The progress of a change in the number of groups. Returned by [`Node::resize`](crate::Node::resize).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 #[doc(alias("split", "merge", "reshard"))]
 pub struct Resize {
-    /// How many groups have slots.
+    /// The number of groups that own slots.
     pub groups: u16,
-    /// How many are to have slots. `None` if no order is open, and no group is being split.
+    /// The target number of groups that own slots. `None` if no resize or split is in progress.
     pub goal: Option<u16>,
-    /// Whether that goal is the [split of a large group](crate::GroupPlan::split_above), and no operator's order.
+    /// Whether the goal comes from the automatic [split of a large group](crate::GroupPlan::split_above)
+    /// rather than from an operator's request.
     pub is_split: bool,
-    /// How many slots must still move for the goal.
+    /// The number of slots that must still move to reach the goal.
     pub slots_left: u16,
-    /// The move under way.
+    /// The move in progress, if any.
     pub moving: Option<SlotMove>,
-    /// The groups without slots. They are removed [after a while](crate::GroupPlan::keep_empty_for), the last one first.
+    /// The groups that own no slots. They are removed [after a while](crate::GroupPlan::keep_empty_for),
+    /// highest number first.
     pub empty_groups: Vec<u64>,
-    /// The slots that were too large to move, and have stayed.
+    /// The slots that stayed in their groups because they were too large to move.
     pub too_large: SlotSet,
-    /// The slots of which the last restore or recovery of the whole cluster has found no rows.
+    /// The slots for which the last restore or recovery of the whole cluster found no rows.
     pub emptied: SlotSet,
-    /// Why no slots move now, or why the last order was given up.
+    /// Why slots are not moving right now, or why the last resize was abandoned.
     pub obstacle: Option<String>,
 }
 

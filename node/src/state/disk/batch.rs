@@ -15,7 +15,7 @@ use crate::base::types::NodeTypes;
 use crate::plan::slots::holdings::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
 use crate::state::memory::machine::{execute_with, note_cut};
 
-/// The commands that [`DiskApp::apply`] gets. There may be none.
+/// The commands passed to [`DiskApp::apply`]. A batch may be empty.
 pub struct Batch<'a, A: Protocol> {
     content: Content<'a, A>,
     has_run: &'a mut bool,
@@ -52,11 +52,12 @@ impl<A: Protocol> fmt::Debug for Batch<'_, A> {
 }
 
 impl<A: Protocol> Batch<'_, A> {
-    /// `Some` if a restore or a recovery has cut the history here. Such a batch has no commands. If the state counts
-    /// something that clients keep, such as the numbers of events, let that go on from [`HistoryCut::resumed_at`] in
-    /// this transaction.
+    /// Returns `Some` if a restore or recovery cut the history at this point. Such a batch has no commands.
+    /// If the state has counters that clients remember, such as event numbers, make them continue from
+    /// [`HistoryCut::resumed_at`] in this transaction.
     ///
-    /// Only the first member gets this batch, before it serves. The others get the result in a snapshot.
+    /// Only the first member receives this batch, before it starts serving. The others receive the result in
+    /// a snapshot.
     pub fn history_cut(&self) -> Option<HistoryCut> {
         match self.content {
             Content::Records(_, cut) => cut,
@@ -64,12 +65,14 @@ impl<A: Protocol> Batch<'_, A> {
         }
     }
 
-    /// Calls `execute` for each command, in order, with the id of its entry. A command that a client has repeated
-    /// is left out. Returns the records that must be stored in the same transaction: each has a key, and a value
-    /// or `None` if it must be deleted.
+    /// Calls `execute` for each command in order, with the log id of its entry. Duplicates from client
+    /// retries are skipped.
+    ///
+    /// Returns the records that you must store in the same transaction. Each is a key with either a value, or
+    /// `None` if the key must be deleted.
     ///
     /// # Errors
-    /// The first one of `execute`. Do not commit then.
+    /// Returns the first error from `execute`. Do not commit in that case.
     #[allow(clippy::type_complexity)]
     pub fn run(
         self,

@@ -124,7 +124,7 @@ impl<'a> Export<'a> {
 
 pub(crate) type Open = dyn Fn(&Opening) -> Result<Box<dyn Database>, StateError> + Send + Sync;
 
-/// Opens the databases of a [`DiskApp`]. With it, [`Examination`](crate::Examination) and
+/// Opens the databases of a [`DiskApp`], so that [`Examination`](crate::Examination) and
 /// [`Survivor`](crate::Survivor) can read a state on disk.
 #[derive(Clone)]
 pub struct StateOpener {
@@ -141,7 +141,8 @@ impl fmt::Debug for StateOpener {
 }
 
 impl StateOpener {
-    /// `open` is the function that [`Node::builder_on_disk`](crate::Node::builder_on_disk) gets.
+    /// Creates an opener from the same function that you pass to
+    /// [`Node::builder_on_disk`](crate::Node::builder_on_disk).
     pub fn new<A: DiskApp>(open: impl Fn(&Opening) -> Result<A, StateError> + Send + Sync + 'static) -> Self {
         let open = move |opening: &Opening| {
             #[cfg(feature = "testing")]

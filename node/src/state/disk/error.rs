@@ -8,12 +8,12 @@ use openraft_tables::{Error as TableError, ErrorKind as TableErrorKind};
 
 type Cause = Box<dyn Error + Send + Sync>;
 
-/// Why a call of a [`DiskApp`](crate::DiskApp) has failed. `?` makes one from any error.
+/// An error from a [`DiskApp`](crate::DiskApp) method. The `?` operator converts any error into one.
 ///
-/// If the state is [damaged](Self::damaged), the node replaces it with that of another member. If there was
-/// [no room](Self::no_room), it opens the database again, applies the log again, and waits for room. After any other
-/// error of `open`, `apply` or `sync`, the replica stops and keeps its files. Any other error of a query goes
-/// only to its caller.
+/// If the state is [corrupt](Self::damaged), the node replaces it with another member's state. If the disk is
+/// [out of space](Self::no_room), the node reopens the database, replays the log, and waits for free space.
+/// After any other error from `open`, `apply` or `sync`, the replica stops and keeps its files. Any other
+/// error from a query is only returned to its caller.
 #[derive(Debug)]
 pub struct StateError {
     cause: Cause,
@@ -21,7 +21,7 @@ pub struct StateError {
 }
 
 impl StateError {
-    /// An error from a text or a boxed error.
+    /// Creates an error from a message or a boxed error.
     pub fn new(cause: impl Into<Cause>) -> Self {
         let cause = cause.into();
         match cause.downcast_ref().map(TableError::kind) {
@@ -31,19 +31,21 @@ impl StateError {
         }
     }
 
-    /// The files do not contain what was written, for example by a checksum. Do not use this for a full disk or
-    /// a missing permission: another state would not help.
+    /// Creates an error that reports corruption: the files do not contain what was written, as a checksum
+    /// might show. Do not use this for a full disk or a missing permission, where replacing the state would
+    /// not help.
     pub fn damaged(cause: impl Into<Cause>) -> Self {
         Self { cause: cause.into(), is_damage: true }
     }
 
-    /// The disk or a quota is full. An [`io::Error`] that says so counts without this, also as the source of another
-    /// error. So does every error while the disk is in fact full.
+    /// Creates an error that reports a full disk or an exhausted quota. You do not need this for an
+    /// [`io::Error`] of such a kind, even as the source of another error. Any error that occurs while the
+    /// disk is actually full is also treated this way.
     pub fn no_room(cause: impl Into<Cause>) -> Self {
         Self::new(io::Error::new(ErrorKind::StorageFull, cause))
     }
 
-    /// Whether this says that there was [no room](Self::no_room).
+    /// Whether this error reports that the disk is [out of space](Self::no_room).
     pub fn is_lack_of_room(&self) -> bool {
         let cause: &(dyn Error + 'static) = &*self.cause;
         let causes = std::iter::successors(Some(cause), |&cause| cause.source());
@@ -51,7 +53,7 @@ impl StateError {
         !self.is_damage && kinds.any(|kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
     }
 
-    /// Whether this was made by [`damaged`](Self::damaged).
+    /// Whether this error reports corruption, as created by [`damaged`](Self::damaged).
     pub fn is_damage(&self) -> bool {
         self.is_damage
     }

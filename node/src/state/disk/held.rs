@@ -16,7 +16,8 @@ use super::site::{Fate, Opened};
 /// How many views of one group may be held.
 pub(super) const HELD_AT_ONCE: usize = 1024;
 
-/// One state of a replica, for an answer that is read in steps. [`Group::hold_view`](crate::Group::hold_view) makes it, and says when it ends.
+/// A consistent view of a replica's state, for reading a result in several steps. See
+/// [`Group::hold_view`](crate::Group::hold_view), which creates it, for when it expires.
 pub struct HeldView<A: DiskApp> {
     reader: Arc<DiskReader<A>>,
     /// A task owns it, so that it ends also if this handle is forgotten.
@@ -39,10 +40,11 @@ impl<A: DiskApp> fmt::Debug for HeldView<A> {
 }
 
 impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
-    /// Calls `look` with the view, on a thread that may block. It takes its turn among the queries.
+    /// Calls `look` with the view, on a thread that may block. The call is queued together with ordinary
+    /// queries.
     ///
     /// # Errors
-    /// If the view has ended, if the state is damaged or fenced, and if `look` fails.
+    /// Fails if the view has expired, if the state is corrupt or fenced, or if `look` fails.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.

@@ -14,7 +14,8 @@ use super::site::{Opened, Site};
 use super::state::DiskState;
 use crate::base::disk_probe::{AnyDisk, Purpose};
 
-/// Tells the node what happens to a database on threads of its own. It is cheap to clone, and no call blocks.
+/// Lets a database report events from its own threads to the node. It is cheap to clone, and its methods
+/// never block.
 #[derive(Clone)]
 pub struct StateReporter(Arc<AssertUnwindSafe<Inner>>);
 
@@ -54,7 +55,7 @@ impl fmt::Debug for StateReporter {
     }
 }
 
-/// So two [`Opening`](crate::Opening)s are equal if their public fields are.
+/// All reporters are equal, so that two [`Opening`](crate::Opening)s are equal if their public fields are.
 impl PartialEq for StateReporter {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -64,14 +65,15 @@ impl PartialEq for StateReporter {
 impl Eq for StateReporter {}
 
 impl StateReporter {
-    /// The database has failed, as if a call had returned `error`. The node uses no answer that it gives from now on.
+    /// Reports that the database has failed, as if a method had returned `error`. From now on, the node does
+    /// not use any answer from it.
     pub fn failed(&self, error: StateError) {
         self.0.told.lock().failure.get_or_insert(error);
         self.pass_failure_on();
     }
 
-    /// The database has begun to wait for room on its disk, or has ended that. The node names it in its verdict, and does
-    /// not wait for it when it shuts down.
+    /// Reports that the database has started or stopped waiting for free disk space. While it is waiting, the
+    /// node reports this in its health status, and does not wait for it during shutdown.
     pub fn waits_for_room(&self, waits: bool) {
         self.0.told.lock().waits_for_room = waits;
         if let Some((state, site, _)) = self.in_service() {
@@ -84,7 +86,7 @@ impl StateReporter {
         }
     }
 
-    /// [`DiskApp::size`](crate::DiskApp::size) has changed to `bytes` without a batch.
+    /// Reports that [`DiskApp::size`](crate::DiskApp::size) has changed to `bytes` outside a batch.
     pub fn resized(&self, bytes: u64) {
         let mut told = self.0.told.lock();
         told.sizes = (told.sizes.0 + 1, bytes);
@@ -98,7 +100,8 @@ impl StateReporter {
         self.in_service().inspect(|(state, ..)| state.gauges.note_reusable(bytes));
     }
 
-    /// Whether the disk has so many bytes besides the node's reserve. Outside a running node it says yes.
+    /// Whether the disk has `bytes` of free space beyond the node's reserve. Always `true` outside a running
+    /// node.
     pub fn has_room(&self, bytes: u64) -> bool {
         self.0.disk.as_ref().is_none_or(|disk| disk.lacking(Purpose::Change(bytes)) == 0)
     }
