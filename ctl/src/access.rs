@@ -18,22 +18,23 @@ pub struct Access {
     pub token: Option<Token>,
 }
 
-/// What a client shows to the nodes.
+/// A client's credentials.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ClientAccess {
-    /// For a cluster with TLS: the certificate of this client, a file in PEM.
+    /// Client certificate (PEM), for a cluster that uses TLS.
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_trust")]
     tls_cert: Option<PathBuf>,
-    /// The private key of --tls-cert.
+    /// Private key for --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// The certificate of the CA that signs those of the nodes.
+    /// CA certificate used to verify the nodes.
     #[arg(long, value_name = "FILE", requires = "tls_cert", group = "tls_trust")]
     tls_ca: Option<PathBuf>,
-    /// In the place of --tls-ca, for nodes that have no CA: encrypt, but do not verify who answers.
+    /// Encrypt connections without verifying the node's identity. Use instead of --tls-ca if the nodes have
+    /// no CA.
     #[arg(long, requires = "tls_cert", group = "tls_trust")]
     tls_trust_anyone: bool,
-    /// For a cluster with a token: the file that contains it.
+    /// File containing the token, for a cluster that requires one.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -57,7 +58,7 @@ impl ClientAccess {
     pub fn addresses(&self, endpoints: &[String]) -> Result<Vec<String>, Failure> {
         let address = |endpoint: &String| match without_https(endpoint) {
             (_, true) if self.tls_cert.is_none() => Err(Failure::Usage(format!(
-                "{endpoint} asks for TLS: give --tls-cert, --tls-key and --tls-ca too"
+                "{endpoint} requires TLS: also pass --tls-cert, --tls-key and --tls-ca"
             ))),
             (address, _) => Ok(address.to_owned()),
         };

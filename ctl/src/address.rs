@@ -4,10 +4,10 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// There is no port.
-    #[error("`{0}` has no port; write HOST:PORT, as in 127.0.0.1:7101")]
+    #[error("`{0}` has no port; use HOST:PORT, such as 127.0.0.1:7101")]
     NoPort(String),
     /// There is no host.
-    #[error("`{0}` has no host; write HOST:PORT, as in 127.0.0.1:7101")]
+    #[error("`{0}` has no host; use HOST:PORT, such as 127.0.0.1:7101")]
     NoHost(String),
     /// The port is no number from 1 to 65535.
     #[error(
@@ -16,11 +16,12 @@ pub enum AddressError {
     BadPort(String),
     /// It is the URL of another protocol.
     #[error(
-        "`{0}` does not begin with http://; write HOST:PORT, and for a cluster with TLS also --tls-cert, --tls-key and --tls-ca"
+        "`{0}` does not begin with http://; use HOST:PORT, and if the cluster uses TLS, pass --tls-cert, \
+         --tls-key and --tls-ca"
     )]
     NotHttp(String),
     /// It is a URL with a path.
-    #[error("`{0}` has a path; write http://HOST:PORT and leave out what follows")]
+    #[error("`{0}` has a path; use only http://HOST:PORT")]
     HasPath(String),
 }
 

@@ -70,7 +70,7 @@ async fn refuse_groups(client: &Client, serving: &str) -> Result<(), String> {
     }
     // Release 0.1.0 answers with an error: it has no groups.
     let own = client.ask(serving, &Call::new(Method::GET, wire::GROUPS_PATH)).await;
-    let own = own.map_err(|error| format!("{serving} does not say whether it has groups: {error}"))?;
+    let own = own.map_err(|error| format!("cannot determine whether {serving} has groups: {error}"))?;
     let own: Vec<GroupInfo> = serde_json::from_slice(&own.body).unwrap_or_default();
     let others = client.endpoints().iter().filter(|endpoint| *endpoint != serving);
     let lists = join_all(others.map(async |endpoint| {
@@ -80,8 +80,8 @@ async fn refuse_groups(client: &Client, serving: &str) -> Result<(), String> {
     match lists.find_map(|(endpoint, list)| Some((endpoint, list.first()?.group))) {
         None => Ok(()),
         Some((endpoint, group)) => Err(format!(
-            "the cluster has groups ({endpoint} has the group {group}), and a backup from {serving} would have only the group 0: \
-             upgrade that node first"
+            "the cluster has groups ({endpoint} has group {group}), but a backup from {serving} would \
+             contain only group 0: upgrade that node first"
         )),
     }
 }
@@ -132,7 +132,7 @@ async fn restore_as(
     shown.file = name;
     let mut text = describe(&shown);
     if options.data.is_none() {
-        text += "The file is intact. With --data, --id and --address it is restored.\n";
+        text += "The backup is intact. To restore it, pass --data, --id and --address.\n";
     }
     options.output.show(&BackupSummary::of(&shown), text)?;
     // One is not given without the others.
@@ -152,8 +152,9 @@ async fn restore_as(
     });
     let restored = Restored { id, data, address, cluster };
     let text = format!(
-        "Node {id} is the only member of a new cluster now, in {}.\n\
-         Restore on one machine only: each restore makes another cluster.\n{}{}",
+        "Node {id} is now the only member of a new cluster, in {}.\n\
+         Restore on one machine only: each restore creates a separate cluster.\n\
+         {}{}",
         restored.data.display(),
         describe_replaced(&replaces),
         start(&restored)
@@ -164,16 +165,17 @@ async fn restore_as(
 /// Says which clusters a restore has replaced, and what becomes of others.
 fn describe_replaced(ids: &[String]) -> String {
     let (replaced, other) = match ids {
-        [] => ("no cluster, because the file names none".to_owned(), "the old cluster"),
+        [] => ("no cluster, because the backup contains no cluster id".to_owned(), "the old cluster"),
         ids => (
-            format!("the cluster {}", ids.join(" and ")),
-            "a later cluster, such as another restore of this file,",
+            format!("cluster {}", ids.join(" and ")),
+            "any later cluster, such as another restore of this file,",
         ),
     };
     format!(
         "It replaces {replaced}.\n\
-         Nodes of {other} would go on beside it: keep them off,\n\
-         and start their clients again. Or restore with --replaces and the id of that cluster.\n"
+         Nodes of {other} will not stop automatically.\n\
+         Keep them off and restart their clients, or restore with --replaces and that\n\
+         cluster's id.\n"
     )
 }
 
@@ -218,12 +220,12 @@ fn describe(backup: &Backup) -> String {
     let of_groups = match groups.len() {
         0 => String::new(),
         count => format!(
-            "Groups besides the group 0: {count}. Each was saved at a moment of its own, so the\n\
-             file is no single instant across groups.\n"
+            "Groups besides group 0: {count}. Each was saved at a different moment, so the\n\
+             backup is not a single point in time across groups.\n"
         ),
     };
     format!(
-        "{}: the cluster {cluster:?} up to log index {}, {bytes} bytes{time}\n{of_groups}",
+        "{}: cluster {cluster:?} up to log index {}, {bytes} bytes{time}\n{of_groups}",
         file.display(),
         last_log_id.index
     )

@@ -41,7 +41,7 @@ pub enum CallError {
     #[error("{}", .0.message)]
     Refused(ErrorBody),
     /// No node accepted it in time. Nothing was written.
-    #[error("no node took the request within {}; the last answer was: {last}", HumanTime(*within))]
+    #[error("no node accepted the request within {}; last response: {last}", HumanTime(*within))]
     Unavailable {
         /// For how long it was tried.
         within: Duration,
@@ -50,7 +50,8 @@ pub enum CallError {
     },
     /// The write may have taken effect, may take effect later, or never.
     #[error(
-        "outcome unknown: {reason}; check whether it has taken effect, or repeat it if doing it twice does no harm"
+        "outcome unknown: {reason}; check whether the request took effect, or retry it if it is safe to \
+         apply twice"
     )]
     OutcomeUnknown {
         /// What happened.
@@ -73,8 +74,7 @@ impl CallError {
     pub fn of_an_earlier_release(self, do_it: &str) -> Failure {
         match self {
             Self::Refused(ErrorBody { code: ErrorCode::UnknownRoute, .. }) => Failure::error(format!(
-                "the node that was asked runs an earlier release, which cannot {do_it}: run the newer release on all nodes \
-                 first"
+                "the node runs an earlier release, which cannot {do_it}: upgrade all nodes first"
             )),
             error => error.into(),
         }
@@ -130,7 +130,7 @@ impl Answered {
     /// Decodes the body. If it is not valid, the error says `done`: what has happened anyway.
     pub fn json<T: DeserializeOwned>(&self, done: &str) -> Result<T, Failure> {
         serde_json::from_slice(&self.answer.body)
-            .map_err(|e| Failure::error(format!("{done}, but the answer is not understood: {e}")))
+            .map_err(|e| Failure::error(format!("{done}, but the response cannot be parsed: {e}")))
     }
 }
 
@@ -196,7 +196,7 @@ impl Client {
         // If the outcome of one attempt is unknown, that of the request is unknown too, unless a later
         // attempt succeeds.
         let mut unknown: Option<String> = None;
-        let mut last = "none: no node named a leader in time".to_owned();
+        let mut last = "none (no node reported a leader in time)".to_owned();
         // The last refusal of a node. It usually names the cause, which a node that is down cannot do.
         let mut refused: Option<String> = None;
         loop {

@@ -10,16 +10,16 @@ use crate::options::{
 };
 use crate::{Commands, Program};
 
-/// An operator's commands.
+/// Cluster administration commands.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "a comment would replace the help, which each type of options has")]
 pub enum Command {
     Status(StatusOptions),
     Health(HealthOptions),
     Groups(GroupsOptions),
-    /// Show and change who is in the cluster.
+    /// List and change the cluster's members.
     ///
-    /// A new node needs no command: it is added when it joins.
+    /// New nodes need no command: they are added when they join.
     #[command(subcommand)]
     Member(MemberCommand),
     TransferLeader(TransferOptions),

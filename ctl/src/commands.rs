@@ -36,21 +36,22 @@ use crate::{Command, Program, backup, doctor, go_back, groups, members, orders, 
 pub struct Commands(Tree);
 
 // A variant without a comment has the help of its options.
-/// An operator's commands.
+/// Cluster administration commands.
 #[derive(Debug, Subcommand)]
 enum Tree {
     Status(StatusOptions),
     Health {
         #[command(flatten)]
         options: HealthOptions,
-        /// Wait until all is healthy, for so many seconds at most. Then check as without this.
+        /// Wait up to this many seconds for the check to pass, then report the result.
         #[arg(long, value_name = "SECONDS")]
         wait: Option<u32>,
-        /// Give a verdict on the whole cluster. Also fail if a group has had no leader for ten seconds, or a node takes no part
-        /// in one of its groups.
+        /// Report the health status of the whole cluster. Also fail if a group has had no leader for ten
+        /// seconds, or a replica is quarantined.
         #[arg(long = "cluster", conflicts_with = "live")]
         whole_cluster: bool,
-        /// With --cluster: also fail while a member is silent, a group has too few replicas, or replicas move.
+        /// With --cluster: also fail if a member is unreachable, a group has too few replicas, or replicas
+        /// are moving.
         #[arg(long, requires = "whole_cluster")]
         strict: bool,
     },
@@ -61,16 +62,16 @@ enum Tree {
         #[command(subcommand)]
         change: Option<Box<GroupsTree>>,
     },
-    /// Show and change who is in the cluster.
+    /// List and change the cluster's members.
     ///
-    /// A new node needs no command: it is added when it joins.
+    /// New nodes need no command: they are added when they join.
     #[command(subcommand)]
     Member(MemberTree),
     TransferLeader(TransferOptions),
     RaiseVersion {
         #[command(flatten)]
         options: RaiseOptions,
-        /// Raise the version of the application instead, so that its new commands are accepted.
+        /// Raise the application version instead, which enables the application's new commands.
         #[arg(long = "app")]
         of_app: bool,
     },
@@ -81,18 +82,20 @@ enum Tree {
     Doctor {
         #[command(flatten)]
         options: DoctorOptions,
-        /// List the entries of the log instead, without their data: all, or those in --entries=FIRST..LAST
+        /// List log entries instead, without their data. Lists all of them, unless you pass
+        /// --entries=FIRST..LAST
         #[arg(long, value_name = "FIRST..LAST", value_parser = entries::indexes)]
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "..")]
         entries: Option<Range<u64>>,
-        /// With --entries: the log of this group, not of the group 0.
+        /// With --entries: list this group's log instead of group 0's.
         #[arg(long, value_name = "NUMBER", requires = "entries")]
         group: Option<u64>,
     },
     Recover {
         #[command(flatten)]
         options: RecoverOptions,
-        /// With --new-cluster: take each group from the directory that has most of it. Only one directory is changed.
+        /// With --new-cluster: take each group from its most advanced directory. Only one directory is
+        /// modified.
         #[arg(long, requires = "new_cluster", conflicts_with = "fill_from")]
         combine: bool,
     },
@@ -114,51 +117,51 @@ enum GroupsTree {
 /// The commands of `member`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberTree {
-    /// Show the members as the leader sees them.
+    /// List the members, as seen by the leader.
     List {
         #[command(flatten)]
         cluster: ClusterOptions,
         #[command(flatten)]
         output: OutputOptions,
     },
-    /// Add a running node of this cluster that was removed, or tell the others a member's new address.
+    /// Add back a running node that was removed from this cluster, or update a member's address.
     Add {
         #[command(flatten)]
         cluster: ClusterOptions,
         #[command(flatten)]
         output: OutputOptions,
-        /// The address of the node.
+        /// The node's address.
         #[arg(value_parser = parse_node_address)]
         address: String,
-        /// Keep the node a learner until `member promote`. By default, it becomes a voter when it has caught
-        /// up.
+        /// Keep the node as a learner until `member promote`. By default, it becomes a voter once it has
+        /// caught up.
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a voter or a learner. A leader first hands over its leadership.
+    /// Remove a voter or learner. A leader transfers its leadership first.
     ///
-    /// This is refused if a group in which the node votes would be left without a majority of voters that
-    /// answer.
+    /// Refuses if a group in which the node votes would be left without a reachable majority.
     Remove {
         #[command(flatten)]
         cluster: ClusterOptions,
         #[command(flatten)]
         output: OutputOptions,
-        /// The id of the node.
+        /// The node's id.
         id: u64,
         #[command(flatten)]
         force: ForceOption,
-        /// Remove the node even if a group then has no majority of voters that answer. Its data may be lost.
+        /// Remove the node even if that leaves a group without a reachable majority. The group's data may be
+        /// lost.
         #[arg(long)]
         despite_groups: bool,
     },
-    /// Make a learner a voter, if it has caught up.
+    /// Promote a learner that has caught up to voter.
     Promote {
         #[command(flatten)]
         cluster: ClusterOptions,
         #[command(flatten)]
         output: OutputOptions,
-        /// The id of the node.
+        /// The node's id.
         id: u64,
         #[command(flatten)]
         force: ForceOption,
@@ -381,7 +384,7 @@ mod tests {
         }
         compare(&parser::<Command>(), &parser::<Commands>());
         let doctor = parser::<Commands>().find_subcommand("doctor").unwrap().get_about().unwrap().to_string();
-        assert!(doctor.starts_with("Look for damage"), "{doctor}");
+        assert!(doctor.starts_with("Check the directories"), "{doctor}");
         parser::<Commands>().debug_assert();
     }
 }

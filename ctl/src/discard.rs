@@ -15,24 +15,24 @@ use crate::wire::GROUPS_PATH;
 
 /// Drop one node's replica of a group.
 ///
-/// For a replica that has failed, or cannot leave its group. This works in every state of the replica, and needs no
-/// leader. Its data moves to a subdirectory of the node's directory.
+/// Use this for a replica that has failed or cannot leave its group. It works whatever state the replica is
+/// in, and needs no leader. The data is moved to a subdirectory of the node's data directory.
 ///
-/// The group loses a voter, as if that node had lost its disk. Check first with `groups` that the other voters are a
-/// majority.
+/// The group loses a voter, as if that node had lost its disk. First run `groups` to check that the other
+/// voters are a majority.
 #[derive(Args, Debug)]
 pub(crate) struct DiscardOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// The number of the group.
+    /// The group number.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     group: u64,
-    /// The id of the node that has the replica. It must be among the endpoints.
+    /// The id of the node that holds the replica. It must be one of the endpoints.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Drop it even if a part of its data cannot be read. That part is not kept.
+    /// Drop the replica even if some of its data is unreadable. The unreadable part is not kept.
     #[arg(long)]
     force: bool,
 }
@@ -49,7 +49,7 @@ pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
     check_one_cluster(&found)?;
     let Some((endpoint, _)) = found.iter().find(|(_, status)| status.as_ref().is_ok_and(|it| it.id == node))
     else {
-        let message = format!("node {node} is not among the endpoints that answer; nothing was changed");
+        let message = format!("node {node} is not among the endpoints that responded; nothing was changed");
         return Err(Failure::error(message));
     };
     // It is sent once: the node may have joined the group again before a second request arrives.
@@ -58,7 +58,8 @@ pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
         Verdict::Done(answer) => answer,
         Verdict::Stop(CallError::OutcomeUnknown { reason }) | Verdict::Next { reason, maybe_done: true } => {
             return Err(Failure::OutcomeUnknown(format!(
-                "outcome unknown: {reason}; the node may still be copying the data, and `groups` shows whether it has the replica"
+                "outcome unknown: {reason}; the node may still be copying the data. Run `groups` to see \
+                 whether it still has the replica"
             )));
         }
         Verdict::Stop(error) => return Err(error.of_an_earlier_release("discard a replica")),
@@ -66,7 +67,11 @@ pub(crate) async fn discard(options: DiscardOptions) -> Result<(), Failure> {
             return Err(Failure::error(reason));
         }
     };
-    let answer: Discarded = Answered { answer, attempts: 1, waited: false }.json("the replica is dropped")?;
-    let text = format!("ok, node {node} has dropped the group {group}. Its data is in\n{}\n", answer.kept_in);
+    let answer: Discarded =
+        Answered { answer, attempts: 1, waited: false }.json("the replica was dropped")?;
+    let text = format!(
+        "ok, node {node} dropped its replica of group {group}. The data was moved to\n{}\n",
+        answer.kept_in
+    );
     output.show(&answer, text)
 }

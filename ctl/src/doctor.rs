@@ -46,7 +46,7 @@ pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>
         }
     }
     let found =
-        [("damaged", damaged), ("not examined", unread)].into_iter().filter(|(_, dirs)| !dirs.is_empty());
+        [("corrupt", damaged), ("not examined", unread)].into_iter().filter(|(_, dirs)| !dirs.is_empty());
     let found: Vec<String> = found.map(|(what, dirs)| format!("{what}: {}", dirs.join(", "))).collect();
     match found.is_empty() {
         true => Ok(()),
@@ -56,7 +56,7 @@ pub(crate) async fn examine(options: DoctorOptions, opener: Option<&StateOpener>
 
 fn describe(found: &Examination) -> String {
     let Examination { dir, id, cluster, store_id, .. } = found;
-    let mut text = format!("{}: node {id} of the cluster {cluster:?}, store {store_id}\n", dir.display());
+    let mut text = format!("{}: node {id} of cluster {cluster:?}, store {store_id}\n", dir.display());
     text.extend(found.group(0).map(describe_group));
     text += &other_groups(found);
     let unexamined = unexamined(found);
@@ -65,11 +65,11 @@ fn describe(found: &Examination) -> String {
         text += &damage(found);
         text += &advice(found);
     } else if unexamined.is_empty() {
-        text += "  Every checksum is right.\n";
+        text += "  All checksums are valid.\n";
     } else {
-        text += "  Every other checksum is right.\n";
+        text += "  All other checksums are valid.\n";
     }
-    text.extend(found.obstacles.iter().map(|why| format!("No node starts on this directory: {why}\n")));
+    text.extend(found.obstacles.iter().map(|why| format!("A node cannot start on this directory: {why}\n")));
     text + "\n"
 }
 
@@ -78,25 +78,26 @@ fn advice(found: &Examination) -> String {
     let (id, dir) = (found.id, for_a_shell(&found.dir.display().to_string()));
     let has = |fault| found.groups.iter().any(|group| group.fault == Some(fault));
     let way = if has(LogFault::Contradicted) {
-        "It may have writes that the other nodes have lost, so do not replace it. Stop\n\
-         them too, and give all directories to `recover`, which compares them."
+        "This node may have writes that the others have lost, so do not replace it. Stop\n\
+         the others too, and pass all directories to `recover` to compare them."
             .to_owned()
     } else if found.is_only_voter() {
         format!(
-            "No other node votes. This command shows what is left, and how to go on with it:\n  recover {dir}\n\
+            "This node is the only voter. To see what is left and how to recover it, run:\n  \
+             recover {dir}\n\
              Or restore a backup into another directory."
         )
     } else if has(LogFault::LostVote) || has(LogFault::SetBack) {
         format!(
-            "This node can take no part in its cluster any more. If the others serve,\n\
-             `member replace {id}` lets it join again, and moves its files aside. If they have\n\
-             lost their majority, see `recover`."
+            "This node can no longer participate in its cluster. If the others are serving,\n\
+             run `member replace {id}`: the node moves its files aside and rejoins. If they\n\
+             have lost their quorum, see `recover`."
         )
     } else {
         format!(
-            "Start the node: it gets damaged entries and snapshots from the others. If it\n\
-             cannot while they serve, `member replace {id}` lets it join again. If they have\n\
-             lost their majority, see `recover`."
+            "Start the node: it repairs corrupt entries and snapshots from the others. If\n\
+             that fails while they are serving, run `member replace {id}` to let it rejoin.\n\
+             If they have lost their quorum, see `recover`."
         )
     };
     format!("Nothing was changed. Keep this directory.\n{way}\n")
@@ -119,7 +120,7 @@ fn describe_group(found: &GroupExamination) -> String {
     let _ = match &found.state {
         None => writeln!(text, "  snapshot up to  {}, {snapshot_bytes} bytes", entry(found.snapshot)),
         Some(state) => {
-            let further = if state.examined { "" } else { " or further" };
+            let further = if state.examined { "" } else { " or later" };
             writeln!(
                 text,
                 "  state on disk   up to {}{further}, {} bytes",

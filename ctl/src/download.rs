@@ -58,7 +58,7 @@ pub(crate) async fn download_checked<T>(
 
     // A line of progress would be mixed into the data on the same terminal.
     let visible = output.is_some() || !std::io::stdout().is_terminal();
-    let progress = Progress::begin_if(visible, "copying the state of a node");
+    let progress = Progress::begin_if(visible, "downloading the state from a node");
     let mut reasons = Vec::new();
     for endpoint in silent_ones_last(client).await {
         match open(client.http(), endpoint, call, patience).await {
@@ -87,7 +87,7 @@ pub(crate) async fn download_checked<T>(
             Err(reason) => reasons.push(reason),
         }
     }
-    Err(Failure::error(format!("no endpoint gives its state: {}", reasons.join("; "))))
+    Err(Failure::error(format!("cannot download the state from any endpoint: {}", reasons.join("; "))))
 }
 
 /// The endpoints in their order, with those that do not answer soon moved to the end. A node that hangs would
@@ -131,7 +131,7 @@ async fn write_file<T>(
     progress: Progress,
     check: Check<T>,
 ) -> Result<Option<T>, Failure> {
-    let failed = |e: io::Error| Failure::error(format!("{} cannot be written: {e}", file.display()));
+    let failed = |e: io::Error| Failure::error(format!("cannot write {}: {e}", file.display()));
     // Where a link leads is replaced, not the link.
     let file = &tokio::fs::canonicalize(file).await.unwrap_or_else(|_| file.to_owned());
     if tokio::fs::metadata(file).await.is_ok_and(|found| !found.is_file()) {
@@ -155,18 +155,22 @@ async fn copy(
     progress: &Progress,
 ) -> Result<(), Failure> {
     let incomplete = |why: String| {
-        Failure::error(format!("it is incomplete, the node stopped sending: {why}; run it again"))
+        Failure::error(format!(
+            "the download is incomplete because the node stopped sending: {why}; rerun the command"
+        ))
     };
     loop {
         let frame = match tokio::time::timeout(patience, body.frame()).await {
             Ok(Some(frame)) => frame.map_err(|e| incomplete(e.to_string()))?,
             Ok(None) => break,
-            Err(_) => return Err(incomplete(format!("nothing came for {}", HumanTime(patience)))),
+            Err(_) => return Err(incomplete(format!("no data received for {}", HumanTime(patience)))),
         };
         if let Ok(chunk) = frame.into_data() {
-            out.write_all(&chunk).await.map_err(|e| Failure::error(format!("the output broke off: {e}")))?;
+            out.write_all(&chunk)
+                .await
+                .map_err(|e| Failure::error(format!("cannot write the output: {e}")))?;
             progress.add(chunk.len());
         }
     }
-    out.flush().await.map_err(|e| Failure::error(format!("the output broke off: {e}")))
+    out.flush().await.map_err(|e| Failure::error(format!("cannot write the output: {e}")))
 }

@@ -21,22 +21,22 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 /// How many of them it names.
 const NAMED: usize = 20;
 
-/// Move all replicas away from a node, before it is removed.
+/// Move all replicas off a node before removing it.
 ///
-/// For a cluster with a plan of groups. It ends when the node may be switched off. If you interrupt it, the replicas
-/// still move; repeat it to see the progress.
+/// Requires a cluster with a group plan. Waits until the node can be switched off. If you interrupt the
+/// command, the replicas keep moving; rerun it to see the progress.
 ///
-/// It is refused if too few other nodes answer, and if the node is in groups outside the plan.
+/// Refuses if too few other nodes are reachable, or if the node belongs to groups outside the plan.
 #[derive(Args, Debug)]
 pub(crate) struct DrainOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// The id of the node.
+    /// The node's id.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// Take it back: the node gets its share again.
+    /// Cancel the drain, so that the node gets its share of replicas again.
     #[arg(long)]
     cancel: bool,
 }
@@ -47,9 +47,9 @@ pub(crate) async fn drain(DrainOptions { cluster, output, id, cancel }: DrainOpt
         Call::new(if cancel { Method::DELETE } else { Method::POST }, format!("{MEMBERS_PATH}{id}/drain"));
     let answered =
         client.call_anyone(&call).await.map_err(|error| error.of_an_earlier_release("drain a node"))?;
-    let progress: Drain = answered.json("the plan is changed")?;
+    let progress: Drain = answered.json("the plan was updated")?;
     if cancel {
-        return output.show(&progress, format!("ok, node {id} gets its share of the replicas\n"));
+        return output.show(&progress, format!("ok, node {id} will get its share of the replicas again\n"));
     }
     let (progress, end) = follow(&client, progress).await?;
     output.show(&progress, format!("ok, node {id} {end}\n"))
@@ -63,13 +63,13 @@ async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static
     loop {
         match progress {
             Drain { state: NodeState::Drained, .. } => {
-                return Ok((progress, "is drained: remove it, and switch it off"));
+                return Ok((progress, "is drained: you can remove it and switch it off"));
             }
             Drain { state: NodeState::Up, node, .. } => {
                 return Err(Failure::error(format!("the drain of node {node} was cancelled")));
             }
             Drain { answers: false, votes: false, ref groups, .. } if groups.is_empty() => {
-                return Ok((progress, "does not answer, and no planned group needs it: remove it"));
+                return Ok((progress, "is unreachable, and no planned group needs it: you can remove it"));
             }
             _ => {}
         }
@@ -79,13 +79,13 @@ async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static
             (said, said_at) = (now, Instant::now());
         } else if said_at.elapsed() >= STALLED_AFTER {
             let groups = &progress.groups[..progress.groups.len().min(NAMED)];
-            let which = if groups.is_empty() { String::new() } else { format!(" in the groups {groups:?}") };
-            eprintln!("{now}; no progress{which}: `status` and `health --cluster` show what is wrong");
+            let which = if groups.is_empty() { String::new() } else { format!(" in groups {groups:?}") };
+            eprintln!("{now}; no progress{which}: run `status` and `health --cluster` to see why");
             said_at = Instant::now();
         }
         sleep(PAUSE).await;
         progress = match client.call_anyone(&call).await {
-            Ok(answered) => answered.json("the drain goes on")?,
+            Ok(answered) => answered.json("the drain is still running")?,
             Err(CallError::Refused(refusal)) => return Err(Failure::error(refusal.message)),
             Err(error) => return Err(lost_sight(error)),
         };
@@ -94,13 +94,13 @@ async fn follow(client: &Client, mut progress: Drain) -> Result<(Drain, &'static
 
 fn lost_sight(error: CallError) -> Failure {
     Failure::OutcomeUnknown(format!(
-        "the drain has begun, and its progress is not known: {error}; repeat the command"
+        "the drain has started, but its progress is unknown: {error}; rerun the command"
     ))
 }
 
 fn describe(Drain { node, groups, votes, .. }: &Drain) -> String {
     match (groups.len(), votes) {
-        (0, true) => format!("node {node} still votes in the group 0"),
+        (0, true) => format!("node {node} is still a voter in group 0"),
         (0, false) => format!("node {node} is deleting its replicas"),
         (left, _) => format!("replicas left on node {node}: {left}"),
     }

@@ -130,9 +130,10 @@ async fn ask_others(client: &Client) -> Others {
                 continue;
             }
             _ if map.as_ref().is_some_and(|map| !map.silent.contains(id)) => {
-                "answers only the other members; learners and failed replicas may be missing. Add it to --endpoints"
+                "is reachable only from other members, so learners and failed replicas may not be listed. \
+                 Add it to --endpoints"
             }
-            _ => "does not answer; groups that only it has may be missing",
+            _ => "is unreachable, so groups that only it holds may not be listed",
         };
         others.warnings.push(names.annotate(&format!("node {id} {problem}")));
     }
@@ -170,7 +171,7 @@ pub(crate) async fn groups_of(client: &Client, endpoint: &str) -> Result<Vec<Gro
         return Err(format!("{endpoint}: {}", ErrorBody::message_of(answer.status, &answer.body)));
     }
     serde_json::from_slice(&answer.body)
-        .map_err(|error| format!("the answer of {endpoint} is not understood: {error}"))
+        .map_err(|error| format!("cannot parse the response from {endpoint}: {error}"))
 }
 
 /// One value for each group. Its leader and members are taken from the node with the highest term, or
@@ -187,7 +188,7 @@ fn merged(found: Vec<(&str, GroupInfo)>, places: Vec<Place>) -> Vec<Group> {
         if !info.waiting_for.is_empty() {
             group.notes.push(format!("{endpoint} is {}: {}", info.role, info.waiting_for));
         } else if info.role == "destroyed" {
-            group.notes.push(format!("{endpoint} knows that it was destroyed"));
+            group.notes.push(format!("{endpoint} reports that the group was destroyed"));
         }
     }
     for place in places {

@@ -84,7 +84,7 @@ async fn would_pass(client: &Client, call: &Call, scope: Scope) -> bool {
 /// What each endpoint is asked, and the words for a yes.
 fn probe(options: &HealthOptions) -> (Call, &'static str) {
     match options.live {
-        true => (Call::new(Method::GET, wire::HEALTH_PATH), "runs"),
+        true => (Call::new(Method::GET, wire::HEALTH_PATH), "is running"),
         false => (Call::new(Method::GET, wire::READY_PATH), "is ready"),
     }
 }
@@ -117,7 +117,8 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
     let healthy = client.endpoints().len() - unhealthy;
     if healthy > 1 && found.len() < healthy && !options.live {
         eprintln!(
-            "warning: not all endpoints give their status, which needs credentials; they may be in different clusters"
+            "warning: some endpoints did not return their status, which requires credentials; they may \
+             belong to different clusters"
         );
     }
     let names = names_of(&found);
@@ -174,7 +175,8 @@ async fn groups_health(client: &Client, found: &[Found], within: Duration) -> Re
             return Ok(health);
         }
     }
-    Err("no endpoint tells the state of the groups; only members of release 0.3.0 or later do".to_owned())
+    Err("no endpoint reported the health of the groups; this needs a member that runs release 0.3.0 or later"
+        .to_owned())
 }
 
 fn verdict(health: &GroupsHealth, names: &Names) -> String {
@@ -244,17 +246,18 @@ async fn settled(
 fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope, names: &Names) -> Result<(), String> {
     for id in &health.silent {
         let node = names.annotate(&format!("node {id}"));
-        eprintln!("warning: {node} does not answer; groups outside a plan that only it has are not known");
+        eprintln!("warning: {node} is unreachable, so unplanned groups that only it holds were not checked");
     }
     let mut lasted = health.clone();
     lasted.leaderless = lasting;
     match lasted.faults() {
         faults if !faults.is_empty() => Err(faults.join("; ")),
         _ if scope == Scope::WholeCluster && health.awaits_plan => {
-            Err("the plan of groups has not begun yet: the status of the leader says why".to_owned())
+            Err("the group plan has not started yet: see the leader's status for the reason".to_owned())
         }
         _ if scope == Scope::WholeCluster && !is_whole(health) => {
-            Err("not all members answer, or not all groups are whole and in their places".to_owned())
+            Err("a member is unreachable, a group is not fully healthy, or replicas are still moving"
+                .to_owned())
         }
         _ => Ok(()),
     }

@@ -112,7 +112,7 @@ impl HttpError {
             NoAnswer::NotSent(cause) => Self::NotSent { target, cause },
             NoAnswer::Broken(cause) => Self::NoAnswer { target, cause },
             NoAnswer::Silent(within) => {
-                Self::NoAnswer { target, cause: format!("nothing came within {}", HumanTime(within)) }
+                Self::NoAnswer { target, cause: format!("timed out after {}", HumanTime(within)) }
             }
             error => Self::NoAnswer { target, cause: error.to_string() },
         }

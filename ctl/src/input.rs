@@ -33,7 +33,7 @@ impl LineError {
 /// The limit for an input that is read into memory as a whole.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct InputLimit {
-    /// Refuse an input of more than so many MiB. All of it is held in memory, several times over.
+    /// The maximum input size, in MiB. The whole input is held in memory, several times over.
     #[arg(long, value_name = "MIB", default_value_t = 1024)]
     max_input_mb: u64,
 }
@@ -51,7 +51,7 @@ impl InputLimit {
                 (file.display().to_string(), read)
             }
         };
-        read.map_err(|error| Failure::error(format!("{name} cannot be read: {error}")))?.ok_or_else(|| {
+        read.map_err(|error| Failure::error(format!("cannot read {name}: {error}")))?.ok_or_else(|| {
             let limit = self.max_input_mb;
             Failure::error(format!(
                 "{name} is larger than the limit of {limit} MiB: split it, or raise --max-input-mb"

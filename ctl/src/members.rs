@@ -40,22 +40,22 @@ pub(crate) async fn run(command: MemberTree) -> Result<(), Failure> {
         MemberTree::List { cluster, output } => list(&cluster.client()?, output).await,
         MemberTree::Add { cluster, output, address, learner } => {
             let (id, answer) = add(&cluster.client()?, &address, learner).await?;
-            let what = if learner { "as a learner" } else { "and becomes a voter when it has caught up" };
+            let what = if learner { "as a learner" } else { "and will become a voter once it has caught up" };
             output.show(&answer, format!("ok, node {id} is a member {what}\n"))
         }
         MemberTree::Remove { cluster, output, id, force, despite_groups } => {
             let groups = if despite_groups { Groups::Ignore } else { Groups::Protect };
             let answer = remove(&cluster.client()?, id, force, groups).await?;
             let text = match answer.log_index {
-                Some(index) => format!("ok, node {id} is removed, log index {index}\n"),
-                None => format!("ok, node {id} is no member\n"),
+                Some(index) => format!("ok, node {id} was removed, log index {index}\n"),
+                None => format!("ok, node {id} is not a member\n"),
             };
             output.show(&answer, text)
         }
         MemberTree::Promote { cluster, output, id, force } => {
             let path = format!("{MEMBERS_PATH}{id}/promote{}", query(force));
             let answer = change(&cluster.client()?, Method::POST, path).await?;
-            output.show(&answer, format!("ok, node {id} votes\n"))
+            output.show(&answer, format!("ok, node {id} is a voter\n"))
         }
     }
 }
@@ -115,20 +115,21 @@ fn changed(result: Result<Answered, CallError>) -> Result<MembersAnswer, Failure
         )),
         error => error.into(),
     })?;
-    answered.json("the change is done")
+    answered.json("the change was applied")
 }
 
 /// The status of the node that leads.
 async fn leader_status(client: &Client) -> Result<NodeStatus, Failure> {
     let answered = client.call(&Call::new(Method::GET, STATUS_PATH), Repeat::Freely).await?;
-    let status: NodeStatus = answered.json("a node answers")?;
+    let status: NodeStatus = answered.json("a node responded")?;
     if status.leader == Some(status.id) {
         return Ok(status);
     }
     if let Some(leader) = leader_status_via_follower(client, &status).await {
         return Ok(leader);
     }
-    let reason = format!("no leader is known; node {} waits {}", status.id, status.waiting_for.join("; "));
+    let reason =
+        format!("no leader is known; node {} is waiting: {}", status.id, status.waiting_for.join("; "));
     Err(Failure::error(names_in([&status]).annotate(&reason)))
 }
 
@@ -148,13 +149,14 @@ async fn add(client: &Client, address: &str, learner: bool) -> Result<(u64, Memb
     let new = found.map_err(Failure::Error)?;
     if new.cluster_id.is_none() {
         return Err(Failure::error(format!(
-            "node {} at {address} is not in a cluster yet: let it join the one of {}, and it is added by itself",
+            "node {} at {address} is not in a cluster yet: have it join {}, which adds it automatically",
             new.id, ours.address
         )));
     }
     if new.cluster_id != ours.cluster_id {
         return Err(Failure::error(format!(
-            "node {} at {address} belongs to another cluster, {:?}: start it on a new directory, and let it join {}",
+            "node {} at {address} belongs to another cluster, {:?}: start it on a new directory and have it \
+             join {}",
             new.id, new.cluster, ours.address
         )));
     }

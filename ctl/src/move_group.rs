@@ -22,10 +22,11 @@ const LAGS_FOR: Duration = Duration::from_secs(5);
 /// How often the command says that it still waits.
 const SAID_EVERY: Duration = Duration::from_secs(30);
 
-/// Move a replica or the leadership of one group to a node.
+/// Move one group's replica or leadership to another node.
 ///
-/// For a cluster with a plan of groups. The group is pinned then: only a repair or a drain moves it, until --release.
-/// If you interrupt it, the replica still moves; repeat it to wait for the end.
+/// Requires a cluster with a group plan. The group is then pinned: only repairs and drains move it, until you
+/// run this with --release. If you interrupt the command, the move continues; rerun it to wait for
+/// completion.
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("order").required(true).args(["from", "leader", "release"])))]
 pub(crate) struct MoveOptions {
@@ -33,19 +34,19 @@ pub(crate) struct MoveOptions {
     cluster: ClusterOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// The number of the group.
+    /// The group number.
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     group: u64,
-    /// The node that loses its replica.
+    /// The node to move the replica from.
     #[arg(long, value_name = "ID", requires = "to")]
     from: Option<u64>,
-    /// The node that gets one.
+    /// The node to move the replica to.
     #[arg(long, value_name = "ID", requires = "from", conflicts_with_all = ["leader", "release"])]
     to: Option<u64>,
-    /// The voter that leads the group from now on, whenever it can.
+    /// Make this voter the group's preferred leader.
     #[arg(long, value_name = "ID")]
     leader: Option<u64>,
-    /// Let the plan place the group and its leader again.
+    /// Unpin the group, so that the plan places its replicas and leader again.
     #[arg(long)]
     release: bool,
 }
@@ -56,19 +57,20 @@ pub(crate) async fn move_group(options: MoveOptions) -> Result<(), Failure> {
     let (query, done) = match (replica, leader) {
         (Some((from, to)), _) => (
             format!("from={from}&to={to}"),
-            format!("node {to} has the replica of the group {group} in the place of node {from}"),
+            format!("the replica of group {group} moved from node {from} to node {to}"),
         ),
-        (None, Some(leader)) => {
-            (format!("leader={leader}"), format!("node {leader} leads the group {group}"))
-        }
-        (None, None) => (format!("release={release}"), format!("the plan places the group {group} again")),
+        (None, Some(leader)) => (
+            format!("leader={leader}"),
+            format!("node {leader} is now the preferred leader of group {group}"),
+        ),
+        (None, None) => (format!("release={release}"), format!("the plan places group {group} again")),
     };
     let call = Call::new(Method::POST, format!("{GROUPS_PATH}/{group}/move?{query}"));
     let answered =
         client.call_anyone(&call).await.map_err(|error| error.of_an_earlier_release("move a group"))?;
     let planned: Option<PlannedGroup> = match replica {
         Some((from, to)) => Some(follow(&client, group, from, to).await?),
-        None => answered.json("the plan is changed")?,
+        None => answered.json("the plan was updated")?,
     };
     output.show(&planned, format!("ok, {done}\n"))
 }
@@ -80,23 +82,24 @@ async fn follow(client: &Client, group: u64, from: u64, to: u64) -> Result<Plann
     loop {
         let answered = client.call_anyone(&look).await.map_err(|error| {
             Failure::OutcomeUnknown(format!(
-                "the move has begun, and its progress is not known: {error}; repeat the command"
+                "the move has started, but its progress is unknown: {error}; rerun the command"
             ))
         })?;
-        let plan: Option<PlanStatus> = answered.json("the move has begun")?;
+        let plan: Option<PlanStatus> = answered.json("the move has started")?;
         let planned = plan.and_then(|plan| plan.groups.into_iter().find(|it| it.group == group));
         match planned.filter(|it| it.wanted.contains(&to) && !it.wanted.contains(&from)) {
             Some(planned) if planned.is_settled => return Ok(planned),
             Some(_) => wanted_at = Instant::now(),
             None if wanted_at.elapsed() >= LAGS_FOR => {
                 return Err(Failure::error(format!(
-                    "the plan no longer moves the group {group} from node {from} to node {to}: `groups` shows where it is"
+                    "the plan is no longer moving group {group} from node {from} to node {to}: run `groups` \
+                     to see where it is"
                 )));
             }
             None => {}
         }
         if said_at.elapsed() >= SAID_EVERY {
-            eprintln!("the group {group} still moves: `groups` shows what its replicas wait for");
+            eprintln!("group {group} is still moving: run `groups` to see what its replicas are waiting for");
             said_at = Instant::now();
         }
         sleep(PAUSE).await;

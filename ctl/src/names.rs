@@ -142,8 +142,8 @@ fn replaced(lenient: &Command, arguments: &[OsString], word: &str, id: u64) -> O
 fn id_of(word: &str, found: &[Found], may_be_removed: bool) -> Result<u64, Failure> {
     if statuses(found).next().is_none() {
         let reason = found.iter().find_map(|(_, status)| status.as_ref().err());
-        let reason = reason.map_or("none answers in time", String::as_str);
-        return Err(Failure::error(format!("no endpoint says which member {word:?} is: {reason}")));
+        let reason = reason.map_or("no endpoint responded in time", String::as_str);
+        return Err(Failure::error(format!("cannot look up member {word:?}: {reason}")));
     }
     // A node that was removed, or lags, may still have the name for an earlier id.
     let leader = statuses(found).filter(|it| it.leader == Some(it.id)).max_by_key(|it| it.term);
@@ -153,8 +153,8 @@ fn id_of(word: &str, found: &[Found], may_be_removed: bool) -> Result<u64, Failu
     }
     let problem = match Vec::from_iter(ids)[..] {
         [id] => return Ok(id),
-        [] => "is neither the name of a member nor its id",
-        _ => "could mean several members, so give the decimal id",
+        [] => "is not the name or id of a member",
+        _ => "matches several members, so use the decimal id",
     };
     let known: Vec<String> = names_of(found).iter().map(|(id, name)| format!("{name} is {id}")).collect();
     let known = if known.is_empty() { "the members have no names".to_owned() } else { known.join(", ") };

@@ -16,7 +16,7 @@ use crate::{Program, Restored};
 /// How a client reaches the cluster.
 #[derive(Args, Clone, Debug)]
 pub struct ClusterOptions {
-    /// Addresses of nodes, HOST:PORT or a URL with http:// or https://, separated by commas. One that runs is
+    /// Comma-separated node addresses, as HOST:PORT or as http:// or https:// URLs. One running node is
     /// enough.
     #[arg(
         short,
@@ -25,7 +25,7 @@ pub struct ClusterOptions {
         value_parser = parse_endpoint_or_https
     )]
     pub endpoints: Vec<String>,
-    /// How long the command may take, in milliseconds, with all its attempts.
+    /// Timeout for the command, including retries, in milliseconds.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
     /// Certificate and token.
@@ -51,7 +51,7 @@ impl ClusterOptions {
 
 /// Make the nodes take a snapshot now.
 ///
-/// Every node in --endpoints takes one, and may then remove old entries of its log.
+/// Every node in --endpoints takes one, and may then purge old log entries.
 #[derive(Args, Debug)]
 pub struct SnapshotOptions {
     #[command(flatten)]
@@ -60,72 +60,72 @@ pub struct SnapshotOptions {
     pub(crate) output: OutputOptions,
 }
 
-/// Let another node lead.
+/// Transfer leadership to another node.
 ///
-/// Then the node that leads now can be stopped, and the service continues.
+/// You can then stop the previous leader without interrupting the service.
 #[derive(Args, Debug)]
 pub struct TransferOptions {
     #[command(flatten)]
     pub(crate) cluster: ClusterOptions,
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// The id of the next leader. By default, the node that has most of the log.
+    /// The id of the new leader. Defaults to the node with the most up-to-date log.
     #[arg(long)]
     pub(crate) to: Option<u64>,
 }
 
-/// End an upgrade: use the features of the new release.
+/// Finish an upgrade by enabling the new release's features.
 ///
-/// Before this, every node can go back to the earlier release. Afterwards none can, and the cluster
-/// refuses nodes of the earlier release. All members must run and answer.
+/// Until you run this, any node can roll back to the earlier release. Afterwards none can, and the cluster
+/// refuses nodes that run the earlier release. All members must be running and reachable.
 #[derive(Args, Debug)]
 pub struct RaiseOptions {
     #[command(flatten)]
     pub(crate) cluster: ClusterOptions,
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// The new version of the cluster. By default, the newest one that all members know.
+    /// The new cluster version. Defaults to the newest one that all members support.
     #[arg(long, value_name = "VERSION")]
     pub(crate) to: Option<u16>,
 }
 
 /// Prepare a stopped node's directory for an earlier release.
 ///
-/// Use this to undo an upgrade whose version was not raised yet. The directory is then ready for the
-/// release that the version of its cluster allows, 0.1.0 or 0.2.0. Nothing is lost. docs/upgrading.md
-/// explains the steps.
+/// Use this to roll back an upgrade before the cluster version is raised. It converts the directory for
+/// release 0.1.0 or 0.2.0, whichever the cluster version allows. No data is lost. See docs/upgrading.md for
+/// the steps.
 #[derive(Args, Debug)]
 pub struct GoBackOptions {
-    /// The directory of the node.
+    /// The node's data directory.
     #[arg(value_name = "DIR")]
     pub(crate) dir: PathBuf,
 }
 
-/// Save the data when most nodes are permanently lost.
+/// Recover a cluster that has permanently lost its quorum.
 ///
-/// Reads everything in the directories of stopped nodes. Shows what each holds of each group, what is
-/// damaged, and which one to take. Changes no byte. With --new-cluster, the node of that directory
-/// becomes the only member of a new cluster. This is also the way out for a cluster of one node whose log
-/// is damaged. docs/recovery.md explains each step.
+/// Reads the directories of stopped nodes in full, without changing them. Shows what each holds of each
+/// group, what is corrupt, and which one to use. With --new-cluster, that directory's node becomes the only
+/// member of a new cluster. This also recovers a single-node cluster with a corrupt log. See docs/recovery.md
+/// for the steps.
 #[derive(Args, Debug)]
 pub struct RecoverOptions {
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// The directories of the nodes that are not lost.
+    /// The data directories of the surviving nodes.
     #[arg(required = true, value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
-    /// Make a new cluster from the directory. This is refused while another member answers.
+    /// Create a new cluster from the directory. Refuses if another member is still reachable.
     #[arg(long)]
     pub(crate) new_cluster: bool,
-    /// With --new-cluster: the new address of the node. By default, it keeps its address.
+    /// With --new-cluster: the node's new address. Defaults to its current address.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, requires = "new_cluster")]
     pub(crate) address: Option<String>,
-    /// With --new-cluster: another directory that is left, from which damaged entries and snapshots are
-    /// taken. It is only read.
+    /// With --new-cluster: repair corrupt entries and snapshots from this other surviving directory, which is
+    /// not modified.
     #[arg(long, value_name = "DIR", requires = "new_cluster")]
     pub(crate) fill_from: Vec<PathBuf>,
-    /// Whether the program keeps its snapshots outside the store, so that it is no damage if there are none.
-    /// By default, --new-cluster assumes this of a single directory without any snapshot.
+    /// Whether the application keeps its snapshots outside the store, so that missing snapshots do not count
+    /// as corruption. By default, --new-cluster assumes this for a single directory without any snapshot.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) own_snapshots: Option<bool>,
     /// Says how to start the node.
@@ -140,7 +140,7 @@ impl RecoverOptions {
     }
 }
 
-/// Show all groups, with leader, members, size and load.
+/// List all groups with their leader, members, size and load.
 #[derive(Args, Debug)]
 pub struct GroupsOptions {
     #[command(flatten)]
@@ -149,22 +149,21 @@ pub struct GroupsOptions {
     pub(crate) output: OutputOptions,
 }
 
-/// Look for damage in the directories of stopped nodes.
+/// Check the directories of stopped nodes for corruption.
 ///
-/// Reads everything, and compares every entry and every snapshot with its checksum. If something is
-/// damaged, the exit code is 1.
+/// Verifies the checksum of every entry and snapshot, and exits with 1 if anything is corrupt.
 ///
-/// Changes no byte, and works on a read-only disk.
+/// Changes nothing, and works on a read-only disk.
 #[derive(Args, Debug)]
 pub struct DoctorOptions {
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// The directories of stopped nodes.
+    /// The data directories of stopped nodes.
     #[arg(required = true, value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
 }
 
-/// Show each node: its role, its log, and what it waits for.
+/// Show each node's role, log and what it is waiting for.
 #[derive(Args, Debug)]
 pub struct StatusOptions {
     /// Refresh the output every second, until Ctrl-C.
@@ -176,57 +175,58 @@ pub struct StatusOptions {
     pub(crate) output: OutputOptions,
 }
 
-/// Check that every endpoint can serve; if not, exit with 1.
+/// Check that every endpoint can serve, or exit with 1.
 ///
-/// For scripts that wait for a cluster, and for health checks of containers. In a container, check only
-/// its own node: --endpoints 127.0.0.1:PORT. If a failed check restarts the container, use --live,
-/// because a restart does not help a node that waits for others.
+/// Use this in scripts that wait for a cluster, and in container health checks. A container should check only
+/// its own node: --endpoints 127.0.0.1:PORT. If a failed check restarts the container, use --live, because
+/// restarting does not help a node that is waiting for others.
 ///
-/// It also fails if the endpoints belong to different clusters. It warns of groups without a leader.
+/// Also fails if the endpoints belong to different clusters, and warns about groups without a leader.
 #[derive(Args, Debug)]
 pub struct HealthOptions {
     #[command(flatten)]
     pub(crate) cluster: ClusterOptions,
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// Only check that the process answers, not that it can serve requests.
+    /// Check only that the process responds, not that it can serve requests.
     #[arg(long)]
     pub(crate) live: bool,
 }
 
-/// Write the whole state into one file.
+/// Back up the whole state to one file.
 ///
-/// `restore` makes a new cluster from the file. It contains every write that was acknowledged before the
-/// backup began. It has a checksum, and replaces an earlier file only when it is complete. Its content is
-/// a snapshot of the application, which other programs cannot read.
+/// `restore` creates a new cluster from the file. It contains every write acknowledged before the backup
+/// started, as an application snapshot that other programs cannot read. It is checksummed, readable only by
+/// its owner, and replaces an existing file only once it is complete.
 ///
-/// It has all groups, each from a moment of its own, and fails if one is missing. Only its owner can read the file.
+/// Every group is included, each saved at a different moment. The backup fails if one is missing.
 #[derive(Args, Debug)]
 pub struct BackupOptions {
     #[command(flatten)]
     pub(crate) cluster: ClusterOptions,
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// Use the node's present state, which may be old. By default, the node first catches up with the leader.
+    /// Use the node's current state, which may be out of date. By default, the node first catches up with the
+    /// leader.
     #[arg(long)]
     pub(crate) stale: bool,
     /// The file to write, or - for standard output.
     pub(crate) file: PathBuf,
 }
 
-/// Check a backup, or make a new cluster from it.
+/// Verify a backup, or create a new cluster from it.
 ///
-/// This needs no running cluster. The new node starts alone with the whole state, and other nodes can
-/// join it. So restore on one machine only. The new cluster and the old one refuse each other. To replace
+/// No running cluster is needed. The new node starts alone with the whole state, and the other nodes then
+/// join it, so restore on one machine only. The new and old clusters refuse to talk to each other. To replace
 /// the old cluster, stop all its nodes first.
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("node").multiple(true).requires_all(["data", "id", "address"])))]
 pub struct RestoreOptions {
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// The file that `backup` wrote.
+    /// The file written by `backup`.
     pub(crate) file: PathBuf,
-    /// The directory of the new node. It must be empty, or not exist yet.
+    /// The new node's data directory. It must be empty or not exist yet.
     #[arg(long, group = "node")]
     pub(crate) data: Option<PathBuf>,
     /// The id of the new node.
@@ -235,11 +235,11 @@ pub struct RestoreOptions {
     /// The address at which other nodes and clients reach the new node.
     #[arg(long, group = "node", value_name = "HOST:PORT", value_parser = parse_address)]
     pub(crate) address: Option<String>,
-    /// The name of the new cluster. By default, the name of the old one.
+    /// The name of the new cluster. Defaults to the old cluster's name.
     #[arg(long, requires = "node")]
     pub(crate) name: Option<String>,
-    /// Also replace this cluster, which the file does not know: for example an earlier restore of the same file.
-    /// `status --json` shows its id. May be repeated.
+    /// Also replace a cluster that the backup does not know about, such as an earlier restore of the same
+    /// file. `status --json` shows its id. May be repeated.
     #[arg(long, requires = "node", value_name = "CLUSTER_ID", value_parser = parse_cluster_id)]
     pub(crate) replaces: Vec<ClusterId>,
 }
@@ -247,7 +247,7 @@ pub struct RestoreOptions {
 fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
     let id = u128::from_str_radix(text, 16).ok().map(ClusterId);
     id.filter(|id| id.to_string().eq_ignore_ascii_case(text))
-        .ok_or("give the 32 hexadecimal digits that `status --json` shows as cluster_id")
+        .ok_or("expected the 32 hexadecimal digits that `status --json` shows as cluster_id")
 }
 
 impl RestoreOptions {
@@ -265,7 +265,7 @@ impl RestoreOptions {
 /// The commands of `member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// Show the members as the leader sees them.
+    /// List the members, as seen by the leader.
     List {
         /// The nodes to ask.
         #[command(flatten)]
@@ -274,7 +274,7 @@ pub enum MemberCommand {
         #[command(flatten)]
         output: OutputOptions,
     },
-    /// Add a running node of this cluster that was removed, or tell the others a member's new address.
+    /// Add back a running node that was removed from this cluster, or update a member's address.
     Add {
         /// The nodes to ask.
         #[command(flatten)]
@@ -282,18 +282,17 @@ pub enum MemberCommand {
         /// How the result is printed.
         #[command(flatten)]
         output: OutputOptions,
-        /// The address of the node.
+        /// The node's address.
         #[arg(value_parser = parse_node_address)]
         address: String,
-        /// Keep the node a learner until `member promote`. By default, it becomes a voter when it has caught
-        /// up.
+        /// Keep the node as a learner until `member promote`. By default, it becomes a voter once it has
+        /// caught up.
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a voter or a learner. A leader first hands over its leadership.
+    /// Remove a voter or learner. A leader transfers its leadership first.
     ///
-    /// This is refused if a group in which the node votes would be left without a majority of voters that
-    /// answer.
+    /// Refuses if a group in which the node votes would be left without a reachable majority.
     Remove {
         /// The nodes to ask.
         #[command(flatten)]
@@ -301,13 +300,13 @@ pub enum MemberCommand {
         /// How the result is printed.
         #[command(flatten)]
         output: OutputOptions,
-        /// The id of the node.
+        /// The node's id.
         id: u64,
-        /// Whether it begins although voters do not answer.
+        /// Whether to proceed even if voters are unreachable.
         #[command(flatten)]
         force: ForceOption,
     },
-    /// Make a learner a voter, if it has caught up.
+    /// Promote a learner that has caught up to voter.
     Promote {
         /// The nodes to ask.
         #[command(flatten)]
@@ -315,19 +314,19 @@ pub enum MemberCommand {
         /// How the result is printed.
         #[command(flatten)]
         output: OutputOptions,
-        /// The id of the node.
+        /// The node's id.
         id: u64,
-        /// Whether it begins although voters do not answer.
+        /// Whether to proceed even if voters are unreachable.
         #[command(flatten)]
         force: ForceOption,
     },
 }
 
-/// Whether a change begins although voters do not answer.
+/// Whether a change proceeds even if voters are unreachable.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ForceOption {
-    /// Make the change even if too few voters answer. The cluster then accepts no writes until enough of them
-    /// run again.
+    /// Make the change even if too few voters are reachable. The cluster then accepts no writes until enough
+    /// of them are back.
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -17,8 +17,9 @@ pub async fn transfer_leader(options: TransferOptions) -> Result<(), Failure> {
     let path = path_to(wire::TRANSFER_PATH, options.to);
     let call = Call::new(Method::POST, path);
     let answered = options.cluster.client()?.call(&call, Repeat::Freely).await?;
-    let answer: TransferAnswer = answered.json("leadership is handed over")?;
-    let what = if options.to == Some(answer.from) { "leads already" } else { "leads no more" };
+    let answer: TransferAnswer = answered.json("leadership was transferred")?;
+    let what =
+        if options.to == Some(answer.from) { "is already the leader" } else { "is no longer the leader" };
     options.output.show(&answer, format!("ok, node {} {what}\n", answer.from))
 }
 
@@ -32,18 +33,17 @@ pub async fn raise_version(options: RaiseOptions) -> Result<(), Failure> {
     let call = Call::new(Method::POST, path_to(wire::RAISE_VERSION_PATH, options.to));
     let answered = options.cluster.client()?.call(&call, Repeat::Freely).await;
     let answered = answered.map_err(|error| error.of_an_earlier_release("raise the version"))?;
-    let answer: VersionAnswer = answered.json("the version is raised")?;
-    options.output.show(&answer, format!("ok, the cluster has version {}\n", answer.cluster_version))
+    let answer: VersionAnswer = answered.json("the version was raised")?;
+    options.output.show(&answer, format!("ok, the cluster version is {}\n", answer.cluster_version))
 }
 
 /// Raises the version of the application.
 pub(crate) async fn raise_app_version(options: RaiseOptions) -> Result<(), Failure> {
     let call = Call::new(Method::POST, path_to(openraft_node::api::RAISE_APP_VERSION_PATH, options.to));
     let answered = options.cluster.client()?.call(&call, Repeat::Freely).await;
-    let answered =
-        answered.map_err(|error| error.of_an_earlier_release("raise the version of the application"))?;
-    let answer: serde_json::Value = answered.json("the version is raised")?;
-    options.output.show(&answer, format!("ok, the application has version {}\n", answer["app_version"]))
+    let answered = answered.map_err(|error| error.of_an_earlier_release("raise the application version"))?;
+    let answer: serde_json::Value = answered.json("the version was raised")?;
+    options.output.show(&answer, format!("ok, the application version is {}\n", answer["app_version"]))
 }
 
 /// Tells every endpoint to take a snapshot.
@@ -72,5 +72,5 @@ async fn request_snapshot(client: &Client, endpoint: &str, call: &Call) -> Resul
         return Err(format!("{endpoint}: {}", ErrorBody::message_of(answer.status, &answer.body)));
     }
     serde_json::from_slice(&answer.body)
-        .map_err(|e| format!("{endpoint} received the request, but its answer is not understood: {e}"))
+        .map_err(|e| format!("{endpoint} received the request, but its response cannot be parsed: {e}"))
 }

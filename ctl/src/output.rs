@@ -10,7 +10,7 @@ use crate::exit::Failure;
 /// How a command prints its result.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct OutputOptions {
-    /// Print the result as JSON, each object on one line.
+    /// Print the result as JSON, one object per line.
     #[arg(long)]
     pub json: bool,
 }
@@ -43,5 +43,5 @@ pub fn say(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     out.write_all(text.as_ref())
         .and_then(|()| out.flush())
-        .map_err(|e| Failure::error(format!("standard output cannot be written: {e}")))
+        .map_err(|e| Failure::error(format!("cannot write to standard output: {e}")))
 }

@@ -20,9 +20,8 @@ use crate::progress::Progress;
 /// The page that leads an operator through it.
 pub const PAGE: &str = "docs/recovery.md";
 
-const OWN_SNAPSHOTS: &str = "\
-    The directory has no snapshot, so the program must keep its own. If it does not, the node\n\
-    will not start: recover another directory then.\n";
+const OWN_SNAPSHOTS: &str = "The directory has no snapshot, so the application is assumed to keep its own.\n\
+                             If it does not, the node will not start: recover another directory instead.\n";
 
 /// Shows the directories, or makes a new cluster from one.
 pub async fn recover(program: &str, options: RecoverOptions) -> Result<(), Failure> {
@@ -122,7 +121,10 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
 fn describe(survivor: &Survivor, answering: &[String]) -> String {
     let Survivor { dir, id, cluster, .. } = survivor;
     let mut text = format!(
-        "{}: node {id} of the cluster {cluster:?}\n  last entry      {}\n  committed       {}, or later\n  snapshot up to  {}\n",
+        "{}: node {id} of cluster {cluster:?}\n  \
+         last entry      {}\n  \
+         committed       {}, or later\n  \
+         snapshot up to  {}\n",
         dir.display(),
         entry(survivor.last_log_id),
         entry(survivor.committed),
@@ -137,10 +139,10 @@ fn describe(survivor: &Survivor, answering: &[String]) -> String {
     text += &unexamined(&survivor.examination);
     text += &damage(&survivor.examination);
     if survivor.unfinished {
-        text += "  A recovery was begun here and not finished.\n";
+        text += "  A recovery was started on this directory, but did not finish.\n";
     }
     for who in answering {
-        let _ = writeln!(text, "  Careful: {who}.");
+        let _ = writeln!(text, "  Warning: {who}.");
     }
     text + "\n"
 }
@@ -152,8 +154,8 @@ async fn make_new_cluster(
 ) -> Result<(), Failure> {
     let [dir] = &options.dirs[..] else {
         return Err(Failure::Usage(
-            "--new-cluster takes one directory: the one that holds the most. Without --new-cluster the command names it. \
-             --combine takes each group from its best directory"
+            "--new-cluster takes one directory, the most advanced one. Run without --new-cluster to find it, \
+             or add --combine to take each group from its best directory"
                 .to_owned(),
         ));
     };
@@ -215,20 +217,21 @@ async fn carry_out(
         result["combination"] = json!({ "dir": dir.display().to_string(), "groups": groups, "losses": losses, "cautions": cautions });
     }
     let of_groups = if has_groups {
-        "It leads its other groups alone too. Groups that only other nodes had are lost.\n\
-         With a plan, `recover-groups` then names them, and can let them begin empty.\n\
-         With keys, every slot may have lost writes; `groups resize` then names the slots without any rows.\n"
+        "It is also the only member of its other groups. Groups that only other nodes\n\
+         held are lost; with a plan, `recover-groups` lists them and can restart them\n\
+         empty. If the application uses keys, any slot may have lost writes, and\n\
+         `groups resize` lists the slots that have no rows left.\n"
     } else {
         ""
     };
     let text = format!(
-        "Node {id} is the only member of a new cluster now. It keeps all entries up to {last}.\n{of_groups}\
-         {}Give them their other options as before, such as those for TLS and the token.\n\
-         Move the old directories aside, and delete them only when the new cluster\n\
-         serves all your data.\n",
+        "Node {id} is now the only member of a new cluster. It keeps all entries up to {last}.\n\
+         {of_groups}{}Keep the nodes' other options, such as those for TLS and the token.\n\
+         Move the old directories aside, and keep them until the new cluster serves\n\
+         all your data.\n",
         how_to_start(&recovery, options)
     );
-    let progress = Progress::begin(format_args!("making a new cluster from {}", dir.display()));
+    let progress = Progress::begin(format_args!("creating a new cluster from {}", dir.display()));
     recovery.carry_out().await.map_err(failure)?;
     drop(progress);
     options.output.show(&result, text)
@@ -240,7 +243,8 @@ fn how_to_start(Recovery { id, dir, address, .. }: &Recovery, options: &RecoverO
             start(&crate::Restored { id: *id, data: dir.clone(), address: address.clone(), cluster })
         }
         None => format!(
-            "Start it as before. Let each further node join it at {address}, with an empty\ndirectory.\n"
+            "Start it as before. Then have the other nodes join it at {address},\n\
+             each on an empty directory.\n"
         ),
     }
 }
@@ -258,10 +262,11 @@ fn has_purged_without_snapshots(survivor: &Survivor) -> bool {
 fn announce(dir: &Path, Recovery { changes, copy, .. }: &Recovery) -> String {
     let mut text = String::new();
     if !changes.is_empty() {
-        let _ = write!(text, "{} cannot be taken as it is:\n{}", dir.display(), list("", changes));
+        let _ =
+            write!(text, "{} must be changed before it can be used:\n{}", dir.display(), list("", changes));
     }
     if let Some(copy) = copy {
-        let _ = writeln!(text, "A copy of it is kept first, in {}.", copy.display());
+        let _ = writeln!(text, "The directory is first copied to {}.", copy.display());
         text += "If you have a backup with a higher log index, restore that instead.\n";
     }
     text

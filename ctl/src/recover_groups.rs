@@ -25,29 +25,31 @@ const READ_WITHIN: Duration = Duration::from_secs(600);
 /// The command ends if no further group is recovered for this time.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// Recover groups that have lost their majority for good.
+/// Recover groups that have permanently lost their quorum.
 ///
-/// For a cluster with a plan of groups, whose group 0 has a majority. First switch the lost nodes off, and remove them
-/// with `member remove`. Each group goes on from the best replica that is left. The other groups serve meanwhile.
+/// Requires a cluster with a group plan, and a quorum in group 0. First switch the lost nodes off and remove
+/// them with `member remove`. Each group then continues from its best surviving replica, while the other
+/// groups keep serving.
 ///
-/// Without --accept-loss, it says what would be lost, and stops nothing. The survivors read their replicas for that,
-/// and repair the damage that they find.
+/// Without --accept-loss, this only reports what would be lost, and stops nothing. The survivors read their
+/// replicas for the report, and repair any corruption that they find.
 #[derive(Args, Debug)]
 pub(crate) struct RecoverGroupsOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// The groups. By default, all that have no majority.
+    /// The groups to recover. Defaults to all groups without a quorum.
     #[arg(value_name = "GROUP")]
     groups: Vec<u64>,
-    /// Recover them. Acknowledged writes that only the lost nodes had are gone.
+    /// Perform the recovery. Acknowledged writes that only the lost nodes had are gone.
     #[arg(long)]
     accept_loss: bool,
-    /// With --accept-loss: let a group of which nothing is left begin empty.
+    /// With --accept-loss: restart a group empty if none of its data remains.
     #[arg(long, requires = "accept_loss")]
     empty: bool,
-    /// You have made sure that the machines of removed members are off. Needed if the cluster no longer knows the address of one.
+    /// Confirm that the machines of removed members are switched off. Required if the cluster no longer knows
+    /// the address of one of them.
     #[arg(long)]
     lost_nodes_are_off: bool,
 }
@@ -68,14 +70,17 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     let in_words = |text: &str| if output.json { Ok(()) } else { say(fitted(format!("{text}\n"))) };
     let lost = numbers(&found, |state| state != LostState::HasMajority);
     if lost.is_empty() {
-        return in_words("No group needs a recovery. Nothing was changed.");
+        return in_words("No group needs recovery. Nothing was changed.");
     }
     if !accept_loss {
         let is_empty = found.iter().any(|group| group.state == LostState::NothingLeft);
-        let empty =
-            if is_empty { " With --empty too, those of which nothing is left begin empty." } else { "" };
+        let empty = if is_empty {
+            " Add --empty to restart those with no remaining data as empty groups."
+        } else {
+            ""
+        };
         return in_words(&format!(
-            "Nothing was changed. --accept-loss recovers the groups that are not refused.{empty}"
+            "Nothing was changed. Pass --accept-loss to recover the groups that are not refused.{empty}"
         ));
     }
     // Only what was shown as possible is requested, and no group that was shown with a survivor may be empty.
@@ -97,16 +102,16 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     left.extend(follow(&cluster, under_way).await?);
     for LostGroup { group, slots, .. } in &at_risk {
         if left.iter().all(|other| other.group != *group) {
-            in_words(&format!("group {group} is recovered: the slots {slots} may have lost writes"))?;
+            in_words(&format!("group {group} was recovered: slots {slots} may have lost writes"))?;
         }
     }
     let done = lost.len() - left.len();
     match left.first() {
         None => {
-            in_words(&format!("ok, recovered groups: {done}. The plan gives them their other replicas now"))
+            in_words(&format!("ok, recovered groups: {done}. The plan will now rebuild their other replicas"))
         }
         Some(first) => Err(Failure::error(format!(
-            "{done} of {} groups are recovered, and {} not; {}",
+            "recovered {done} of {} groups, with {} left; {}",
             lost.len(),
             left.len(),
             describe(first).trim_end()
@@ -149,7 +154,7 @@ async fn follow(cluster: &Asked, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
         } else if since.elapsed() >= STALLED_AFTER {
             let waiting = describe(waiting);
             return Err(Failure::OutcomeUnknown(format!(
-                "the nodes go on by themselves; {}",
+                "the recovery continues in the background; {}",
                 waiting.trim_end()
             )));
         }
@@ -157,7 +162,7 @@ async fn follow(cluster: &Asked, mut groups: Vec<LostGroup>) -> Result<Vec<LostG
         let asked = look(cluster, &numbers(&groups, |_| true)).await;
         groups = asked.map_err(|failure| {
             Failure::OutcomeUnknown(format!(
-                "the recovery has begun, and its progress is not known: {failure}"
+                "the recovery has started, but its progress is unknown: {failure}"
             ))
         })?;
     }
@@ -204,7 +209,7 @@ async fn ask(cluster: &Asked, method: Method, query: &str) -> Result<Answered, C
 
 fn read(answered: Result<Answered, CallError>) -> Result<Vec<LostGroup>, Failure> {
     let answered = answered.map_err(|error| error.of_an_earlier_release("recover groups"))?;
-    answered.json("the node has answered")
+    answered.json("the node responded")
 }
 
 fn list(numbers: &[u64]) -> String {
@@ -217,7 +222,6 @@ fn numbers(groups: &[LostGroup], fits: impl Fn(LostState) -> bool) -> Vec<u64> {
 
 fn describe(LostGroup { group, state, detail, slots, .. }: &LostGroup) -> String {
     let refused = if *state == LostState::Refused { " is refused" } else { "" };
-    let at_risk =
-        if slots.is_empty() { String::new() } else { format!("; the slots {slots} may lose writes") };
+    let at_risk = if slots.is_empty() { String::new() } else { format!("; slots {slots} may lose writes") };
     format!("group {group}{refused}: {detail}{at_risk}\n")
 }

@@ -21,19 +21,23 @@ use crate::status::{answering, check_one_cluster, is_of_an_earlier_release, node
 use crate::table::Found;
 use crate::wire::{GROUPS_PATH, MEMBERS_PATH};
 
-const ABOUT: &str = "Let a node come back with a new store";
+const ABOUT: &str = "Let a node rejoin with a new store";
 
 /// The help is no comment, because it has the program's advice in it.
 fn long_about() -> String {
-    let start = way_to_join()
-        .unwrap_or("start it afterwards on a new directory, with --join and the address of a member");
+    let start =
+        way_to_join().unwrap_or("start it afterwards on a new directory, with --join and a member's address");
     format!(
         "{ABOUT}.\n\n\
-    For a node whose directory was set back to an older copy, is damaged, or is lost. The cluster and all groups remove the old \
-    store. The node moves its old files into a subdirectory, and joins again. If it does not run, {start}.\n\n\
-    A sound member is left as it is, so you can repeat the command, also after an interruption. Have the node among the endpoints \
-    then, because the cluster forgets its address. The command fails for an id that no member and no group knows.\n\n\
-    It is refused if the cluster or a group has no majority without the node, and if the node may have the only true copy. Groups that only a silent node has are not known: keep its old directory."
+         Use this for a node whose directory is lost, corrupt, or was rolled back to an older copy. The \
+         cluster and all groups remove the old store, and the node moves its old files into a subdirectory \
+         and rejoins. If the node is not running, {start}.\n\n\
+         A healthy member is left unchanged, so you can safely rerun the command, even after an \
+         interruption. When you do, include the node in the endpoints, because the cluster forgets its \
+         address. The command fails if no member or group knows the id.\n\n\
+         It refuses if the cluster or a group has no majority without the node, or if the node may hold the \
+         only correct copy. It cannot see groups that only an unreachable node holds, so keep that node's \
+         old directory."
     )
 }
 
@@ -47,7 +51,7 @@ pub(crate) struct ReplaceOptions {
     cluster: ClusterOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// The id of the node.
+    /// The node's id.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
 }
@@ -76,7 +80,8 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     }
     let others = client.of(others).ok_or_else(|| {
         Failure::error(format!(
-            "no member other than node {id} answers. If there is none, keep its directory, and see `recover`"
+            "no member other than node {id} is reachable. If there is no other member, keep its directory \
+             and see `recover`"
         ))
     })?;
 
@@ -84,16 +89,17 @@ pub(crate) async fn replace(ReplaceOptions { cluster, output, id }: ReplaceOptio
     let call = Call::new(Method::POST, format!("{MEMBERS_PATH}{id}/replace{query}"));
     let answered = others.call_anyone(&call).await.map_err(|error| match error {
         CallError::OutcomeUnknown { reason } => {
-            Failure::OutcomeUnknown(format!("outcome unknown: {reason}; repeat the command"))
+            Failure::OutcomeUnknown(format!("outcome unknown: {reason}; rerun the command"))
         }
         error => error.of_an_earlier_release("replace a node"),
     })?;
-    let replacement: Replacement = answered.json("the node is replaced")?;
+    let replacement: Replacement = answered.json("the node was replaced")?;
     let is_known = node.is_some() || was_listed || !replacement.groups.is_empty();
     if replacement.node == ReplacedNode::Removed && !is_known && !is_in_a_group(&client, &found, id).await {
         return Err(Failure::error(format!(
-            "node {id} is no member, and no group names it, so nothing was changed: check the id with `member list`. If an \
-             earlier command has removed the node, {}, or repeat this with it among the endpoints",
+            "node {id} is not a member of the cluster or of any group, so nothing was changed: check the id \
+             with `member list`. If an earlier run already removed the node, {}, or rerun this command with \
+             the node among the endpoints",
             way_to_join().unwrap_or("start it on a new directory with --join")
         )));
     }
@@ -161,29 +167,31 @@ async fn until_member(client: &Client, id: u64) {
 
 fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementReport) -> String {
     let node = match (replacement.node, member) {
-        (ReplacedNode::TakesPart, _) => "takes part in its cluster, and stays as it is",
-        (_, true) => "is a member again, with a new store, and catches up",
+        (ReplacedNode::TakesPart, _) => "is an active member of its cluster, and was left unchanged",
+        (_, true) => "has rejoined with a new store, and is catching up",
         (ReplacedNode::Restarts, _) => {
-            "is removed, and has stopped. Start it again: it moves its old files aside, and joins with a new store"
+            "was removed and has stopped. Start it again: it will move its old files aside and rejoin with a \
+             new store"
         }
         (ReplacedNode::Joins, _) => {
-            "is removed, and asks to join with a new store; `status` shows what it waits for"
+            "was removed, and is trying to rejoin with a new store; `status` shows what it is waiting for"
         }
         _ => {
-            let usual = "Start it on a new directory, with --join and the address of a member: a list that names only itself \
-                         would form a second cluster";
+            let usual = "Start it on a new directory, with --join and a member's address: a node list \
+                         containing only itself would bootstrap a second cluster";
             let start =
                 way_to_join().map_or(usual.to_owned(), |advice| format!("To bring it back, {advice}"));
             &format!(
-                "is no member, and was not told to join. {start}. Keep its old directory, which may have the only copy of a group; \
-                 if so, start it there and run `member add ADDRESS`"
+                "is not a member, and was not told to rejoin. {start}. Keep its old directory, which may \
+                 hold the only copy of a group; if it does, start the node on that directory and run `member \
+                 add ADDRESS`"
             )
         }
     };
     let groups = match replacement.groups.len() {
         0 => String::new(),
         count => format!(
-            "groups that have removed its old replica: {count}; the program must let it join them again\n"
+            "groups that removed its old replica: {count}; the application must make the node rejoin them\n"
         ),
     };
     format!("ok, node {id} {node}\n{groups}")

@@ -18,16 +18,16 @@ use crate::wire::ErrorBody;
 /// The routes that each endpoint is asked for.
 const ROUTES: [&str; 7] = ["status", "cluster", "cluster/groups", "groups", "plan", "history", "metrics"];
 
-/// Print what a bug report needs, without data or secrets.
+/// Print details for a bug report, without data or secrets.
 ///
-/// It prints one JSON document: of each endpoint its status, its view of the others, its groups, the plan, its last ten
-/// minutes and its metrics. That has the names and addresses of the nodes, and what the application adds to the status.
-/// Add the nodes' logs yourself.
+/// Prints one JSON document with each endpoint's status, view of the other nodes, groups, plan, last ten
+/// minutes of history, and metrics. This includes the nodes' names and addresses, and anything that the
+/// application adds to the status. Attach the nodes' logs separately.
 #[derive(Args, Debug)]
 pub(crate) struct ReportOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// Also list the names and sizes of the files in this directory of a node, which may run.
+    /// Also list the names and sizes of the files in this data directory. Its node may be running.
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
 }

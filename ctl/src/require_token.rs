@@ -11,17 +11,18 @@ use crate::http::Call;
 use crate::options::ClusterOptions;
 use crate::output::OutputOptions;
 
-/// Make the nodes demand the token from each other.
+/// Require the token on connections between nodes.
 ///
-/// Then a node without the token can neither join nor start as a member. All members must answer, and send the same
-/// token. A cluster that was formed with a token requires it already. docs/security.md explains the steps.
+/// A node without the token can then neither join nor start as a member. All members must be reachable and
+/// send the same token. A cluster bootstrapped with a token already requires it. See docs/security.md for the
+/// steps.
 #[derive(Args, Debug)]
 pub(crate) struct RequireTokenOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// Take it back: nodes no longer demand the token from each other. Clients still need it.
+    /// Stop requiring the token between nodes. Clients still need it.
     #[arg(long)]
     off: bool,
 }
@@ -30,7 +31,7 @@ pub(crate) async fn require_token(options: RequireTokenOptions) -> Result<(), Fa
     let call = Call::new(if options.off { Method::DELETE } else { Method::POST }, REQUIRE_TOKEN_PATH);
     let answered = options.cluster.client()?.call(&call, Repeat::Freely).await;
     let answered = answered.map_err(|error| error.of_an_earlier_release("require the token"))?;
-    let answer: TokenAnswer = answered.json("the setting is committed")?;
-    let what = if answer.required { "demand" } else { "do not demand" };
+    let answer: TokenAnswer = answered.json("the setting was committed")?;
+    let what = if answer.required { "require" } else { "do not require" };
     options.output.show(&answer, format!("ok, the nodes {what} the token from each other\n"))
 }

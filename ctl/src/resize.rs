@@ -18,22 +18,23 @@ use crate::status::fitted;
 /// The pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Change the number of groups: split them, or merge them.
+/// Change the number of groups by splitting or merging them.
 ///
-/// For a cluster with a plan of groups, whose application has keys. Slots move until all groups have equally many, and
-/// the groups serve meanwhile. If you interrupt it, the slots still move; repeat it to see the progress.
+/// Requires a cluster with a group plan, and an application that uses keys. Slots move until they are spread
+/// evenly, while the groups keep serving. If you interrupt the command, the slots keep moving; rerun it to
+/// see the progress.
 ///
-/// Without a number, it shows the state and changes nothing.
+/// Without a number, this shows the current state and changes nothing.
 #[derive(Args, Debug)]
 pub(crate) struct ResizeOptions {
     #[command(flatten)]
     cluster: ClusterOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// How many groups are to have slots.
+    /// The number of groups to spread the slots over.
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(SLOTS)))]
     groups: Option<u16>,
-    /// Begin no further move. The slots that have moved stay where they are.
+    /// Stop after the current move. Slots that have already moved stay where they are.
     #[arg(long, conflicts_with = "groups")]
     stop: bool,
 }
@@ -47,7 +48,7 @@ pub(crate) async fn resize(options: ResizeOptions) -> Result<(), Failure> {
     };
     let answered = client.call_anyone(&call).await;
     let answered = answered.map_err(|error| error.of_an_earlier_release("change the number of groups"))?;
-    let mut state: Resize = answered.json("the node has answered")?;
+    let mut state: Resize = answered.json("the node responded")?;
     if let Some(asked) = groups {
         state = follow(&client, asked, state).await?;
     }
@@ -67,10 +68,10 @@ async fn follow(client: &Client, asked: u16, mut state: Resize) -> Result<Resize
             said = now;
         }
         sleep(PAUSE).await;
-        state = client.call_anyone(&look).await.map_err(lost_sight)?.json("the order is given")?;
+        state = client.call_anyone(&look).await.map_err(lost_sight)?.json("the resize was requested")?;
     }
     let plan = client.call_anyone(&Call::new(Method::GET, PLAN_PATH)).await.map_err(lost_sight)?;
-    let plan: PlanStatus = plan.json("the order has ended")?;
+    let plan: PlanStatus = plan.json("the resize has ended")?;
     match shortcoming(asked, &state, &plan.slots) {
         Some(reason) => Err(Failure::error(format!("{reason}; groups with slots: {}", state.groups))),
         None => Ok(state),
@@ -79,7 +80,7 @@ async fn follow(client: &Client, asked: u16, mut state: Resize) -> Result<Resize
 
 fn lost_sight(error: CallError) -> Failure {
     Failure::OutcomeUnknown(format!(
-        "the order is given, and its progress is not known: {error}; repeat the command"
+        "the resize was requested, but its progress is unknown: {error}; rerun the command"
     ))
 }
 
@@ -91,11 +92,13 @@ fn shortcoming(asked: u16, state: &Resize, slots: &SlotMap) -> Option<String> {
     let lacking: u16 = (1..=u64::from(asked)).map(lack).sum();
     let is_done = lacking <= state.too_large.len() && (state.groups == asked || !state.too_large.is_empty());
     match (state.goal.filter(|_| !state.is_split), &state.obstacle) {
-        (Some(goal), _) => Some(format!("the order was replaced by one with the goal {goal}")),
+        (Some(goal), _) => Some(format!("the resize was superseded by one with a goal of {goal}")),
         // An obstacle is then that of a later split or removal.
         (None, _) if lacking == 0 && state.groups == asked => None,
-        (None, Some(reason)) => Some(format!("the order was given up: {reason}")),
-        (None, None) => (!is_done).then(|| "the order was stopped or replaced before its end".to_owned()),
+        (None, Some(reason)) => Some(format!("the resize was abandoned: {reason}")),
+        (None, None) => {
+            (!is_done).then(|| "the resize was stopped or superseded before it finished".to_owned())
+        }
     }
 }
 
@@ -105,12 +108,12 @@ fn describe(state: &Resize) -> String {
         Some(format!("groups with slots: {groups}")),
         goal.map(|goal| format!("goal: {goal}; slots left to move: {slots_left}")),
         moving.map(|it| {
-            format!("the slots {}-{} move from the group {} to {}", it.first, it.last, it.from, it.to)
+            format!("slots {}-{} are moving from group {} to group {}", it.first, it.last, it.from, it.to)
         }),
         (!empty_groups.is_empty()).then(|| format!("groups without slots: {empty_groups:?}")),
-        (!too_large.is_empty()).then(|| format!("the slots {too_large} were too large to move")),
+        (!too_large.is_empty()).then(|| format!("slots {too_large} were too large to move")),
         (!emptied.is_empty())
-            .then(|| format!("the last restore or recovery has found no rows of the slots {emptied}")),
+            .then(|| format!("the last restore or recovery found no rows for slots {emptied}")),
         obstacle.as_ref().map(|reason| format!("obstacle: {reason}")),
     ];
     lines.into_iter().flatten().map(|line| line + "\n").collect()
@@ -135,8 +138,8 @@ mod tests {
             (r#"{"groups":2,"too_large":[[8192,8192]]}"#, &uneven, Some("stopped")),
             (r#"{"groups":2}"#, &uneven, Some("stopped")),
             (r#"{"groups":3}"#, &SlotMap::even(3), Some("stopped")),
-            (r#"{"groups":2,"goal":5}"#, &even, Some("replaced by one with the goal 5")),
-            (r#"{"groups":2,"obstacle":"a plain table"}"#, &uneven, Some("given up: a plain table")),
+            (r#"{"groups":2,"goal":5}"#, &even, Some("superseded by one with a goal of 5")),
+            (r#"{"groups":2,"obstacle":"a plain table"}"#, &uneven, Some("abandoned: a plain table")),
             (r#"{"groups":2,"obstacle":"a large group is not split"}"#, &even, None),
         ] {
             let found = shortcoming(2, &state(json), slots);
@@ -149,7 +152,7 @@ mod tests {
     fn the_state_names_the_slots_that_have_stayed_or_lost_their_rows() {
         let said = describe(&state(r#"{"groups":2,"too_large":[[7,7]],"emptied":[[10,19]]}"#));
         assert!(
-            said.contains("slots 7 were too large") && said.contains("no rows of the slots 10-19"),
+            said.contains("slots 7 were too large") && said.contains("no rows for slots 10-19"),
             "{said}"
         );
     }

@@ -7,25 +7,26 @@ use clap::Args;
 use crate::exit::Failure;
 use crate::output::say;
 
-/// Let a node go on although its cluster was replaced.
+/// Let a node restart after its cluster was replaced.
 ///
-/// A node stops if its cluster has no leader, and a member's address answers for a cluster that was restored or
-/// recovered from it. This undoes the stop. Stop the new cluster first, or both may serve, each with data of its own.
+/// A node stops if its cluster has no leader and it finds a restored or recovered successor of that cluster
+/// at a member's address. This command undoes that stop. Stop the new cluster first, or both may serve, each
+/// with different data.
 #[derive(Args, Debug)]
 pub(crate) struct ResumeOptions {
-    /// The directory of the node.
+    /// The node's data directory.
     dir: PathBuf,
 }
 
 pub(crate) fn resume(ResumeOptions { dir }: ResumeOptions) -> Result<(), Failure> {
     let shown = dir.display();
     match openraft_node::resume_old_cluster(&dir) {
-        Ok(Some(by)) => {
-            say(format!("ok, the node may start on {shown}. It no longer stops for the cluster {by}\n"))
-        }
-        Ok(None) => {
-            Err(Failure::error(format!("no node on {shown} has stopped because its cluster was replaced")))
-        }
+        Ok(Some(by)) => say(format!(
+            "ok, the node can start on {shown}, and will no longer stop because of cluster {by}\n"
+        )),
+        Ok(None) => Err(Failure::error(format!(
+            "nothing to resume: {shown} has no record of a node that stopped because its cluster was replaced"
+        ))),
         Err(error) => Err(Failure::error(format!("{shown}: {error}"))),
     }
 }

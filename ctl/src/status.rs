@@ -95,8 +95,8 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     if found.iter().all(|(_, status)| status.is_err()) {
         let mut reasons = found.iter().filter_map(|(_, status)| status.as_ref().err());
         return Err(Failure::error(match reasons.find(|reason| reason.contains(REFUSED_WORDS)) {
-            Some(reason) => format!("no endpoint answers with its status; {reason}"),
-            None => "no endpoint answers; are the nodes running, and is --endpoints right?".to_owned(),
+            Some(reason) => format!("no endpoint returned its status; {reason}"),
+            None => "no endpoint responded; are the nodes running, and is --endpoints correct?".to_owned(),
         }));
     }
     check_one_cluster(&found)?;
@@ -118,7 +118,8 @@ async fn unless_silent(
         biased;
         found = asked => found,
         () = silent => {
-            let reason = format!("{endpoint} {NO_ANSWER_WORDS} for {} after another node had", HumanTime(patience));
+            let reason = format!("{endpoint} {NO_ANSWER_WORDS} within {} of the first node's \
+                                  response", HumanTime(patience));
             (endpoint.to_owned(), Err(reason))
         }
     };
@@ -152,8 +153,8 @@ pub(crate) fn check_one_cluster(found: &[Found]) -> Result<(), Failure> {
     let each: Vec<String> =
         clusters.iter().map(|(id, endpoints)| format!("{} in {id}", endpoints.join(", "))).collect();
     Err(Failure::error(format!(
-        "the endpoints belong to {} different clusters, each with data of its own: {}. `restore` and `recover` make a new cluster \
-         from one directory; the other nodes must join that one",
+        "the endpoints belong to {} different clusters, each with its own data: {}. `restore` and `recover` \
+         create a new cluster from one directory, and the other nodes must join that cluster",
         clusters.len(),
         each.join("; ")
     )))
@@ -176,10 +177,11 @@ fn check_none_formed_again(found: &[Found]) -> Result<(), Failure> {
         let is_new = [one, duplicate].iter().all(|status| !status.details.contains_key("replaces"));
         if is_named && is_apart && is_new && one.cluster == duplicate.cluster {
             return Err(Failure::error(names_of(found).annotate(&format!(
-                "the endpoints belong to 2 different clusters, each with data of its own: {first} knows node {0} under another store \
-                 than the one on which it runs at {second}. If node {0} has lost its directory, it has formed a second cluster: stop \
-                 the nodes of that one, keep their directories for the writes that they have taken, run `member replace {0}` in the \
-                 first, and {1}",
+                "the endpoints belong to 2 different clusters, each with its own data: {first} knows node \
+                 {0} by a different store id than the one it has at {second}. If node {0} lost its \
+                 directory, it has bootstrapped a second cluster: stop that cluster's nodes, keep their \
+                 directories for the writes that they accepted, run `member replace {0}` in the original \
+                 cluster, and {1}",
                 duplicate.id,
                 way_to_join().unwrap_or("start them on new directories with --join")
             ))));
@@ -201,8 +203,9 @@ fn check_no_split_brain(found: &[Found]) -> Result<(), Failure> {
         if let Some((second, _)) = leaders.iter().find(|(_, other)| !knows(one, other) && !knows(other, one))
         {
             return Err(Failure::error(format!(
-                "{first} and {second} lead 2 different clusters with the same id: one was formed again on a new directory. Stop \
-                 that node, keep its directory for the writes that it has taken, and {}",
+                "{first} and {second} lead 2 different clusters with the same id: one was bootstrapped again \
+                 on a new directory. Stop that node, keep its directory for the writes that it accepted, and \
+                 {}",
                 way_to_join().unwrap_or("start it on a new one with --join")
             )));
         }
@@ -237,7 +240,7 @@ pub async fn node_status(client: &Client, endpoint: &str) -> (String, Result<Nod
     let call = Call::new(Method::GET, wire::STATUS_PATH);
     let status = match client.ask(endpoint, &call).await {
         Ok(Answer { status, body, .. }) if status.is_success() => serde_json::from_slice(&body)
-            .map_err(|e| format!("the answer of {endpoint} is not understood: {e}")),
+            .map_err(|e| format!("cannot parse the response from {endpoint}: {e}")),
         Ok(Answer { status, body, .. }) => {
             Err(format!("{endpoint} {REFUSED_WORDS}: {}", ErrorBody::message_of(status, &body)))
         }

@@ -102,7 +102,7 @@ fn notes(nodes: &[Found]) -> String {
         match status {
             Ok(status) => {
                 for sentence in &status.waiting_for {
-                    let _ = writeln!(out, "node {} waits: {sentence}", status.id);
+                    let _ = writeln!(out, "node {} is waiting: {sentence}", status.id);
                 }
             }
             Err(reason) => {
@@ -145,13 +145,13 @@ pub fn version(program: &str, nodes: &[Found]) -> String {
     // `None`, of a member that has not answered, is less than any version.
     let common = known.min().flatten().filter(|common| *common > version);
     let raise = common.map_or_else(String::new, |common| {
-        format!("; all its nodes know version {common}: `{program} raise-version` ends the upgrade")
+        format!("; all nodes support version {common}: run `{program} raise-version` to finish the upgrade")
     });
     let token = match status.details.contains_key(openraft_node::api::REQUIRES_TOKEN) {
-        true => "the nodes demand the token from each other\n",
+        true => "the nodes require the token from each other\n",
         false => "",
     };
-    format!("the cluster has version {version}{raise}\n{token}")
+    format!("the cluster version is {version}{raise}\n{token}")
 }
 
 #[cfg(test)]
@@ -175,9 +175,9 @@ mod tests {
             version("shop", &[("a:1".into(), Ok(status)), ("b:2".into(), Err("connection refused".into()))])
         };
         let all = leader(vec![member(1, None), member(2, Some(5))]);
-        assert!(all.starts_with("the cluster has version 4; all its nodes know version 5"), "{all}");
+        assert!(all.starts_with("the cluster version is 4; all nodes support version 5"), "{all}");
         for known in [None, Some(4)] {
-            assert_eq!(leader(vec![member(1, None), member(2, known)]), "the cluster has version 4\n");
+            assert_eq!(leader(vec![member(1, None), member(2, known)]), "the cluster version is 4\n");
         }
         assert_eq!(
             version("shop", &[("a:1".into(), Ok(NodeStatus::default()))]),
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(lines[0], "id  pid   role    term  leader  log  commit  applied  snapshot  address");
         assert_eq!(lines[1], "1   4242  leader  3     1       12   -       -        7         a:1");
         assert_eq!(lines[2], "-   -     down    -     -       -    -       -        -         b:2");
-        assert_eq!(lines[3..], ["node 1 waits: node 2 does not answer", "b:2 cannot be reached"]);
+        assert_eq!(lines[3..], ["node 1 is waiting: node 2 does not answer", "b:2 cannot be reached"]);
 
         let mut table = Table::default();
         let later: Vec<String> = nodes.chunks(1).map(|node| table.lines(node)).collect();
@@ -248,7 +248,7 @@ mod tests {
         {
             assert!(lines[line].ends_with(end), "{text}");
         }
-        assert_eq!(lines[2], "node 1 (one) waits: for node 26 (other)");
+        assert_eq!(lines[2], "node 1 (one) is waiting: for node 26 (other)");
     }
 
     #[test]

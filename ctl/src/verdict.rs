@@ -86,7 +86,13 @@ pub(crate) fn judge_sent(result: Result<Answer, HttpError>, sent: Sent, unknown:
 /// have done so after it had passed the request on.
 fn error_in(answer: &Answer) -> (Effect, ErrorBody) {
     let Ok(body) = serde_json::from_slice::<ErrorBody>(&answer.body) else {
-        return (Effect::Unknown, without_code(format!("the answer is {} without our JSON", answer.status)));
+        return (
+            Effect::Unknown,
+            without_code(format!(
+                "the response has status {}, but not a node's JSON error body",
+                answer.status
+            )),
+        );
     };
     let code = body.code.general().or_else(|| Some(api::ErrorBody::of(&answer.body)?.code));
     (code.map_or(Effect::Unknown, Code::effect), body)
@@ -101,11 +107,11 @@ fn why_unknown(ErrorBody { code, message, .. }: ErrorBody, earlier: Option<&str>
     match earlier {
         None => message,
         Some(earlier) if code == ErrorCode::VersionMismatch => format!(
-            "an attempt may have taken effect ({earlier}), and then the version was found changed, by that attempt or by \
-             another write ({message})"
+            "an attempt may have taken effect ({earlier}), and the retry found that either that attempt or \
+             another write had changed the version ({message})"
         ),
         Some(earlier) => {
-            format!("an attempt may have taken effect ({earlier}); the next one was refused ({message})")
+            format!("an attempt may have taken effect ({earlier}); the retry was refused ({message})")
         }
     }
 }

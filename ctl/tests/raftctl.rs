@@ -108,12 +108,12 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let from_another = raftctl(nodes[1].address(), &["groups"]).await;
     assert_eq!(text(&from_another.stdout), groups, "one address is enough, also of a node without the group");
     let said = done(&endpoints, &["transfer-leader"]).await;
-    assert!(said.contains("leads no more"), "{said}");
+    assert!(said.contains("is no longer the leader"), "{said}");
     assert_eq!(done(&endpoints, &["snapshot"]).await.lines().count(), 3);
 
     let leader = nodes[0].raft().wait(Some(LONG)).leader().await.unwrap().current_leader.unwrap();
     let other = if leader == 3 { "2" } else { "3" };
-    assert!(done(&endpoints, &["member", "remove", other]).await.contains("is removed"));
+    assert!(done(&endpoints, &["member", "remove", other]).await.contains("was removed"));
     let members = done(&endpoints, &["member", "list", "--json"]).await;
     assert_eq!(members.lines().count(), 2, "{members}");
     let members = done(&endpoints, &["member", "list"]).await;
@@ -124,15 +124,15 @@ async fn an_operator_sees_and_changes_a_cluster_of_any_application() {
     let with = |id| [&arguments[..], &["--replaces", id]].concat();
     assert!(text(&raftctl("", &with(&earlier[16..])).await.stderr).contains("32 hexadecimal digits"));
     let said = done("", &with(&earlier)).await;
-    assert!(said.contains("Start your program as node 4"), "{said}");
-    assert!(said.contains(&format!("It replaces the cluster {own} and {earlier}.")), "{said}");
+    assert!(said.contains("Start your application as node 4"), "{said}");
+    assert!(said.contains(&format!("It replaces cluster {own} and {earlier}.")), "{said}");
 
     for node in nodes {
         node.shutdown().await.unwrap();
     }
     let silent = raftctl(&endpoints, &["status", "--timeout-ms", "300"]).await;
     assert_eq!(silent.status.code(), Some(1));
-    assert!(text(&silent.stderr).starts_with("raftctl: no endpoint answers"), "{}", text(&silent.stderr));
+    assert!(text(&silent.stderr).starts_with("raftctl: no endpoint responded"), "{}", text(&silent.stderr));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,7 +153,7 @@ async fn the_doctor_reads_directories_and_finds_one_changed_byte() {
     }
     let data = dir.path().join("1");
     let said = done("", &["doctor", data.to_str().unwrap()]).await;
-    assert!(said.contains("20 of them writes") && said.contains("Every checksum is right"), "{said}");
+    assert!(said.contains("20 of them writes") && said.contains("All checksums are valid"), "{said}");
 
     // A varint has seven bits in each byte.
     let encoded: Vec<u8> = (0..8).map(|byte| (pattern >> (7 * byte)) as u8 | 0x80).collect();
@@ -191,12 +191,12 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
     seven.raft().metrics().wait_for(votes).await.unwrap();
     comes_to_say(&two, &["health", "--cluster"], 0, "").await;
     let said = done(nodes[2].address(), &["member", "replace", "3"]).await;
-    assert!(said.contains("stays as it is"), "the node itself names the members to ask: {said}");
+    assert!(said.contains("was left unchanged"), "the node itself names the members to ask: {said}");
 
     assert!(
         failed(&two, &["member", "replace", "9"])
             .await
-            .contains("node 9 is no member, and no group names it")
+            .contains("node 9 is not a member of the cluster or of any group")
     );
 
     nodes.pop().unwrap().shutdown().await.unwrap();
@@ -206,11 +206,11 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
     comes_to_say(&two, &["status", "--json"], 0, r#""verdict": "down""#).await;
     let groups = raftctl(nodes[0].address(), &["groups"]).await;
     assert!(groups.status.success() && text(&groups.stdout).contains("\n7 "), "{groups:?}");
-    assert!(text(&groups.stderr).contains("node 3 does not answer"), "{groups:?}");
+    assert!(text(&groups.stderr).contains("node 3 is unreachable"), "{groups:?}");
     for command in ["remove", "replace"] {
         assert!(failed(&two, &["member", command, "3"]).await.contains("the group 7"), "{command}");
     }
-    assert!(done(&two, &["member", "remove", "3", "--despite-groups"]).await.contains("is removed"));
+    assert!(done(&two, &["member", "remove", "3", "--despite-groups"]).await.contains("was removed"));
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -303,7 +303,7 @@ async fn no_backup_is_taken_from_a_node_of_the_release_before_that_has_groups() 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let earlier = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move { openraft_node::axum::serve(listener, routes).await });
-    assert!(failed(&earlier, &["backup", &partial]).await.contains("has the group 7"));
+    assert!(failed(&earlier, &["backup", &partial]).await.contains("has group 7"));
     assert!(!Path::new(&partial).exists());
     let said = done(&format!("{earlier},{endpoints}"), &["backup", &whole, "--json"]).await;
     assert_eq!(openraft_node::Backup::open(&whole).await.unwrap().groups, [7], "{said}");
@@ -336,7 +336,7 @@ async fn a_directory_without_snapshots_is_recovered_whole_unless_the_program_has
     let refused = failed("", &[&recover[..], &["--own-snapshots=false"]].concat()).await;
     assert!(refused.contains("its snapshot is damaged or missing"), "{refused}");
     let said = done("", &recover).await;
-    assert!(said.contains("must keep its own") && !said.contains("given up"), "{said}");
+    assert!(said.contains("is assumed to keep its own") && !said.contains("given up"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -358,11 +358,11 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
     assert!(failed(&endpoints, &["member", "remove", "3"]).await.contains("`raftctl drain` first"));
     assert!(failed(&endpoints, &["drain", "9"]).await.contains("node 9 is no member"));
     let saved = done(&endpoints, &["backup", &dir.path().join("state").display().to_string()]).await;
-    assert!(saved.contains("group 0: 6") && saved.contains("no single instant"), "{saved}");
+    assert!(saved.contains("group 0: 6") && saved.contains("not a single point in time"), "{saved}");
     comes_to_say(&endpoints, &["status"], 0, "the cluster is healthy: it bears no further failure").await;
     assert_eq!(
         done(&endpoints, &["recover-groups"]).await,
-        "No group needs a recovery. Nothing was changed.\n"
+        "No group needs recovery. Nothing was changed.\n"
     );
     assert!(
         failed(&endpoints, &["recover-groups", "7", "--accept-loss"])
@@ -371,7 +371,7 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
     );
     assert_eq!(
         done(&endpoints, &["drain", "3"]).await,
-        "ok, node 3 is drained: remove it, and switch it off\n"
+        "ok, node 3 is drained: you can remove it and switch it off\n"
     );
     assert!(failed(&endpoints, &["drain", "2"]).await.contains("there is no place"));
 
@@ -388,7 +388,7 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
         let (found, _, body) = post(call, "1").await;
         assert!(found == status && body.contains(code), "{call}: {found} {body}");
     }
-    assert!(done(&endpoints, &["member", "remove", "3"]).await.contains("is removed"));
+    assert!(done(&endpoints, &["member", "remove", "3"]).await.contains("was removed"));
     assert!(failed(&endpoints, &["drain", "3", "--cancel"]).await.contains("no member"));
 }
 
@@ -502,7 +502,7 @@ async fn a_strict_check_of_health_waits_for_the_plan() {
     let (nodes, endpoints) = cluster_with(dir.path(), |node| node.plan(GroupPlan::deferred())).await;
     done(&endpoints, &["health", "--cluster", "--wait", "50"]).await;
     let refused = failed(&endpoints, &["health", "--cluster", "--strict"]).await;
-    assert!(refused.contains("the plan of groups has not begun"), "{refused}");
+    assert!(refused.contains("the group plan has not started"), "{refused}");
     // It is refused until the cluster has its version.
     while nodes[0].begin_plan(2, 3).await.is_err() {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -583,8 +583,7 @@ async fn the_group_of_an_application_without_keys_is_moved_but_not_split() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, endpoints) = cluster_with(dir.path(), |node| node.plan(GroupPlan::new(1, 2))).await;
     // It changes nothing, and is refused until the cluster has its plan and its version.
-    comes_to_say(&endpoints, &["groups", "move", "1", "--release"], 0, "the plan places the group 1 again")
-        .await;
+    comes_to_say(&endpoints, &["groups", "move", "1", "--release"], 0, "the plan places group 1 again").await;
     assert!(
         failed(&endpoints, &["groups", "resize", "2"]).await.contains("does not tell the library its keys")
     );

@@ -92,7 +92,7 @@ pub fn start_as(format: Format, otherwise: &str) -> Levels {
     let at_start = match std::env::var_os(VARIABLE) {
         None => usual(),
         Some(words) => targets(&words.to_string_lossy()).unwrap_or_else(|wrong| {
-            eprintln!("{VARIABLE} is ignored: {wrong}; write for example info,openraft_core=debug");
+            eprintln!("ignoring {VARIABLE}: {wrong}; a valid example is info,openraft_core=debug");
             usual()
         }),
     };
@@ -124,9 +124,9 @@ pub fn check(words: &str) -> Result<(), String> {
 fn strict_targets(words: &str) -> Result<Targets, String> {
     let is_level = |word: &str| !word.trim().is_empty() && word.trim().parse::<LevelFilter>().is_ok();
     match words.split(',').find(|word| !word.contains('=') && !is_level(word)) {
-        Some(word) => {
-            Err(format!("{word:?} is no level: write for example debug, or info,openraft_core=debug"))
-        }
+        Some(word) => Err(format!(
+            "{word:?} is not a log level; use a filter such as debug or info,openraft_core=debug"
+        )),
         None => targets(words),
     }
 }
@@ -140,7 +140,9 @@ fn declines_colours(no_color: Option<&OsStr>) -> bool {
 fn targets(words: &str) -> Result<Targets, String> {
     // The parser takes `[span]` for a part of a target's name, which would silently match nothing.
     if words.contains('[') {
-        return Err(format!("{words:?} names a span or a field, and only levels and targets are known"));
+        return Err(format!(
+            "{words:?} filters on a span or field, but only levels and targets are supported"
+        ));
     }
     let words: Vec<&str> = words.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
     let words = words.join(",");
@@ -193,7 +195,7 @@ mod tests {
         assert!(targets("openraft_core=loud").unwrap_err().starts_with("\"openraft_core=loud\": "));
         assert!(targets("[write{id=3}]=debug").unwrap_err().contains("only levels and targets"));
         assert!(
-            super::check("verbose").unwrap_err().contains("is no level")
+            super::check("verbose").unwrap_err().contains("is not a log level")
                 && super::check("warn,a=debug").is_ok()
         );
     }

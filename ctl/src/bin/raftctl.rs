@@ -20,22 +20,24 @@ const RAFTCTL: Program = Program {
     },
     start: |node| {
         format!(
-            "Start your program as node {} on this directory, at {}, and tell it that the cluster\nexists (`existing()`, \
-             or --existing), so that it refuses an empty directory.\nLet further nodes join it there, each with a new directory.\n",
+            "Start your application as node {} on this directory, at {}.\n\
+             Use `existing()` or --existing, so that it refuses an empty directory.\n\
+             Then have the other nodes join that address, each on a new directory.\n",
             node.id, node.address
         )
     },
 };
 
-/// An operator's commands for every cluster whose nodes run openraft-node.
+/// Administer any cluster built with openraft-node.
 #[derive(Debug, Parser)]
 #[command(
     name = "raftctl",
     version,
     max_term_width = 80,
-    after_help = "The nodes are named by --endpoints, or by RAFTCTL_ENDPOINTS.\n\
-                  For the id of a member, its name or its id in hexadecimal does too.\n\
-                  Exit codes: 0 done; 1 failed; 2 wrong usage; 3 outcome unknown: the change may or may not have happened.\n\
+    after_help = "Specify the nodes with --endpoints or RAFTCTL_ENDPOINTS.\n\
+                  A member can be identified by its id, its name or its hexadecimal id.\n\
+                  Exit codes: 0 success; 1 failure; 2 usage error; 3 outcome unknown (the change may or may \
+                  not have taken effect).\n\
                   Logs go to standard error; RUST_LOG sets their level (default warn)."
 )]
 struct Cli {
@@ -47,11 +49,11 @@ struct Cli {
 enum RaftctlCommand {
     #[command(flatten)]
     Operator(Commands),
-    /// Print what makes a shell complete the commands.
+    /// Print a shell completion script.
     ///
     /// For bash: raftctl completions bash > ~/.local/share/bash-completion/completions/raftctl
     Completions {
-        /// The shell.
+        /// The shell to generate it for.
         shell: Shell,
     },
 }

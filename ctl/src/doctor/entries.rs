@@ -16,7 +16,7 @@ pub(crate) fn indexes(text: &str) -> Result<Range<u64>, String> {
         |text: &str, otherwise| if text.is_empty() { Some(otherwise) } else { text.parse::<u64>().ok() };
     let both = number(first, 0).zip(number(last, u64::MAX)).filter(|(first, last)| first <= last);
     both.map(|(first, last)| first..last.saturating_add(1))
-        .ok_or_else(|| "write for example 7, 7..20 or 7..".to_owned())
+        .ok_or_else(|| "expected an index or a range, such as 7, 7..20 or 7..".to_owned())
 }
 
 pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>) -> Result<(), Failure> {
@@ -27,7 +27,8 @@ pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>
         Examination::entries(dir, group, indexes).await.map_err(|error| Failure::error(error.to_string()))?;
     if entries.is_empty() {
         return Err(Failure::error(format!(
-            "the log of the group {group} has no such entries; without --entries, doctor says what it has"
+            "the log of group {group} has no such entries; run doctor without --entries to see what it \
+             contains"
         )));
     }
     // After a restore or a recovery, both have sixteen digits.
@@ -49,7 +50,7 @@ pub(crate) async fn list(options: DoctorOptions, group: u64, indexes: Range<u64>
     let found = Examination::read(dir).await.map_err(|error| Failure::error(error.to_string()))?;
     match found.is_damaged() {
         true => Err(Failure::error(format!(
-            "the directory is damaged, so entries may be missing:\n{}",
+            "the directory is corrupt, so entries may be missing:\n{}",
             damage(&found).trim_end()
         ))),
         false => Ok(()),

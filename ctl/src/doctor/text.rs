@@ -58,7 +58,7 @@ pub(crate) fn unexamined(found: &Examination) -> String {
         return String::new();
     }
     format!(
-        "  Not examined: the state on disk of {}.\n  Only the application's own command line can read it.\n",
+        "  Not examined: the on-disk state of {}.\n  Only the application's own binary can read it.\n",
         groups(&numbers)
     )
 }
@@ -76,7 +76,7 @@ pub(crate) fn damage(found: &Examination) -> String {
         1 => what.to_owned(),
         _ => format!("{}: {what}", groups(&numbers)),
     });
-    list("Damaged: ", &found.damage.iter().cloned().chain(of_groups).collect::<Vec<_>>())
+    list("Corrupt: ", &found.damage.iter().cloned().chain(of_groups).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

@@ -46,7 +46,8 @@ fn check_quotes(written: &str, record: &StringRecord, separator: char) -> Result
     for (i, field) in record.iter().enumerate() {
         let after = if i == 0 { Some(rest) } else { rest.strip_prefix(separator) };
         rest = after.and_then(|rest| after_field(rest, field)).ok_or(
-            "quotes must enclose a whole field, and a quote within them is written twice; one is missing or too many",
+            "missing or extra quote; quotes must enclose a whole field, and a quote inside a field must be \
+             doubled",
         )?;
     }
     Ok(())

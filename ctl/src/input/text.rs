@@ -40,7 +40,7 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, LineError> 
         text.push(c.map_err(|_| LineError::new(last_line(text.as_bytes()), "this is not valid UTF-16"))?);
     }
     if !rest.is_empty() {
-        let reason = "the file is in UTF-16 and ends within a character; is it complete?";
+        let reason = "the UTF-16 file ends in the middle of a character; is it complete?";
         return Err(LineError::new(last_line(text.as_bytes()), reason));
     }
     Ok(text.into_bytes())
@@ -63,7 +63,7 @@ fn is_unmarked_utf_16(input: &[u8]) -> bool {
 pub fn utf_8(text: &[u8]) -> Result<&str, LineError> {
     std::str::from_utf8(text).map_err(|error| {
         let line = last_line(&text[..error.valid_up_to()]);
-        LineError::new(line, "there are characters that are not UTF-8; save the file as UTF-8")
+        LineError::new(line, "the text is not UTF-8; save the file as UTF-8")
     })
 }
 

@@ -30,28 +30,32 @@ pub(super) fn advice(
     let (survivor, choice) = (&survivors[best], &compared.choices[best]);
     let dir = shell_word(&choice.dir);
     if survivors.len() > 1 {
-        let _ = writeln!(text, "No other directory holds more than {dir}: if you recover, take this one.");
+        let _ = writeln!(text, "No other directory holds more than {dir}: if you recover, use this one.");
     }
     if survivor.needs_no_recovery() {
         let _ = writeln!(
             text,
-            "Node {} is the only voter of its cluster: start it, it needs no recovery.",
+            "Node {} is its cluster's only voter and needs no recovery: start it normally.",
             survivor.id
         );
         return text;
     }
     if !choice.changes.is_empty() || !choice.cautions.is_empty() {
-        let _ = write!(text, "In a recovery of {dir}:\n{}", consequences(choice));
+        let _ = write!(text, "If you recover {dir}:\n{}", consequences(choice));
     }
     if survivor.examination.is_damaged() {
-        text += "Because of the damage, a backup may hold more: compare its log index.\n";
+        text += "The directory is corrupt, so a backup may hold more: compare its log index.\n";
     }
     if compared.groups.len() > 1 {
-        text += "Groups that are not named here were only on other nodes. A recovery loses them.\n";
+        text += "Groups not listed here existed only on other nodes, and a recovery loses them.\n";
     }
     if survivor.examination.is_only_voter() {
-        let _ = writeln!(text, "No other node votes. To go on with what is left:\n  {}", command.of(choice));
-        return text + PAGE + " explains it.\n";
+        let _ = writeln!(
+            text,
+            "This node is the only voter. To continue with what is left, run:\n  {}",
+            command.of(choice)
+        );
+        return text + PAGE + " explains the procedure.\n";
     }
     text + &steps(&command.of(choice), running)
 }
@@ -92,10 +96,11 @@ fn who_holds_most(compared: &Comparison) -> String {
     lines.sort_by_key(|(_, numbers)| numbers[0]);
     let line = |(holders, numbers): (&[PathBuf], Vec<u64>)| {
         let holders: Vec<_> = holders.iter().map(|dir| shell_word(dir)).collect();
-        let holders = if holders.is_empty() { "no directory has all".to_owned() } else { holders.join(", ") };
+        let holders =
+            if holders.is_empty() { "no directory has everything".to_owned() } else { holders.join(", ") };
         format!("  {}: {holders}\n", groups(&numbers))
     };
-    format!("Who holds most:\n{}", lines.into_iter().map(line).collect::<String>())
+    format!("Most advanced directories:\n{}", lines.into_iter().map(line).collect::<String>())
 }
 
 /// Where a combination takes each group from, and what it loses.
@@ -105,7 +110,7 @@ pub(super) fn combined(Combination { dir, groups: sources, losses, cautions, .. 
     let lines =
         by_dir.iter().map(|(source, numbers)| format!("  {} from {}\n", groups(numbers), shell_word(source)));
     format!(
-        "{} becomes the node of the new cluster, with:\n{}{}{}",
+        "{} becomes the new cluster's node, with:\n{}{}{}",
         shell_word(dir),
         lines.collect::<String>(),
         list("lost: ", losses),
@@ -129,7 +134,7 @@ fn without_best(
             text.to_owned() + &combined(&combination) + &steps(&command, running)
         }
         Some(combination) => {
-            let instead = "With all directories and --combine instead:";
+            let instead = "Alternatively, with all directories and --combine:";
             format!("{}{instead}\n{}", one_of(command, choices, running), combined(&combination))
         }
         None => one_of(command, choices, running),
@@ -146,11 +151,11 @@ fn one_of(command: &Command<'_>, choices: &[Choice], running: bool) -> String {
         let dir = shell_word(&choice.dir);
         let _ = match &choice.obstacle {
             Some(obstacle) => writeln!(text, "{dir} cannot be recovered: {obstacle}."),
-            None => write!(text, "In a recovery of {dir}{}:\n{}", fill_from(choice), consequences(choice)),
+            None => write!(text, "If you recover {dir}{}:\n{}", fill_from(choice), consequences(choice)),
         };
     }
     if !possible {
-        return text + "Keep what is left. Give the directories of other nodes too, or restore a backup.\n";
+        return text + "Keep these directories. Pass those of other nodes too, or restore a backup.\n";
     }
     text + &steps(&command.on("DIR"), running)
 }
@@ -160,14 +165,14 @@ fn consequences(choice: &Choice) -> String {
 }
 
 fn steps(command: &str, running: bool) -> String {
-    let stop = if running { "Stop the nodes that answer first.\n" } else { "" };
+    let stop = if running { "First stop the nodes that are still running.\n" } else { "" };
     format!(
-        "If a majority of the voters can still be started, start them: nothing is lost then.\n\
-         If not, a new cluster can be made from what is left. Writes that this did not\n\
-         receive are lost.\n\
-         {stop}  1. Switch the other nodes off, so that they do not start again.\n  \
+        "If a majority of the voters can still be started, start them: nothing is lost.\n\
+         Otherwise, create a new cluster from what is left. Any writes missing from the\n\
+         directories that you use are lost.\n\
+         {stop}  1. Switch the other nodes off, and make sure that they cannot start again.\n  \
          2. {command}\n  \
-         3. Move their directories aside. Delete them only when the new cluster serves\n     \
+         3. Move their directories aside, and keep them until the new cluster serves\n     \
          all your data.\n\
          {PAGE} explains each step.\n"
     )

@@ -10,60 +10,60 @@ use crate::Environment;
 use crate::access::{Access, tls, token};
 use crate::exit::Failure;
 
-/// What a node does with plain text.
+/// How a node treats plaintext connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Mode {
-    /// Accept TLS and plain text; connect to nodes in plain text.
+    /// Accept TLS and plaintext; connect to other nodes in plaintext.
     Accept,
-    /// Accept TLS and plain text; connect to nodes with TLS, or in plain text
-    /// if they have no TLS.
+    /// Accept TLS and plaintext; connect to other nodes with TLS, falling back to plaintext if they do not
+    /// support it.
     Prefer,
     /// Use only TLS.
     #[default]
     Require,
 }
 
-/// The options that say who may use a node.
+/// A node's access control options.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AccessOptions {
-    /// Encrypt all connections, and refuse nodes and clients without a certificate that --tls-ca has signed.
-    /// FILE has the certificate of this node, in PEM. docs/security.md shows how to make the three files.
+    /// This node's certificate (PEM). Encrypts all connections, and refuses nodes and clients without a
+    /// certificate signed by --tls-ca. docs/security.md shows how to create the three files.
     ///
-    /// Changed files are used within ten seconds, without a restart.
+    /// Changed files are reloaded within ten seconds, without a restart.
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_ca")]
     tls_cert: Option<PathBuf>,
-    /// The private key of --tls-cert.
+    /// Private key for --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// The certificate of the CA that signs those of all nodes and clients.
+    /// CA certificate used to verify all nodes and clients.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
-    /// What the node does with plain text. To change a running cluster to TLS, restart its nodes one by one
-    /// with `accept`, then with `prefer`, then with `require`.
+    /// How the node treats plaintext connections. To move a running cluster to TLS, do a rolling restart with
+    /// `accept`, then with `prefer`, then with `require`.
     #[arg(long, value_enum, default_value_t, requires = "tls_cert")]
     tls_mode: Mode,
-    /// Check the names in the nodes' certificates. That of node 3 must have the DNS name node-3.NAME, where
-    /// NAME is the --name of the cluster.
+    /// Verify the names in node certificates. For example, node 3's certificate must have the DNS name
+    /// node-3.NAME, where NAME is the cluster's --name.
     #[arg(long, requires = "tls_cert")]
     tls_node_names: bool,
-    /// Give each certificate only the role in its DNS names: node-3.NAME, operator.NAME, client.NAME or
-    /// monitor.NAME. This includes --tls-node-names. docs/security.md says what each role may do.
+    /// Restrict each certificate to the role in its DNS names: node-3.NAME, operator.NAME, client.NAME or
+    /// monitor.NAME. Implies --tls-node-names. docs/security.md lists what each role may do.
     #[arg(long, requires = "tls_cert")]
     tls_roles: bool,
-    /// Answer only clients that send a token in this file, and send its first one to other nodes. Give all
-    /// nodes the same file. docs/security.md explains it.
+    /// Require clients to send one of the tokens in this file, and send the first token to other nodes. Use
+    /// the same file on all nodes. See docs/security.md.
     ///
-    /// A changed file is used within ten seconds, without a restart.
+    /// A changed file is reloaded within ten seconds, without a restart.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Also listen here, for clients, operators and monitors, but not for other nodes. A firewall can then
-    /// keep all but the nodes from the first address.
+    /// An additional address for clients, operators and monitors, but not other nodes. A firewall can then
+    /// restrict the main address to the nodes.
     #[arg(long, value_name = "HOST:PORT")]
     listen_clients: Option<String>,
-    /// Also listen here, only for metrics, status and probes.
+    /// An additional address that serves only metrics, status and probes.
     #[arg(long, value_name = "HOST:PORT")]
     listen_metrics: Option<String>,
-    /// Let web pages of this origin give orders, as in `https://desk.example`. May be given more than once.
+    /// Allow admin requests from web pages with this origin, such as `https://desk.example`. May be repeated.
     #[arg(long, value_name = "ORIGIN")]
     trust_origin: Vec<String>,
 }
@@ -101,7 +101,7 @@ impl AccessOptions {
         let ignored = options.into_iter().filter(|(variable, given, ..)| given.is_none() && is_set(variable));
         let warning = |(variable, _, lacks, option)| {
             format!(
-                "{variable} is set, but only clients read it: this node has {lacks} unless it is given {option}"
+                "{variable} is set, but only clients read it: this node has {lacks} unless you pass {option}"
             )
         };
         ignored.map(warning).collect()

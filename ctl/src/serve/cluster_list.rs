@@ -18,14 +18,14 @@ pub struct ClusterList {
 pub enum ClusterListError {
     /// It has no node.
     #[error(
-        "the list is empty; write one ID=HOST:PORT for each node, as in 1=127.0.0.1:7101,2=127.0.0.1:7102"
+        "the list is empty; specify ID=HOST:PORT for each node, such as 1=127.0.0.1:7101,2=127.0.0.1:7102"
     )]
     Empty,
     /// A part has no `=`.
-    #[error("`{0}` is not of the form ID=HOST:PORT, as in 1=127.0.0.1:7101")]
+    #[error("`{0}` is not of the form ID=HOST:PORT, such as 1=127.0.0.1:7101")]
     NotAPair(String),
     /// An id is no number from 1 on.
-    #[error("`{0}` is not a node id; ids are whole numbers from 1 on")]
+    #[error("`{0}` is not a node id; ids are positive integers")]
     BadId(String),
     /// An address is not `HOST:PORT`.
     #[error("node {id}: {reason}")]
@@ -36,10 +36,10 @@ pub enum ClusterListError {
         reason: AddressError,
     },
     /// Two nodes have this id.
-    #[error("node {0} is listed twice; give every node an id of its own")]
+    #[error("node {0} is listed twice; give every node a unique id")]
     DuplicateId(u64),
     /// Two nodes have one address.
-    #[error("nodes {first} and {second} have the same address {address}; give every node its own")]
+    #[error("nodes {first} and {second} have the same address {address}; give every node a unique address")]
     DuplicateAddress {
         /// The node that is listed first.
         first: u64,

@@ -40,7 +40,7 @@ impl DemoNodes {
     /// If the system does not say.
     pub fn program() -> Result<PathBuf, Failure> {
         std::env::current_exe()
-            .map_err(|e| Failure::error(format!("this program's own file is not known: {e}")))
+            .map_err(|e| Failure::error(format!("cannot find this program's executable: {e}")))
     }
 
     /// Starts the nodes 1, 2 and so on, each with its arguments and the file for its log. They also get
@@ -57,11 +57,11 @@ impl DemoNodes {
     pub fn start_failure(&mut self) -> Option<Failure> {
         let node = self.nodes.iter_mut().find_map(|node| node.newly_ended().then_some(node))?;
         let log = std::fs::read_to_string(&node.log).unwrap_or_default();
-        let last = log.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
+        let last = log.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
         let name =
             Self::program().ok().and_then(|program| Some(format!("{}: ", program.file_name()?.display())));
         let last = last.strip_prefix(&name.unwrap_or_default()).unwrap_or(last);
-        Some(Failure::error(format!("node {} ended: {last} (its log is {})", node.id, node.log.display())))
+        Some(Failure::error(format!("node {} exited: {last} (see its log, {})", node.id, node.log.display())))
     }
 
     /// A sentence for each node that has ended since the last call.
@@ -87,7 +87,7 @@ impl DemoNodes {
         }
         for node in &mut self.nodes {
             if tokio::time::timeout(STOP_TIMEOUT, node.child.wait()).await.is_err() {
-                tracing::warn!(id = node.id, "the node did not stop in time and is killed");
+                tracing::warn!(id = node.id, "the node did not stop in time; killing it");
                 let _ = node.child.kill().await; // It may have stopped just now.
             }
         }
@@ -96,7 +96,7 @@ impl DemoNodes {
 
 impl DemoNode {
     fn start(id: u64, arguments: &[String], log: PathBuf) -> Result<Self, Failure> {
-        let failed = |e| Failure::error(format!("node {id} cannot be started: {e}"));
+        let failed = |e| Failure::error(format!("cannot start node {id}: {e}"));
         let program = DemoNodes::program()?;
         let file: File = OpenOptions::new().create(true).append(true).open(&log).map_err(failed)?;
         let child = Command::new(&program)
@@ -125,7 +125,7 @@ impl DemoNode {
     }
 
     fn exit_notice(&self) -> String {
-        let how = self.ended.map_or("is unknown".to_owned(), |status| status.to_string());
-        format!("node {} has ended ({how}); to start it again:\n  {}\n", self.id, self.command_line)
+        let how = self.ended.map_or("status unknown".to_owned(), |status| status.to_string());
+        format!("node {} has exited ({how}); to start it again:\n  {}\n", self.id, self.command_line)
     }
 }

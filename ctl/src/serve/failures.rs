@@ -19,13 +19,17 @@ pub fn start_failure(error: StartError) -> Failure {
 pub fn cannot_listen(address: &str, source: &io::Error) -> Failure {
     let advice = match source.kind() {
         ErrorKind::AddrInUse if nobody_listens(address) => {
-            "nobody listens there, but a connection has the port, or had it within the last minute: try again later, and choose \
-             a port that the system does not give to connections, usually one below 32768"
+            "nothing is listening there, but a connection is using the port, or did within the last minute: \
+             try again later, and choose a port outside the system's ephemeral range, usually one below 32768"
         }
-        ErrorKind::AddrInUse => "another process listens there: stop it, or give this node another address",
-        ErrorKind::PermissionDenied => "give a port from 1024 on, or the right to use a lower one",
-        ErrorKind::AddrNotAvailable => "give an address of this machine, or 0.0.0.0 for all of them",
-        _ => "give a HOST:PORT of this machine",
+        ErrorKind::AddrInUse => {
+            "another process is listening there: stop it, or give this node another address"
+        }
+        ErrorKind::PermissionDenied => {
+            "use port 1024 or higher, or grant the process permission to bind lower ports"
+        }
+        ErrorKind::AddrNotAvailable => "use one of this machine's addresses, or 0.0.0.0 for all of them",
+        _ => "use a HOST:PORT on this machine",
     };
     Failure::error(format!("cannot listen on {address}: {source}; {advice}"))
 }
@@ -66,13 +70,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listening = listener.local_addr().unwrap();
         let words = said(listening).await;
-        assert!(words.contains("another process listens there"), "{words}");
+        assert!(words.contains("another process is listening there"), "{words}");
 
         // Bound on all addresses, so that no other test can listen on the same port.
         let client = TcpSocket::new_v4().unwrap();
         client.bind("0.0.0.0:0".parse().unwrap()).unwrap();
         let connection = client.connect(listening).await.unwrap();
         let words = said(connection.local_addr().unwrap()).await;
-        assert!(words.contains("nobody listens there, but a connection has the port"), "{words}");
+        assert!(words.contains("nothing is listening there, but a connection is using the port"), "{words}");
     }
 }

@@ -173,7 +173,7 @@ impl File {
         for (name, values) in &settings {
             if !self.names.contains(name) {
                 return Err(format!(
-                    "{path}: there is no setting {name}. They have the names of the options in --help"
+                    "{path}: unknown setting {name}. Settings are named after the options in --help"
                 ));
             } else if values.is_empty() && is_guard(name) {
                 return Err(format!("{path}: {name} is empty: give it a value, or remove it"));
@@ -195,7 +195,7 @@ impl File {
             Err(reason) => {
                 return tracing::warn!(
                     reason,
-                    "the settings stay as they are, and the next start would fail"
+                    "keeping the current settings; the next start will fail unless the config file is fixed"
                 );
             }
         };
@@ -204,13 +204,13 @@ impl File {
         {
             tracing::warn!(
                 setting = name,
-                "the file of settings has changed; this takes effect at the next start"
+                "a setting changed in the config file; it takes effect at the next start"
             );
         }
         let level = now.get(LOG_LEVEL).map(|words| words.join(","));
         match self.levels.get().filter(|_| self.sets_level).map(|levels| levels.set(level.as_deref())) {
-            Some(Ok(())) => tracing::info!(log_level = level, "the file of settings was read again"),
-            Some(Err(reason)) => tracing::warn!(reason, "the log level stays as it is"),
+            Some(Ok(())) => tracing::info!(log_level = level, "reloaded the config file"),
+            Some(Err(reason)) => tracing::warn!(reason, "keeping the current log level"),
             None => {}
         }
     }
@@ -229,10 +229,12 @@ fn of_node(command: Command, change: impl Fn(Command) -> Command) -> Command {
 fn with_additions(command: Command, prefix: &str) -> Command {
     let command = of_node(command, |node| {
         let about_file = format!(
-            "Read the options from this TOML file too, as in id = 1. Each is also read from a variable, as in {prefix}LOG_LEVEL. A \
-             flag comes first, then a variable, then the file"
+            "Also read options from this TOML file, with lines such as id = 1. Options can be set in \
+             environment variables too, such as {prefix}LOG_LEVEL. Flags override variables, which override \
+             the file"
         );
-        let about_level = "What is logged, as in debug or info,openraft_core=debug. In the file, it changes without a restart";
+        let about_level = "The log filter, such as debug or info,openraft_core=debug. Changes in the config \
+                           file apply without a restart";
         let level = |words: &str| openraft_logs::check(words).map(|()| words.to_owned());
         let additions = [
             Arg::new(CONFIG)
@@ -245,7 +247,7 @@ fn with_additions(command: Command, prefix: &str) -> Command {
                 .long(LOG_FORMAT)
                 .value_name("FORMAT")
                 .value_parser([PossibleValue::new("text").alias("console"), "json".into()])
-                .help("The form of the log"),
+                .help("The log format"),
         ];
         // The program may have flags of these names already.
         let is_new = |added: &Arg| node.get_arguments().all(|own| own.get_long() != added.get_long());
@@ -255,10 +257,11 @@ fn with_additions(command: Command, prefix: &str) -> Command {
     if !command.has_subcommands() {
         return command;
     }
-    let shell = Arg::new("shell").required(true).value_parser(value_parser!(Shell)).help("The shell");
-    command.subcommand(
-        Command::new(COMPLETIONS).about("Print what makes a shell complete the commands").arg(shell),
-    )
+    let shell = Arg::new("shell")
+        .required(true)
+        .value_parser(value_parser!(Shell))
+        .help("The shell to generate it for");
+    command.subcommand(Command::new(COMPLETIONS).about("Print a shell completion script").arg(shell))
 }
 
 /// Words for the command line, each with whether it is a flag.
@@ -286,11 +289,11 @@ fn additions(
         } else if value.is_empty() {
             continue;
         } else if !is_known(&name) {
-            return Err(format!("the variable {variable} names no option: there is no --{name}"));
+            return Err(format!("the variable {variable} matches no option: there is no --{name}"));
         }
         settings.insert(
             name,
-            vec![value.into_string().map_err(|_| format!("the variable {variable} is not in UTF-8"))?],
+            vec![value.into_string().map_err(|_| format!("the variable {variable} is not valid UTF-8"))?],
         );
     }
     let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
@@ -396,11 +399,11 @@ mod tests {
     #[test]
     fn what_is_not_known_or_missing_is_refused_but_only_for_the_node() {
         for (line, variable, file, words) in [
-            ("shop serve --config FILE", "", "tokenfile = 't'", "there is no setting tokenfile"),
-            ("shop serve 1 --data d", "SHOP_TOKENFILE", "", "SHOP_TOKENFILE names no option"),
+            ("shop serve --config FILE", "", "tokenfile = 't'", "unknown setting tokenfile"),
+            ("shop serve 1 --data d", "SHOP_TOKENFILE", "", "SHOP_TOKENFILE matches no option"),
             ("shop serve --config FILE", "", "id = 1", "--data"),
             ("shop serve 1 --data d --config FILE", "", "learner = 'yes'", "true or false"),
-            ("shop serve 1 --data d --config FILE", "", "log-level = 'loud'", "is no level"),
+            ("shop serve 1 --data d --config FILE", "", "log-level = 'loud'", "is not a log level"),
             ("shop serve 1 --data d --config FILE.no", "", "", "No such file"),
             ("shop serve --config FILE", "", "id = 1\ndata = 'd'\nlearner = true", "also come from"),
             ("shop serve 1 --dta d", "", "", "--dta"),

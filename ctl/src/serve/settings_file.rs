@@ -21,16 +21,19 @@ pub(super) fn read(path: &Path) -> Result<Settings, String> {
 
 fn parse(bytes: &[u8]) -> Result<Settings, String> {
     if bytes.len() as u64 > MOST_BYTES {
-        return Err("it has more than 1 MiB, so it is no file of settings".to_owned());
+        return Err("the file is larger than 1 MiB, which is too large for a config file".to_owned());
     }
-    let text = str::from_utf8(bytes).map_err(|_| "it is not in UTF-8: save it in that encoding")?;
+    let text = str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8: save it in that encoding")?;
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         // The message would otherwise quote the line, which may be a secret in the wrong file.
         let line = 1 + bytes[..error.span().map_or(0, |span| span.start)]
             .iter()
             .filter(|byte| **byte == b'\n')
             .count();
-        format!("line {line}: {}. Write lines such as id = 1 and data = \"/var/lib/node\"", error.message())
+        format!(
+            "line {line}: {}. Expected lines such as id = 1 and data = \"/var/lib/node\"",
+            error.message()
+        )
     })?;
     let mut settings = Settings::new();
     for (name, value) in table {
@@ -39,7 +42,7 @@ fn parse(bytes: &[u8]) -> Result<Settings, String> {
             Value::Integer(number) => Ok(number.to_string()),
             Value::Boolean(truth) => Ok(truth.to_string()),
             other => Err(format!(
-                "{name} is a {}: give text, a whole number, true or false, or a list of those",
+                "{name} is a {}: expected a string, an integer, true or false, or a list of these",
                 other.type_str()
             )),
         };
@@ -48,7 +51,7 @@ fn parse(bytes: &[u8]) -> Result<Settings, String> {
             value => vec![word(value)?],
         };
         if settings.insert(name.replace('_', "-"), values).is_some() {
-            return Err(format!("it has {name} twice"));
+            return Err(format!("{name} is set twice"));
         }
     }
     Ok(settings)

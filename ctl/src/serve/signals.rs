@@ -33,7 +33,7 @@ impl Stop {
     /// If the system refuses a handler.
     pub fn listen() -> Result<Self, Failure> {
         let listen =
-            |kind| signal(kind).map_err(|e| Failure::error(format!("signals cannot be received: {e}")));
+            |kind| signal(kind).map_err(|e| Failure::error(format!("cannot install signal handlers: {e}")));
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
@@ -118,9 +118,9 @@ impl Stop {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => tracing::info!("stopping: interrupted"),
-            _ = self.terminate.recv() => tracing::info!("stopping: asked to terminate"),
+            _ = self.terminate.recv() => tracing::info!("stopping: received SIGTERM"),
             () = hangup => tracing::info!("stopping: the terminal was closed"),
-            () = stdin => tracing::info!("stopping: the process that started this one has gone"),
+            () = stdin => tracing::info!("stopping: the parent process exited or closed standard input"),
         }
         self.supervisor.tell_stopping();
     }

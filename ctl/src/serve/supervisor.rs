@@ -34,7 +34,7 @@ impl Supervisor {
         if let Some(socket) = &self.socket
             && let Err(error) = send(socket, state)
         {
-            tracing::warn!(?socket, %error, "{state} cannot be sent to the service manager at {VARIABLE}");
+            tracing::warn!(?socket, %error, "cannot send {state} to the service manager at {VARIABLE}");
             self.socket = None;
         }
     }
