@@ -25,7 +25,7 @@ use crate::{Client, Degrees, Neighbour, Reached, edges};
 /// About how many bytes of an edge list are sent in one request.
 const LOAD_BYTES: usize = 1 << 20;
 
-/// A small graph database. Its vertices are in partitions, each of which is a Raft group of its own.
+/// A small graph database. Its vertices are split into partitions, each of which is a Raft group.
 #[derive(Parser)]
 #[command(name = "graph", version)]
 struct Arguments {
@@ -35,98 +35,99 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Runs a node
+    /// Run a node
     Serve {
-        /// The number of this node
+        /// This node's id
         #[arg(long)]
         id: u64,
-        /// The directory for all data of the node
+        /// The node's data directory
         #[arg(long)]
         data: PathBuf,
-        /// The nodes of a new database, as ID=HOST:PORT with commas between them
+        /// The initial nodes of a new database, as comma-separated ID=HOST:PORT
         #[arg(long, value_delimiter = ',', value_parser = listed_node, required_unless_present = "join")]
         cluster: Vec<(u64, String)>,
-        /// The address of a node whose database this one joins
+        /// Join an existing database through the node at this address
         #[arg(long, conflicts_with = "cluster", requires = "listen", value_delimiter = ',')]
         join: Vec<String>,
-        /// Does not start unless the directory belongs to a database already
+        /// Refuse to start unless the directory already belongs to a database
         #[arg(long)]
         existing: bool,
-        /// Where to listen, if it joins
+        /// The address to listen on when joining
         #[arg(long)]
         listen: Option<String>,
-        /// How many partitions a new database has
+        /// The number of partitions in a new database
         #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=10_000))]
         partitions: u64,
-        /// On how many nodes each partition is
+        /// The number of replicas of each partition
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
         replicas: u64,
-        /// What this node may fail together with, such as its rack. Each partition is spread over the zones
+        /// This node's failure domain, such as its rack. Each partition's replicas are spread across zones
         #[arg(long)]
         zone: Option<String>,
-        /// After so many seconds of silence, the partitions of a node are made again on other nodes
+        /// Rebuild a node's replicas on other nodes once it has been unreachable for this many seconds
         #[arg(long, value_name = "SECONDS", default_value_t = 600)]
         repair_after: u64,
         #[command(flatten)]
         snapshots: SnapshotOptions,
-        /// Stops when standard input ends, so that the node does not outlive the process that started it
+        /// Stop when standard input closes, so that the node does not outlive its parent process
         #[arg(long)]
         stop_with_stdin: bool,
         #[command(flatten)]
         access: AccessOptions,
     },
-    /// Adds the edges in a file: a line for each, with two vertices and perhaps a label
+    /// Load edges from a file with one edge per line: two vertices and an optional label
     Load {
         #[command(flatten)]
         file: EdgeFile,
         #[command(flatten)]
         nodes: ClientOptions,
     },
-    /// Prints the edges of a vertex
+    /// Print the edges of a vertex
     Neighbours {
         /// The vertex
         vertex: String,
         #[command(flatten)]
         query_options: QueryOptions,
     },
-    /// Prints the vertices that can be reached, with the number of steps
+    /// Print the vertices reachable from a vertex, with their distance in hops
     Reach {
         /// The vertex
         vertex: String,
-        /// The most steps
+        /// The maximum number of hops
         hops: u32,
         #[command(flatten)]
         query_options: QueryOptions,
     },
-    /// Prints how many vertices have how many edges, and those with most
+    /// Print the degree distribution, and the vertices with the most edges
     Degrees {
-        /// How many of these
+        /// How many of the top vertices to print
         #[arg(long, default_value_t = 10)]
         top: usize,
         #[command(flatten)]
         query_options: QueryOptions,
     },
-    /// Prints where the partitions are
+    /// Print where the partitions are placed
     Partitions {
         #[command(flatten)]
         nodes: ClientOptions,
     },
-    /// Spreads the leaders at once, and prints the nodes that should have each partition. Replicas move there by themselves
+    /// Spread the leaders now, and print the planned nodes of each partition. Replicas move there
+    /// automatically
     Rebalance {
         #[command(flatten)]
         nodes: ClientOptions,
     },
-    /// Compares the answers with those of a plain graph in memory, for the edges in a file
+    /// Check the database's answers against an in-memory graph built from an edge file
     Compare {
         #[command(flatten)]
         file: EdgeFile,
-        /// For so many vertices: their edges in both directions, and what they reach in two steps
+        /// How many vertices to check, each for its edges in both directions and what it reaches in two hops
         #[arg(long, default_value_t = 1_000)]
         vertices: usize,
         #[command(flatten)]
         nodes: ClientOptions,
     },
-    /// Turns what `apt-cache dumpavail` prints into an edge list, from standard input to standard output
+    /// Convert the output of `apt-cache dumpavail` on standard input to an edge list on standard output
     Packages {
         #[command(flatten)]
         limit: InputLimit,
@@ -155,10 +156,10 @@ impl EdgeFile {
 
 #[derive(clap::Args)]
 struct SnapshotOptions {
-    /// After how many entries a partition takes a snapshot, if not after as many as the library chooses
+    /// Snapshot a partition after this many entries, instead of the library's default
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: Option<u64>,
-    /// How many of the entries that a snapshot covers stay in the log
+    /// How many entries covered by a snapshot to keep in the log
     #[arg(long, default_value_t = Config::default().snapshot_keep_entries)]
     snapshot_keep: u64,
 }
@@ -172,7 +173,7 @@ impl SnapshotOptions {
 
 #[derive(clap::Args)]
 struct ClientOptions {
-    /// Addresses of nodes, as `HOST:PORT` or `https://HOST:PORT`; the first one that answers is enough
+    /// Node addresses, as `HOST:PORT` or `https://HOST:PORT`. The first one that responds is used
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7501,127.0.0.1:7502,127.0.0.1:7503")]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -186,10 +187,10 @@ struct ClientOptions {
 struct QueryOptions {
     #[command(flatten)]
     nodes: ClientOptions,
-    /// Follows edges from their end to their beginning
+    /// Follow edges from target to source
     #[arg(long)]
     backwards: bool,
-    /// Takes what any replica has, which may be old
+    /// Read from any replica, which may be out of date
     #[arg(long)]
     stale: bool,
 }
@@ -231,7 +232,11 @@ impl ClientOptions {
                 Err(failed) => reasons.push(failed.reason),
             }
         }
-        Err(if reasons.is_empty() { "name a node".to_owned() } else { reasons.join("; ") })
+        Err(if reasons.is_empty() {
+            "specify at least one node with --nodes".to_owned()
+        } else {
+            reasons.join("; ")
+        })
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
@@ -287,7 +292,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
                 let node = serve_guarded(node, size, &access).await.map_err(start_failure)?;
                 Ok(Running::new(node.0.clone()).until(async move {
                     node.ready().await.map_err(Failure::Error)?;
-                    println!("node {id} serves at {}", node.address());
+                    println!("node {id} is serving at {}", node.address());
                     Err(Failure::Error(node.stopped().await))
                 }))
             };
@@ -351,11 +356,13 @@ async fn partitions(nodes: &ClientOptions) -> Result<(), String> {
     if found.iter().any(|info| info.voters.is_empty()) {
         match nodes.call_at::<ClusterMap>(Method::GET, "/node/v1/cluster/map", String::new()).await {
             Ok(map) => {
-                map.silent.iter().for_each(|id| eprintln!("warning: node {id} does not answer"));
+                map.silent.iter().for_each(|id| eprintln!("warning: node {id} is unreachable"));
                 places
                     .extend(map.places.into_iter().map(|place| (place.group, (place.leader, place.voters))));
             }
-            Err(reason) => eprintln!("warning: only the partitions of one node are known: {reason}"),
+            Err(reason) => {
+                eprintln!("warning: showing only what one node knows about the partitions: {reason}")
+            }
         }
     }
     println!("partition\tplanned\tleader\tvoters");
@@ -377,9 +384,7 @@ async fn load(list: &EdgeList, nodes: &ClientOptions) -> Result<(), String> {
         let answer = nodes.call::<Loaded>(Method::POST, "load?plain=true", some).await;
         loaded += answer
             .map_err(|error| {
-                format!(
-                    "{error}. {loaded} edges are loaded, and perhaps more: it is safe to load the file again"
-                )
+                format!("{error}. At least {loaded} edges were loaded: it is safe to load the file again")
             })?
             .edges;
     }
@@ -394,7 +399,7 @@ async fn compare(list: &EdgeList, vertices: usize, nodes: &ClientOptions) -> Res
         plain.apply(&change);
         names.insert(change.vertex().to_owned());
     }
-    let differs = |what: &str| Err(format!("the database gives another answer: {what}"));
+    let differs = |what: &str| Err(format!("the database does not match the file: {what}"));
     let step = (names.len() / vertices.max(1)).max(1);
     let chosen: Vec<&String> = names.iter().step_by(step).collect();
     for (direction, name) in [(Direction::Out, "out"), (Direction::In, "in")] {
@@ -410,11 +415,11 @@ async fn compare(list: &EdgeList, vertices: usize, nodes: &ClientOptions) -> Res
             }
             let reached: Reached = nodes.get(&format!("reach?hops=2&{query}")).await?;
             if reached != plain.reach(vertex, 2, direction) {
-                return differs(&format!("what {vertex} reaches, {name}"));
+                return differs(&format!("the vertices reachable from {vertex}, {name}"));
             }
         }
     }
-    println!("{} of {} vertices and all degrees are as in the file", chosen.len(), names.len());
+    println!("{} of {} vertices and all degrees match the file", chosen.len(), names.len());
     Ok(())
 }
 

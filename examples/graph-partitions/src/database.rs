@@ -73,7 +73,9 @@ impl Database {
             match self.planned().unwrap_or_else(|| self.node.peek(|state| state.plan.partitions.len() as u64))
             {
                 0 if Instant::now() > end => {
-                    return Err("the partitions are not planned yet: all nodes must run once".to_owned());
+                    return Err(
+                        "the partitions are not planned yet: all nodes must start at least once".to_owned()
+                    );
                 }
                 0 => tokio::time::sleep(PAUSE).await,
                 count => return Ok(count),
@@ -130,7 +132,7 @@ impl Database {
     pub(crate) async fn rebalance(&self) -> Result<BTreeMap<u64, Vec<u64>>, String> {
         self.partitions().await?;
         self.node.confirm_read(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
-        let older = "no partition moves until all nodes are upgraded, and `raftctl raise-version` was run";
+        let older = "partitions cannot move until you upgrade all nodes and run `raftctl raise-version`";
         self.planned().ok_or(older)?;
         let members = self.node.status().members;
         let asked = members
@@ -156,7 +158,7 @@ impl Database {
         let asked = by_partition.into_iter().map(|(partition, vertices)| async move {
             match self.ask(partition, Query::Links { vertices, direction }, stale).await? {
                 Answer::Links(links) => Ok(links),
-                other => Err(format!("partition {partition} gave another answer: {other:?}")),
+                other => Err(format!("partition {partition} returned an unexpected answer: {other:?}")),
             }
         });
         Ok(try_join_all(asked).await?.into_iter().flatten().collect())
@@ -211,7 +213,7 @@ impl Database {
         let asked = (1..=self.partitions().await?).map(|partition| async move {
             match self.ask(partition, Query::Degrees { direction, top }, stale).await? {
                 Answer::Degrees(counts) => Ok(counts),
-                other => Err(format!("partition {partition} gave another answer: {other:?}")),
+                other => Err(format!("partition {partition} returned an unexpected answer: {other:?}")),
             }
         });
         let mut all = DegreeCounts::default();
@@ -230,7 +232,7 @@ impl Database {
         let partition = partition_of(vertex, self.partitions().await?);
         match self.ask(partition, Query::Properties { vertex: vertex.to_owned() }, stale).await? {
             Answer::Properties(properties) => Ok(properties),
-            other => Err(format!("partition {partition} gave another answer: {other:?}")),
+            other => Err(format!("partition {partition} returned an unexpected answer: {other:?}")),
         }
     }
 }

@@ -21,10 +21,10 @@ const ENDS: [[&str; 2]; 7] = [
     ["fromnodeid", "tonodeid"],
 ];
 const BEGINS_AS_A_COMMENT: &str =
-    "an edge cannot begin with #, which marks a comment; a comment needs a space after it here";
+    "an edge cannot begin with #, which marks a comment; if this is a comment, put a space after the #";
 const LABELS: [&str; 4] = ["label", "relation", "type", "weight"];
 
-/// What stands between the fields of a line.
+/// The field separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Separator {
     /// Tabs, or spaces in a line that has no tab.
@@ -64,13 +64,13 @@ pub fn parse(text: &str) -> Result<Vec<Change>, String> {
     list.map(|list| list.changes()).map_err(|error| format!("line {}, {}", error.line, error.reason))
 }
 
-/// What the author of a file says about it. The file shows the rest.
+/// Overrides for the format, which is otherwise detected.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct Form {
-    /// What stands between the fields of a line. By default, the file shows it
+    /// The field separator. Detected from the file by default
     #[arg(long)]
     separator: Option<Separator>,
-    /// Whether the first line names the columns. By default, it does if it has names like `source` and `target`
+    /// Whether the first line is a header. By default, it is if it has names like `source` and `target`
     #[arg(long, value_name = "BOOL")]
     header: Option<bool>,
 }
@@ -83,10 +83,7 @@ pub(crate) fn read(input: Vec<u8>, form: Form) -> Result<EdgeList, LineError> {
         text::utf_8(&input)?.lines().map(|line| line.trim_start_matches('\u{feff}').trim_end_matches('\r')),
     );
     if let Some((number, _)) = all.clone().find(|(_, line)| line.starts_with("%%MatrixMarket")) {
-        return Err(LineError::new(
-            number,
-            "this is a matrix: take out its banner and the line with its size",
-        ));
+        return Err(LineError::new(number, "this is a matrix file: remove its banner and its size line"));
     }
     let is_comment = |line: &str| line == "%" || ["#", "% ", "%%"].iter().any(|mark| line.starts_with(mark));
     let (comments, lines): (Vec<_>, Vec<_>) =
@@ -94,7 +91,7 @@ pub(crate) fn read(input: Vec<u8>, form: Form) -> Result<EdgeList, LineError> {
     let separator = form.separator.map_or_else(|| recognise(&lines, form.header), Ok)?;
     let mut list = read_lines(&lines, separator, form.header).map_err(|mut error| {
         error.reason += if form.separator.is_none() && separator != Separator::Space {
-            "; or give --separator"
+            "; or pass --separator"
         } else {
             ""
         };
@@ -112,7 +109,7 @@ pub(crate) fn read(input: Vec<u8>, form: Form) -> Result<EdgeList, LineError> {
             return Err(LineError::new(*number, BEGINS_AS_A_COMMENT));
         }
         Some((number, _)) => {
-            list.notes.push(format!("line {number} begins with #, and is left out as a comment"))
+            list.notes.push(format!("line {number} begins with #, and was skipped as a comment"))
         }
         None => {}
     }
@@ -165,7 +162,7 @@ fn recognise(lines: &[(usize, &str)], header: Option<bool>) -> Result<Separator,
         [only] => Ok(only),
         _ => Err(LineError::new(
             *number,
-            "the fields can be divided in two ways: write a header like `source,target`, or give --separator",
+            "the fields can be split in two ways: add a header like `source,target`, or pass --separator",
         )),
     }
 }
@@ -224,7 +221,8 @@ fn read_lines(
         if (named, header, list.edges.len()) == (None, None, 1) && columns(&fields).is_some() {
             return Err(wrong(
                 line,
-                "a header must be the first line: begin those above it with #, or give --header false",
+                "a header must be the first line: comment out the lines above it with #, or pass --header \
+                 false",
             ));
         }
         list.edges.push(edge(&fields, named).map_err(|why| wrong(line, why))?);
@@ -239,14 +237,14 @@ fn read_lines(
         Some(_) if recurs && header.is_none() => {
             return Err(wrong(
                 first,
-                "this may be a header or an edge: give --header true or --header false",
+                "this may be a header or an edge: pass --header true or --header false",
             ));
         }
         Some((places, _)) => {
             let left = names.iter().enumerate().filter(|(at, _)| !places.contains(&Some(*at)));
             list.notes.push(
-                left.fold(format!("line {} is taken as a header", first.0), |note, (at, name)| {
-                    format!("{note}; column {} ({name:?}) is left out", at + 1)
+                left.fold(format!("line {} was read as a header", first.0), |note, (at, name)| {
+                    format!("{note}; column {} ({name:?}) was ignored", at + 1)
                 }),
             );
         }
@@ -254,38 +252,39 @@ fn read_lines(
         None if without_tab == Some(&first) => {
             return Err(wrong(
                 first,
-                "other lines have tabs, and this one has none: begin it with # if it is a title",
+                "other lines have tabs, but this one does not: if it is a title, comment it out with #",
             ));
         }
         None if list.edges.len() > 1 => {
             list.notes
-                .push(format!("line {} is taken as an edge; give --header true if it is a header", first.0));
+                .push(format!("line {} was read as an edge; pass --header true if it is a header", first.0));
         }
         None => {}
     }
     list.notes.extend(
-        without_tab.map(|(number, _)| format!("line {number} has no tab, and is divided at its spaces")),
+        without_tab.map(|(number, _)| format!("line {number} has no tab, so it was split at spaces")),
     );
     let quoted = lines.iter().find(|(_, line)| separator == Separator::Space && line.starts_with('"'));
-    list.notes
-        .extend(quoted.map(|(number, _)| {
-            format!("quotes around a whole name, as in line {number}, are no part of it")
-        }));
+    list.notes.extend(quoted.map(|(number, _)| {
+        format!("quotes around a whole name, as in line {number}, are not part of the name")
+    }));
     Ok(list)
 }
 
 fn edge(fields: &[String], columns: Option<Columns>) -> Result<[Arc<str>; 3], &'static str> {
     let (places, all) = columns.unwrap_or(([0, 1, 2].map(Some), 3));
     if !(2..=all).contains(&fields.len()) {
-        return Err("an edge has a beginning, an end and perhaps a label");
+        return Err("an edge must have a source, a target and optionally a label");
     }
     let edge = places.map(|at| at.and_then(|at| fields.get(at)).map_or("", String::as_str));
     match edge {
-        ["", _, _] | [_, "", _] => Err("an end of the edge has no name"),
+        ["", _, _] | [_, "", _] => Err("the edge's source or target is empty"),
         _ if edge.iter().any(|name| name.len() > NAME_BYTES_MAX) => Err("a name is longer than 1,024 bytes"),
-        _ if edge.iter().any(|name| name.contains(char::is_control)) => Err("a name has a control character"),
+        _ if edge.iter().any(|name| name.contains(char::is_control)) => {
+            Err("a name contains a control character")
+        }
         [from, ..] if from.starts_with('#') => Err(BEGINS_AS_A_COMMENT),
-        [_, "->" | "--" | "=>", _] => Err("take out the arrow: the second field is the end of the edge"),
+        [_, "->" | "--" | "=>", _] => Err("remove the arrow: the second field must be the edge's target"),
         _ => Ok(edge.map(Arc::from)),
     }
 }

@@ -120,7 +120,7 @@ impl Client {
             return Err(Failed { reason, may_take_effect: !answer.status.is_client_error(), is_final });
         }
         serde_json::from_slice(&answer.body).map_err(|error| {
-            Failed::new(format!("{target}: the answer is not understood: {error}"), Effect::Done)
+            Failed::new(format!("{target}: cannot parse the response: {error}"), Effect::Done)
         })
     }
 

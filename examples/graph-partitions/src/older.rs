@@ -47,9 +47,8 @@ impl Database {
 
     /// Carries out a request on this node's replica of the partition.
     pub(crate) async fn answer(&self, partition: u64, request: Request) -> Result<Answer, Failed> {
-        let missing = || {
-            Failed::new(format!("this node has no replica of the partition {partition}"), Effect::NotTaken)
-        };
+        let missing =
+            || Failed::new(format!("this node has no replica of partition {partition}"), Effect::NotTaken);
         let group = self.node.groups().get(partition).ok_or_else(missing)?;
         match request {
             Request::Change(changes) => {

@@ -28,7 +28,7 @@ pub(crate) fn snapshot(tables: &View, out: &mut dyn Write) -> Result<(), StateEr
 
 pub(crate) fn restore(tables: &mut Writer, input: &mut dyn Read) -> Result<(), StateError> {
     if read(input, 1)? != [FORMAT] {
-        return Err(StateError::new("a newer lock-service has written this snapshot"));
+        return Err(StateError::new("this snapshot was written by a newer lock-service"));
     }
     let mut part =
         || read(input, 4).and_then(|length| read(input, u32::from_le_bytes(length[..].try_into()?)));

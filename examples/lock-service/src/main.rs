@@ -29,18 +29,20 @@ const PROGRAM: Program = Program {
     },
 };
 
-/// Names, locks and watches. Clients ask the nodes in LOCKS_ENDPOINTS, or those on the ports 7801 to 7803. They show
-/// what is in LOCKS_TOKEN_FILE, and in LOCKS_TLS_CERT, LOCKS_TLS_KEY and LOCKS_TLS_CA.
+/// A service for names, locks and watches. Client commands connect to the nodes in LOCKS_ENDPOINTS (by
+/// default, local ports 7801 to 7803), using the credentials in LOCKS_TOKEN_FILE, LOCKS_TLS_CERT,
+/// LOCKS_TLS_KEY and LOCKS_TLS_CA.
 #[derive(Parser)]
 enum Cli {
-    /// Run the node ID on the directory DATA. CLUSTER has ID=HOST:PORT for the first nodes, or for this one with --join.
+    /// Run node ID on the directory DATA. CLUSTER lists ID=HOST:PORT for the initial nodes, or with --join,
+    /// for this node.
     Serve {
         id: u64,
         data: PathBuf,
         cluster: ClusterList,
         #[arg(long)]
         join: Option<String>,
-        /// Do not start unless DATA belongs to a cluster already.
+        /// Refuse to start unless DATA already belongs to a cluster.
         #[arg(long)]
         existing: bool,
         #[command(flatten)]
@@ -57,9 +59,9 @@ enum Cli {
     Get { name: String },
     /// Lock a name or renew the lock, and print its token.
     Lock { name: String, holder: String, ttl_ms: u64 },
-    /// End a lock.
+    /// Release a lock.
     Unlock { name: String, token: u64 },
-    /// Print the changes after the one with this number, as they come.
+    /// Stream the changes that follow the given change number.
     Watch { after: u64 },
     #[command(flatten)]
     Operator(Commands),
@@ -112,15 +114,15 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 for (number, event) in events {
                     if number > after + 1 {
                         return Err(error(format!(
-                            "the oldest change after {after} is {number}: those between are no longer kept, or a restore or \
-                             a recovery has cut the history"
+                            "the oldest available change after {after} is {number}: those in between are no \
+                             longer kept, or a restore or recovery has cut the history"
                         )));
                     }
                     say(format!("{number} {event:?}\n"))?;
                     after = number;
                 }
             }
-            return Err(error("the nodes run another program"));
+            return Err(error("unexpected response: the nodes run a different application"));
         }
         Cli::Set { name, value, token } => Command::Set { name, value, token },
         Cli::Lock { name, holder, ttl_ms } => Command::Acquire { name, holder, ttl_ms },
@@ -130,9 +132,11 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
         Ok(Reply::Done) => Ok(()),
         Ok(Reply::Granted { token }) => say(format!("{token}\n")),
         Ok(Reply::Refused { lock: Some(lock) }) => {
-            Err(Failure::Refused(format!("{:?} has the lock", lock.holder)))
+            Err(Failure::Refused(format!("{:?} holds the lock", lock.holder)))
         }
-        Ok(Reply::Refused { lock: None }) => Err(Failure::Refused("the lock has ended".to_owned())),
+        Ok(Reply::Refused { lock: None }) => {
+            Err(Failure::Refused("the lock was released or has expired".to_owned()))
+        }
         Err(unknown @ WriteError::OutcomeUnknown { .. }) => Err(Failure::OutcomeUnknown(unknown.to_string())),
         Err(other) => Err(error(other)),
     }

@@ -32,25 +32,27 @@ const PROGRAM: Program = Program {
     },
 };
 
-/// The namespace of an object store. Clients ask the nodes in OBJECTS_ENDPOINTS, or those on the ports 7851 to 7853. They
-/// show what is in OBJECTS_TOKEN_FILE, and in OBJECTS_TLS_CERT, OBJECTS_TLS_KEY and OBJECTS_TLS_CA.
+/// The namespace of an object store. Client commands connect to the nodes in OBJECTS_ENDPOINTS (by default,
+/// local ports 7851 to 7853), using the credentials in OBJECTS_TOKEN_FILE, OBJECTS_TLS_CERT, OBJECTS_TLS_KEY
+/// and OBJECTS_TLS_CA.
 #[derive(Parser)]
 enum Cli {
-    /// Run the node ID on the directory DATA. CLUSTER has ID=HOST:PORT for the first nodes, or for this one with --join.
+    /// Run node ID on the directory DATA. CLUSTER lists ID=HOST:PORT for the initial nodes, or with --join,
+    /// for this node.
     Serve {
         id: u64,
         data: PathBuf,
         cluster: ClusterList,
-        /// Join the cluster of the member with this address.
+        /// Join an existing cluster through the member at this address.
         #[arg(long)]
         join: Option<String>,
-        /// Do not start unless DATA belongs to a cluster already.
+        /// Refuse to start unless DATA already belongs to a cluster.
         #[arg(long)]
         existing: bool,
-        /// How many groups a new cluster begins with. `groups resize` changes the number later.
+        /// The initial number of groups in a new cluster. Change it later with `groups resize`.
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=16_384))]
         groups: u16,
-        /// Split a group that has more than so many bytes.
+        /// Split a group once it exceeds this many bytes.
         #[arg(long, value_name = "BYTES")]
         split_above: Option<u64>,
         #[command(flatten)]
@@ -61,7 +63,7 @@ enum Cli {
         bucket: String,
         name: String,
         location: String,
-        /// Only if there is no such object.
+        /// Only if the object does not exist.
         #[arg(long, conflicts_with = "if_version")]
         if_absent: bool,
         /// Only if the object has this version.
@@ -139,11 +141,11 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
         Ok(Reply::Put(version)) => say(format!("{version}\n")),
         Ok(Reply::Deleted) => Ok(()),
         Ok(Reply::Conflict(Some(version))) => {
-            Err(Failure::Refused(format!("the object has the version {version}")))
+            Err(Failure::Refused(format!("the object has version {version}")))
         }
         Ok(Reply::Conflict(None)) => Err(Failure::Refused("there is no such object".to_owned())),
         Ok(Reply::TooLong) => Err(Failure::Refused(format!(
-            "a bucket, a name and a location have at most {LONGEST} bytes each"
+            "the bucket, name and location are limited to {LONGEST} bytes each"
         ))),
         Err(unknown @ WriteError::OutcomeUnknown { .. }) => Err(Failure::OutcomeUnknown(unknown.to_string())),
         Err(other) => Err(error(other)),
@@ -155,7 +157,7 @@ async fn list(bucket: String, prefix: String) -> Result<(), Failure> {
     loop {
         let query = Query::List { bucket: bucket.clone(), prefix: prefix.clone(), after, limit: PAGE };
         let Answer::Page { objects, next } = read(&client, query).await? else {
-            return Err(error("the nodes run another program"));
+            return Err(error("unexpected response: the nodes run a different application"));
         };
         say(objects.iter().map(|(name, object)| line(&bucket, name, object)).collect::<String>())?;
         if next.is_none() {

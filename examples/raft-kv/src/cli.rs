@@ -23,10 +23,11 @@ pub(crate) const DEFAULT_NAME: &str = "raft-kv";
     name = "raft-kv",
     version,
     max_term_width = 80,
-    after_help = "Exit codes: 0 done; 1 failed, or the key has no value; 2 wrong usage; 3 outcome unknown: the write \
-                  may or may not have happened; 4 the key has another version, nothing was changed.\n\
+    after_help = "Exit codes: 0 success; 1 failure, or the key has no value; 2 usage error; 3 outcome \
+                  unknown (the write may or may not have taken effect); 4 version mismatch (nothing was \
+                  changed).\n\
                   Logs go to standard error; RUST_LOG sets their level (default info).\n\n\
-                  To begin: `raft-kv demo`. To learn more: `raft-kv COMMAND --help`."
+                  To get started, run `raft-kv demo`. For details, run `raft-kv COMMAND --help`."
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -35,41 +36,41 @@ pub(crate) struct Cli {
 
 /// The interface for clients other than this program.
 const HTTP_HELP: &str = "\
-HTTP interface, at the address to listen on. Any node takes any request.
-  PUT, GET, DELETE /v1/kv/KEY   One key. To GET, ?consistency=linearizable (the
-                                default), lease, follower or stale. To PUT and
-                                DELETE, ?if_version=VERSION, 0 for no value.
-                                Many clients change a path that has .. in it:
-                                write %2E%2E, and curl --path-as-is.
+HTTP API, served on the --listen address. Any node accepts any request.
+  PUT, GET, DELETE /v1/kv/KEY   One key. GET takes ?consistency=linearizable
+                                (default), lease, follower or stale. PUT and
+                                DELETE take ?if_version=VERSION (0: no value).
+                                Many clients rewrite paths that contain `..`:
+                                write %2E%2E, and use curl --path-as-is.
   GET /v1/keys?prefix=PREFIX    Keys in pages; &values=true, &max_bytes=NUMBER,
-                                &consistency as above. If the answer has
-                                next_after, &after=THAT gives the next page.
-  GET /v1/export                All keys and values, as import reads them.
-  GET /v1/status                What the node says of itself.
+                                &consistency as above. If the response has
+                                next_after, pass it as &after for the next page.
+  GET /v1/export                All keys and values, in the import format.
+  GET /v1/status                The node's status.
   GET /                         In a browser: a page that shows the cluster.
-  GET /healthz, /readyz         200 if the process runs; if the node can serve.
+  GET /healthz, /readyz         Liveness and readiness probes: 200 if OK.
   POST /v1/snapshot, /v1/transfer-leader, /v1/raise-version
-Errors are JSON: code, message and, where it is known, the leader's address.";
+Errors are JSON, with a code, a message and the leader's address if known.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run three nodes on this machine and show them until Ctrl-C.
+    /// Run a local three-node cluster and show it until Ctrl-C.
     ///
-    /// If you run it again with the same directory, the data is still there.
+    /// The data is kept, so you can run it again on the same directory.
     Demo(DemoOptions),
     /// Run one node.
     ///
-    /// To form a cluster, start every node with the same --cluster and an empty directory. The cluster forms
-    /// when all nodes in --cluster run. To add a node later, start it with an empty directory and with --join
-    /// and the address of a member, without --cluster. It gets the data and becomes a voter. To restart a
-    /// node, use the same command again.
+    /// To bootstrap a cluster, start every node with the same --cluster and an empty directory. The cluster
+    /// forms once all of them are running. To add a node later, start it on an empty directory with --join
+    /// and a member's address instead of --cluster. It catches up and becomes a voter. To restart a node, use
+    /// the same command again.
     ///
-    /// Without --tls-cert and --token-file, everybody who reaches the node can read and change all data and
-    /// the members, and take part as a node. With --token-file alone, whoever can read the network can read
-    /// the token. So use --tls-cert, unless you trust everybody in the network.
+    /// Without --tls-cert and --token-file, anyone who can reach the node can read and change all data,
+    /// change the membership, and act as a node. With --token-file alone, anyone who can observe the network
+    /// can read the token. Use --tls-cert unless you trust everyone on the network.
     ///
-    /// Ctrl-C, SIGTERM and the end of its terminal stop the node in order. With nohup, it runs on when the
-    /// terminal ends.
+    /// The node shuts down gracefully on Ctrl-C, on SIGTERM, or when its terminal closes. Under nohup, it
+    /// keeps running when the terminal closes.
     #[command(
         override_usage = "raft-kv serve [OPTIONS] --id <ID> --data <DATA> --listen <LISTEN>\n                     \
                                 <--cluster <CLUSTER>|--join <JOIN>>",
@@ -82,27 +83,27 @@ pub(crate) enum Command {
     Get(GetOptions),
     /// List the keys that begin with PREFIX, or all keys.
     ///
-    /// One key on each line, sorted by bytes. Tab, newline, carriage return and backslash are written as \t,
+    /// Prints one key per line, in byte order. Tab, newline, carriage return and backslash are written as \t,
     /// \n, \r and \\. The list may or may not show keys that are written or deleted while it is read.
     List(ListOptions),
     /// Remove a key.
     Delete(DeleteOptions),
-    /// Set a key if it has this version (compare and set).
+    /// Set a key if it has the given version (compare and set).
     ///
-    /// The version of a key is the log index of its last write. `get --with-version` shows it. If the key has
-    /// another version, nothing is changed and the exit code is 4. If an attempt gets no answer, the command
-    /// tries again. If the key has changed then, by the first attempt or by another write, the outcome is
-    /// unknown and the exit code is 3.
+    /// A key's version is the log index of its last write; `get --with-version` shows it. If the version
+    /// differs, nothing is changed and the exit code is 4. An attempt that gets no response is retried. If
+    /// the key has changed by then, whether by the first attempt or by another write, the outcome is unknown
+    /// and the exit code is 3.
     Cas(CasOptions),
     /// Write many keys from a file or standard input.
     ///
-    /// Every key is written with its last value in the input. A write without an answer is sent again until
-    /// it is acknowledged, because the same value may be written twice.
+    /// If a key appears more than once, its last value wins. A write that gets no response is retried until
+    /// it is acknowledged, because writing the same value twice is harmless.
     ///
-    /// The file may be in UTF-8, or in UTF-16 with a byte-order mark. Blank lines are skipped. Values keep
-    /// their spaces. If a line is not understood, nothing is written.
+    /// The file may be UTF-8, or UTF-16 with a byte-order mark. Blank lines are skipped, and spaces in values
+    /// are preserved. If any line is invalid, nothing is written.
     Import(ImportOptions),
-    /// Print all keys and values of one node, as import reads them.
+    /// Print one node's keys and values in the import format.
     ///
     /// For JSON, use `list --values --json`.
     Export(ExportOptions),
@@ -110,9 +111,9 @@ pub(crate) enum Command {
     Operator(openraft_ctl::Commands),
     /// Put load on the cluster and measure it.
     ///
-    /// Each client has one operation under way. Prints the operations per second and how long the answered
-    /// ones took. An operation is an error if it certainly had no effect, and unknown if it may have had one.
-    /// Neither is sent again.
+    /// Each client has one operation in flight. Prints the throughput, and the latency of answered
+    /// operations. An operation counts as an error if it certainly had no effect, and as unknown if it may
+    /// have had one. Neither kind is retried.
     Bench(BenchOptions),
 }
 
@@ -150,13 +151,13 @@ pub(crate) struct GetOptions {
     pub(crate) cluster: ClusterOptions,
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// How fresh the value must be.
+    /// The read consistency.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) consistency: Consistency,
     /// Print the version of the key and a tab before the value.
     #[arg(long)]
     pub(crate) with_version: bool,
-    /// Print no newline after the value.
+    /// Do not print a newline after the value.
     #[arg(short, long)]
     pub(crate) no_newline: bool,
     /// The key.
@@ -169,16 +170,16 @@ pub(crate) struct ListOptions {
     pub(crate) cluster: ClusterOptions,
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// How fresh the keys must be.
+    /// The read consistency.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) consistency: Consistency,
-    /// Print the values too: a key, a tab and its value, as `import` reads them.
+    /// Also print each value, after its key and a tab, in the format that `import` reads.
     #[arg(long)]
     pub(crate) values: bool,
     /// List only the keys that sort after this one.
     #[arg(long, value_name = "KEY")]
     pub(crate) after: Option<String>,
-    /// The beginning of the keys to list. By default, all keys are listed.
+    /// List only the keys with this prefix. By default, all keys are listed.
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 }
@@ -196,16 +197,16 @@ pub(crate) struct DeleteOptions {
     pub(crate) key: String,
 }
 
-/// How the input of an import is written.
+/// The input format of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum InputFormat {
-    /// A line for each key: `key<TAB>value`, or `key value`; \\, \t, \n, \r and \xHH are escapes.
+    /// One key per line: `key<TAB>value`, or `key value`; \\, \t, \n, \r and \xHH are escapes.
     Lines,
-    /// {"key": "city", "value": "Oslo"} is one pair, {"city": "Oslo", "zip": "0150"} are two; one object a
+    /// {"key": "city", "value": "Oslo"} is one pair, {"city": "Oslo", "zip": "0150"} are two; one object per
     /// line, or a list of objects.
     Json,
-    /// Columns named `key` and `value` by a first line, or two columns without names; also with semicolons or
-    /// tabs.
+    /// Columns named `key` and `value` in a header, or two columns without a header; separated by commas,
+    /// semicolons or tabs.
     Csv,
     /// Stanzas with Package and Version, as `apt-cache dumpavail` prints them.
     Dpkg,
@@ -217,15 +218,15 @@ pub(crate) struct ImportOptions {
     pub(crate) cluster: ClusterOptions,
     #[command(flatten)]
     pub(crate) output: OutputOptions,
-    /// The format of the input. By default, it is recognised.
+    /// The input format. Detected automatically by default.
     #[arg(long, value_enum)]
     pub(crate) format: Option<InputFormat>,
-    /// How many writes are under way at the same time.
+    /// The maximum number of concurrent writes.
     #[arg(long, default_value_t = 64, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=4096))]
     pub(crate) in_flight: usize,
     #[command(flatten)]
     pub(crate) limit: InputLimit,
-    /// The file to read; `-` is standard input. It is read to its end before the first write.
+    /// The file to read; `-` is standard input. It is read completely before the first write.
     #[arg(default_value = "-")]
     pub(crate) file: PathBuf,
 }
@@ -234,7 +235,8 @@ pub(crate) struct ImportOptions {
 pub(crate) struct ExportOptions {
     #[command(flatten)]
     pub(crate) cluster: ClusterOptions,
-    /// Use the node's present state, which may be old. By default, the node first catches up with the leader.
+    /// Use the node's current state, which may be out of date. By default, the node first catches up with the
+    /// leader.
     #[arg(long)]
     pub(crate) stale: bool,
     /// Write to this file instead of standard output.
@@ -245,32 +247,32 @@ pub(crate) struct ExportOptions {
 #[derive(Args, Clone, Debug)]
 #[command(group(clap::ArgGroup::new("arrival").required(true).args(["cluster", "join"])))]
 pub(crate) struct ServeOptions {
-    /// The id of this node. With --cluster, it must be in that list. With --join, no member may have it.
+    /// This node's id. With --cluster, it must be in that list. With --join, no member may already use it.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) id: u64,
-    /// The directory for all data of the node. It is created if it does not exist.
+    /// The node's data directory. It is created if it does not exist.
     #[arg(long)]
     pub(crate) data: PathBuf,
     /// The address to listen on, for peers and clients.
     #[arg(long, value_parser = parse_address)]
     pub(crate) listen: String,
-    /// All nodes that form the cluster, as ID=HOST:PORT,... Give every node the same list.
+    /// The cluster's initial nodes, as ID=HOST:PORT,... Give every node the same list.
     #[arg(long)]
     pub(crate) cluster: Option<ClusterList>,
-    /// Join the cluster of these nodes, HOST:PORT,... One that runs is enough.
+    /// Join an existing cluster through these nodes, as HOST:PORT,... One running node is enough.
     #[arg(long, value_delimiter = ',', value_parser = parse_address)]
     pub(crate) join: Vec<String>,
-    /// With --join: the address at which the others reach this node. By default, that of --listen.
+    /// With --join: the address at which other nodes reach this one. Defaults to --listen.
     #[arg(long, value_parser = parse_address, requires = "join")]
     pub(crate) advertise: Option<String>,
     /// With --join: stay a learner, which has the data but no vote, until `member promote`.
     #[arg(long, requires = "join")]
     pub(crate) learner: bool,
-    /// Do not start unless --data belongs to a cluster already. With it, a node that is alone in --cluster
-    /// forms no second cluster if its volume is not mounted.
+    /// Refuse to start unless --data already belongs to a cluster. This prevents a node that is alone in
+    /// --cluster from bootstrapping a second cluster if its volume is not mounted.
     #[arg(long)]
     pub(crate) existing: bool,
-    /// The name of the cluster. Nodes of a cluster with another name are refused.
+    /// The cluster's name. Nodes that use a different name are refused.
     #[arg(long, default_value = DEFAULT_NAME)]
     pub(crate) name: String,
     #[command(flatten)]
@@ -278,61 +280,60 @@ pub(crate) struct ServeOptions {
     /// How often the leader sends heartbeats, in milliseconds.
     #[arg(long, default_value_t = 100)]
     pub(crate) heartbeat_ms: u64,
-    /// The shortest election timeout, in milliseconds. Without a heartbeat for this time, a follower becomes
-    /// a candidate. Each time, the timeout is drawn at random.
+    /// The minimum election timeout, in milliseconds. A follower that gets no heartbeat within its timeout
+    /// becomes a candidate. Each timeout is chosen at random between the minimum and the maximum.
     #[arg(long, default_value_t = 500)]
     pub(crate) election_min_ms: u64,
-    /// The longest election timeout, in milliseconds.
+    /// The maximum election timeout, in milliseconds.
     #[arg(long, default_value_t = 1000)]
     pub(crate) election_max_ms: u64,
-    /// The priority of this node in elections, from 0 to 3. When the leader is lost, the nodes with the
-    /// highest priority become candidates first.
+    /// This node's election priority, from 0 to 3. When the leader is lost, the nodes with the highest
+    /// priority become candidates first.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(0..=3))]
     pub(crate) election_priority: u8,
-    /// Answer reads with ?consistency=lease without asking the other nodes. Use this only if you trust all
-    /// clocks: after a machine was suspended, or a virtual machine was moved, it may return old values.
+    /// Serve ?consistency=lease reads without contacting the other nodes. Use this only if you trust all
+    /// clocks: after a machine is suspended or a virtual machine is migrated, reads may return stale values.
     #[arg(long)]
     pub(crate) lease_reads: bool,
-    /// How much memory entries of the log may take, in MiB. If they need more, writes are refused.
+    /// The memory budget for log entries, in MiB. Writes are refused when it is used up.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(8..=65_536))]
     pub(crate) memory_budget_mb: u64,
-    /// How much memory the cache of sled may take, in MiB.
+    /// The size of sled's cache, in MiB.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65_536))]
     pub(crate) cache_mb: u64,
     /// Take a snapshot after this many entries. 0 turns this off.
     #[arg(long, default_value_t = 50_000)]
     pub(crate) snapshot_every: u64,
-    /// How many entries before a snapshot stay in the log for followers that are behind.
+    /// How many entries covered by a snapshot to keep in the log for lagging followers.
     #[arg(long, default_value_t = 5_000)]
     pub(crate) snapshot_keep: u64,
-    /// The most MiB of such entries that stay in the log.
+    /// The maximum size of the entries kept by --snapshot-keep, in MiB.
     #[arg(long, default_value_t = 16)]
     pub(crate) snapshot_keep_mb: u64,
     /// Take a snapshot after this many MiB of entries. 0 turns this off.
     #[arg(long, default_value_t = 64)]
     pub(crate) snapshot_every_mb: u64,
-    /// Take a snapshot this many seconds after the first entry that the last one does not have. 0 turns this
-    /// off.
+    /// Take a snapshot this many seconds after the first entry that the previous snapshot does not cover. 0
+    /// turns this off.
     #[arg(long, default_value_t = 0)]
     pub(crate) snapshot_interval_s: u64,
-    /// How many MiB of snapshots the node sends to other nodes in a second. 0 means no limit.
+    /// The rate limit for sending snapshots to other nodes, in MiB per second. 0 means no limit.
     #[arg(long, default_value_t = 100)]
     pub(crate) snapshot_send_mb: u64,
-    /// How many more MiB of the log may stay for a follower that is further behind. If this is not enough,
-    /// the follower gets a snapshot.
+    /// How many more MiB of log to retain for a follower that is further behind. If that is not enough, the
+    /// follower gets a snapshot.
     #[arg(long, default_value_t = 64)]
     pub(crate) purge_pin_mb: u64,
-    /// The log keeps nothing for a follower that was away for more than this many seconds.
+    /// Stop retaining log entries for a follower that has been unreachable for this many seconds.
     #[arg(long, default_value_t = 600)]
     pub(crate) purge_pin_absence_s: u64,
     /// How long a request may wait for a leader and for its commit, in milliseconds.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) write_timeout_ms: u64,
-    /// How many connections of clients and peers may be open at the same time. By default, this depends on
-    /// the limit of open files.
+    /// The maximum number of open client and peer connections. The default depends on the open file limit.
     #[arg(long, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(16..=1_000_000))]
     pub(crate) max_connections: Option<usize>,
-    /// Stop when standard input ends: how the demo stops its nodes, and why none outlives it.
+    /// Stop when standard input closes. The demo uses this so that its nodes never outlive it.
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
 }
@@ -349,14 +350,15 @@ impl ServeOptions {
         match &self.cluster {
             Some(cluster) if cluster.address(self.id).is_none() => {
                 return Err(Failure::Usage(format!(
-                    "--id {} is not in --cluster {cluster}; list this node with its address there, or give an id from \
-                     the list",
+                    "--id {} is not in --cluster {cluster}; add this node and its address to the list, or \
+                     use an id from the list",
                     self.id
                 )));
             }
             None if is_wildcard(self.address()) => {
                 return Err(Failure::Usage(format!(
-                    "nobody can reach this node at {}; give --advertise HOST:PORT, the address at which the others reach it",
+                    "other nodes cannot connect to {}; pass --advertise HOST:PORT with the address at which \
+                     they can reach this node",
                     self.address()
                 )));
             }
@@ -379,8 +381,8 @@ pub(crate) struct DemoOptions {
     /// The directory for the data and logs of the three nodes.
     #[arg(long, default_value = "raft-kv-demo")]
     pub(crate) dir: PathBuf,
-    /// The port of the first node; the others use the next ones. By default, 7101, or the port that this
-    /// directory had before.
+    /// The first node's port; the others use the following ports. Defaults to the port that this directory
+    /// used before, or 7101.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_533))]
     pub(crate) base_port: Option<u16>,
 }

@@ -16,9 +16,9 @@ pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 64;
 pub(crate) enum LimitError {
     #[error("the key is empty; name the key in the path, as in /v1/kv/my-key")]
     EmptyKey,
-    #[error("the key has {0} bytes and {MAX_KEY_BYTES} are allowed; choose a shorter key")]
+    #[error("the key has {0} bytes, but the limit is {MAX_KEY_BYTES}; choose a shorter key")]
     KeyTooLarge(usize),
-    #[error("the value has {0} bytes and {MAX_VALUE_BYTES} are allowed; split it over several keys")]
+    #[error("the value has {0} bytes, but the limit is {MAX_VALUE_BYTES}; split it over several keys")]
     ValueTooLarge(u64),
 }
 

@@ -32,16 +32,17 @@ struct Record<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FormatError {
     #[error(
-        "it has format version {0} and this version knows {VERSION}; run the newer version that wrote it"
+        "the snapshot has format version {0}, but this release supports {VERSION}; run the newer release \
+         that wrote it"
     )]
     Version(u8),
-    #[error("a record does not decode: {0}")]
+    #[error("cannot decode a record: {0}")]
     Record(String),
-    #[error("a record of {0} bytes, where none has more than {MAX_RECORD_BYTES}")]
+    #[error("a record has {0} bytes, but the limit is {MAX_RECORD_BYTES}")]
     TooLong(u32),
-    #[error("it should hold {expected} keys and holds {found}")]
+    #[error("expected {expected} keys, but found {found}")]
     Count { expected: u64, found: u64 },
-    #[error("it ends inside a record")]
+    #[error("the snapshot ends in the middle of a record")]
     Truncated,
 }
 

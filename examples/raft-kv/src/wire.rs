@@ -54,16 +54,15 @@ pub(crate) fn key_path_if(key: &str, if_version: Option<u64>) -> String {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Consistency {
-    /// It sees every write that was acknowledged before it began. The client asks the leader.
+    /// Sees every write acknowledged before the read began. The client asks the leader.
     #[default]
     Linearizable,
-    /// The same, without a round of messages while the leader has a lease. This trusts clocks. Unless the
-    /// leader runs with --lease-reads, it is `linearizable`.
+    /// The same, but skips a round trip while the leader holds a lease. This trusts clocks. Falls back to
+    /// `linearizable` unless the leader runs with --lease-reads.
     Lease,
-    /// The same, but the client asks any node. That node asks the leader what is committed, and applies it
-    /// first.
+    /// The same, but the client asks any node, which first catches up with the leader's commit index.
     Follower,
-    /// It sees what the node that is asked has applied, which may be old.
+    /// Sees whatever the node has applied, which may be out of date.
     Stale,
 }
 

@@ -2,23 +2,23 @@
 
 use clap::{ArgAction, Parser};
 
-/// A replicated key-value store: one node of it.
+/// One node of a replicated key-value store.
 #[derive(Debug, Parser)]
 #[command(version)]
 pub(crate) struct Flags {
-    /// This node: its position in the list, from 1.
+    /// This node's id: its position in --cluster, starting at 1.
     #[arg(long, default_value_t = 1)]
     pub(crate) id: u64,
-    /// The peers' URLs, separated by commas: http://HOST:PORT, the same list on every node.
+    /// Comma-separated peer URLs, each http://HOST:PORT. Use the same list on every node.
     #[arg(long, default_value = "http://127.0.0.1:9021", value_delimiter = ',', value_parser = parse_url)]
     pub(crate) cluster: Vec<String>,
     /// The port for clients, on all addresses of this machine.
     #[arg(long, default_value_t = 9121)]
     pub(crate) port: u16,
-    /// Join the cluster that the others in the list are members of, after POST /ID to one of them.
+    /// Join the existing cluster of the other listed nodes. First send POST /ID to one of them.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false, action = ArgAction::Set)]
     pub(crate) join: bool,
-    /// Take a snapshot every so many entries, and keep as many behind it.
+    /// Take a snapshot after this many entries, and keep as many in the log behind it.
     #[arg(long, default_value_t = 10_000, hide = true)]
     pub(crate) snapshot_entries: u64,
 }
@@ -56,7 +56,8 @@ impl Flags {
     pub(crate) fn others(&self) -> Result<Vec<String>, String> {
         let others = self.peers().filter(|(id, _)| *id != self.id).map(|(_, address)| address);
         Some(others.collect()).filter(|others: &Vec<_>| !others.is_empty()).ok_or_else(|| {
-            "--join needs members to ask: name them in --cluster, before the URL of this node".to_owned()
+            "--join needs existing members to contact: list them in --cluster, before this node's URL"
+                .to_owned()
         })
     }
 }
@@ -74,9 +75,7 @@ pub(crate) fn parse_url(url: &str) -> Result<String, String> {
                 && port.parse().is_ok_and(|port: u16| port > 0)
         })
     });
-    valid
-        .map(str::to_owned)
-        .ok_or_else(|| format!("{url:?} is not the URL of a peer: write http://HOST:PORT"))
+    valid.map(str::to_owned).ok_or_else(|| format!("{url:?} is not a valid peer URL: use http://HOST:PORT"))
 }
 
 #[cfg(test)]

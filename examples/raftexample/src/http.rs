@@ -44,7 +44,8 @@ impl From<ReadError> for ApiError {
             }
             ReadError::NoMember { reason } => {
                 format!(
-                    "this node is not a member of its cluster: {reason}; ?consistency=stale reads what it has"
+                    "this node is not a member of its cluster: {reason}; ?consistency=stale reads its local \
+                     state"
                 )
             }
             error => error.to_string(),
@@ -77,7 +78,7 @@ async fn answer(
         // This program has no pages. A browser sends the `POST` of any other page without asking, and every
         // method of a page whose name now points to this node (DNS rebinding).
         Method::PUT | Method::POST | Method::DELETE if headers.contains_key(ORIGIN) => {
-            Err(ApiError(StatusCode::FORBIDDEN, "a web page may change nothing here".to_owned()))
+            Err(ApiError(StatusCode::FORBIDDEN, "web pages are not allowed to make changes".to_owned()))
         }
         Method::PUT => put(&node, &uri, body).await,
         Method::GET => get(&node, &uri).await,
@@ -85,7 +86,11 @@ async fn answer(
         Method::DELETE => remove(&node, &uri).await,
         _ => {
             let allowed = [(ALLOW, "PUT, GET, POST, DELETE")];
-            return (StatusCode::METHOD_NOT_ALLOWED, allowed, "there are PUT, GET, POST and DELETE\n")
+            return (
+                StatusCode::METHOD_NOT_ALLOWED,
+                allowed,
+                "the supported methods are PUT, GET, POST and DELETE\n",
+            )
                 .into_response();
         }
     };
@@ -129,8 +134,7 @@ pub(crate) fn consistency_of(uri: &Uri) -> Result<Consistency, ApiError> {
         None | Some("linearizable") => Ok(Consistency::Linearizable),
         Some("stale") => Ok(Consistency::Stale),
         Some(other) => Err(bad_request(format!(
-            "the consistency {other:?} is not understood: there are consistency=linearizable, which is the default, and \
-             consistency=stale"
+            "unknown consistency {other:?}: use consistency=linearizable (the default) or consistency=stale"
         ))),
     }
 }
@@ -162,7 +166,7 @@ async fn add(node: &Node<Store>, uri: &Uri, body: &[u8]) -> Result<Response, Api
 pub(crate) fn announced(uri: &Uri, body: &[u8]) -> Result<(u64, String), ApiError> {
     let id = id_of(uri)?;
     let url =
-        std::str::from_utf8(body).map_err(|error| bad_request(format!("the body is no URL: {error}")))?;
+        std::str::from_utf8(body).map_err(|error| bad_request(format!("the body is not a URL: {error}")))?;
     Ok((id, parse_url(url.trim()).map_err(bad_request)?))
 }
 
@@ -178,9 +182,6 @@ async fn remove(node: &Node<Store>, uri: &Uri) -> Result<Response, ApiError> {
 fn id_of(uri: &Uri) -> Result<u64, ApiError> {
     match uri.path().trim_start_matches('/').parse() {
         Ok(id) if id > 0 => Ok(id),
-        _ => Err(bad_request(format!(
-            "{} is not a node: give its id, a number from 1 on, as in /4",
-            uri.path()
-        ))),
+        _ => Err(bad_request(format!("{} is not a node id: use a positive integer, such as /4", uri.path()))),
     }
 }

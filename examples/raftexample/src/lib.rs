@@ -70,7 +70,7 @@ async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
         Failure::error(format!("--port for clients: {}", cannot_listen(&clients, &error)))
     })?;
     let node = start_node(flags, own).await?;
-    tracing::info!(port = flags.port, "clients are served on all addresses");
+    tracing::info!(port = flags.port, "serving clients on all addresses");
     let (end, ended) = oneshot::channel::<()>();
     let serving = axum::serve(listener, http::router(node.clone())).with_graceful_shutdown(async {
         // Stop too if the sender was dropped.
@@ -80,7 +80,7 @@ async fn start(flags: &Flags) -> Result<Running<'static, Store>, Failure> {
     Ok(Running::new(node.clone()).until(until_end(node)).before_shutdown(async move {
         drop(end);
         if tokio::time::timeout(GRACE, server).await.is_err() {
-            tracing::warn!("a client's request did not end in {GRACE:?}: it is cut off");
+            tracing::warn!("a client request did not finish within {GRACE:?}; cutting it off");
         }
     }))
 }

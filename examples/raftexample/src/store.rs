@@ -63,7 +63,7 @@ impl App for Store {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
         let store: Self = codec::decode_value(&bytes).map_err(io::Error::other)?;
-        tracing::info!(values = store.values.len(), "the state comes from a snapshot");
+        tracing::info!(values = store.values.len(), "restored the state from a snapshot");
         Ok(store)
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn refuse_unless_leader(node: &Node<KvState>, headers: &HeaderMap) ->
     }
     let address = node.leader_elsewhere();
     let message = match (leader, &address) {
-        (Some(id), Some(address)) => format!("this is node {me}; node {id} at {address} leads"),
+        (Some(id), Some(address)) => format!("this is node {me}; the leader is node {id} at {address}"),
         // At the address for clients. This client may be unable to reach the leader.
         (Some(_), None) => return Ok(()),
         (None, _) => node.why_no_leader(),
@@ -67,12 +67,14 @@ pub(super) async fn wait_until_readable(node: &Node<KvState>, wanted: Consistenc
             ReadError::NotConfirmed { within, reason } => (
                 ErrorCode::ReadTimedOut,
                 format!(
-                    "this node could not make sure within {} that it is up to date: {reason}; a read with consistency \
-                     stale needs no leader",
+                    "this node could not confirm within {} that it is up to date: {reason}; a read with \
+                     consistency stale needs no leader",
                     HumanTime(within)
                 ),
             ),
-            ReadError::NoMember { reason } | ReadError::Unavailable { reason } => (ErrorCode::NotReady, reason),
+            ReadError::NoMember { reason } | ReadError::Unavailable { reason } => {
+                (ErrorCode::NotReady, reason)
+            }
             error => (ErrorCode::Stopped, error.to_string()),
         };
         ApiError::new(code, message).with_leader(node.leader_elsewhere())
@@ -97,10 +99,9 @@ fn with_options(advice: String) -> String {
 pub(super) fn body_error(error: BodyError) -> ApiError {
     match error {
         BodyError::TooLarge { size: Some(size), .. } => LimitError::ValueTooLarge(size).into(),
-        BodyError::TooLarge { limit, .. } => ApiError::new(
-            ErrorCode::ValueTooLarge,
-            format!("the value has more than the {limit} bytes that are allowed"),
-        ),
+        BodyError::TooLarge { limit, .. } => {
+            ApiError::new(ErrorCode::ValueTooLarge, format!("the value exceeds the limit of {limit} bytes"))
+        }
         BodyError::Overloaded { reason } => ApiError::new(ErrorCode::Overloaded, with_options(reason)),
         BodyError::TooSlow { .. } => ApiError::new(ErrorCode::NotProposed, error.to_string()),
         error => ApiError::new(ErrorCode::BadBody, error.to_string()),
@@ -115,7 +116,8 @@ pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
         Code::NotProposed => (
             ErrorCode::NotProposed,
             format!(
-                "no leader took the request in time: {reason}; nothing was written, it is safe to try again"
+                "no leader accepted the request in time: {reason}; nothing was written, so it is safe to try \
+                 again"
             ),
         ),
         Code::Overloaded => (ErrorCode::Overloaded, with_options(reason)),
@@ -125,7 +127,8 @@ pub(super) fn write_error(node: &Node<KvState>, error: WriteError) -> ApiError {
         _ => (
             ErrorCode::OutcomeUnknown,
             format!(
-                "the outcome of the write is unknown ({reason}): it may or may not have happened, or may yet happen; {}",
+                "the outcome of the write is unknown ({reason}): it may have taken effect, or may still do \
+                 so; {}",
                 node.why_no_quorum()
             ),
         ),

@@ -53,8 +53,8 @@ pub(crate) fn query_of(uri: &Uri) -> Result<ListQuery, ApiError> {
     let query = Query::<ListQuery>::try_from_uri(uri).ok().filter(|_| is_utf_8);
     query.map(|Query(query)| query).ok_or_else(|| {
         let message = format!(
-            "the query `{written}` is not understood; the parameters are prefix=PREFIX, after=KEY, values=true, max_bytes=NUMBER and \
-             consistency=linearizable, lease, follower or stale"
+            "invalid query `{written}`; the parameters are prefix=PREFIX, after=KEY, values=true, \
+             max_bytes=NUMBER and consistency=linearizable, lease, follower or stale"
         );
         ApiError::new(ErrorCode::BadQuery, message)
     })

@@ -93,8 +93,9 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     ApiError::new(
         ErrorCode::MethodNotAllowed,
         format!(
-            "{} does not take {method}; keys take GET, PUT and DELETE, members PUT and DELETE, a transfer, a promotion, a raised version and a snapshot POST, all else \
-             GET",
+            "{} does not support {method}; use GET, PUT or DELETE for keys, PUT or DELETE for members, POST \
+             to transfer leadership, promote a member, raise the version or take a snapshot, and GET for \
+             everything else",
             uri.path()
         ),
     )
@@ -114,8 +115,8 @@ impl ReadQuery {
             ApiError::new(
                 ErrorCode::BadQuery,
                 format!(
-                    "the query `{}` is not understood; use ?consistency=linearizable, the default, \
-                     ?consistency=lease, ?consistency=follower or ?consistency=stale",
+                    "invalid query `{}`; use ?consistency=linearizable (the default), ?consistency=lease, \
+                     ?consistency=follower or ?consistency=stale",
                     uri.query().unwrap_or_default()
                 ),
             )
@@ -136,7 +137,7 @@ impl WriteQuery {
         axum::extract::Query::<WriteQuery>::try_from_uri(uri).map(|query| query.0).map_err(|_| {
             let query = uri.query().unwrap_or_default();
             let message = format!(
-                "the query `{query}` is not understood; use ?if_version=VERSION, where 0 stands for no value"
+                "invalid query `{query}`; use ?if_version=VERSION, where 0 means that the key has no value"
             );
             ApiError::new(ErrorCode::BadQuery, message)
         })

@@ -92,7 +92,7 @@ impl Preconditions {
         if self.matches(version) && self.is_new(version) {
             return Ok(());
         }
-        Err(failed(key, version, "If-Match or If-None-Match asks for another; nothing was changed"))
+        Err(failed(key, version, "the If-Match or If-None-Match condition failed; nothing was changed"))
     }
 
     /// Checks `If-Match` for a read; `If-None-Match` refuses none.
@@ -106,13 +106,13 @@ impl Preconditions {
         Err(failed(
             key,
             version,
-            "If-Match asks for another; a GET without If-Match gives what the key has now",
+            "the If-Match condition failed; a GET without If-Match returns the current value",
         ))
     }
 }
 
 fn failed(key: &str, version: u64, why: &str) -> ApiError {
-    let message = format!("the key {key:?} has {}, and {why}", describe_version(version));
+    let message = format!("the key {key:?} has {}, so {why}", describe_version(version));
     let mut error = ApiError::new(ErrorCode::PreconditionFailed, message);
     error.0.version = Some(version);
     error

@@ -148,7 +148,7 @@ impl History {
     }
 
     fn failure(path: &Path, error: &io::Error) -> Failure {
-        Failure::error(format!("the history {} cannot be written: {error}", path.display()))
+        Failure::error(format!("the history file {} cannot be written: {error}", path.display()))
     }
 }
 

@@ -38,15 +38,15 @@ pub(crate) struct Mix {
 /// What is wrong with a mix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MixError {
-    #[error("`{0}` is not of the form KIND=PERCENT, as in put=50,get=45,cas=5")]
+    #[error("`{0}` is not of the form KIND=PERCENT, such as put=50,get=45,cas=5")]
     NotAPair(String),
-    #[error("there is no operation `{0}`; there are put, get, cas and delete")]
+    #[error("unknown operation `{0}`; expected put, get, cas or delete")]
     UnknownKind(String),
     #[error("`{0}` is not a whole number from 0 to 100")]
     BadPercent(String),
     #[error("{0} is given twice")]
     Twice(&'static str),
-    #[error("the shares add up to {0}, not to 100")]
+    #[error("the percentages add up to {0}, not 100")]
     Sum(u32),
 }
 

@@ -50,8 +50,8 @@ pub(crate) async fn bench(options: BenchOptions) -> Result<(), Failure> {
     let room = make_room_for_connections();
     if options.clients > room {
         return Err(Failure::Usage(format!(
-            "--clients {}: each needs a connection, and this process may open {room}; raise the limit of open files \
-             (ulimit -n), or give fewer clients",
+            "--clients {}: each client needs a connection, but this process can open only {room}; raise the \
+             open file limit (ulimit -n), or use fewer clients",
             options.clients
         )));
     }
@@ -104,7 +104,7 @@ async fn run(
     }
     let all_ended = async {
         while let Some(ended) = workers.join_next().await {
-            ended.map_err(|e| Failure::error(format!("a client of the load ended early: {e}")))?;
+            ended.map_err(|e| Failure::error(format!("a benchmark client ended early: {e}")))?;
         }
         Ok(())
     };
@@ -157,7 +157,7 @@ async fn someone_answers(client: &Client) -> Result<(), Failure> {
         }
     }
     Err(Failure::error(format!(
-        "no endpoint answers ({}); are the nodes running, and is --endpoints right?",
+        "no endpoint responded ({}); are the nodes running, and is --endpoints correct?",
         reasons.join("; ")
     )))
 }

@@ -57,7 +57,7 @@ async fn write(client: &Client, call: &Call, if_version: Option<u64>) -> Result<
         }
         error => error.into(),
     })?;
-    answered.json("the write is done")
+    answered.json("the write was applied")
 }
 
 /// One byte more than is allowed is enough to refuse.
@@ -66,6 +66,6 @@ fn stdin_value() -> Result<Bytes, Failure> {
     std::io::stdin()
         .take(limits::MAX_VALUE_BYTES as u64 + 1)
         .read_to_end(&mut value)
-        .map_err(|e| Failure::error(format!("standard input cannot be read: {e}")))?;
+        .map_err(|e| Failure::error(format!("cannot read standard input: {e}")))?;
     Ok(Bytes::from(value))
 }

@@ -52,7 +52,7 @@ mod tests {
         let backup = dir.path().join("backup");
         export_of("a\t1\n", 4, &backup).await.unwrap();
         let refused = export_of("a\t2\nb", 100, &backup).await.unwrap_err();
-        assert!(refused.to_string().contains("nothing came for 500 ms"), "{refused}");
+        assert!(refused.to_string().contains("no data received for 500 ms"), "{refused}");
         assert_eq!(std::fs::read_to_string(&backup).unwrap(), "a\t1\n");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing half written is left");
         export_of("a\t2\n", 4, &backup).await.unwrap();

@@ -65,9 +65,9 @@ fn unescape(text: &[u8]) -> Result<Vec<u8>, String> {
                 }
             }
             _ => {
-                return Err(
-                    "a backslash begins \\\\, \\t, \\n, \\r or \\xHH; write \\\\ for itself".to_owned()
-                );
+                return Err("a backslash must begin \\\\, \\t, \\n, \\r or \\xHH; write \\\\ for a literal \
+                            backslash"
+                    .to_owned());
             }
         });
     }
@@ -98,7 +98,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Pairs, LineError> {
     for (number, line) in numbered(text) {
         let fail = |reason: String| LineError::new(number, reason);
         let (key, value) = split(line)
-            .ok_or_else(|| fail("no tab and no space ends the key; write `key<TAB>value`".to_owned()))?;
+            .ok_or_else(|| fail("no tab or space ends the key; write `key<TAB>value`".to_owned()))?;
         let key = unescape(key).map_err(fail)?;
         let key = String::from_utf8(key).map_err(|_| fail("the key is not UTF-8".to_owned()))?;
         let value = unescape(value).map_err(fail)?;
@@ -142,7 +142,7 @@ mod tests {
     fn a_line_that_is_not_a_pair_is_named_with_its_reason() {
         for (text, line, reason) in [
             ("a 1\nnothing\n", 2, "ends the key"),
-            ("a \\q\n", 1, "a backslash begins"),
+            ("a \\q\n", 1, "a backslash must begin"),
             ("a \\x4\n", 1, "two hexadecimal digits"),
             ("\tv\n", 1, "the key is empty"),
             ("\\xff v\n", 1, "not UTF-8"),

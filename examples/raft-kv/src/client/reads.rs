@@ -38,7 +38,7 @@ pub(crate) async fn get(options: GetOptions) -> Result<(), Failure> {
     };
     let version = headers.get(wire::VERSION_HEADER).and_then(|version| version.to_str().ok()?.parse().ok());
     if version.is_none() && (options.with_version || options.output.json) {
-        return Err(Failure::error("the answer does not state the value's version"));
+        return Err(Failure::error("the response does not include the value's version"));
     }
     let version = version.unwrap_or(NO_VERSION);
     let start = if options.with_version { format!("{version}\t") } else { String::new() };
@@ -65,7 +65,7 @@ pub(crate) async fn list(options: ListOptions) -> Result<(), Failure> {
             let mut line = String::new();
             if values {
                 let value =
-                    listed.value().map_err(|e| Failure::error(format!("a value is not understood: {e}")))?;
+                    listed.value().map_err(|e| Failure::error(format!("cannot decode a value: {e}")))?;
                 lines::write_line(&mut line, &listed.key, &value);
             } else {
                 lines::write_key(&mut line, &listed.key);

@@ -38,8 +38,8 @@ impl DemoDirectory {
             && recorded != wanted
         {
             return Err(Failure::error(format!(
-                "{shown} holds the data of a demo on base port {recorded}, not {wanted}; omit --base-port or give \
-                 {recorded} to continue with it, or give another --dir"
+                "{shown} holds the data of a demo on base port {recorded}, not {wanted}; to continue with \
+                 it, omit --base-port or pass {recorded}; otherwise use another --dir"
             )));
         }
         let this =
@@ -56,8 +56,8 @@ impl DemoDirectory {
         for address in self.addresses() {
             TcpListener::bind(&address).map_err(|e| {
                 Failure::error(format!(
-                    "cannot listen on {address}: {e}; stop what listens there (another demo?), or give another \
-                     --base-port with another --dir"
+                    "cannot listen on {address}: {e}; stop the process that is listening there (another \
+                     demo?), or use another --base-port with another --dir"
                 ))
             })?;
         }
@@ -67,14 +67,14 @@ impl DemoDirectory {
     fn record(&self) -> Result<(), Failure> {
         let failed = |e| {
             Failure::error(format!(
-                "{} cannot be used as the demo's directory: {e}; give a --dir that can be written",
+                "{} cannot be used as the demo's directory: {e}; use a writable --dir",
                 self.path.display()
             ))
         };
         fs::create_dir_all(&self.path).map_err(failed)?;
         if fs::read_dir(&self.path).map_err(failed)?.next().is_some() {
             return Err(Failure::error(format!(
-                "{} is not empty and holds no demo; give a new or empty --dir",
+                "{} is not empty and holds no demo; use a new or empty --dir",
                 self.path.display()
             )));
         }
@@ -122,13 +122,13 @@ fn read_record(path: &Path) -> Result<Option<u16>, Failure> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(e) => {
             return Err(Failure::error(format!(
-                "{} cannot be used as the demo's directory: {e}; give a --dir that can be read and written",
+                "{} cannot be used as the demo's directory: {e}; use a readable and writable --dir",
                 path.display()
             )));
         }
     };
     let record: Record = serde_json::from_slice(&text).map_err(|e| {
-        Failure::error(format!("{} is damaged: {e}; restore it, or give another --dir", record.display()))
+        Failure::error(format!("{} is corrupt: {e}; restore it, or use another --dir", record.display()))
     })?;
     Ok(Some(record.base_port))
 }

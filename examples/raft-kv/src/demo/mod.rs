@@ -51,10 +51,7 @@ pub(crate) async fn demo(options: DemoOptions) -> Result<(), Failure> {
 }
 
 async fn show(directory: &DemoDirectory, nodes: &mut DemoNodes) -> Result<(), Failure> {
-    say(format!(
-        "starting three nodes in {}, their logs are node-N.log there\n",
-        directory.path().display()
-    ))?;
+    say(format!("starting three nodes in {}; each logs to node-N.log there\n", directory.path().display()))?;
     let client = Client::new(directory.addresses(), STATUS_TIMEOUT);
     wait_for_leader(&client, nodes).await?;
     let table = render(&statuses(&client).await);
@@ -114,8 +111,8 @@ fn commands(directory: &DemoDirectory) -> Result<String, Failure> {
          {program} status --endpoints {all}\n  \
          curl -X PUT http://{second}/v1/kv/city --data-binary Ghent\n  \
          curl http://{third}/v1/kv/city\n  \
-         kill -9 PID    (the process id of the leader: another node takes over)\n\
+         kill -9 PID    (use the leader's process id; another node takes over)\n\
          open http://{first}/ in a browser to watch the cluster\n\
-         Ctrl-C stops all three; run the demo again to continue with the data\n"
+         Ctrl-C stops all three; run the demo again to continue with the same data\n"
     ))
 }

@@ -37,15 +37,15 @@ pub(crate) async fn import(options: ImportOptions) -> Result<(), Failure> {
     // The JSON parser notices truncated input itself.
     let ends = input.last().is_none_or(|last| b"\n\r\0}]".contains(last));
     let Input { pairs, mut notes } = input::read(input, options.format)
-        .map_err(|e| Failure::error(format!("the input is not understood, nothing was written: {e}")))?;
+        .map_err(|e| Failure::error(format!("invalid input, so nothing was written: {e}")))?;
     if !ends {
-        notes.push("the last line has no newline: if the file was cut, the rest is missing".to_owned());
+        notes.push("the last line has no newline: check that the file was not truncated".to_owned());
     }
     for note in notes {
         eprintln!("raft-kv: note: {note}");
     }
     if pairs.is_empty() {
-        return Err(Failure::error("the input holds no keys; is --format right?"));
+        return Err(Failure::error("the input contains no keys; is --format correct?"));
     }
     let run = Arc::new(ImportCounters::new(pairs.len() as u64));
     let result = write_all(options.cluster.client()?, pairs, options.in_flight, &run).await;
@@ -102,15 +102,15 @@ async fn interrupted(mut writers: Writers, queue: &Queue, run: &ImportCounters) 
     // Writes that do not finish in time are counted below.
     let _ = tokio::time::timeout(LAST_WRITES, async { while writers.join_next().await.is_some() {} }).await;
     let written = run.acknowledged();
-    let mut words = format!("interrupted: {written} of {} keys are written", run.total);
+    let mut words = format!("interrupted: {written} of {} keys were written", run.total);
     match run.total - left - written {
         0 => {}
-        unknown => words += &format!(", {unknown} may be written"),
+        unknown => words += &format!(", {unknown} may have been written"),
     }
     if let Some((key, _)) = next {
-        words += &format!(", {left} are not: {key:?} and all that sort after it");
+        words += &format!(", {left} were not: {key:?} and all that sort after it");
     }
-    Failure::Interrupted(words + "; run it again with the same input, that does no harm")
+    Failure::Interrupted(words + "; you can safely rerun the import with the same input")
 }
 
 type Writers = JoinSet<Result<(), Failure>>;
@@ -145,13 +145,13 @@ async fn writer(
             }
             Err(CallError::OutcomeUnknown { reason }) => {
                 return Err(Failure::OutcomeUnknown(format!(
-                    "the import stopped at key {key:?}, outcome unknown: {reason}; run it again with the same input, \
-                     that does no harm"
+                    "the import stopped at key {key:?}, outcome unknown: {reason}; you can safely rerun it \
+                     with the same input"
                 )));
             }
             Err(error) => {
                 return Err(Failure::error(format!(
-                    "the import stopped at key {key:?}: {error}; run it again with the same input, that does no harm"
+                    "the import stopped at key {key:?}: {error}; you can safely rerun it with the same input"
                 )));
             }
         }

@@ -83,7 +83,7 @@ impl fmt::Display for Summary {
         write!(
             f,
             "{acknowledged} of {keys} keys acknowledged in {seconds:.1} s, {rate:.0} keys/s; longest pause \
-             {longest_pause_s:.2} s, {repeated} attempts repeated"
+             {longest_pause_s:.2} s, {repeated} retries"
         )
     }
 }

@@ -24,8 +24,8 @@ const UNNAMED: Columns = Columns { key: 0, value: 1, all: 2, named: false };
 
 const NO_HEADER: &str = "there is no header `key,value`; the first line is imported as a pair";
 const LATE_HEADER: &str = "the header must be the first line; remove the lines above it";
-const TITLE: &str = "there is no header `key,value`, and this line has no value; take it out if it is a title, or write the \
-                     header above it";
+const TITLE: &str = "there is no header `key,value`, and this line has no value; remove it if it is a title, \
+                     or add the header above it";
 
 /// Reads the columns that the header calls `key` and `value`; without such a header, the first column and the
 /// second.
@@ -40,8 +40,8 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
     for separator in SEPARATORS.into_iter().filter(|separator| first.contains(*separator)) {
         match read(text, separator) {
             Ok(_) if fitting.is_some() => {
-                let reason = "the comma, the semicolon or the tab may divide the fields; write a first line \
-                              `key,value` with the one that does";
+                let reason = "the separator could be a comma, a semicolon or a tab; add a header `key,value` \
+                              that uses the right one";
                 return Err(LineError::new(1, reason));
             }
             Ok(input) => fitting = Some(input),
@@ -104,7 +104,7 @@ fn read(text: &str, separator: char) -> Result<Input, LineError> {
 fn check_header(names: &StringRecord, columns: Columns) -> Result<Option<String>, String> {
     if names.iter().any(|name| name.starts_with(' ')) {
         return Err(
-            "there is a space after the separator, and in CSV it belongs to the field; take such spaces out"
+            "there is a space after the separator, which CSV treats as part of the field; remove such spaces"
                 .to_owned(),
         );
     }
@@ -120,7 +120,7 @@ fn pair(record: &StringRecord, columns: Columns) -> Result<(&str, &str), String>
     };
     if record.iter().skip(columns.all).any(|field| !field.is_empty()) {
         return Err(format!(
-            "there are {} columns and not {}; a field with a separator in it must be quoted",
+            "found {} columns instead of {}; a field that contains the separator must be quoted",
             record.len(),
             columns.all
         ));

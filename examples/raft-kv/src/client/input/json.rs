@@ -45,10 +45,7 @@ fn not_json(error: &serde_json::Error) -> String {
 
 fn add(input: &mut Input, object: &RawValue) -> Result<(), String> {
     if !object.get().starts_with('{') {
-        return Err(format!(
-            "{} is there instead of an object, such as {{\"city\": \"Oslo\"}}",
-            kind(object)
-        ));
+        return Err(format!("found {} instead of an object, such as {{\"city\": \"Oslo\"}}", kind(object)));
     }
     let object: Object<'_> = serde_json::from_str(object.get()).map_err(|error| not_json(&error))?;
     let named = |wanted: &str| object.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted));
@@ -75,7 +72,7 @@ fn check_repeated(input: &mut Input, object: &Object<'_>) -> Result<(), String> 
     let repeated = object.keys().filter(|name| input.pairs.contains_key(name.as_ref())).count();
     if repeated > 1 && repeated == object.len() {
         return Err(format!(
-            "{} appeared above already, so this looks like the rows of a table and not like pairs; write each pair as \
+            "{} already appeared above, so these look like table rows rather than pairs; write each pair as \
              {{\"key\": \"city\", \"value\": \"Oslo\"}}",
             names(object)
         ));

@@ -20,8 +20,8 @@ pub(super) fn parse(text: &[u8]) -> Result<Input, LineError> {
         if number == first_number {
             return parse_as(format, text);
         }
-        let name = if format == InputFormat::Json { "JSON" } else { "the header of CSV" };
-        let reason = format!("this looks like {name}, and the lines above it do not; remove them");
+        let name = if format == InputFormat::Json { "JSON" } else { "a CSV header" };
+        let reason = format!("this looks like {name}, but the lines above it do not; remove them");
         return Err(LineError::new(number, reason));
     }
     if first.starts_with(b"Package:") && !has_tab(first) {
@@ -89,7 +89,7 @@ const DOUBTS: [Doubt; 8] = [
     ),
     (
         |pair| pair.number == 1 && pair.tab && pair.value.is_empty(),
-        "the value is empty; if this is a title, take it out",
+        "the value is empty; if this is a title, remove it",
     ),
     (
         |pair| pair.key.starts_with(b"\"") || is_quoted(pair.value),
@@ -101,7 +101,7 @@ const DOUBTS: [Doubt; 8] = [
     ),
     (
         |pair| pair.tab && pair.value.contains(&b'\t'),
-        "all that follows the first tab is the value, with the other tabs",
+        "everything after the first tab is imported as the value, including further tabs",
     ),
     (
         |pair| {
@@ -151,7 +151,8 @@ fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
         let pair = Pair { number, key, value, tab: line[key.len()] == b'\t' };
         if line.contains(&b'\r') {
             return fail(
-                "there is a carriage return within the line; write \\r if it belongs to the value, and end all lines alike",
+                "the line contains a carriage return; write \\r if it is part of the value, and use \
+                 consistent line endings",
             );
         }
         tabs |= pair.tab;
@@ -170,7 +171,7 @@ fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
     if let Some(number) = spaced.filter(|_| tabs) {
         found.push((
             number,
-            "the key ends at a space, though other lines have a tab; if this is a title, take it out",
+            "the key ends at a space, though other lines have a tab; if this is a title, remove it",
         ));
     }
     if let Some(number) = comma {
@@ -180,7 +181,7 @@ fn doubts(text: &[u8]) -> Result<Vec<String>, LineError> {
                 "the key may end at the comma, as in CSV, or at the space; use --format csv or --format lines",
             ));
         }
-        found.push((number, "the comma is imported as a part of the key, which ends at the space"));
+        found.push((number, "the comma is imported as part of the key, which ends at the space"));
     } else if let Some(number) = spaced.filter(|_| !tabs && has_columns(text)) {
         found.push((
             number,
