@@ -16,7 +16,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no node of {{ $labels.job }} answers"
+          summary: "no node of {{ $labels.job }} is responding"
 
       # The process has exited or is unreachable. Restart it on its data directory. If the directory is lost, bring the
       # node back with a new one (docs/recovery.md).
@@ -26,7 +26,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
 
       # The cluster accepts no writes. Start the voters that `raftctl status` lists as not responding. If the quorum is
       # permanently lost, see docs/recovery.md.
@@ -36,7 +36,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }} has no leader and takes no writes"
+          summary: "{{ $labels.job }} has no leader and cannot accept writes"
 
       # A group accepts no writes. `raftctl health --cluster` names the group and the unresponsive nodes. Start them.
       - alert: RaftGroupNoLeader
@@ -45,7 +45,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} knows no leader in {{ $value }} of its groups"
+          summary: "{{ $labels.instance }} has no leader in {{ $value }} of its groups"
 
       # Some groups have no leader, including any that have no replica on a running node. Start their nodes, or recover
       # the groups (docs/recovery.md).
@@ -87,7 +87,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} finds a second cluster at the address of a member"
+          summary: "{{ $labels.instance }} has found a second cluster at a member's address"
 
       # The node cannot connect to a leader, and that leader has not handed over. The status of both nodes says why.
       - alert: RaftLeaderUndialled
@@ -96,7 +96,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot connect to a node that leads"
+          summary: "{{ $labels.instance }} cannot connect to a leader"
 
       # The network or the disks are too slow for the election timeout, or a node keeps restarting. The previous
       # leader's log says why it stepped down (docs/troubleshooting.md).
@@ -105,7 +105,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the leader of {{ $labels.job }} changes again and again"
+          summary: "the leader of {{ $labels.job }} keeps changing"
 
       # The node is running but cannot serve. Its status says what it is waiting for.
       - alert: RaftNodeWaits
@@ -114,7 +114,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} runs and cannot serve"
+          summary: "{{ $labels.instance }} is running but cannot serve requests"
 
       # The leader cannot reach this follower. The leader's log says why.
       - alert: RaftFollowerSilent
@@ -123,7 +123,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "node {{ $labels.follower }} does not answer the leader {{ $labels.instance }}"
+          summary: "node {{ $labels.follower }} is not responding to the leader {{ $labels.instance }}"
 
       # The follower is slower than the others, or is receiving a snapshot. If it stays behind, compare its disk with
       # theirs.
@@ -143,7 +143,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "one of a hundred writes to {{ $labels.job }} takes {{ $value }} s"
+          summary: "the 99th percentile write latency of {{ $labels.job }} is {{ $value }} s"
 
       # Clients are writing faster than the cluster can commit or apply.
       - alert: RaftOverloaded
@@ -152,7 +152,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} refuses writes because too many wait"
+          summary: "{{ $labels.job }} is overloaded and is rejecting writes"
 
       # Writes have been ending with an unknown outcome for five minutes, because they time out or the leader keeps
       # changing. See RaftSlowWrites and RaftLeaderChanges.
@@ -172,7 +172,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the snapshots of {{ $labels.instance }} fail again and again"
+          summary: "snapshots keep failing on {{ $labels.instance }}"
 
       # The log or database accepts no more writes, so the node can neither add nor drop replicas. Its status shows the
       # cause. Check the disk, then restart the node.
@@ -182,7 +182,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the log or the database of {{ $labels.instance }} takes no more writes until a restart"
+          summary: "the log or database on {{ $labels.instance }} accepts no writes until the node is restarted"
 
       # A group's state has reached 80% of its limit. At the limit, the group accepts no more data. Delete data, or
       # raise the limit on all nodes.
@@ -192,7 +192,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a state on {{ $labels.instance }} has {{ $value | humanizePercentage }} of its limit"
+          summary: "a state on {{ $labels.instance }} has reached {{ $value | humanizePercentage }} of its size limit"
 
       # The node has waited ten minutes for another member's state. `raftctl groups` and the node's status show the
       # cause. Check its disk, and that another member with the state is running.
@@ -202,7 +202,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.instance }} wait for the state of another member"
+          summary: "{{ $value }} replicas on {{ $labels.instance }} are waiting for another member's state"
 
       # Less than 256 MiB is free beyond what the next snapshot needs. Free some space: without snapshots, the log keeps
       # growing.
@@ -212,7 +212,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B left"
+          summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk space left"
 
       # At the rate of the last six hours, the disk will be full within a day. Free some space. A node with a full disk
       # accepts no writes, and resumes automatically once there is space.
@@ -222,7 +222,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the disk of {{ $labels.instance }} is full within a day"
+          summary: "the disk of {{ $labels.instance }} will be full within a day"
 
       # The node has repaired its log and is still serving, but a disk that has corrupted data will do so again. Stop
       # the node and bring it back on another disk (docs/recovery.md).
@@ -231,7 +231,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the disk of {{ $labels.instance }} had damaged entries of the log"
+          summary: "{{ $labels.instance }} found and repaired corrupt log entries on its disk"
 
       # A certificate in the node's chain expires within 21 days. Renew it (docs/security.md). If you already have, the
       # node's log says why it refused the new one. For short-lived certificates, lower this threshold and the next.
@@ -240,7 +240,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
 
       # The same, with less than a day left.
       - alert: RaftCertificateExpiresToday
@@ -248,7 +248,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} ends within a day, or has ended"
+          summary: "the certificate '{{ $labels.certificate }}' of {{ $labels.instance }} expires within a day, or has expired"
 
       # This node has diverged from a majority of the voters. `raftctl health` says what to do (docs/recovery.md).
       - alert: RaftStateDiffers
@@ -256,7 +256,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the state of {{ $labels.instance }} differs from that of the majority"
+          summary: "a replica on {{ $labels.instance }} has diverged from the majority"
 
       # Replicas have diverged, and any of them may be right. Keep every data directory, replace no nodes, and start the
       # voters that are down.
@@ -265,7 +265,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the state of {{ $labels.instance }} differs from another, and no majority says which is right"
+          summary: "a replica on {{ $labels.instance }} differs from another, and no majority agrees on a state"
 
       # The node has repaired its diverged state, and will not do so a second time. Check its disk and memory. If they
       # are healthy, stop the node and move the file `fenced-states` out of its directory. Otherwise, bring it back on
@@ -275,4 +275,4 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a state of {{ $labels.instance }} has differed, and was replaced by that of the majority"
+          summary: "a replica on {{ $labels.instance }} diverged and was repaired with the majority's state"

@@ -1,7 +1,7 @@
 # Tests of alerts.yml: promtool test rules docs/monitoring/alerts_test.yml
 rule_files: [alerts.yml]
 tests:
-  - name: a cluster that is gone is critical, whatever its job is called, and other jobs are left alone
+  - name: a cluster that is down is critical whatever its job is called, and other jobs are ignored
     interval: 1m
     input_series:
       - { series: 'up{job="kv", instance="a"}', values: 1 1 1 0+0x10 }
@@ -33,10 +33,10 @@ tests:
           - { labels: '{alertname="RaftFollowerSilent", severity="warning"}', value: 1 }
           - { labels: '{alertname="RaftNodeDown", severity="warning"}', value: 1 }
 
-  - name: the end of a certificate is a warning three weeks before, and critical on its last day
+  - name: an expiring certificate is a warning three weeks ahead, and critical on its last day
     interval: 1m
     input_series:
-      # In 22 days, 20 days and 12 hours. The clock of a test begins at 0.
+      # In 22 days, 20 days and 12 hours. A test's clock starts at 0.
       - { series: 'raft_certificate_expiry_timestamp_seconds{certificate="ca"}', values: 1900800+0x5 }
       - { series: 'raft_certificate_expiry_timestamp_seconds{certificate="intermediate"}', values: 1728000+0x5 }
       - { series: 'raft_certificate_expiry_timestamp_seconds{certificate="own"}', values: 43200+0x5 }
@@ -48,7 +48,7 @@ tests:
           - { labels: '{certificate="own", severity="warning"}', value: 1 }
           - { labels: '{certificate="own", severity="critical"}', value: 1 }
 
-  - name: writes that keep failing are critical, one change of the leader is not, and a disk that is almost full is
+  - name: failing writes and a nearly full disk are critical, but a single leader change is not
     interval: 15s
     input_series:
       - { series: 'raft_writes_total{job="failing", outcome="unknown"}', values: 0+1x40 }
@@ -62,7 +62,7 @@ tests:
           - { labels: '{alertname="RaftWritesFail", job="failing"}', value: 1 }
           - { labels: '{alertname="RaftDiskLow", job="full"}', value: 1 }
 
-  - name: a leader that cannot be dialled is a warning, unless it hands over
+  - name: an unreachable leader is a warning, unless it transfers leadership
     interval: 15s
     input_series:
       - { series: 'raft_leaders_undialled{job="stays"}', values: 0+0x8 1+0x12 }
@@ -90,7 +90,7 @@ tests:
       - { series: 'raft_store_failed{job="broken"}', values: 1+0x10 }
       - { series: 'raft_store_failed{job="restarted"}', values: 1+0x7 0 0 0 }
       - { series: 'raft_snapshots_failing{job="failing"}', values: 1+0x10 }
-      - { series: 'raft_snapshots_failing{job="mended"}', values: 1+0x7 0 0 0 }
+      - { series: 'raft_snapshots_failing{job="fixed"}', values: 1+0x7 0 0 0 }
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 10m
@@ -114,7 +114,7 @@ tests:
           - { labels: '{alertname="RaftStateLarge", job="large"}', value: 1 }
           - { labels: '{alertname="RaftStateLost", job="lost"}', value: 1 }
 
-  - name: the verdict of a node that is cut off does not count
+  - name: the health status from a partitioned node is ignored
     interval: 1m
     input_series:
       - { series: 'raft_leader{job="down", instance="a"}', values: 1+0x40 }
@@ -130,7 +130,7 @@ tests:
           - { labels: '{alertname="RaftClusterGroupsDown", job="down"}', value: 1 }
           - { labels: '{alertname="RaftClusterDegraded", job="thin"}', value: 1 }
 
-  - name: a replica that has failed is a warning, also if its group has a leader
+  - name: a failed replica is a warning, even if its group has a leader
     interval: 1m
     input_series:
       - { series: 'raft_groups_failed{instance="a"}', values: 1+0x5 }
@@ -142,7 +142,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftGroupFailed", instance="a"}', value: 1 }
 
-  - name: a state that differs is told from a dispute, and from one that was replaced
+  - name: diverged, disputed and replaced states each raise their own alert
     interval: 1m
     input_series:
       - { series: 'raft_state_differs{instance="a"}', values: 1+0x5 }

@@ -53,16 +53,16 @@ function duration(seconds) {
 function advice({ verdict, silent, leaderless, misfits, undialled = [], differing = [], refusing = [], bears_failures, too_few_replicas }) {
   const steps = [];
   if (silent.length) {
-    steps.push(`Start ${named(silent)}, or repair the network between the nodes.`);
+    steps.push(`Start ${named(silent)}, or fix the network between the nodes.`);
     steps.push(verdict === "down"
-      ? "Nothing is lost while the disks are there. Only if they are gone for good, see " + (leaderless.length ? "raftctl recover-groups and " : "") + "docs/recovery.md."
-      : "If a disk is lost, use raftctl member replace. Stop no other node meanwhile.");
+      ? "No data is lost as long as the disks survive. If they are permanently lost, see " + (leaderless.length ? "raftctl recover-groups and " : "") + "docs/recovery.md."
+      : "If a disk is lost, use raftctl member replace. Do not stop any other node in the meantime.");
   } else if (verdict === "down") {
-    steps.push("All members answer, so an election may be under way. If this lasts, run raftctl health --cluster.");
+    steps.push("All members are responding, so an election may be in progress. If this persists, run raftctl health --cluster.");
   } else if (too_few_replicas.length && !misfits.length) {
-    steps.push("Wait until the replicas have caught up. raftctl groups says what they wait for.");
+    steps.push("Wait for the replicas to catch up. raftctl groups shows what they are waiting for.");
   } else if (bears_failures === 0 && !misfits.length) {
-    steps.push("A group needs three voters to outlive one of them: add nodes.");
+    steps.push("A group needs three voters to tolerate a node failure: add nodes.");
   }
   return [...[...differing, ...refusing].map(withNames), ...steps, ...[...misfits, ...undialled].map(withNames)].slice(0, 5);
 }
@@ -71,22 +71,22 @@ function otherPages() {
   const addresses = (seen.nodes ?? []).filter(node => node.id !== seen.own?.id).map(node => node.address);
   const links = addresses.filter(address => /^[\w.:[\]-]+$/.test(address))
     .flatMap(address => [" ", html("a", { href: `${location.protocol}//${address}/node/v1/ui` }, address)]);
-  return links.length ? [html("li", {}, "Open the page of another node:", ...links)] : [];
+  return links.length ? [html("li", {}, "Try another node's status page:", ...links)] : [];
 }
 
 function showVerdict() {
   const { map, trouble } = seen;
-  let state = "unknown", words = "Asking the nodes …", summary = "", steps = [];
+  let state = "unknown", words = "Contacting the nodes…", summary = "", steps = [];
   if (trouble?.status === 401) {
-    [words, summary] = ["This node requires a token", token ? "It has refused the one that was given." : "One with the role monitor is enough."];
+    [words, summary] = ["This node requires a token", token ? "It rejected the token that you entered." : "A token with the monitor role is enough."];
   } else if (trouble) {
-    words = "Unknown: this node does not answer";
-    summary = `${trouble.message}.` + (seen.at ? ` All below is as it was at ${clock(seen.at)}.` : "");
+    words = "Unknown: this node is not responding";
+    summary = `${trouble.message}.` + (seen.at ? ` The data below is from ${clock(seen.at)}.` : "");
     steps = otherPages();
   } else if (map) {
     const isLastStand = map.verdict !== "down" && map.bears_failures === 0;
     state = isLastStand ? "degraded" : map.verdict;
-    words = isLastStand ? "Bears no further failure" : { healthy: "Healthy", degraded: "Degraded", down: "Down" }[state];
+    words = isLastStand ? "Cannot tolerate a failure" : { healthy: "Healthy", degraded: "Degraded", down: "Down" }[state];
     summary = withNames(map.brief) + ".";
     steps = advice(map).map(step => html("li", {}, step));
   }
@@ -121,7 +121,7 @@ function share(id) {
 function nodeCard({ id, address, status, error }, committed) {
   const role = status?.role ?? "silent", facts = share(id);
   if (names.size) facts.unshift(["hex id", BigInt(digits(id)).toString(16)]);
-  const waits = status ? status.waiting_for.map(words => `waits ${words}`) : [error];
+  const waits = status ? status.waiting_for.map(words => `waiting ${words}`) : [error];
   const lag = committed - (status?.applied_index ?? 0);
   if (status) {
     const resident = seen.histories.findLast(history => history.id === id)?.resident_bytes;
@@ -141,7 +141,7 @@ function nodeCard({ id, address, status, error }, committed) {
 function showNodes() {
   const statuses = seen.nodes.flatMap(node => node.status ?? []);
   const committed = Math.max(0, ...statuses.map(status => status.committed_index ?? 0));
-  byId("node-count").textContent = `${statuses.length} of ${seen.nodes.length} answer`;
+  byId("node-count").textContent = `${statuses.length} of ${seen.nodes.length} responding`;
   byId("nodes").replaceChildren(...seen.nodes.map(node => nodeCard(node, committed)));
 }
 
@@ -157,11 +157,11 @@ function sortedGroups({ places, leaderless, too_few_replicas, moving }) {
 
 function describe({ group, state, leader, voters, working, bytes, writes_per_s, reads_per_s }) {
   const missing = voters.filter(id => !working.includes(id));
-  const parts = [leader === null ? "no leader" : `node ${called(leader)} leads`, `voters ${voters.map(called).join(", ") || "unknown"}`];
+  const parts = [leader === null ? "no leader" : `led by node ${called(leader)}`, `voters ${voters.map(called).join(", ") || "unknown"}`];
   if (missing.length) parts.push(`${named(missing)} missing`);
-  if (state === "moving") parts.push("a replica moves");
+  if (state === "moving") parts.push("a replica is moving");
   if (Number.isFinite(bytes)) parts.push(size(bytes));
-  if (Number.isFinite(writes_per_s)) parts.push(`${whole(writes_per_s)} writes and ${whole(reads_per_s)} reads a second`);
+  if (Number.isFinite(writes_per_s)) parts.push(`${whole(writes_per_s)} writes and ${whole(reads_per_s)} reads per second`);
   return `Group ${group}: ${parts.join("; ")}`;
 }
 
@@ -211,9 +211,9 @@ function showGroups() {
     .map(([state, words, count]) => html("span", { "data-state": state }, `${amount(count)} ${words}`)));
   drawMap(groups);
   const chosen = groups.find(it => it.group === pointed.group);
-  byId("place").textContent = chosen ? describe(chosen) : pointed.group === null ? "Point at a group, or type its number." : "There is no such group.";
+  byId("place").textContent = chosen ? describe(chosen) : pointed.group === null ? "Hover over a group, or type its number." : "There is no such group.";
   byId("loads").replaceChildren(...ranking(groups, "Largest", it => it.bytes, size),
-    ...ranking(groups, "Busiest", it => it.writes_per_s + it.reads_per_s, rate => `${whole(rate)} requests a second`));
+    ...ranking(groups, "Busiest", it => it.writes_per_s + it.reads_per_s, rate => `${whole(rate)} requests per second`));
   const broken = groups.filter(it => it.state === "down");
   const rest = broken.length > LISTED_GROUPS ? [html("li", {}, `and ${amount(broken.length - LISTED_GROUPS)} more`)] : [];
   byId("broken").replaceChildren(...broken.slice(0, LISTED_GROUPS).map(it => html("li", { "data-state": it.state }, describe(it))), ...rest);
@@ -296,15 +296,15 @@ function showHistory() {
   const point = pointed.time ? points.find(point => Math.abs(point.time - pointed.time) <= STEP_MS / 2) : points.at(-1);
   const when = pointed.time ? ` at ${clock(pointed.time)}` : " now";
   byId("rates-value").textContent = point ? whole(point.rate) + (point.failures ? `, and ${whole(point.failures)} failed,` : "") + when : "";
-  byId("times-value").textContent = point ? (point.millis === null ? "no write" : `${whole(point.millis)} ms`) + when : "";
+  byId("times-value").textContent = point ? (point.millis === null ? "no writes" : `${whole(point.millis)} ms`) + when : "";
   const lacking = seen.nodes.map(node => node.id).filter(id => !seen.histories.some(history => history.id === id));
-  byId("curve-note").textContent = `Red: node ${called(seen.own.id)} knew no leader, or found the cluster down. Grey: before its start.`
-    + (lacking.length ? ` Writes that were led by ${named(lacking)} are missing.` : "");
+  byId("curve-note").textContent = `Red: node ${called(seen.own.id)} had no leader, or found the cluster down. Grey: before it started.`
+    + (lacking.length ? ` Writes handled by ${named(lacking)} as leader are not shown.` : "");
 }
 
 function showEvents() {
   const { id, start, events } = seen.own;
-  byId("event-source").textContent = `as node ${called(id)} has seen them`;
+  byId("event-source").textContent = `as seen by node ${called(id)}`;
   const day = time => new Date(time).toDateString() === new Date().toDateString() ? "" : new Date(time).toLocaleDateString() + " ";
   byId("events").replaceChildren(...events.toReversed().map(({ at_ms, is_fault, text }) =>
     html("li", is_fault ? { "data-state": "down" } : {}, html("time", {}, day(start + at_ms) + clock(start + at_ms)), withNames(text))));
