@@ -40,18 +40,20 @@ impl FirstStart {
             Self::Over => return None,
             Self::Listens => {
                 return Some(
-                    "for a moment before it forms a cluster, in case one knows it already".to_owned(),
+                    "briefly before it bootstraps a cluster, in case it is already a member of one"
+                        .to_owned(),
                 );
             }
-            Self::Waits { cluster_id, is_confirmed: false } => (cluster_id, "start this one again"),
+            Self::Waits { cluster_id, is_confirmed: false } => (cluster_id, "restart this node"),
             Self::Waits { cluster_id, is_confirmed: true } => {
-                (cluster_id, "start this one on a new directory")
+                (cluster_id, "start this node on a new directory")
             }
         };
         Some(format!(
-            "to be replaced, because the cluster {cluster_id} knows node {id} under another store: its directory was lost, or is not \
-             mounted. Bring the old directory back, or run `raftctl member replace {id}` with this node among the endpoints. To \
-             form a new cluster instead, stop the nodes of that one, and {afresh}"
+            "to be replaced, because cluster {cluster_id} knows node {id} with a different store id: its \
+             directory was lost or is not mounted. Put the original directory back, or run `raftctl member \
+             replace {id}` with this node among the endpoints. To bootstrap a new cluster instead, stop the \
+             old cluster's nodes and {afresh}"
         ))
     }
 }
@@ -74,7 +76,7 @@ impl Alone {
     pub(crate) fn why_lost(&self, id: u64) -> Option<String> {
         let first_start = self.first_start.borrow();
         let waits = matches!(*first_start, FirstStart::Waits { .. });
-        Some(format!("the node waits {}", waits.then(|| first_start.sentence(id))??))
+        Some(format!("the node is waiting {}", waits.then(|| first_start.sentence(id))??))
     }
 
     /// Completes when the node no longer listens.
@@ -88,7 +90,7 @@ impl Alone {
         if *self.first_start.borrow() == FirstStart::Listens {
             let found = match env.timeout(time, call).await {
                 Ok((member, cluster_id)) => {
-                    tracing::info!(id, member, "a member of a cluster calls this node");
+                    tracing::info!(id, member, "a member of an existing cluster contacted this node");
                     FirstStart::Waits { cluster_id, is_confirmed: false }
                 }
                 Err(_) => FirstStart::Over,

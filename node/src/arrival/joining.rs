@@ -100,10 +100,10 @@ impl OneCluster {
     /// Why this node waits while `stranger` is in the cluster `theirs`.
     fn in_another_cluster(&self, stranger: &BasicNode, theirs: impl Display, ours: ClusterId) -> String {
         match self.wanted {
-            Some(_) => format!("{stranger} is in the cluster {theirs}, and this node is to join {ours}"),
+            Some(_) => format!("{stranger} is in cluster {theirs}, but this node must join cluster {ours}"),
             None => format!(
-                "{stranger} is in the cluster {theirs}, and another address leads to {ours}: give only addresses of the \
-                 cluster to join"
+                "{stranger} is in cluster {theirs}, but another address leads to cluster {ours}: list only \
+                 addresses of the cluster that you want to join"
             ),
         }
     }
@@ -135,8 +135,8 @@ impl AnyJoinNetwork for OneCluster {
             self.given.iter().find(|node| wanted.is_none() && self.has_refused(node) && is_silent(node))
         {
             let reason = format!(
-                "{refuser} has refused this node, and does not say in which cluster it is: give only addresses of the cluster \
-                 to join"
+                "{refuser} refused this node and has not said which cluster it is in: list only addresses of \
+                 the cluster that you want to join"
             );
             return Ok(JoinReply::NotNow { reason });
         }

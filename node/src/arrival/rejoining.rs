@@ -46,13 +46,13 @@ impl RejoinNote {
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, String> {
         let path = dir.join(NOTE_FILE);
         let note = match read_note::<Self>(dir, NOTE_FILE) {
-            Ok(Some(note)) if note.members.is_empty() => Err("it names no member".to_owned()),
+            Ok(Some(note)) if note.members.is_empty() => Err("it lists no members".to_owned()),
             note => note.map_err(|error| error.to_string()),
         };
         note.map_err(|cause| {
             format!(
-                "{} says how this node joins again, and cannot be read ({cause}): move that file aside, start the node, and repeat \
-                 `raftctl member replace`",
+                "{} tells this node how to rejoin its cluster, but cannot be read ({cause}): move that file \
+                 aside, start the node, and rerun `raftctl member replace`",
                 path.display()
             )
         })
@@ -114,7 +114,7 @@ impl Rejoining {
         });
         written
             .await
-            .map_err(|error| format!("it cannot write the file `{NOTE_FILE}` into its directory: {error}"))
+            .map_err(|error| format!("it cannot write the file `{NOTE_FILE}` to its directory: {error}"))
     }
 
     /// Removes the note once the store `new` has joined. A later note, which moves this store aside, stays.
@@ -124,7 +124,7 @@ impl Rejoining {
             _ => Ok(()),
         });
         if let Err(error) = removed.await {
-            tracing::warn!(%error, "the file `{NOTE_FILE}` in the node's directory is no longer needed, and cannot be removed");
+            tracing::warn!(%error, "cannot remove the obsolete file `{NOTE_FILE}` from the data directory");
         }
     }
 }

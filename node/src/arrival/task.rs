@@ -198,11 +198,11 @@ impl ArrivalContext {
                     Ok(()) => {
                         tracing::info!(
                             id,
-                            "the cluster of this list exists, and has removed this node: it joins again"
+                            "the listed cluster already exists and has removed this node: rejoining"
                         );
                         return note;
                     }
-                    Err(reason) => tracing::warn!(id, reason, "the node cannot join its cluster again"),
+                    Err(reason) => tracing::warn!(id, reason, "the node cannot rejoin its cluster"),
                 }
             }
         }
@@ -227,7 +227,7 @@ impl ArrivalContext {
         let Some(known) = self.outdated(&self.raft.metrics()) else { return };
         tracing::info!(
             id, known = %known.node, now = %self.me,
-            "the node has moved: its cluster knows it at another address, and is told the new one"
+            "the node's address has changed: sending the new address to the cluster"
         );
         let mut refused = None;
         loop {
@@ -248,7 +248,7 @@ impl ArrivalContext {
                     Err(error) => {
                         let error = error.to_string();
                         if refused.as_ref() != Some(&error) {
-                            tracing::warn!(id, error, "the cluster keeps the old address of this node for now");
+                            tracing::warn!(id, error, "the cluster has not accepted the new address yet");
                             refused = Some(error);
                         }
                         self.env.sleep(REFUSED_PAUSE).await;
@@ -298,7 +298,8 @@ impl ArrivalContext {
             _ => {
                 tracing::warn!(
                     id = me.node_id, address = %self.me,
-                    "this node leads, and cannot reach itself at its new address; another leader will check it"
+                    "this node is the leader but cannot reach itself at its new address; the next leader \
+                     will check the address"
                 );
                 self.raft.wait_for(|m| !m.leads()).await;
                 return;
@@ -325,12 +326,12 @@ impl ArrivalContext {
             known: Mutex::default(),
         });
         let nodes = self.bootstrap.form(network.clone(), &self.env).await;
-        let nodes = nodes.map_err(|error| format!("no cluster can be formed: {error}"))?;
+        let nodes = nodes.map_err(|error| format!("cannot bootstrap the cluster: {error}"))?;
         if network.others == 0 {
             network.settle().await;
         }
         let initialized = self.bootstrap.initialize(nodes).await;
-        initialized.map_err(|error| format!("the cluster cannot be initialised: {error}"))
+        initialized.map_err(|error| format!("cannot initialize the cluster: {error}"))
     }
 
     async fn join(&self, joining: &dyn AnyJoining, wanted: Option<ClusterId>) -> Result<(), String> {

@@ -51,14 +51,15 @@ impl Waiting {
             return "the node is starting".to_owned();
         }
         let (what, remedy) = match self {
-            Self::Alone(..) => return format!("the node waits {}", sentences.concat()),
+            Self::Alone(..) => return format!("the node is waiting {}", sentences.concat()),
             Self::Forming(..) => (
-                "the cluster is not formed yet: every listed node must run; the node waits",
-                "Start the nodes that do not answer, or correct the list on all nodes",
+                "the cluster is not bootstrapped yet: all listed nodes must be running, and this node is \
+                 waiting",
+                "Start the nodes that are not responding, or correct the list on all nodes",
             ),
             Self::Joining(_) => (
-                "the node has not joined its cluster yet: it waits",
-                "One of the members that it is to join must run, and know a leader",
+                "the node has not joined its cluster yet: it is waiting",
+                "At least one of the members that it joins through must be running and know a leader",
             ),
         };
         format!("{what} {}. {remedy}", sentences.join("; "))

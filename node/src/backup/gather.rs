@@ -62,26 +62,25 @@ impl Inventory {
         let (groups, is_stale) = (self.living_groups(), consistency == Consistency::Stale);
         let numbers: BTreeSet<u64> = groups.iter().map(|it| it.number).chain(self.needed_groups()).collect();
         if let Some(duplicate) = duplicate_number(&groups) {
-            return Err(format!(
-                "there are two groups with the number {duplicate}: destroy one of them first"
-            ));
+            return Err(format!("two groups have the number {duplicate}: destroy one of them first"));
         }
         let source = |group: &FoundGroup<'_>| Some((group.number, self.source(group, is_stale)?));
         let sources: BTreeMap<u64, Source> = groups.iter().filter_map(source).collect();
         let missing: BTreeSet<u64> = numbers.iter().copied().filter(|it| !sources.contains_key(it)).collect();
         if !missing.is_empty() {
-            let lacking = if is_stale { "a replica" } else { "a leader, and a replica" };
+            let lacking = if is_stale { "a replica" } else { "a leader and a replica" };
             return Err(format!(
-                "a backup would lack {}, without {lacking} on a node that answers and runs release 0.3.0 or later. `raftctl \
-                 health --cluster` shows more",
+                "the backup would be missing {}: every group needs {lacking} on a reachable node that runs \
+                 release 0.3.0 or later. Run `raftctl health --cluster` for details",
                 named("group", &missing)
             ));
         }
         let silent = self.unheard();
         if !is_stale && !silent.is_empty() && has_own_groups {
             return Err(format!(
-                "the program creates groups itself, and one that is only on {} would be missing from a backup. Start what \
-                 does not answer with its directory, or remove it, or take a stale backup",
+                "the application creates its own groups, so the backup would miss any group that exists only \
+                 on {}. Start each unreachable node on its original directory, remove it, or take a stale \
+                 backup",
                 named("node", &silent)
             ));
         }
@@ -94,8 +93,8 @@ impl Inventory {
         match is_quorum(&self.voter_sets, |id| !unheard.contains(&id)) {
             true => Ok(()),
             false => Err(format!(
-                "without an answer from {}, this node cannot tell which groups the cluster has. Ask another node, or take a \
-                 stale backup",
+                "without a response from {}, this node cannot tell which groups the cluster has. Try another \
+                 node, or take a stale backup",
                 named("node", &unheard)
             )),
         }
@@ -115,7 +114,7 @@ impl Inventory {
 /// A backup that began at `taken_at` was sent to its end.
 pub(crate) fn note_sent(counters: &Counters, env: &Env, taken_at: u64) {
     counters.last_backup_s.fetch_max(taken_at, Ordering::Relaxed);
-    counters.history.note(env.now(), "this node has sent a backup");
+    counters.history.note(env.now(), "this node sent a backup");
 }
 
 /// See [`RaftNode::backup`](crate::RaftNode::backup).
@@ -154,7 +153,9 @@ pub(crate) fn backup(
 fn checking(node: Replica, hold: Option<Hold>) -> Pieces {
     let check = async move { hold?.check(&node).await.err() };
     let failure = |reason| {
-        futures::future::ready(Option::map(reason, |it| Err(StorageError::message("ending the backup", it))))
+        futures::future::ready(Option::map(reason, |it| {
+            Err(StorageError::message("finishing the backup", it))
+        }))
     };
     stream::once(check).filter_map(failure).boxed()
 }
@@ -261,7 +262,7 @@ pub(crate) async fn backup_of_group(
     consistency: Consistency,
 ) -> Result<Pieces, BackupError> {
     let replica = serving_replica(&node.host, group).filter(|it| it.cluster_id() == Some(group_id));
-    let reason = format!("no replica of the group {group} serves here");
+    let reason = format!("this node has no serving replica of group {group}");
     let replica = replica.ok_or(BackupError::NoSnapshot { reason })?;
     let taken_at = unix_seconds();
     backup_up_to(&replica, replica.confirmed(consistency).await?, taken_at).await
@@ -280,15 +281,17 @@ async fn open_at(
         node.host.forwarder.download(address, path).await.map_err(|it| it.to_string())?.into_parts();
     if head.status.is_success() && head.headers.get(GROUP_HEADER) == Some(&group.into()) {
         let address = address.to_owned();
-        let broken = move |error| failed(group, format!("{address} has stopped sending: {error}"));
+        let broken = move |error| failed(group, format!("{address} stopped sending: {error}"));
         return Ok(body.into_data_stream().map_err(broken).boxed());
     }
     let body = http_body_util::Limited::new(body, MAX_ERROR_BYTES).collect().await;
     let error = body.ok().and_then(|body| ErrorBody::of(&body.to_bytes()));
-    Err(error
-        .map_or_else(|| format!("it has answered {} without a backup", head.status), |error| error.message))
+    Err(error.map_or_else(
+        || format!("it responded with {} instead of a backup", head.status),
+        |error| error.message,
+    ))
 }
 
 fn failed(group: u64, reason: String) -> StorageError {
-    StorageError::message(format!("taking the backup of the group {group}"), reason)
+    StorageError::message(format!("backing up group {group}"), reason)
 }

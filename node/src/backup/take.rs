@@ -35,7 +35,7 @@ pub(super) fn backup_up_to(
         let Some((snapshot, last_log_id)) =
             snapshot.and_then(|found| found.meta.last_log_id.map(|last| (found, last)))
         else {
-            return Err(BackupError::NoSnapshot { reason: "nothing was written yet".to_owned() });
+            return Err(BackupError::NoSnapshot { reason: "nothing has been written yet".to_owned() });
         };
         let head = Head {
             cluster: node.host.cluster_name.clone(),
@@ -77,7 +77,7 @@ async fn snapshot_up_to(node: &Replica, end: u64) -> Result<Option<AnySnapshot>,
         drop(snapshot);
         tries += u32::from(raft.trigger_snapshot().await?);
         if tries > TRIES {
-            let reason = "it could not write one; its log says why".to_owned();
+            let reason = "it failed to write one; see its log for the cause".to_owned();
             return Err(BackupError::NoSnapshot { reason });
         }
         // New metrics only shorten the pause. If the node has ended, the next order reports it.

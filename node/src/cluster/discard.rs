@@ -12,19 +12,20 @@ use crate::host::DISCARDS_ITSELF;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::Comparisons;
 
-/// The order to drop a node's replica of a group. For [`RaftNode::discard`](crate::RaftNode::discard).
+/// A request to discard a node's replica of a group. Pass it to
+/// [`RaftNode::discard`](crate::RaftNode::discard).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Discard {
-    /// The group.
+    /// The number of the group.
     pub group: u64,
-    /// Drop it even if its snapshot or an entry cannot be read. The copy then lacks that snapshot, or the entries from
-    /// that one on.
+    /// Discard the replica even if its snapshot or a log entry cannot be read. The copy that is set aside
+    /// then lacks the snapshot, or all entries from the unreadable one onwards.
     pub force: bool,
 }
 
 impl Discard {
-    /// The order for `group`, which is refused unless everything can be kept.
+    /// Creates a request for `group` that is refused unless all of the replica's data can be set aside.
     pub fn of(group: u64) -> Self {
         Self { group, force: false }
     }
@@ -43,7 +44,7 @@ pub(crate) async fn drop_replica(node: &Replica, how: Discard) -> Result<PathBuf
         Comparisons::on(&node.host).fences.of_fenced(&copy.dir, group, held.and_then(|held| held.store_id));
     copy.fence = fence.map_err(|reason| GroupError::Refused { group, reason })?;
     let place = groups.discard(copy).await?;
-    tracing::warn!(group, to = %place.display(), "the data of the replica was moved aside");
+    tracing::warn!(group, to = %place.display(), "moved the replica's data aside");
     Ok(place)
 }
 

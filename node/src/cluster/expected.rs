@@ -73,7 +73,7 @@ async fn objection(
     }
     Some(JoinReply::Refused {
         reason: format!(
-            "node {id} is not expected: it was removed while it joined, or was never added. Add it first"
+            "node {id} is not expected: it was never added, or was removed while joining. Add it first"
         ),
     })
 }

@@ -229,7 +229,7 @@ impl NodeInventory {
     pub(crate) fn why_to_keep(&self) -> Option<String> {
         let (group, quarantine) =
             self.misfits().find(|(_, quarantine)| *quarantine == Quarantine::Contradicted)?;
-        Some(quarantine.advice(self.id, &format!("the group {group}"), false))
+        Some(quarantine.advice(self.id, &format!("group {group}"), false))
     }
 
     /// The groups in which the node takes no part, each with the reason. The group 0 is among them.

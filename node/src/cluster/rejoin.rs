@@ -33,14 +33,14 @@ pub(crate) struct RejoinRequest {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ReplacedNode {
-    /// It is a sound member, and was left as it is.
+    /// The node is a healthy member, so it was left unchanged.
     TakesPart,
-    /// It runs on a new store already, and joins now.
+    /// The node is already running on a new store, and is joining now.
     Joins,
-    /// It has stopped. At its next start, it moves its files aside and joins.
+    /// The node has stopped. On its next start, it moves its files aside and rejoins.
     Restarts,
-    /// It is no member now, and was not told: it does not answer, or cannot join by itself. Start it on a new
-    /// store.
+    /// The node is no longer a member, but was not told to rejoin, because it is unreachable or cannot rejoin
+    /// automatically. Start it on a new store.
     Removed,
 }
 
@@ -52,13 +52,13 @@ pub(crate) async fn take_rejoin_request(
 ) -> Result<ReplacedNode, String> {
     let node = replica.clone();
     let taken = replica.host.detached("rejoining", async move { rejoin(&node, order).await });
-    taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
+    taken.await.unwrap_or_else(|| Err("it has stopped".to_owned()))
 }
 
 async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, String> {
     let (rejoining, own) = (&node.host.rejoining, node_inventory::of(node));
     if order.store_id != own.store_id || own.cluster_id.is_some_and(|id| id != order.cluster_id) {
-        return Err("it runs on another store, or in another cluster, than the order names".to_owned());
+        return Err("its store id or cluster id does not match the request".to_owned());
     }
     if rejoining.has_stopped_the_node() {
         return Ok(ReplacedNode::Restarts);
@@ -71,7 +71,7 @@ async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, St
         true => {}
         // It has joined by itself meanwhile.
         false if is_sound => return Ok(ReplacedNode::TakesPart),
-        false => return Err("the leader still has it as a member".to_owned()),
+        false => return Err("the leader still lists it as a member".to_owned()),
     }
     let is_new = is_sound && !node.raft.is_initialized();
     let note = RejoinNote {
@@ -88,7 +88,8 @@ async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, St
     }
     tracing::warn!(
         id = own.id,
-        "the cluster has removed this node: it stops, and its next start moves its files aside and joins"
+        "the cluster has removed this node: stopping. On its next start, it will move its files aside and \
+         rejoin"
     );
     // The groups stop first: the program may start the node again as soon as the core has ended.
     if let Some(groups) = node.host.groups() {
@@ -104,7 +105,7 @@ async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, St
 /// know no leader, and the leader may run an earlier release, so the sender of the request gets that
 /// confirmation.
 async fn is_removed(node: &Replica, order: &RejoinRequest) -> Result<bool, String> {
-    let target = order.members.get(&order.sender).ok_or("the sender of the order is no member")?;
+    let target = order.members.get(&order.sender).ok_or("the sender of the request is not a member")?;
     let question =
         postcard::to_stdvec(&LeaderRequest::<()>::IsRemoved(node.raft.replica())).unwrap_or_default();
     let address = Address {

@@ -18,23 +18,23 @@ use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::request::submit;
 
-/// The removal of a node from its cluster, and which checks it skips. For
+/// A request to remove a node from its cluster, with the safety checks to skip. Pass it to
 /// [`RaftNode::remove`](crate::RaftNode::remove).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Removal {
-    /// The node.
+    /// The id of the node to remove.
     pub id: u64,
-    /// Begin without asking whether the other voters run; see
+    /// Skip the check that the other voters are running. See
     /// [`RaftNode::force_change_members`](crate::RaftNode::force_change_members).
     pub force: bool,
-    /// Remove it even if a group then has no majority of voters that answer and are in the cluster. Such a
-    /// group takes no writes once the node is switched off, and its data may be lost.
+    /// Remove the node even if that leaves a group without a majority of voters that are reachable and in the
+    /// cluster. Such a group accepts no writes once the node is switched off, and its data may be lost.
     pub despite_groups: bool,
 }
 
 impl Removal {
-    /// The removal of the node `id`, with all checks.
+    /// Creates a request to remove node `id`, with all checks enabled.
     pub fn of(id: u64) -> Self {
         Self { id, force: false, despite_groups: false }
     }
@@ -161,7 +161,7 @@ pub(crate) async fn change_as_found(
     let end = env.now() + deadline::time_for(replica.host.config.write_timeout_ms);
     if !deadline::before(env, end, knows_others).await.unwrap_or(false) {
         // An earlier attempt of this request, whose answer was lost, may have made that change.
-        let reason = "the members have changed meanwhile: look at them, and ask again".to_owned();
+        let reason = "the membership changed in the meantime: check the members, then retry".to_owned();
         return Err(WriteError::OutcomeUnknown { reason });
     }
     Ok(changed)
@@ -192,9 +192,9 @@ fn check_groups(inventory: &Inventory, leaving: &BTreeSet<u64>) -> Result<(), Wr
     }
     Err(WriteError::Refused {
         reason: format!(
-            "without {}, {} would have no majority of voters that answer and are in the cluster. First move those replicas to \
-             other nodes, or start the voters that do not answer. To remove it anyway, use --despite-groups \
-             (?despite_groups=true)",
+            "without {}, {} would not have a majority of voters that are reachable and in the cluster. First \
+             move those replicas to other nodes, or start the unreachable voters. To remove it anyway and \
+             risk losing data, use --despite-groups (?despite_groups=true)",
             named("node", leaving),
             named("group", &endangered)
         ),

@@ -41,10 +41,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Replacement {
-    /// What the node does now.
+    /// What the replaced node does next.
     pub node: ReplacedNode,
-    /// The groups that have removed an old replica of the node. The program must let the node join them
-    /// again. Those of a plan are not among them: it gives them back by itself.
+    /// The groups that removed an old replica of the node. The application must have the node join them
+    /// again. Planned groups are not listed, because the plan restores their replicas automatically.
     pub groups: Vec<u64>,
 }
 
@@ -103,15 +103,16 @@ fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
             voter != id && inventory.answers.get(&voter).is_some_and(is_sound)
         }) {
             return Err(format!(
-                "without node {id}, the voters that answer and take part are no majority. Start the others. If they are lost, \
-                 keep all directories, and see `raftctl recover`"
+                "without node {id}, the healthy, reachable voters are not a majority. Start the other \
+                 voters. If they are permanently lost, keep all data directories and see `raftctl recover`"
             ));
         }
         let endangered = inventory.endangered_by(&BTreeSet::from([id]));
         if !endangered.is_empty() {
             return Err(format!(
-                "without node {id}, {} would have no copy, or no majority of voters that answer. Start the other voters. If they \
-                 are lost, or the group has fewer than three, keep all directories, and see `raftctl recover`",
+                "without node {id}, {} would have no copy, or no majority of reachable voters. Start the \
+                 other voters. If they are permanently lost, or the group has fewer than three, keep all \
+                 data directories and see `raftctl recover`",
                 named("group", &endangered)
             ));
         }
@@ -119,8 +120,8 @@ fn plan(inventory: &Inventory, id: u64) -> Result<ReplacementPlan, String> {
             !node.can_rejoin && (member == Some(node.store_id) || !node.groups.is_empty())
         }) {
             return Err(format!(
-                "node {id} cannot move its files aside, because its program has stores of its own or is of an earlier release. \
-                 Stop it, move its stores and its state aside, repeat this, and let it join"
+                "node {id} cannot move its files aside, because it uses custom stores or runs an earlier \
+                 release. Stop it, move its stores and state aside, rerun this command, and then let it join"
             ));
         }
     }
@@ -159,7 +160,7 @@ fn old_replicas(inventory: &Inventory, id: u64, takes_part: bool) -> Result<Vec<
     match unnamed.is_empty() {
         true => Ok(old),
         false => Err(format!(
-            "the other replicas of {} are all on nodes of an earlier release: run this release on one of them first",
+            "the other replicas of {} are all on nodes of an earlier release: upgrade one of them first",
             named("group", &unnamed)
         )),
     }
@@ -177,7 +178,7 @@ pub(crate) async fn replace_member(
 ) -> Result<Replacement, WriteError> {
     if id == replica.raft.replica().node_id {
         return Err(WriteError::NotWritten {
-            reason: format!("this is node {id} itself: ask another member"),
+            reason: format!("this is node {id} itself: send the request to another member"),
         });
     }
     if let Some(Err(error)) = address.map(|address| check::reachable("the node", address)) {
@@ -187,7 +188,7 @@ pub(crate) async fn replace_member(
     let node = replica.clone();
     let finishing = async move { finish_replacement(&node, id, confirmed).await };
     let replaced = replica.host.detached("replacement", finishing).await;
-    replaced.unwrap_or_else(|| Err(unfinished("the node has ended".to_owned())))
+    replaced.unwrap_or_else(|| Err(unfinished("the node has stopped".to_owned())))
 }
 
 /// Takes the first step.
@@ -229,7 +230,7 @@ async fn remove_as_found(replica: &Replica, inventory: &Inventory, id: u64) -> R
     let is_done =
         change_as_found(replica, inventory, removal(id), VoterCheck::Ask).await? != Changed::OtherMembership;
     if is_done {
-        tracing::info!(node = id, "a node was removed from the cluster, to come back with a new store");
+        tracing::info!(node = id, "removed a node from the cluster so that it can rejoin with a new store");
     }
     Ok(is_done)
 }
@@ -276,10 +277,10 @@ async fn tell_to_rejoin(
         node.host.forwarder.tell(address, REJOIN_PATH, &order, within).await;
     let answer = match answer {
         Found::Node(answer) => *answer,
-        _ => Err("it gave no answer".to_owned()),
+        _ => Err("it did not respond".to_owned()),
     };
     answer.map_err(|reason| {
-        unfinished(format!("node {id} at {address} is removed, and does not join again: {reason}"))
+        unfinished(format!("node {id} at {address} was removed but is not rejoining: {reason}"))
     })
 }
 
@@ -414,16 +415,19 @@ mod tests {
     fn a_node_that_may_be_needed_or_may_be_the_sound_one_is_not_replaced() {
         let quarantine = || sound().changed(3, set_back);
         for (inventory, words) in [
-            (sound().changed(3, |node| node.quarantine = Some(Quarantine::Contradicted)), "only true copy"),
+            (
+                sound().changed(3, |node| node.quarantine = Some(Quarantine::Contradicted)),
+                "only correct copy",
+            ),
             (
                 quarantine().changed(3, |node| node.groups[0].quarantine = Some(Quarantine::Contradicted)),
-                "only true copy",
+                "only correct copy",
             ),
-            (cluster(3, &[1, 3]).changed(3, set_back), "are no majority"),
-            (quarantine().changed(2, set_back), "are no majority"),
-            (quarantine().changed(2, wiped), "are no majority"),
-            (quarantine().with(8, &[3]), "the group 8 would have no copy"),
-            (quarantine().with(9, &[1, 3]), "the group 9 would have no copy, or no majority"),
+            (cluster(3, &[1, 3]).changed(3, set_back), "are not a majority"),
+            (quarantine().changed(2, set_back), "are not a majority"),
+            (quarantine().changed(2, wiped), "are not a majority"),
+            (quarantine().with(8, &[3]), "group 8 would have no copy"),
+            (quarantine().with(9, &[1, 3]), "group 9 would have no copy, or no majority"),
             (quarantine().changed(3, |node| node.can_rejoin = false), "cannot move its files aside"),
             (quarantine().of_the_earlier_release(), "all on nodes of an earlier release"),
         ] {

@@ -15,7 +15,8 @@ use crate::request::submit;
 pub(crate) fn set_token_required(node: &Replica, required: bool) -> BoxFuture<'_, Result<(), WriteError>> {
     Box::pin(async move {
         if node.group().is_some() {
-            let reason = "this is a setting of the whole cluster: ask the node, not one of its groups";
+            let reason =
+                "this setting applies to the whole cluster: set it on the node, not on one of its groups";
             return Err(WriteError::Refused { reason: reason.to_owned() });
         }
         // An earlier release would take the order for a command of another application.

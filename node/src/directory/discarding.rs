@@ -170,9 +170,7 @@ impl<C: NodeTypeConfig> Copying<C> {
     async fn copy_state(&self, from: StatePlace, to: StatePlace) -> Result<(), String> {
         match on_disk(move || from.copy_to(&to).map_err(not_written)).await? {
             0 => Ok(()),
-            blocks => {
-                self.unreadable("its state on disk", format!("the disk fails at {blocks} of its blocks"))
-            }
+            blocks => self.unreadable("its state on disk", format!("{blocks} of its blocks are unreadable")),
         }
     }
 
@@ -193,7 +191,8 @@ impl<C: NodeTypeConfig> Copying<C> {
         if has_state && end_of(&*store.log(GROUP)).await != end_of(&*self.log).await {
             // The first entry of a new cluster would take the place of one that the state may have.
             tracing::warn!(
-                "the copy of the replica starts only after `recover` of the application's own command line"
+                "before starting a node on the replica's copy, run the application's own `recover` command \
+                 on it"
             );
             store.mark_set_back().await.map_err(not_written)?;
         } else if !store.membership(GROUP).await.map_err(not_written)?.membership.is_empty() {
@@ -207,7 +206,7 @@ impl<C: NodeTypeConfig> Copying<C> {
         let (mut writer, mut offset) = (store.snapshots(GROUP).writer(snapshot.meta), 0);
         while offset < snapshot.source.len() {
             let piece = match snapshot.source.read_at(offset, CHUNK_BYTES).await {
-                Ok(piece) if piece.is_empty() => return self.unreadable("its snapshot", "it ends early"),
+                Ok(piece) if piece.is_empty() => return self.unreadable("its snapshot", "it is truncated"),
                 Ok(piece) => piece,
                 Err(error) => return self.unreadable("its snapshot", error),
             };
@@ -225,7 +224,7 @@ impl<C: NodeTypeConfig> Copying<C> {
         // The store shows no snapshot if it cannot read its description.
         let covered = self.snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
         if covered.next_index() < state.purged.next_index() {
-            self.unreadable("its snapshot", "it is damaged or missing")?;
+            self.unreadable("its snapshot", "it is corrupt or missing")?;
         }
         if let Some(purged) = state.purged {
             flushed(|io| to.purge(purged, io)).await.map_err(not_written)?;
@@ -251,17 +250,17 @@ impl<C: NodeTypeConfig> Copying<C> {
         let cause = cause.to_string();
         if !self.force {
             return Err(format!(
-                "the replica stays, because {what} cannot be read ({cause}). To drop it anyway, copy the node's directory while \
-                 the node is stopped, and then use ?force=true"
+                "the replica was not discarded, because {what} cannot be read ({cause}). To discard it \
+                 anyway, stop the node and copy its directory, then restart it and use --force (?force=true)"
             ));
         }
-        tracing::warn!(cause, "the copy of the replica is incomplete: {what} cannot be read");
+        tracing::warn!(cause, "the replica's copy is incomplete: {what} cannot be read");
         Ok(())
     }
 }
 
 fn not_written(cause: impl Display) -> String {
-    format!("the replica stays, because its data cannot be copied: {cause}")
+    format!("the replica was left in place, because its data cannot be copied: {cause}")
 }
 
 async fn on_disk<T: Send + 'static>(

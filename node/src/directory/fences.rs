@@ -44,13 +44,14 @@ impl Note {
     fn fenced(&self) -> Option<Fenced<u64>> {
         let next = match self.stage {
             Stage::Replaced => return None,
-            Stage::Fetches => "the node waits for theirs",
+            Stage::Fetches => "the node is waiting for the majority's state",
             Stage::DiffersAgain => {
-                "it was replaced once already, so an operator must act (see `raftctl health`)"
+                "it was already replaced once, so an operator must step in (see `raftctl health`)"
             }
         };
         let cause = format!(
-            "after entry {} it differs from that of a majority of the voters; {next}. The file `{FILE}` in its directory notes this",
+            "it differs from the majority of voters as of entry {}; {next}. This is recorded in the file \
+             `{FILE}` in the data directory",
             self.index
         );
         let mut fenced = Fenced::new(StorageError::message("using the state", cause), self.donors.clone());
@@ -71,8 +72,8 @@ type Notes = BTreeMap<u64, Note>;
 fn read(dir: &Path) -> Result<Notes, String> {
     read_note(dir, FILE).map(Option::unwrap_or_default).map_err(|cause| {
         format!(
-            "{} says which states of this node differ from those of the others, and cannot be read ({cause}): move that file \
-             aside, and the states are compared again",
+            "{} records this node's diverged states, but cannot be read ({cause}): move that file aside, and \
+             the states will be compared again",
             dir.join(FILE).display()
         )
     })
@@ -82,13 +83,16 @@ fn read(dir: &Path) -> Result<Notes, String> {
 #[cfg(feature = "sled")]
 pub(crate) fn why_fenced(dir: &Path, group: u64, store_id: StoreId) -> Option<String> {
     match read(dir).map(|mut notes| notes.remove(&group)) {
-        Ok(note) => note.filter(|note| note.store_id == store_id && note.stage != Stage::Replaced).map(|note| {
-            format!(
-                "after entry {} its state differs from that of a majority of the voters (to use it anyway, move {} aside)",
-                note.index,
-                dir.join(FILE).display()
-            )
-        }),
+        Ok(note) => {
+            note.filter(|note| note.store_id == store_id && note.stage != Stage::Replaced).map(|note| {
+                format!(
+                    "its state differs from the majority of voters as of entry {} (to use it anyway, move {} \
+                 aside)",
+                    note.index,
+                    dir.join(FILE).display()
+                )
+            })
+        }
         Err(unreadable) => Some(unreadable),
     }
 }
@@ -209,7 +213,8 @@ impl Fences {
             Ok(()) => *self.saved.lock() = notes,
             Err(_) if had_failed => {}
             Err(error) => tracing::error!(
-                %error, "the file `{FILE}` cannot be written yet. Do not restart this node: a fenced state would serve until it is compared again"
+                %error, "cannot write the file `{FILE}` yet. Do not restart this node: it would serve its \
+                    diverged state until the next comparison"
             ),
         }
     }
@@ -231,7 +236,9 @@ impl Fences {
         });
         match &written {
             Ok(()) => tracing::warn!(
-                group, to = %aside.display(), "an old state was moved aside; keep it until the cluster serves all data without it"
+                group,
+                to = %aside.display(),
+                "moved an old state aside; keep it until the cluster serves all your data without it"
             ),
             // The state is still in memory, and the next attempt writes it again.
             Err(_) => drop(fs::remove_dir_all(&aside)),

@@ -41,7 +41,7 @@ impl NodeDirectory {
         let this = self.clone();
         let done = spawn_blocking(move || {
             let _held = this.note_lock.lock();
-            work(this.path().ok_or_else(|| io::Error::other("its program has stores of its own"))?)
+            work(this.path().ok_or_else(|| io::Error::other("it uses custom stores"))?)
         });
         done.await?
     }

@@ -14,21 +14,21 @@ use crate::host::replica::Replica;
 pub struct GroupInfo {
     /// The number of the group.
     pub group: u64,
-    /// As [`NodeStatus::role`](crate::NodeStatus::role); also `joining`, `failed` if it could not start or
-    /// has stopped by itself, `changing` while the node starts, halts or removes it, and `destroyed` if the group
-    /// has ended.
+    /// One of the values of [`NodeStatus::role`](crate::NodeStatus::role), or `joining`, `failed` (the
+    /// replica could not start or stopped on its own), `changing` (the node is starting, halting or removing
+    /// it) or `destroyed` (the group no longer exists).
     pub role: String,
     /// The term of the replica's current vote.
     pub term: u64,
-    /// The node that leads, as far as this replica knows.
+    /// The id of the leader, if this replica knows it.
     pub leader: Option<u64>,
-    /// The nodes with a vote.
+    /// The ids of the voters.
     pub voters: Vec<u64>,
-    /// The nodes without a vote.
+    /// The ids of the learners.
     pub learners: Vec<u64>,
-    /// The last entry that this replica has applied.
+    /// The index of the last entry that this replica has applied.
     pub applied_index: Option<u64>,
-    /// What the replica waits for, or why it does not run.
+    /// What the replica is waiting for, or why it is not running.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub waiting_for: String,
 }

@@ -77,7 +77,7 @@ impl Past {
 impl History {
     pub(crate) fn new(started: Timestamp) -> Self {
         let mut past = Past { lacks_leader: true, ..Past::default() };
-        past.tell(0, false, "this node has started".to_owned());
+        past.tell(0, false, "this node started".to_owned());
         Self { started, next_mark: AtomicU64::new(0), past: Mutex::new(past) }
     }
 
@@ -105,9 +105,9 @@ impl History {
             (Some((id, term)), _) => {
                 // The verdict may have been `down` only for the lack of this leader.
                 past.verdict.take_if(|(verdict, ..)| *verdict == Verdict::Down);
-                past.tell(self.millis(now), false, format!("node {id} leads, in term {term}"));
+                past.tell(self.millis(now), false, format!("node {id} is the leader in term {term}"));
             }
-            (None, false) => past.tell(self.millis(now), true, "this node knows no leader".to_owned()),
+            (None, false) => past.tell(self.millis(now), true, "this node has no leader".to_owned()),
             (None, true) => {}
         }
     }

@@ -188,4 +188,4 @@ impl Host {
 /// Why a node without a directory cannot keep the data of a replica that it drops.
 #[cfg(any(feature = "sled", feature = "routes"))]
 pub(crate) const DISCARDS_ITSELF: &str =
-    "this node has stores of its own: its program must call MultiRaft::discard";
+    "this node uses custom stores: the application must call MultiRaft::discard";

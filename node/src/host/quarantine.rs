@@ -34,39 +34,40 @@ impl Quarantine {
     pub(crate) fn advice(self, id: u64, place: &str, alone: bool) -> String {
         let why = match self {
             Self::SetBack => {
-                "its directory lacks what it had acknowledged: it was set back to an older copy, or is damaged"
+                "its directory is missing writes that it acknowledged: it was rolled back to an older copy, \
+                 or is corrupt"
             }
-            Self::LostVote => "its log is damaged, so it does not know for whom it voted last",
+            Self::LostVote => "its log is corrupt, so it has lost its last vote",
             Self::OtherStore => {
-                "the leader knows it on another directory: this one belongs to an earlier cluster, or was replaced"
+                "the leader knows it with a different data directory: this one belongs to an earlier \
+                 cluster, or was replaced"
             }
-            Self::Contradicted => {
-                "a leader has other entries in the place of those that it knows to be committed"
-            }
+            Self::Contradicted => "a leader's log conflicts with entries that this node knows are committed",
         };
         let remedy = match self {
             Self::Contradicted => {
-                "Its directory may be the only true copy: keep it, and do not replace the node. Stop the nodes, and compare \
-                 their directories with `raftctl recover`"
+                "Its directory may be the only correct copy: keep it, and do not replace the node. Stop the \
+                 nodes and compare their directories with `raftctl recover`"
                     .to_owned()
             }
             Self::SetBack | Self::LostVote if alone => {
-                "It is the only voter. Stop it, and run `raftctl recover DIR`, which shows what is left; with --new-cluster it \
-                 goes on from there. Or restore a backup into a new directory"
+                "It is the only voter. Stop it and run `raftctl recover DIR` to see what is left, then add \
+                 --new-cluster to continue from there. Or restore a backup into a new directory"
                     .to_owned()
             }
             _ => format!(
-                "Run `raftctl member replace {id}`: the node then moves its files aside, and joins again with a new store"
+                "Run `raftctl member replace {id}`: the node will move its files aside and rejoin with a new \
+                 store"
             ),
         };
-        format!("node {id} takes no part in {place}, because {why}. {remedy}")
+        format!("node {id} is quarantined in {place}, because {why}. {remedy}")
     }
 }
 
 /// Why this node takes no part in its cluster or in `group`, if it does not, and what to do.
 pub(crate) fn advice(metrics: &Metrics, group: Option<u64>) -> Option<String> {
     let quarantine = Quarantine::of(metrics)?;
-    let place = group.map_or("its cluster".to_owned(), |group| format!("the group {group}"));
+    let place = group.map_or("its cluster".to_owned(), |group| format!("group {group}"));
     Some(quarantine.advice(metrics.id, &place, metrics.votes_alone()))
 }
 
@@ -98,8 +99,8 @@ mod tests {
             (Quarantine::OtherStore, true, "member replace 3"),
             (Quarantine::SetBack, true, "restore a backup"),
             (Quarantine::LostVote, true, "raftctl recover"),
-            (Quarantine::Contradicted, false, "only true copy"),
-            (Quarantine::Contradicted, true, "only true copy"),
+            (Quarantine::Contradicted, false, "only correct copy"),
+            (Quarantine::Contradicted, true, "only correct copy"),
         ] {
             let advice = quarantine.advice(3, "its cluster", alone);
             assert!(advice.contains(remedy) && !advice.contains("empty"), "{advice}");

@@ -12,7 +12,7 @@ use crate::host::replica::Replica;
 
 /// What a replica waits for while its state is lost or fenced.
 pub(crate) fn waits_for_state(raft: &dyn AnyRaft) -> Option<String> {
-    raft.state_loss().map(|cause| format!("for the state of another member, because {cause}"))
+    raft.state_loss().map(|cause| format!("for another member's state, because {cause}"))
 }
 
 impl Replica {
@@ -42,23 +42,20 @@ impl Replica {
         }
         if let Some(group) = self.group().filter(|_| self.raft.refuses_clients()) {
             return Some(format!(
-                "a recovery replaces the group {group}, so node {} stops its replica",
+                "a recovery is replacing group {group}, so node {} is stopping its replica",
                 metrics.id
             ));
         }
         if let Some(group) = self.group().filter(|_| metrics.removed) {
-            return Some(format!(
-                "node {} was removed from the group {group}; it may join again",
-                metrics.id
-            ));
+            return Some(format!("node {} was removed from group {group}; it can rejoin", metrics.id));
         }
         metrics.removed.then(|| {
             let nodes = metrics.membership.membership.nodes();
             let others = nodes.iter().filter(|(id, _)| **id != metrics.id);
             let addresses: Vec<&str> = others.map(|(_, member)| member.node.addr.as_str()).collect();
             format!(
-                "node {0} was removed from its cluster; ask one of {1}. To use it again, run `raftctl member replace {0}` with its \
-                 address among the endpoints",
+                "node {0} was removed from its cluster; try one of {1}. To bring it back, run `raftctl \
+                 member replace {0}` with its address among the endpoints",
                 metrics.id,
                 addresses.join(", ")
             )
@@ -87,8 +84,8 @@ impl Replica {
             missing if missing.is_empty() => quorum,
             missing => {
                 format!(
-                    "{quorum}; {}. Start those nodes, or repair the network to them. If too many are permanently lost, see \
-                     docs/recovery.md",
+                    "{quorum}; {}. Start those nodes, or fix the network. If too many are permanently lost, \
+                     see docs/recovery.md",
                     missing.join("; ")
                 )
             }
@@ -104,8 +101,9 @@ impl Replica {
         let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         (time >= min).then(|| {
             format!(
-                "an answer from node {id} takes {time} ms, and nobody can be elected with election timeouts of {min} to {max} \
-                 ms: on all nodes, raise the lower one to {} ms or more, and the upper one to twice that",
+                "a round trip to node {id} takes {time} ms, too long to elect a leader with election \
+                 timeouts of {min} to {max} ms: on all nodes, raise the minimum to {} ms or more, and the \
+                 maximum to twice that",
                 time.saturating_mul(4)
             )
         })
@@ -135,7 +133,7 @@ impl Replica {
         let others = nodes.keys().filter(|id| **id != metrics.id);
         let missing = others.filter_map(|id| match troubles.get(id) {
             Some(error) => Some(error.to_string()),
-            None => silent(id).then(|| format!("no answer comes from node {id}")),
+            None => silent(id).then(|| format!("no response from node {id}")),
         });
         missing.collect()
     }
@@ -162,16 +160,16 @@ impl Replica {
             (None, Standing::Member) => {
                 let troubles = self.troubles();
                 let waits = metrics.followers.iter().filter_map(|(id, follower)| match troubles.get(id) {
-                    _ if !follower.reachable => Some(format!("for node {id}, from which no answer comes")),
+                    _ if !follower.reachable => Some(format!("for node {id}, which is not responding")),
                     Some(NetworkError::Refused { reason, .. }) => Some(format!("for node {id}: {reason}")),
                     _ => None,
                 });
                 let damaged = metrics.damaged.map(|index| {
                     let remedy = match metrics.membership.membership.nodes().len() {
                         1 => "no other member has it. Stop the node and run `raftctl recover DIR`, or restore a backup",
-                        _ => "it asks the other members for it",
+                        _ => "it is requesting a copy from the other members",
                     };
-                    format!("for entry {index} of its log, which is damaged on its disk: {remedy}")
+                    format!("for log entry {index}, which is corrupt on disk: {remedy}")
                 });
                 waits.chain(damaged).collect()
             }
@@ -183,7 +181,7 @@ fn quorum_sentence(metrics: &Metrics) -> String {
     let voters = metrics.membership.membership.voter_ids();
     let names: Vec<String> = voters.iter().map(u64::to_string).collect();
     format!(
-        "{} of the nodes {} must run, on the directories they were formed with, and reach one another",
+        "{} of nodes {} must be running on their original directories and able to reach each other",
         voters.len() / 2 + 1,
         names.join(", ")
     )

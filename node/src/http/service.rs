@@ -159,7 +159,7 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
     if request.method() != method {
         return only_for_nodes(method);
     }
-    let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has ended") };
+    let Some(node) = node.upgrade() else { return refusal(Code::Stopped, "the node has stopped") };
     if request.uri().path() == DIALS_PATH {
         return json(&dial_report(&node));
     }
@@ -177,15 +177,15 @@ async fn answer_member(node: Weak<Replica>, request: Request<Incoming>) -> Respo
             Ok(groups) => {
                 json(&Comparisons::on(&node.host).tell(&groups, AppVersion::on(&node.host).known()))
             }
-            Err(_) => refusal(Code::BadQuery, "this is no list of groups"),
+            Err(_) => refusal(Code::BadQuery, "the body is not a valid list of groups"),
         },
         Ok(body) if is_claim => match serde_json::from_slice(&body) {
             Ok(claim) => json(&take_claim(&node, claim).await),
-            Err(_) => refusal(Code::BadQuery, "this is no claim of a leader"),
+            Err(_) => refusal(Code::BadQuery, "the body is not a valid leader claim"),
         },
         Ok(body) => match serde_json::from_slice(&body) {
             Ok(order) => json(&take_rejoin_request(&node, order).await),
-            Err(_) => refusal(Code::BadQuery, "this is no order to join again"),
+            Err(_) => refusal(Code::BadQuery, "the body is not a valid rejoin request"),
         },
         Err(error) => unread(&error, &error.to_string()),
     }

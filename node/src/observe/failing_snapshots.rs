@@ -29,6 +29,7 @@ pub(crate) fn waits_for_snapshots(node: &Replica) -> Option<String> {
     let (first, SnapshotFailure { in_a_row, cause, .. }) = failing.first_key_value()?;
     let groups = named("group", &failing.keys().copied().collect());
     Some(format!(
-        "for a snapshot of {groups}, without which the log is not purged; {in_a_row} in a row have failed in the group {first}: {cause}"
+        "for a snapshot of {groups}, without which the log cannot be purged; {in_a_row} attempts in a row \
+         have failed in group {first}: {cause}"
     ))
 }

@@ -29,7 +29,7 @@ use crate::safeguards::comparison::advice::{self, replaced_states};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::room::Capacity;
 
-/// The form of [`RaftNode::prometheus`](crate::RaftNode::prometheus), for the header `content-type`.
+/// The `content-type` header value for the output of [`RaftNode::prometheus`](crate::RaftNode::prometheus).
 pub const PROMETHEUS: &str = prometheus_text::CONTENT_TYPE;
 
 /// How many of the largest replicas have series of their own, and how many of the busiest. A node may have thousands.
@@ -119,95 +119,124 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     let mut shown = Exposition(Registry::with_prefix("raft"));
     let roles = ["leader", "follower", "learner", "candidate", "pre-candidate"];
     let role = |name: &&str| (label("role", name), i64::from(status.role == **name));
-    shown.gauges("role", "1 for the role that the node has now", roles.iter().map(role));
-    shown.gauge("term", "The term of the vote in force", status.term);
-    shown.gauge("leader", "The id of the leader that the node knows, or 0", status.leader.unwrap_or(0));
+    shown.gauges("role", "1 for the node's current role", roles.iter().map(role));
+    shown.gauge("term", "The current term", status.term);
+    shown.gauge("leader", "The id of the current leader, or 0 if none is known", status.leader.unwrap_or(0));
     // A replica acknowledges nothing behind a damaged entry, or if it does not fit its group.
     let serves =
         why_not_ready(node).is_none() && metrics.damaged.is_none() && node.misfits_in_groups().is_empty();
     shown.gauge("serves", "1 if the node can serve requests", i64::from(serves));
-    let help = "The nodes that lead groups of this one, and to which it cannot connect";
+    let help = "Nodes that lead one of this node's groups and that it cannot connect to";
     shown.gauge("leaders_undialled", help, Dials::on(&node.host).lock().lost_leaders().len());
-    let help = "Members at whose addresses this node finds a second cluster, which was formed again, restored or recovered.";
+    let help = "Members at whose address this node has found a second cluster (re-bootstrapped, restored or \
+        recovered)";
     shown.gauge("members_in_second_cluster", help, Dials::on(&node.host).lock().members_in_second_cluster());
     let counters = &node.host.counters;
     let changes = counters.leader_changes.clone();
-    shown.0.register("leader_changes", "How often the node has learned of a new leader", changes);
+    shown.0.register("leader_changes", "Leader changes seen by this node", changes);
 
-    shown.index("log_last_index", "The last entry of the log, durable or not", metrics.last_log.index());
-    shown.index("log_flushed_index", "The last entry that is durable on this node", metrics.flushed.index());
-    shown.index("log_committed_index", "The last entry known to be committed", metrics.committed.index());
-    shown.index("log_applied_index", "The last entry applied on this node", metrics.applied.index());
-    shown.index("log_snapshot_index", "The last entry that the snapshot covers", metrics.snapshot.index());
-    shown.index("log_purged_index", "The last entry removed from the log", metrics.purged.index());
+    shown.index("log_last_index", "Index of the last log entry, durable or not", metrics.last_log.index());
+    shown.index(
+        "log_flushed_index",
+        "Index of the last entry that is durable on this node",
+        metrics.flushed.index(),
+    );
+    shown.index(
+        "log_committed_index",
+        "Index of the last entry known to be committed",
+        metrics.committed.index(),
+    );
+    shown.index("log_applied_index", "Index of the last entry applied on this node", metrics.applied.index());
+    shown.index(
+        "log_snapshot_index",
+        "Index of the last entry that the snapshot covers",
+        metrics.snapshot.index(),
+    );
+    shown.index("log_purged_index", "Index of the last entry purged from the log", metrics.purged.index());
 
     let membership = &metrics.membership.membership;
     let voters = membership.voter_ids().len();
     let learners = membership.nodes().len() - voters;
     let members = [(label("kind", "voter"), voters), (label("kind", "learner"), learners)];
-    shown.gauges("members", "The nodes of the cluster", members);
+    shown.gauges("members", "Cluster members, by kind", members);
     let end = metrics.last_log.next_index();
     let lag = |(id, follower): (&u64, &Follower)| {
         (label("follower", id), end.saturating_sub(follower.matched.next_index()))
     };
-    let help = "On the leader: how many entries a follower does not have yet";
+    let help = "On the leader: how many entries a follower is behind";
     shown.gauges("follower_lag_entries", help, metrics.followers.iter().map(lag));
     let answers = |(id, follower): (&u64, &Follower)| (label("follower", id), i64::from(follower.reachable));
-    let help = "On the leader: 1 for a follower that answers";
+    let help = "On the leader: 1 if the follower is responding";
     shown.gauges("follower_answers", help, metrics.followers.iter().map(answers));
 
-    let help = "Proposals that this node took as the leader, by outcome";
+    let help = "Proposals that this node handled as leader, by outcome";
     shown.0.register("writes", help, counters.by_outcome.clone());
-    let help = "The time from a proposal to its answer, on the leader";
+    let help = "Time from a proposal to its reply, on the leader";
     shown.0.register_with_unit("write_duration", help, Unit::Seconds, counters.duration.clone());
     let times = node.raft.write_times();
-    let help = "The time from a proposal until the leader knew that a quorum had it";
+    let help = "Time from a proposal until the leader knew that it was committed";
     shown.0.register_with_unit("write_commit", help, Unit::Seconds, Times(times.commit));
-    let help = "The time from the commit of a proposal until the leader had applied it";
+    let help = "Time from a proposal's commit until the leader applied it";
     shown.0.register_with_unit("write_apply", help, Unit::Seconds, Times(times.apply));
-    shown.gauge("memory_held_bytes", "Bytes of entries in the memory budget", metrics.held_bytes);
-    shown.gauge("memory_limit_bytes", "The limit of that", metrics.held_bytes_limit);
-    shown.gauge("uncommitted_bytes", "Bytes of entries that are not committed", metrics.uncommitted_bytes);
+    shown.gauge(
+        "memory_held_bytes",
+        "Bytes of entries that count against the memory budget",
+        metrics.held_bytes,
+    );
+    shown.gauge("memory_limit_bytes", "The limit for raft_memory_held_bytes", metrics.held_bytes_limit);
+    shown.gauge(
+        "uncommitted_bytes",
+        "Bytes of entries that are not yet committed",
+        metrics.uncommitted_bytes,
+    );
     if let Some(disk) = &status.disk {
-        shown.counter("disk_syncs", "How often the node has synced its log", disk.syncs);
-        shown.counter("disk_written_bytes", "Bytes that the node wrote to its log files", disk.bytes);
-        shown.gauge("disk_free_bytes", "Bytes that are left on the disk of the node", disk.free_bytes);
-        shown.gauge("disk_needed_bytes", "With less left, the node writes no snapshot", disk.needed_bytes);
-        let help = "1 if the log or the database takes no more writes until a restart";
+        shown.counter("disk_syncs", "Syncs of the log to disk", disk.syncs);
+        shown.counter("disk_written_bytes", "Bytes written to the log files", disk.bytes);
+        shown.gauge("disk_free_bytes", "Free space on the node's disk, in bytes", disk.free_bytes);
+        shown.gauge(
+            "disk_needed_bytes",
+            "Free space that the node needs to write a snapshot, in bytes",
+            disk.needed_bytes,
+        );
+        let help = "1 if the log or database has failed and accepts no writes until a restart";
         shown.gauge("store_failed", help, i64::from(node.host.disk.failure().is_some()));
         let longest = Gauge::<f64, AtomicU64>::default();
         longest.set(disk.longest_sync_us as f64 / 1e6);
-        let help = "The longest sync of the log";
+        let help = "Duration of the longest log sync";
         shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
     }
     show_traffic(node, &mut shown);
     show_service(node, &mut shown);
-    let help = "Bytes of committed entries that are not applied";
+    let help = "Bytes of committed entries that are not yet applied";
     shown.gauge("unapplied_bytes", help, metrics.unapplied_bytes);
     let transfers = |sends| status.snapshot_transfers.iter().filter(|t| t.sends == sends).count();
     let both = [(label("direction", "out"), transfers(true)), (label("direction", "in"), transfers(false))];
-    shown.gauges("snapshot_transfers", "Snapshots on their way to or from other nodes", both);
-    let help = "The groups in which the last snapshots of this node have failed";
+    shown.gauges("snapshot_transfers", "Snapshots being sent to or received from other nodes", both);
+    let help = "Groups in which this node's snapshots are failing repeatedly";
     shown.gauge("snapshots_failing", help, failing_snapshots(node).len());
     let differences = advice::differences(node);
     let outvoted = differences.values().filter(|difference| difference.is_outvoted()).count();
-    let help = "1 while a state of this node differs from that of a majority of the voters";
+    let help = "1 while a replica on this node has diverged from the majority of voters";
     shown.gauge("state_differs", help, i64::from(outvoted > 0));
-    let help = "The groups in which its state differs from another, and no majority decides";
+    let help = "Groups in which this node's state differs from another replica's and no majority agrees";
     shown.gauge("states_disputed", help, differences.len() - outvoted);
-    let help = "The replicas whose state has differed once, and was replaced by that of the majority";
+    let help = "Replicas that diverged once and were repaired with the majority's state";
     shown.gauge("states_replaced", help, replaced_states(node));
-    let help = "Damaged entries of the log that were replaced by those of other nodes";
+    let help = "Corrupt log entries that were repaired with copies from other nodes";
     shown.counter("repaired_entries", help, metrics.repaired_entries);
     show_states(node, &mut shown);
     let groups = node.group_list();
-    shown.gauge("groups", "The other groups of which the node has a replica", groups.len());
+    shown.gauge("groups", "Groups with a replica on this node, excluding group 0", groups.len());
     let leaderless = groups.iter().filter(|group| group.leader.is_none() && group.role != "destroyed");
-    shown.gauge("groups_without_leader", "Those of them in which it knows no leader", leaderless.count());
+    shown.gauge(
+        "groups_without_leader",
+        "Groups on this node with no known leader, excluding group 0",
+        leaderless.count(),
+    );
     let failed = groups.iter().filter(|group| group.role == "failed");
     shown.gauge(
         "groups_failed",
-        "Those of them whose replica could not start, or has stopped",
+        "Replicas on this node that failed to start or have stopped, excluding group 0",
         failed.count(),
     );
     if !groups.is_empty() {
@@ -221,14 +250,14 @@ pub(crate) fn prometheus(node: &Replica) -> String {
         let ends = own.chain(of_server.map(|end| ("server-", end))).map(|(whose, end)| {
             (label("certificate", format!("{whose}{}", end.link.name())), end.unix_seconds)
         });
-        let help = "When a certificate in the node's chain ends, since 1970";
+        let help = "Unix time at which a certificate in the node's chain expires";
         shown.gauges("certificate_expiry_timestamp_seconds", help, ends);
     }
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         let tasks = runtime.metrics().num_alive_tasks();
-        shown.gauge("runtime_tasks", "The tasks that are alive on the node's runtime", tasks);
+        shown.gauge("runtime_tasks", "Live tasks on the node's runtime", tasks);
     }
-    shown.gauge("uptime_seconds", "How long the node has run", status.uptime_s);
+    shown.gauge("uptime_seconds", "Time since the node started", status.uptime_s);
 
     let mut text = String::new();
     prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
@@ -243,46 +272,58 @@ fn show_traffic(node: &Replica, shown: &mut Exposition) {
     let lanes = |count: fn(&LaneTraffic) -> u64| {
         by_peer(&|sent| [&sent.control, &sent.append, &sent.snapshot].into_iter().map(count).sum())
     };
-    shown.counters("peer_connections", "Connections opened to a node", lanes(|lane| lane.connections));
-    let help = "Connections to a node that broke, or could not be opened";
+    shown.counters("peer_connections", "Connections opened to a peer", lanes(|lane| lane.connections));
+    let help = "Connections to a peer that broke or could not be opened";
     shown.counters("peer_connection_failures", help, lanes(|lane| lane.failures + lane.breaks));
-    shown.counters("peer_sent_bytes", "Bytes sent to a node", lanes(|lane| lane.bytes));
-    shown.counters("peer_sent_messages", "Messages sent to a node", lanes(|lane| lane.batches.sum()));
+    shown.counters("peer_sent_bytes", "Bytes sent to a peer", lanes(|lane| lane.bytes));
+    shown.counters("peer_sent_messages", "Messages sent to a peer", lanes(|lane| lane.batches.sum()));
     shown.counters(
         "peer_sent_batches",
-        "The writes to its connections that had them",
+        "Batches of messages sent to a peer",
         lanes(|lane| lane.batches.count()),
     );
-    shown.seconds("peer_send_wait", "How long those writes have waited", lanes(|lane| lane.waits.sum()));
-    shown.counters("peer_answers", "Answers of a node", lanes(|lane| lane.answers.count()));
-    shown.seconds("peer_answer", "How long the node took for them", lanes(|lane| lane.answers.sum()));
-    let help = "How often a node has refused this one or a message";
+    shown.seconds(
+        "peer_send_wait",
+        "Time that batches for a peer spent waiting to be sent",
+        lanes(|lane| lane.waits.sum()),
+    );
+    shown.counters("peer_answers", "Responses received from a peer", lanes(|lane| lane.answers.count()));
+    shown.seconds(
+        "peer_answer",
+        "Time spent waiting for a peer's responses",
+        lanes(|lane| lane.answers.sum()),
+    );
+    let help = "Times that a peer refused this node or one of its messages";
     shown.counters("peer_refusals", help, by_peer(&|sent| sent.refusals.values().sum()));
 }
 
 /// The process, and its reads, snapshots and backups.
 fn show_service(node: &Replica, shown: &mut Exposition) {
     let (counters, release) = (&node.host.counters, label("release", env!("CARGO_PKG_VERSION")));
-    shown.gauges("build_info", "1, with the release of the library", [(release, 1)]);
+    shown.gauges("build_info", "Always 1, labelled with the library's release", [(release, 1)]);
     if let Some(bytes) = crate::base::process::resident_bytes() {
-        shown.gauge("resident_bytes", "The memory of the whole process that is in RAM", bytes);
+        shown.gauge("resident_bytes", "Resident memory of the whole process", bytes);
     }
-    let help = "The time until a read that is not stale could be answered";
+    let help = "Time taken to confirm a linearizable or lease read";
     shown.0.register_with_unit("read_confirm", help, Unit::Seconds, counters.read_duration.clone());
-    shown.0.register("reads_failed", "Such reads that were not confirmed", counters.failed_reads.clone());
+    shown.0.register(
+        "reads_failed",
+        "Linearizable or lease reads that could not be confirmed",
+        counters.failed_reads.clone(),
+    );
     let replicas = node.host.running_groups().map(|(_, raft)| raft).chain([node.raft.clone()]);
     let builds: Vec<_> = replicas.map(|raft| raft.snapshot_builds()).collect();
     shown.counter(
         "snapshots_built",
-        "Snapshots that the present replicas have built",
+        "Snapshots built by this node's current replicas",
         builds.iter().map(|it| it.count).sum(),
     );
     let time = Counter::<f64, AtomicU64>::default();
     time.inc_by(builds.iter().map(|it| it.time).sum::<Duration>().as_secs_f64());
-    shown.0.register_with_unit("snapshot_build", "How long that took", Unit::Seconds, time);
-    let help = "When the last backup began that this node has sent whole, since 1970, or 0";
+    shown.0.register_with_unit("snapshot_build", "Time spent building snapshots", Unit::Seconds, time);
+    let help = "Unix start time of the last backup that this node sent in full, or 0";
     shown.gauge("backup_timestamp_seconds", help, counters.last_backup_s.load(Ordering::Relaxed));
-    let help = "When the last backup began of which this node was told that it is stored, since 1970, or 0";
+    let help = "Unix start time of the last backup reported to this node as stored, or 0";
     shown.gauge(
         "backup_stored_timestamp_seconds",
         help,
@@ -296,11 +337,11 @@ fn show_loads(node: &Replica, shown: &mut Exposition) {
     let series = |value: fn(&GroupLoad) -> u64| -> Vec<(Label, u64)> {
         top.iter().map(|group| (label("group", group), value(&loads[group]))).collect()
     };
-    let help = "For the largest and the busiest replicas of the node: the size of the state, or 0";
+    let help = "State size of this node's largest and busiest replicas, or 0 if unknown";
     shown.gauges("group_state_bytes", help, series(|load| load.bytes.unwrap_or(0)));
-    let help = "The commands that such a replica applies in a second";
+    let help = "Commands applied per second by this node's largest and busiest replicas";
     shown.gauges("group_writes_per_second", help, series(|load| load.writes_per_s));
-    let help = "The queries that such a replica answers in a second";
+    let help = "Queries answered per second by this node's largest and busiest replicas";
     shown.gauges("group_reads_per_second", help, series(|load| load.reads_per_s));
 }
 
@@ -318,9 +359,13 @@ fn show_verdict(node: &Replica, shown: &mut Exposition) {
     let Some((age, health)) = last_verdict(node) else { return };
     let verdicts = [Verdict::Healthy, Verdict::Degraded, Verdict::Down];
     let verdicts = verdicts.map(|it| (label("verdict", it), i64::from(health.verdict == Some(it))));
-    shown.gauges("cluster_verdict", "1 for the verdict on the whole cluster", verdicts);
-    shown.gauge("cluster_verdict_age_seconds", "How long ago the members were asked", age.as_secs());
-    let help = "How many more nodes may fail before a group loses its majority";
+    shown.gauges("cluster_verdict", "1 for the cluster's current health status", verdicts);
+    shown.gauge(
+        "cluster_verdict_age_seconds",
+        "Time since the members were polled for the health status",
+        age.as_secs(),
+    );
+    let help = "How many more nodes can fail without any group losing its majority";
     shown.gauge("cluster_bears_failures", help, health.bears_failures);
     let groups = [
         ("all", health.groups),
@@ -329,7 +374,7 @@ fn show_verdict(node: &Replica, shown: &mut Exposition) {
         ("moving", health.moving.len()),
     ];
     let groups = groups.map(|(state, count)| (label("state", state), count));
-    shown.gauges("cluster_groups", "The groups of the whole cluster", groups);
+    shown.gauges("cluster_groups", "Groups in the whole cluster, by state", groups);
 }
 
 fn show_states(node: &Replica, shown: &mut Exposition) {
@@ -337,17 +382,25 @@ fn show_states(node: &Replica, shown: &mut Exposition) {
     let groups = may_be_lost.then(|| node.host.running_groups().map(|(_, raft)| raft));
     let replicas = groups.into_iter().flatten().chain([node.raft.clone()]);
     let lost = replicas.filter(|raft| raft.state_loss().is_some()).count();
-    shown.gauge("states_lost", "The replicas that wait for the state of another member", lost);
+    shown.gauge("states_lost", "Replicas that are waiting for another member's state", lost);
     let states = Capacity::on(&node.host).states.as_ref();
     let sizes = states.map(|states| states.sizes()).unwrap_or_default();
-    shown.gauge("state_bytes", "The size of the states of all groups, or 0", sizes.iter().sum::<u64>());
+    shown.gauge(
+        "state_bytes",
+        "Total size of this node's states, or 0 if unknown",
+        sizes.iter().sum::<u64>(),
+    );
     shown.gauge(
         "state_largest_bytes",
-        "The size of the largest one, or 0",
+        "Size of this node's largest state, or 0 if unknown",
         sizes.into_iter().max().unwrap_or(0),
     );
     let limit = states.and_then(|states| states.limit()).unwrap_or(0);
-    shown.gauge("state_limit_bytes", "A state of this size takes no more data; 0 without a limit", limit);
+    shown.gauge(
+        "state_limit_bytes",
+        "Size at which a state accepts no more data, or 0 if there is no limit",
+        limit,
+    );
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ pub(crate) fn why_not_ready(node: &Replica) -> Option<String> {
         return Some(reason);
     }
     if let Some(awaited) = waits_for_state(&*node.raft) {
-        return Some(format!("the node waits {awaited}"));
+        return Some(format!("the node is waiting {awaited}"));
     }
     if metrics.current_leader.is_none() {
         return Some(node.why_no_leader());
@@ -93,7 +93,7 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
         match node.host.env.timeout(READY_WITHIN, read).await {
             // An overloaded node counts as ready: it tells its clients to wait.
             Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => Ok(()),
-            Ok(Err(error)) => Err(node.with_the_missing(format!("the leader is not reached: {error}"))),
+            Ok(Err(error)) => Err(node.with_the_missing(format!("cannot reach the leader: {error}"))),
             Err(_) => Err(why_not_ready(node).unwrap_or_else(|| {
                 let disk = node.host.disk.status();
                 let metrics = node.raft.metrics();
@@ -107,11 +107,13 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
 /// durable yet.
 fn why_behind(disk: Option<&DiskStatus>, is_writing: bool) -> String {
     let cause = match disk.and_then(DiskStatus::shortage) {
-        Some(shortage) => format!("it waits {shortage}"),
-        None if is_writing => "its disk has not written all its entries, and may be slow or stuck".to_owned(),
+        Some(shortage) => format!("it is waiting {shortage}"),
+        None if is_writing => {
+            "its disk has not finished writing its entries, and may be slow or stuck".to_owned()
+        }
         None => "it is catching up, or has lost its leader".to_owned(),
     };
-    format!("the node did not have everything that is committed within a second: {cause}")
+    format!("the node did not catch up with the committed entries within a second: {cause}")
 }
 
 #[cfg(test)]

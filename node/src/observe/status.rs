@@ -71,12 +71,12 @@ fn found_at(id: u64, address: String, answer: Found) -> FoundNode {
         Found::Node(status) if status.id == id => {
             return FoundNode { id, address, status: Some(*status), error: None };
         }
-        Found::Node(status) => format!("node {} is at its address", status.id),
-        Found::Nobody => "nobody listens at its address".to_owned(),
-        Found::Silent => "it accepts connections and says nothing, or cannot be reached".to_owned(),
+        Found::Node(status) => format!("node {} responds at its address", status.id),
+        Found::Nobody => "nothing is listening at its address".to_owned(),
+        Found::Silent => "it is unreachable, or accepts connections but does not respond".to_owned(),
         Found::Closed => "it requires TLS or a token, and this node has none".to_owned(),
         Found::Unavailable(reason) => reason,
-        Found::Other => "something else is at its address".to_owned(),
+        Found::Other => "something other than a node is listening at its address".to_owned(),
     };
     FoundNode { id, address, status: None, error: Some(error) }
 }
@@ -117,7 +117,7 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
     if let Some(cause) = host.disk.failure().filter(|_| metrics.fatal.is_none()) {
         status
             .waiting_for
-            .push(format!("for a restart, because its log or its database takes no more writes: {cause}"));
+            .push(format!("for a restart, because its log or database accepts no more writes: {cause}"));
     }
     status.waiting_for.extend(waits_for_room(replica));
     status.waiting_for.extend(waits_for_snapshots(replica));

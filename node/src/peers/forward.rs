@@ -153,8 +153,8 @@ impl Forwarder {
         let Some(_held) = self.budget.take(order.len()) else {
             let limit = self.budget.limit();
             return Outcome::Overloaded(format!(
-                "other writes that wait for the leader {target} take the {limit} bytes that are for all of them: try again \
-                 after a pause, or raise memory_budget_bytes"
+                "writes waiting for the leader {target} have used up their budget of {limit} bytes: try \
+                 again later, or raise memory_budget_bytes"
             ));
         };
         let mut body = postcard::to_stdvec(&address).unwrap_or_default();
@@ -171,7 +171,7 @@ impl Forwarder {
         match answer {
             Ok(answer) if answer.status.is_success() => {
                 values::decode(&answer.body).unwrap_or_else(|error| {
-                    Outcome::Unknown(format!("the answer of the leader {target} is not understood: {error}"))
+                    Outcome::Unknown(format!("cannot decode the response from the leader {target}: {error}"))
                 })
             }
             Ok(answer) => not_carried_out(target, &answer),
@@ -204,7 +204,7 @@ impl Forwarder {
         let Some(_held) = self.budget.take(counted) else {
             return Err((
                 Effect::Overloaded,
-                "too many requests wait for other nodes: try again after a pause".to_owned(),
+                "too many requests are waiting for other nodes: try again later".to_owned(),
             ));
         };
         let exchange = &self.passed_on[kind as usize];
@@ -230,24 +230,24 @@ fn not_carried_out(target: &str, answer: &Answer) -> Outcome {
     let (effect, reason) = match ErrorBody::of(&answer.body) {
         _ if answer.requires_tls() => (
             Effect::NotTaken,
-            format!("the leader {target} accepts only TLS connections, and this node connects in plain text"),
+            format!("the leader {target} accepts only TLS connections, but this node connects in plain text"),
         ),
         // The next leader may give this node its role, or have its token.
         Some(ErrorBody { code: Code::Unauthorized, message, .. })
             if answer.status == StatusCode::FORBIDDEN =>
         {
-            (Effect::NotTaken, format!("the leader {target} refuses the requests of this node: {message}"))
+            (Effect::NotTaken, format!("the leader {target} refuses this node's requests: {message}"))
         }
         Some(ErrorBody { code: Code::Unauthorized, .. }) => (
             Effect::NotTaken,
-            format!("the leader {target} refuses the requests of this node: both need the same token"),
+            format!("the leader {target} refuses this node's requests: both need the same token"),
         ),
-        Some(error) => (error.code.effect(), format!("the leader {target} answers: {}", error.message)),
+        Some(error) => (error.code.effect(), format!("the leader {target} responded: {}", error.message)),
         None => (
             Effect::Unknown,
             format!(
-                "{target}, the address of the leader, answered {} to a forwarded request, which is not a node's answer: is \
-                 there a proxy, or another program?",
+                "the leader's address {target} responded to a forwarded request with {}, which is not a \
+                 node's response: is a proxy or another program listening there?",
                 answer.status
             ),
         ),

@@ -54,7 +54,8 @@ impl Connect for NoDuplicates {
         match self.duplicate_at(address).await {
             None => Ok(stream),
             Some(id) => Err(format!(
-                "node {id} runs there on another store, in a second cluster: stop it, and run `raftctl member replace {id}`"
+                "node {id} is running there with a different store, in a second cluster: stop it and run \
+                 `raftctl member replace {id}`"
             )),
         }
     }

@@ -112,9 +112,7 @@ pub(crate) async fn carry_out(
             Ok(Ok(())) => within = within.saturating_sub(env.now().since(begun)),
             Ok(Err(refusal)) => return refusal,
             Err(_) => {
-                return Outcome::NotTaken(
-                    "the group is still raising the version of the application".to_owned(),
-                );
+                return Outcome::NotTaken("the group is still raising its application version".to_owned());
             }
         }
     }
@@ -145,12 +143,12 @@ pub(crate) async fn carry_out(
             .await
             .map_or_else(|failed| failed, |log_id| Outcome::done(&log_id)),
         LeaderRequest::Hears(store) => Outcome::done(&hears(raft, host, store).boxed().await),
-        LeaderRequest::ForReplica(_) => Outcome::Refused("only a group of a plan takes this call".to_owned()),
+        LeaderRequest::ForReplica(_) => Outcome::Refused("only planned groups accept this call".to_owned()),
         LeaderRequest::Transfer(to) => transfer(raft, env, to, within).boxed().await,
         LeaderRequest::IsRemoved(replica) => match env.timeout(within, is_removed(raft, replica)).await {
             Ok(Ok(removed)) => Outcome::done(&removed),
             Ok(Err(reason)) => Outcome::NotTaken(reason),
-            Err(_) => Outcome::NotTaken(format!("no leader has answered within {}", HumanTime(within))),
+            Err(_) => Outcome::NotTaken(format!("no leader responded within {}", HumanTime(within))),
         },
         LeaderRequest::RaiseVersion(to) => {
             let is_silence = |refused: &ChangeRefused<u64>| matches!(refused, ChangeRefused::MembersBehind { behind, .. } if behind.values().all(Option::is_none));
@@ -246,16 +244,16 @@ async fn is_removed(raft: &dyn AnyRaft, replica: Replica<u64>) -> Result<bool, S
                 && !m.membership.membership.is_joint()
         })
         .await;
-    settled.map(|m| !m.membership.membership.knows(&replica)).ok_or_else(|| "the node has ended".to_owned())
+    settled.map(|m| !m.membership.membership.knows(&replica)).ok_or_else(|| "the node has stopped".to_owned())
 }
 
 /// Why the leader `me` cannot hand over to the node `to`, or to any other one.
 fn why_no_target(voters: BTreeSet<u64>, me: u64, to: Option<u64>) -> String {
     match to {
-        Some(to) if voters.contains(&to) => format!("node {to} does not answer the leader"),
+        Some(to) if voters.contains(&to) => format!("node {to} is not responding to the leader"),
         Some(to) => format!("there is no such voter: node {to} is not among {}", named("voter", &voters)),
         None if voters.iter().all(|id| *id == me) => format!("node {me} is the only voter"),
-        None => "no other voter answers the leader".to_owned(),
+        None => "no other voter is responding to the leader".to_owned(),
     }
 }
 
@@ -266,7 +264,7 @@ async fn transfer(raft: &dyn AnyRaft, env: &Env, to: Option<u64>, within: Durati
         return match env.timeout(within, raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
             Ok(Ok(_)) => Outcome::done(&me),
             Ok(Err(error)) => Outcome::NotTaken(error.to_string()),
-            Err(_) => Outcome::NotTaken(format!("no majority has confirmed that node {me} still leads")),
+            Err(_) => Outcome::NotTaken(format!("no majority confirmed that node {me} is still the leader")),
         };
     }
     let voters = raft.metrics().membership.membership.voter_ids();

@@ -37,13 +37,12 @@ pub(crate) async fn take_request(
             // As an outcome, because followers of all releases understand that.
             Err(BodyError::Overloaded { reason }) => Outcome::Overloaded(reason),
             Err(error @ BodyError::TooLarge { .. }) => {
-                let message =
-                    "it accepts nothing so large: split it, or raise max_proposal_bytes on all nodes";
+                let message = "the request is too large: split it, or raise max_proposal_bytes on all nodes";
                 return unread(&error, message);
             }
             Err(error) => return unread(&error, &error.to_string()),
         },
-        None => Outcome::NotTaken("the node has ended".to_owned()),
+        None => Outcome::NotTaken("the node has stopped".to_owned()),
     };
     let mut answer = Response::new(postcard::to_stdvec(&outcome).unwrap_or_default().into());
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(POSTCARD));
@@ -63,7 +62,7 @@ async fn in_group(
             Some(replica) => {
                 check_and_carry_out(&node.host, &*replica.raft, group, replica.group_id, caller, body).await
             }
-            None => Outcome::NotTaken(format!("the node has no replica of the group {group}")),
+            None => Outcome::NotTaken(format!("the node has no replica of group {group}")),
         },
         Some(Err(group)) => Outcome::Refused(format!("{group:?} is not a group number")),
     }
@@ -91,7 +90,7 @@ async fn check_and_carry_out(
             false => format!("node {me} instead of node {}", address.to),
         };
         return Outcome::NotTaken(format!(
-            "at {} there is {found}: check the addresses of the members",
+            "the node at {} is {found}: check the members' addresses",
             host.address
         ));
     }
@@ -113,7 +112,7 @@ async fn check_and_carry_out(
                     | LeaderRequest::ChangePlan(_)
                     | LeaderRequest::Hears(_)
             ) {
-                tracing::info!(id = me, group, ?order, by = %caller, "another node passes an order on");
+                tracing::info!(id = me, group, ?order, by = %caller, "an admin request was forwarded");
             }
             let within = Duration::from_millis(address.within_ms);
             carry_out(raft, host, group, order, body.len(), within).await

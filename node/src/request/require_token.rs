@@ -25,12 +25,12 @@ pub(crate) async fn carry_out(raft: &dyn AnyRaft, host: &Host, required: bool, w
         let network = match host.open().as_ref().map(|open| open.token_network.clone()) {
             Some(Ok(network)) => network,
             Some(Err(reason)) => return Outcome::Refused(not_shown(&[format!("node {me}: {reason}")])),
-            None => return Outcome::NotTaken("the node has ended".to_owned()),
+            None => return Outcome::NotTaken("the node has stopped".to_owned()),
         };
         let (members, patience) = (stored.membership.nodes(), whois::WITHIN.min(within / 2));
         let ask = |id, _| objection(&*network, id, &members[&id]);
         let answers = ask_each(&host.env, metrics.other_members(), Some(patience), ask).await;
-        let late = |id| Some(format!("node {id}: it has not answered within {}", HumanTime(patience)));
+        let late = |id| Some(format!("node {id}: it did not respond within {}", HumanTime(patience)));
         let objections: Vec<String> =
             answers.into_iter().filter_map(|(id, objection)| objection.unwrap_or_else(|| late(id))).collect();
         if !objections.is_empty() {
@@ -55,7 +55,7 @@ async fn objection(
 ) -> Option<String> {
     let reason = match network.compare_token(id, &member.node).await {
         Ok(Some(found)) if found == (Replica { node_id: id, store_id: member.store_id }) => return None,
-        Ok(Some(found)) => format!("{found} is at its address"),
+        Ok(Some(found)) => format!("{found} responds at its address"),
         Ok(None) => EARLIER_RELEASE.to_owned(),
         // It names the node.
         Err(error) => return Some(error.to_string()),
@@ -64,5 +64,5 @@ async fn objection(
 }
 
 pub(crate) fn not_shown(objections: &[String]) -> String {
-    format!("not every member has shown the token: {}", objections.join("; "))
+    format!("not every member has presented the token: {}", objections.join("; "))
 }

@@ -45,8 +45,9 @@ pub(crate) async fn write<C: NodeTypeConfig>(
 
 /// See [`RaftNode::open_session`](crate::RaftNode::open_session).
 pub(crate) async fn open_session(node: &Replica) -> Result<ClientSession, WriteError> {
-    let drawn = openraft_adapters::system::random()
-        .map_err(|error| WriteError::Refused { reason: format!("no random number: {error}") })?;
+    let drawn = openraft_adapters::system::random().map_err(|error| WriteError::Refused {
+        reason: format!("cannot generate a random session id: {error}"),
+    })?;
     let session = ClientSession { client_id: u128::from_le_bytes(drawn), sequence: 0 };
     let _: LogId<u64> = request(node, LeaderRequest::OpenSession(session.client_id)).await?;
     Ok(session)
@@ -114,7 +115,7 @@ async fn try_request(
         let order = match order.take() {
             Some(order) => order,
             None => node.raft.decode_request(encoded).map_err(|cause| WriteError::Refused {
-                reason: format!("it does not decode a second time: {cause}"),
+                reason: format!("the request cannot be decoded for a retry: {cause}"),
             })?,
         };
         let group = node.group().unwrap_or(0);
@@ -134,7 +135,7 @@ async fn try_request(
         biased;
         outcome = node.host.forwarder.send(target, node.group(), address, encoded) => outcome,
         () = is_replaced(node, to), if is_repeatable => {
-            Outcome::Unknown(format!("the leader {target} gave no answer, and another node leads now"))
+            Outcome::Unknown(format!("the leader {target} did not respond, and there is now a new leader"))
         }
     })
 }
@@ -153,7 +154,7 @@ async fn is_replaced(node: &Replica, leader: u64) {
 
 fn encode(order: &impl Serialize) -> Result<Vec<u8>, WriteError> {
     postcard::to_stdvec(order)
-        .map_err(|error| WriteError::Refused { reason: format!("it does not encode: {error}") })
+        .map_err(|error| WriteError::Refused { reason: format!("the request cannot be encoded: {error}") })
 }
 
 /// Decodes the answer to a request. An error names the type `Named`.

@@ -119,7 +119,7 @@ impl AppVersion {
         let raised = raft.raise_app_version(self.committed.load(Ordering::Relaxed), Vec::new()).await;
         raised.map(drop).map_err(|error| {
             Outcome::NotTaken(format!(
-                "the group has not yet stated the version {needed} of the application: {error}"
+                "the group has not yet been raised to application version {needed}: {error}"
             ))
         })
     }
@@ -130,7 +130,8 @@ impl AppVersion {
         match self.allows(needed) {
             Err(Outcome::Refused(reason) | Outcome::NotTaken(reason)) => Err(reason),
             _ if stated < needed => Err(format!(
-                "the group has not yet stated the version {needed} of the application: Group::write does that"
+                "the group has not yet been raised to application version {needed}: use Group::write, which \
+                 raises it"
             )),
             _ => Ok(()),
         }
@@ -145,11 +146,11 @@ impl AppVersion {
         match self.stated() {
             _ if is_allowed() => Ok(()),
             stated if stated >= needed => Err(Outcome::NotTaken(format!(
-                "the version {stated} of the application is not known to be committed yet"
+                "application version {stated} is not yet known to be committed"
             ))),
             stated => Err(Outcome::Refused(format!(
-                "the command needs the version {needed} of the application, and the cluster has {stated}: install the new \
-                 program on all nodes, and then run `raise-version --app`"
+                "the command needs application version {needed}, but the cluster is at version {stated}: \
+                 upgrade the application on all nodes, then run `raise-version --app`"
             ))),
         }
     }
@@ -191,7 +192,7 @@ fn known_by(id: u64, node: &BasicNode, answer: Found) -> Result<u16, String> {
             let known = status.details.get(KNOWN).and_then(Value::as_u64).unwrap_or(0);
             Ok(u16::try_from(known).unwrap_or(u16::MAX))
         }
-        _ => Err(format!("node {id} does not answer at {}", node.addr)),
+        _ => Err(format!("node {id} is not responding at {}", node.addr)),
     }
 }
 
@@ -216,7 +217,7 @@ pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, with
     }
     if !objections.is_empty() {
         return Outcome::Refused(format!(
-            "the application is not raised to version {to}: {}",
+            "cannot raise the application version to {to}: {}",
             objections.join("; ")
         ));
     }
@@ -256,7 +257,8 @@ impl<C: NodeTypeConfig> JoinServer<C> for Doorman<C> {
                 Ok(_) => {}
                 Err(why) => {
                     let reason = format!(
-                        "the leader cannot reach you at the address that you give as yours ({why}): give one at which the other nodes reach you"
+                        "the leader cannot reach the joining node at its advertised address ({why}): \
+                         advertise an address that the other nodes can reach"
                     );
                     return JoinReply::NotNow { reason };
                 }

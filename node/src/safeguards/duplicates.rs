@@ -75,7 +75,8 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
         match answer {
             Found::Node(answer) if answer.is_ok() => tracing::warn!(
                 node = id,
-                "a member runs on a new directory, and waits: bring its old one back, or run `raftctl member replace {id}`"
+                "a member is running on a new directory and waiting to be replaced: put its original \
+                 directory back, or run `raftctl member replace {id}`"
             ),
             _ => {
                 tracing::debug!(node = id, "a member on a new directory has not taken the leader's claim")
@@ -108,13 +109,13 @@ fn place_of(node: &Replica, metrics: &Metrics, id: u64) -> Option<Place> {
 pub(crate) async fn take_claim(replica: &Arc<Replica>, claim: Claim) -> Result<(), String> {
     let node = replica.clone();
     let taken = replica.host.detached("claim", async move { give_way(&node, claim).await });
-    taken.await.unwrap_or_else(|| Err("it has ended".to_owned()))
+    taken.await.unwrap_or_else(|| Err("it has stopped".to_owned()))
 }
 
 async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -> Result<(), String> {
     let rejoining = &node.host.rejoining;
     let is_duplicate = |me: &Place| me.is_duplicate_of(&member) && !others.is_empty();
-    let me = place_if_alone(node).filter(is_duplicate).ok_or("it is no duplicate of this member")?;
+    let me = place_if_alone(node).filter(is_duplicate).ok_or("it is not a duplicate of this member")?;
     let waits = |is_confirmed| {
         let waits = FirstStart::Waits { cluster_id, is_confirmed };
         rejoining
@@ -125,7 +126,7 @@ async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -
     let has_formed = !waits(false);
     // It may have been told to join just now.
     if has_formed && place_if_alone(node).is_none() {
-        return Err("it no longer waits".to_owned());
+        return Err("it is no longer waiting".to_owned());
     }
     if has_formed {
         node.host.wrong_cluster.get_or_init(|| Fatal::SecondCluster);
@@ -145,9 +146,10 @@ async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -
     let id = me.id;
     tracing::error!(
         id, %cluster_id,
-        "this node has formed a second cluster on a new directory, and the first one knows it under another store: it stops, and \
-         keeps its files. The writes that it has taken are only in these. Bring its old directory back, or run `raftctl member \
-         replace {id}` in the first cluster"
+        "this node bootstrapped a second cluster on a new directory, but the original cluster knows it with \
+         a different store id: stopping. Its files are kept, and hold the only copy of the writes that it \
+         accepted. Put its original directory back, or run `raftctl member replace {id}` on the original \
+         cluster"
     );
     // Without the note, the next start would serve again. So the program must not start the node by itself.
     rejoining.stopped.fetch_or(remembered.is_ok(), Ordering::Release);

@@ -75,8 +75,8 @@ async fn warn_if_slow(node: &Replica) -> Infallible {
     node.host.env.sleep(WARN_AFTER).await;
     tracing::warn!(
         id = node.raft.replica().node_id,
-        "the shutdown still waits for replicas: a command, a snapshot, or a query or stream of a state on disk may \
-         not have returned, or the disk is slow"
+        "shutdown is still waiting for replicas: the disk may be slow, or a command, a snapshot, or a query \
+         or stream of an on-disk state may still be running"
     );
     std::future::pending().await
 }

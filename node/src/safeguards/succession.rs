@@ -42,8 +42,8 @@ impl StopNote {
     fn read(dir: &Path) -> io::Result<Option<Self>> {
         read_note(dir, FILE).map_err(|cause| {
             io::Error::other(format!(
-                "{} says whether another cluster has replaced that of this node, and cannot be read ({cause}): if none has, move \
-                 that file aside",
+                "{} records whether another cluster has replaced this node's cluster, but cannot be read \
+                 ({cause}): if none has, move that file aside",
                 dir.join(FILE).display()
             ))
         })
@@ -59,14 +59,14 @@ pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, 
     }
 }
 
-/// Lets a node start again that has stopped with [`Fatal::ClusterReplaced`]. It then goes on in its old cluster, and
-/// no longer stops for the new one. Returns the id of the new one, or `None` if the node in `dir` has never stopped so.
-/// This call blocks.
+/// Allows a node that stopped with [`Fatal::ClusterReplaced`] to start again. The node then continues in its
+/// old cluster, and no longer stops when it finds the new one. Returns the id of the new cluster, or `None`
+/// if the node in `dir` never stopped for this reason. This call blocks.
 ///
-/// Both clusters may serve after this, each with data of its own. So stop the new one first.
+/// **Stop the new cluster first.** Otherwise both clusters may serve, each with different data.
 ///
 /// # Errors
-/// If the note in the directory cannot be read or written.
+/// Fails if the file that records the replacement cannot be read or written.
 #[doc(alias = "split brain")]
 pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>> {
     let Some(note) = StopNote::read(dir.as_ref())? else { return Ok(None) };
@@ -141,7 +141,11 @@ async fn stop_for(node: &Replica, by: ClusterId) {
     node.host.wrong_cluster.get_or_init(|| cause);
     let note = StopNote { store_id: me.store_id, by, is_undone: false };
     if let Err(error) = node.host.rejoining.dir.change_notes(move |dir| write_note(dir, FILE, &note)).await {
-        tracing::warn!(id = me.node_id, %error, "the node cannot note this, so it would serve again after a start");
+        tracing::warn!(
+            id = me.node_id,
+            %error,
+            "cannot record that the cluster was replaced, so this node would serve again after a restart"
+        );
     }
     stop_all_replicas(node).await;
 }

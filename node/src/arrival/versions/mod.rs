@@ -196,7 +196,8 @@ impl Versions {
         if in_time || lacks_an_answer || self.lacks_an_answer.load(Ordering::Relaxed) {
             return Ok(());
         }
-        Err("the leader is raising the version, after which there are client sessions".to_owned())
+        Err("client sessions are not available yet: the leader is still raising the cluster version"
+            .to_owned())
     }
 
     /// Makes the record durable, or removes it.
@@ -207,7 +208,7 @@ impl Versions {
             None => VersionRecord::remove(&dir),
         });
         if let Ok(Err(error)) = stored.await {
-            tracing::warn!(%error, "the file `{}` in the node's directory cannot be changed", record::FILE);
+            tracing::warn!(%error, "cannot update the file `{}` in the data directory", record::FILE);
         }
     }
 }

@@ -16,46 +16,50 @@ use crate::host::quarantine::advice_for_groups;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
 
-/// The state of the groups of a cluster, according to the members that answer. The group 0 is among them only where
+/// The health of a cluster's groups, as reported by the members that respond. Group 0 is only included where
 /// a field says so.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct GroupsHealth {
-    /// On all groups, the group 0 too. `None` in the answer of a node that gives none.
+    /// The health status across all groups, including group 0. `None` if the responding node does not report
+    /// one.
     pub verdict: Option<Verdict>,
-    /// The verdict with its reasons, in a sentence.
+    /// The health status and the reasons for it, as one sentence.
     pub summary: String,
-    /// How many more nodes may fail, whichever they are, before a group loses its majority. The group 0 counts too.
+    /// How many more nodes can fail, in the worst case, without any group losing its majority. Includes group
+    /// 0.
     pub bears_failures: usize,
-    /// How many groups there are.
+    /// The number of groups.
     pub groups: usize,
-    /// The groups in which no node leads that answers and has a majority of voters that answer.
+    /// The groups that have no reachable leader with a reachable majority of voters.
     pub leaderless: Vec<u64>,
-    /// The groups that have a leader, and fewer voters that take part than they should. The group 0 may be one.
+    /// The groups that have a leader but fewer working voters than they should. Includes group 0.
     pub too_few_replicas: Vec<u64>,
-    /// The groups that have a leader, and whose replicas the plan moves.
+    /// The groups that have a leader and whose replicas the plan is moving.
     pub moving: Vec<u64>,
-    /// The nodes that take no part in groups of theirs, in sentences that say what to do.
+    /// Messages about nodes that are quarantined in some of their groups, with advice on what to do.
     pub misfits: Vec<String>,
-    /// The members that did not answer. A group that only they have is not known.
+    /// The members that did not respond. A group that exists only on these members may be missing from this
+    /// report.
     pub silent: Vec<u64>,
-    /// The leaders to which a member cannot connect, and the members at whose addresses it finds a second cluster, in
-    /// sentences. Here the group 0 counts too.
+    /// Messages about leaders that a member cannot connect to, and about members at whose address it has
+    /// found a second cluster. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub undialled: Vec<String>,
-    /// The nodes whose states differ from those of the majority, and the groups whose states differ without a majority, in
-    /// sentences that say what to do. Here the group 0 counts too.
+    /// Messages about nodes that have diverged from the majority, and about groups that have diverged with no
+    /// majority, with advice on what to do. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub differing: Vec<String>,
-    /// The nodes whose disks are full or have failed, and the states that have reached their limit, in sentences that
-    /// say what to do. Here the group 0 counts too.
+    /// Messages about nodes whose disk is full or has failed, and about states that have reached their size
+    /// limit, with advice on what to do. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refusing: Vec<String>,
-    /// Whether the node that gives this verdict was built with a plan of groups, and that has not begun yet.
+    /// Whether the reporting node was configured with a group plan that has not started yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_plan: bool,
-    /// The groups that serve none of their slots yet after a restore or a recovery, because the plan has not confirmed them.
+    /// The groups that do not serve any slots yet after a restore or recovery, because the plan has not
+    /// confirmed their slots.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub awaiting_slots: Vec<u64>,
 }
@@ -89,17 +93,18 @@ fn groups(numbers: &[u64]) -> String {
 
 fn bearing(failures: usize) -> String {
     match failures {
-        0 => "it bears no further failure".to_owned(),
-        1 => "it bears the failure of 1 more node".to_owned(),
-        _ => format!("it bears the failure of {failures} more nodes"),
+        0 => "it cannot tolerate a node failure".to_owned(),
+        1 => "it can tolerate 1 node failure".to_owned(),
+        _ => format!("it can tolerate {failures} node failures"),
     }
 }
 
 impl GroupsHealth {
-    /// What keeps groups or replicas from serving, in sentences; empty if nothing does.
+    /// Returns a message for each problem that keeps groups or replicas from serving. The list is empty if
+    /// there are none.
     pub fn faults(&self) -> Vec<String> {
         let leaderless = (!self.leaderless.is_empty())
-            .then(|| format!("no node leads {}{}", groups(&self.leaderless), self.of_silent_nodes()));
+            .then(|| format!("no leader in {}{}", groups(&self.leaderless), self.of_silent_nodes()));
         let awaiting = (!self.awaiting_slots.is_empty())
             .then(|| format!("{}{}", self.of_slots(), self.of_silent_nodes()));
         leaderless
@@ -121,8 +126,8 @@ impl GroupsHealth {
         let share = |which: &[u64]| which.iter().filter(|group| **group != GROUP).count();
         let lead = match (self.verdict, self.leaderless.len()) {
             (Some(Verdict::Down), 0) if !self.awaiting_slots.is_empty() => self.of_slots(),
-            (Some(Verdict::Down), 0) => "no node leads the cluster".to_owned(),
-            (Some(Verdict::Down), count) => format!("no node leads {count} of {} groups", self.groups),
+            (Some(Verdict::Down), 0) => "it has no leader".to_owned(),
+            (Some(Verdict::Down), count) => format!("no leader in {count} of {} groups", self.groups),
             _ => bearing(self.bears_failures),
         };
         let thin = Some(share(&self.too_few_replicas)).filter(|count| *count > 0);
@@ -134,20 +139,25 @@ impl GroupsHealth {
 
     fn of_slots(&self) -> String {
         format!(
-            "the plan has not confirmed the slots of {} since the recovery: `raftctl groups resize` says why",
+            "the plan has not confirmed the slots of {} since the recovery: run `raftctl groups resize` to \
+             see why",
             groups(&self.awaiting_slots)
         )
     }
 
     fn of_refusals(&self) -> &'static str {
-        if self.refusing.is_empty() { "" } else { "; a node is full or has failed" }
+        if self.refusing.is_empty() {
+            ""
+        } else {
+            "; a disk is full or has failed, or a state is at its limit"
+        }
     }
 
     fn of_silent_nodes(&self) -> String {
         match self.silent.is_empty() {
             true => String::new(),
             false => {
-                format!("; no answer comes from {}", named("node", &self.silent.iter().copied().collect()))
+                format!("; no response from {}", named("node", &self.silent.iter().copied().collect()))
             }
         }
     }
@@ -158,7 +168,7 @@ impl GroupsHealth {
             (!is_led).then_some(GROUP).into_iter().chain(self.leaderless.clone()).collect();
         let has_faults = !(self.misfits.is_empty() && self.undialled.is_empty());
         let (verdict, mut summary) = match (leaderless.is_empty(), self.bears_failures) {
-            (false, _) => (Verdict::Down, format!("no node leads {}", groups(&leaderless))),
+            (false, _) => (Verdict::Down, format!("no leader in {}", groups(&leaderless))),
             (true, _) if !self.awaiting_slots.is_empty() => (Verdict::Down, self.of_slots()),
             (true, bears) => (
                 if has_faults
@@ -175,14 +185,18 @@ impl GroupsHealth {
             ),
         };
         for (what, which) in
-            [("too few replicas in", &self.too_few_replicas), ("replicas move in", &self.moving)]
+            [("too few replicas in", &self.too_few_replicas), ("replicas are moving in", &self.moving)]
         {
             if !which.is_empty() {
                 let _ = write!(summary, "; {what} {}", groups(which));
             }
         }
-        let faults = if has_faults { "; a node takes no part in a group" } else { "" };
-        let states = if self.differing.is_empty() { "" } else { "; states differ" };
+        let faults = if has_faults {
+            "; a node is quarantined, cannot connect to a leader, or has found a second cluster"
+        } else {
+            ""
+        };
+        let states = if self.differing.is_empty() { "" } else { "; replicas have diverged" };
         let summary = format!(
             "the cluster is {verdict}: {summary}{faults}{states}{}{}",
             self.of_refusals(),
@@ -219,7 +233,7 @@ impl Inventory {
             advice_for_groups(*id, node_inventory.groups.iter().filter_map(quarantine))
         });
         let undialled = self.answers.iter().flat_map(|(id, node_inventory)| {
-            node_inventory.lost_leaders.iter().map(move |sentence| format!("node {id} says: {sentence}"))
+            node_inventory.lost_leaders.iter().map(move |sentence| format!("node {id} reports: {sentence}"))
         });
         let health = GroupsHealth {
             bears_failures: spares

@@ -140,7 +140,7 @@ fn a_replica_that_does_not_start_is_needed_if_it_is_the_only_copy() {
 fn a_leader_that_is_only_remembered_or_has_lost_its_majority_is_none() {
     let inventory = cluster(5, &[1, 2, 3]).with(7, &[1, 2, 4]).with(8, &[4, 1, 2]).with(9, &[1, 4, 5]);
     let health = inventory.health();
-    assert_eq!(health.faults(), ["no node leads the groups 8, 9; no answer comes from the nodes 4, 5"]);
+    assert_eq!(health.faults(), ["no leader in groups 8, 9; no response from nodes 4, 5"]);
     assert_eq!(inventory.of_the_earlier_release().health(), health);
 }
 
@@ -155,7 +155,7 @@ fn a_misfit_in_a_group_is_a_fault_although_the_group_has_a_leader() {
     let contradicted = |node: &mut NodeInventory| node.groups[0].quarantine = Some(Quarantine::Contradicted);
     let faults = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]).changed(3, contradicted).health().faults();
     assert!(
-        matches!(&faults[..], [fault] if fault.starts_with("node 3 takes no part in the group 7")),
+        matches!(&faults[..], [fault] if fault.starts_with("node 3 is quarantined in group 7")),
         "{faults:?}"
     );
 }
@@ -172,34 +172,32 @@ fn a_backup_takes_every_group_that_has_not_ended_or_is_refused() {
     assert_eq!(groups(&ended, Consistency::Linearizable), Ok(vec![8]));
 
     let without_majority = || cluster(3, &[1]).with(7, &[1, 2, 3]);
-    assert!(refusal(without_majority()).contains("would lack the group 7"));
+    assert!(refusal(without_majority()).contains("would be missing group 7"));
     assert_eq!(groups(&without_majority(), Consistency::Stale), Ok(vec![7]));
     assert!(
-        refusal(cluster(2, &[1, 2]).with(7, &[1]).with(7, &[2])).contains("two groups with the number 7")
+        refusal(cluster(2, &[1, 2]).with(7, &[1]).with(7, &[2])).contains("two groups have the number 7")
     );
     assert!(refusal(cluster(1, &[1]).with(7, &[1]).of_the_earlier_release()).contains("release 0.3.0"));
     let one_is_down = || cluster(3, &[1, 2]).with(7, &[1, 2, 3]);
-    assert!(refusal(one_is_down()).contains("only on the node 3"));
+    assert!(refusal(one_is_down()).contains("only on node 3"));
     assert_eq!(groups(&one_is_down().planning(7, &[1, 2, 3]), Consistency::Linearizable), Ok(vec![7]));
     assert!(
-        refusal(one_is_down().planning(7, &[1, 2, 3]).planning(8, &[3])).contains("would lack the group 8")
+        refusal(one_is_down().planning(7, &[1, 2, 3]).planning(8, &[3])).contains("would be missing group 8")
     );
 }
 
 #[test]
 fn a_backup_does_not_take_the_groups_of_silent_nodes_for_absent() {
     assert_eq!(cluster(5, &[1, 2, 3]).check_majority(), Ok(()));
-    assert!(cluster(5, &[1, 2]).check_majority().unwrap_err().contains("from the nodes 3, 4, 5"));
+    assert!(cluster(5, &[1, 2]).check_majority().unwrap_err().contains("from nodes 3, 4, 5"));
 
     assert!(!cluster(5, &[1, 2, 3]).has_own_groups());
     assert_eq!(cluster(5, &[1, 2, 3]).sources(Consistency::Linearizable, false).map(drop), Ok(()));
     let take = |inventory: Inventory| inventory.sources(Consistency::Linearizable, true).map(drop);
     assert!(take(cluster(5, &[1, 2, 3, 4]).with(7, &[4, 5])).is_err());
-    assert!(take(cluster(5, &[1, 2, 3])).unwrap_err().contains("only on the nodes 4, 5"));
+    assert!(take(cluster(5, &[1, 2, 3])).unwrap_err().contains("only on nodes 4, 5"));
     let all = || cluster(5, &[1, 2, 3, 4, 5]);
-    assert!(
-        take(all().changed(5, |node| node.store_id = store(9))).unwrap_err().contains("only on the node 5")
-    );
+    assert!(take(all().changed(5, |node| node.store_id = store(9))).unwrap_err().contains("only on node 5"));
     assert_eq!(take(all()), Ok(()), "the group was destroyed");
 }
 
@@ -217,10 +215,11 @@ fn the_verdict_is_that_of_the_worst_group() {
     let summaries =
         [&[1, 2, 3, 4, 5][..], &[1, 2, 3, 4], &[1, 2, 3], &[1, 2]].map(|it| with(it).health().summary);
     let expected = [
-        "healthy: it bears the failure of 1 more node",
-        "degraded: it bears no further failure; too few replicas in the groups 0, 8; no answer comes from the node 5",
-        "down: no node leads the group 8; too few replicas in the group 0; no answer comes from the nodes 4, 5",
-        "down: no node leads the groups 0, 8; too few replicas in the group 7; no answer comes from the nodes 3, 4, 5",
+        "healthy: it can tolerate 1 node failure",
+        "degraded: it cannot tolerate a node failure; too few replicas in groups 0, 8; \
+         no response from node 5",
+        "down: no leader in group 8; too few replicas in group 0; no response from nodes 4, 5",
+        "down: no leader in groups 0, 8; too few replicas in group 7; no response from nodes 3, 4, 5",
     ];
     assert_eq!(summaries, expected.map(|words| format!("the cluster is {words}")));
     assert_eq!(cluster(5, &[1, 2, 3, 4, 5]).health().bears_failures, 2);

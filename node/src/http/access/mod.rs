@@ -29,8 +29,8 @@ use crate::host::Host;
 /// How long the rest of a refused request is read.
 const REST_WITHIN: Duration = Duration::from_secs(2);
 
-/// Who has sent a request. The application's routes get it with axum's `Extension<Caller>`. It displays as
-/// words for a log, which never contain a token.
+/// The sender of a request. Application routes can extract it with axum's `Extension<Caller>`. Its `Display`
+/// output is meant for logs and never contains a token.
 #[derive(Clone, Debug)]
 pub struct Caller {
     visitor: Visitor,
@@ -39,8 +39,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The highest role that its certificate, its token and the address at which it came all allow.
-    /// [`Role::Node`] if none of them sets a limit.
+    /// Returns the highest role allowed by all of the caller's certificate, its token and the address that it
+    /// connected to. This is [`Role::Node`] if none of them sets a limit.
     pub fn role(&self) -> Role {
         self.role
     }
@@ -56,9 +56,10 @@ impl Caller {
         }
         Err(Denied::Forbidden(match self.visitor.address_serves() {
             serves if !serves.includes(needed) => format!(
-                "this needs the role {needed}, and this address serves no role above {serves}: use another address of the node"
+                "this request needs the role {needed}, but this address allows at most the role {serves}: \
+                 use another of the node's addresses"
             ),
-            _ => format!("this needs the role {needed}, and {self} has only the role {}", self.role),
+            _ => format!("this request needs the role {needed}, but {self} has only the role {}", self.role),
         }))
     }
 }
@@ -122,7 +123,8 @@ impl Gate {
             }
             _ if lacks_token => Err(Denied::NoToken),
             _ => Err(Denied::Forbidden(format!(
-                "{visitor} has no role: it needs a DNS name such as client.CLUSTER, with the name of this cluster"
+                "{visitor} has no role: it needs a DNS name such as client.CLUSTER, where CLUSTER is this \
+                 cluster's name"
             ))),
         }
     }
@@ -142,9 +144,9 @@ impl Gate {
             let order = format!("{} {path}", request.method());
             match &verdict {
                 Err(Denied::Forbidden(reason)) => {
-                    tracing::warn!(order, by, reason, "an operator's order was refused");
+                    tracing::warn!(order, by, reason, "admin request refused");
                 }
-                _ => tracing::info!(order, by, "an operator gives an order"),
+                _ => tracing::info!(order, by, "admin request received"),
             }
         }
         verdict
@@ -171,8 +173,8 @@ impl Denied {
     pub(crate) fn answer(&self) -> Response<Full<Bytes>> {
         match self {
             Self::NoToken => {
-                let message = "this node requires its token, in the header `Authorization: Bearer TOKEN`; a command \
-                               line sends the one in --token-file";
+                let message = "this node requires a token: send it in the header `Authorization: Bearer \
+                    TOKEN`, or use --token-file on the command line";
                 let mut answer = refusal(Code::Unauthorized, message);
                 answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(TOKEN_CHALLENGE));
                 answer

@@ -61,8 +61,8 @@ impl Origins {
             return check_name(origin.strip_prefix("http://"));
         }
         Err(format!(
-            "a web page of {origin} has sent this, and may change nothing here; if it is yours, let the node trust its origin \
-             (--trust-origin)"
+            "this request came from a web page at {origin}, which may not make changes here; if the page is \
+             yours, allow its origin with --trust-origin"
         ))
     }
 
@@ -90,8 +90,9 @@ impl Origins {
         }
         match asked.filter(|asked| !is_known(asked)) {
             Some(asked) => Err(format!(
-                "a browser has sent this in plain text to {asked}, and a stranger's web page could use that name (DNS rebinding): use \
-                 the node's IP address, or let the node trust the name (--trust-origin http://{asked})"
+                "a browser sent this request in plain text to {asked}, a name that an attacker's web page \
+                 could be using (DNS rebinding): use the node's IP address, or allow the name with \
+                 --trust-origin http://{asked}"
             )),
             None => Ok(()),
         }

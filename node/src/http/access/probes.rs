@@ -67,7 +67,7 @@ impl Probe {
             Self::Root => crate::http::page::way_to_the_page(),
             Self::Ready if is_ready => json(&serde_json::json!({ "status": "ready" })),
             Self::Ready => {
-                refusal(Code::NotReady, "the node tells the reason only to callers with credentials")
+                refusal(Code::NotReady, "the node is not ready; only callers with credentials can see why")
             }
         }
     }

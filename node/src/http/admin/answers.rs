@@ -2,51 +2,51 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The answer to a successful membership change.
+/// The response to a successful membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersAnswer {
-    /// The index of the log entry that states them; `null` if there was nothing to change.
+    /// The index of the log entry with the new membership, or `null` if there was nothing to change.
     pub log_index: Option<u64>,
 }
 
-/// The answer when leadership was handed over.
+/// The response to a successful leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferAnswer {
-    /// Who led before.
+    /// The id of the previous leader.
     pub from: u64,
 }
 
-/// The answer when the cluster has the version that was asked for, or a greater one.
+/// The response once the cluster version is at least the requested one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionAnswer {
-    /// Its version now.
+    /// The current cluster version.
     pub cluster_version: u16,
 }
 
-/// The answer to `POST` and `DELETE require-token`.
+/// The response to `POST` and `DELETE require-token`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TokenAnswer {
-    /// Whether the nodes demand the token from each other.
+    /// Whether the nodes require the token from each other.
     pub required: bool,
 }
 
-/// The answer to the order to take a snapshot.
+/// The response to a snapshot request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotAnswer {
-    /// The node that was asked.
+    /// The id of the node that received the request.
     pub node: u64,
-    /// Whether one is being made now.
+    /// Whether the request started a snapshot.
     pub ordered: bool,
     /// A description of the result.
     pub message: String,
-    /// The last entry applied.
+    /// The index of the last applied entry.
     pub applied_index: Option<u64>,
-    /// The last entry in the node's present snapshot.
+    /// The index of the last entry in the node's current snapshot.
     pub snapshot_index: Option<u64>,
 }
 
-/// The answer of `/health` and of a ready `/ready`.
+/// The response from `/health`, and from `/ready` if the node is ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthAnswer {
     /// `ok` or `ready`.

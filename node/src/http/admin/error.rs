@@ -6,54 +6,54 @@ use axum::response::{IntoResponse, Response};
 use openraft_client::api::Code;
 use serde::{Deserialize, Serialize};
 
-/// What kind of error it is. Programs decide by this, people read the message.
+/// The kind of an error. Programs should match on this code; the message is meant for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum AdminErrorCode {
-    /// No such path.
+    /// The path does not exist.
     UnknownRoute,
-    /// The path does not take this method.
+    /// The path does not accept this method.
     MethodNotAllowed,
-    /// The request lacks the node's token, or its sender may not do this. Nothing was done.
+    /// The request lacks the node's token, or the caller is not allowed to make it. Nothing was done.
     Unauthorized,
-    /// Path or query string are not understood.
+    /// The path or query string is invalid.
     BadQuery,
-    /// The time limit was over before anything was done. It is safe to try again.
+    /// The request timed out before anything was done. It is safe to retry.
     NotProposed,
-    /// The request may or may not take effect, now or later. It may be repeated.
+    /// The request may or may not take effect, now or later. It can be retried.
     OutcomeUnknown,
     /// The membership change was refused.
     ChangeRefused,
-    /// The transfer has failed, and the leader stays.
+    /// The leadership transfer failed, and the leader is unchanged.
     TransferFailed,
     /// The node has failed or is stopping.
     Stopped,
-    /// The node is not ready to serve, or is no member.
+    /// The node is not ready to serve, or is not a member.
     NotReady,
-    /// Certainly nothing was written, because too much waits. Try again after a pause.
+    /// Too many requests are pending. Nothing was written, so retry after a pause.
     Overloaded,
-    /// Certainly nothing was written, and trying again does not help.
+    /// The request was refused. Nothing was written, and retrying will not help.
     Refused,
-    /// This request wrote nothing, because its client session has expired or a later write of the session
-    /// came first.
+    /// This request wrote nothing, because its client session has expired or a later write in the session
+    /// arrived first.
     SessionOver,
-    /// The write took effect in an earlier request, and its reply is no longer kept.
+    /// An earlier attempt of this write took effect, but its reply is no longer stored.
     ReplyDropped,
-    /// The cluster has no client sessions. Nothing was done.
+    /// The cluster does not support client sessions. Nothing was done.
     NoSessions,
-    /// The slot of the request belongs to another group, or is on its way to one. Nothing was done.
+    /// The request's slot belongs to another group, or is moving to one. Nothing was done.
     Moved,
 }
 
-/// The body of every answer of an admin route that is not a success.
+/// The body of every error response from an admin route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdminError {
-    /// The kind.
+    /// The kind of error.
     pub code: AdminErrorCode,
-    /// A sentence for people: what happened and what to do.
+    /// A human-readable message that says what happened and what to do.
     pub message: String,
-    /// The address of the leader, where it is known and is not the answering node.
+    /// The leader's address, if the leader is known and is not the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
 }
@@ -101,8 +101,11 @@ same_codes! {
 /// The answer for an unknown route under `/node/`.
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
-        "there is no {method} {}; the routes are GET ui, status, cluster, cluster/groups, members, groups, plan, metrics, backup, health and ready, PUT and DELETE members/ID, POST \
-         members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, transfer-leader, raise-version, raise-app-version and snapshot, POST and DELETE require-token and members/ID/drain, GET and POST recover-groups, GET, POST and DELETE plan/resize",
+        "there is no route {method} {}; the routes are: GET ui, status, cluster, cluster/groups, members, \
+         groups, plan, metrics, backup, health and ready; PUT and DELETE members/ID; POST \
+         members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, transfer-leader, \
+         raise-version, raise-app-version and snapshot; POST and DELETE require-token and members/ID/drain; \
+         GET and POST recover-groups; GET, POST and DELETE plan/resize",
         uri.path()
     );
     AdminError::new(AdminErrorCode::UnknownRoute, message).into_response()
@@ -111,7 +114,8 @@ pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
 /// The answer if a route exists, but not for this method.
 pub(crate) async fn method_not_allowed(method: Method, uri: Uri) -> Response {
     let message = format!(
-        "{} does not take {method}; members take PUT and DELETE, a promotion, a replacement, a transfer, a raised version and a snapshot POST, all else GET",
+        "{} does not accept {method}; use GET to read, PUT or DELETE for members/ID, and POST for most other \
+         changes (see docs/routes.md)",
         uri.path()
     );
     AdminError::new(AdminErrorCode::MethodNotAllowed, message).into_response()

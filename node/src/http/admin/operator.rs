@@ -45,7 +45,8 @@ fn admin_error(node: &Replica, error: WriteError, refused: AdminErrorCode) -> Ad
         Code::NotProposed | Code::Overloaded => (
             AdminErrorCode::NotProposed,
             format!(
-                "no leader accepted the request in time: {reason}; nothing was changed, it is safe to try again"
+                "no leader accepted the request in time: {reason}; nothing was changed, so it is safe to try \
+                 again"
             ),
         ),
         Code::OutcomeUnknown => {
@@ -155,7 +156,12 @@ pub(super) async fn recover_groups(
 }
 
 fn check_no_query(uri: &Uri) -> Result<(), AdminError> {
-    let refusal = || AdminError::new(AdminErrorCode::BadQuery, "there is no query: DELETE takes it back");
+    let refusal = || {
+        AdminError::new(
+            AdminErrorCode::BadQuery,
+            "this route takes no query string; use DELETE to undo the request",
+        )
+    };
     uri.query().map_or(Ok(()), |_| Err(refusal()))
 }
 
@@ -172,7 +178,7 @@ pub(super) async fn discard(
 
     use crate::cluster::discard::{self, Discard};
     let Ok(Path(group)) = group else {
-        let message = "name the group by its number, as in groups/7/discard";
+        let message = "specify the group by its number, as in groups/7/discard";
         return Err(AdminError::new(AdminErrorCode::BadQuery, message));
     };
     let ForceQuery { force } = query(&uri, "?force=true")?;
@@ -269,7 +275,12 @@ pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Res
     let taken = match (group, group_id.map(|id| u128::from_str_radix(&id, 16))) {
         (None, None) => gather::backup(&node, consistency).await,
         (Some(group), Some(Ok(id))) => backup_of_group(&node, group, ClusterId(id), consistency).await,
-        _ => return Err(AdminError::new(AdminErrorCode::BadQuery, "a backup has all groups: name none")),
+        _ => {
+            return Err(AdminError::new(
+                AdminErrorCode::BadQuery,
+                "a backup always covers all groups: do not specify one",
+            ));
+        }
     };
     match taken {
         Ok(pieces) => {
@@ -287,12 +298,14 @@ pub(super) async fn backup(State(weak): State<WeakNode>, uri: Uri) -> Result<Res
             let message = match error {
                 BackupError::Read(ReadError::NotConfirmed { reason, .. }) => {
                     format!(
-                        "this node could not make sure that it is up to date: {reason}; a stale backup needs no leader"
+                        "this node could not confirm that it is up to date: {reason}; a stale backup needs \
+                         no leader"
                     )
                 }
                 BackupError::Read(ReadError::NoMember { reason }) => {
                     format!(
-                        "this node is not a member of its cluster: {reason}; a stale backup has what it holds"
+                        "this node is not a member of its cluster: {reason}; a stale backup saves the data \
+                         that it still has"
                     )
                 }
                 error => error.to_string(),
@@ -307,7 +320,7 @@ pub(super) async fn backup_stored(
     State(weak): State<WeakNode>,
     uri: Uri,
 ) -> Result<Json<serde_json::Value>, AdminError> {
-    let StoredQuery { stored } = query(&uri, "?stored=SECONDS, the time at which the backup began")?;
+    let StoredQuery { stored } = query(&uri, "?stored=SECONDS, the Unix time at which the backup started")?;
     // A time in the future would hide all later backups that fail.
     let stored = stored.min(unix_seconds());
     weak.node()?.host.counters.last_stored_backup_s.fetch_max(stored, Ordering::Relaxed);
@@ -322,11 +335,13 @@ pub(super) async fn snapshot(State(weak): State<WeakNode>) -> Result<Json<Snapsh
     let metrics = node.raft.metrics();
     let (applied, held) = (metrics.applied.index(), metrics.snapshot.index());
     let message = match (ordered, held) {
-        (true, _) => "a snapshot is being made; the status shows when it is done".to_owned(),
+        (true, _) => "a snapshot is being built; the status shows when it is done".to_owned(),
         (false, Some(held)) if applied == Some(held) => {
-            format!("nothing was applied since the snapshot at log index {held}")
+            format!("nothing has been applied since the snapshot at log index {held}")
         }
-        (false, _) => "one is being made or received already, or nothing was applied yet".to_owned(),
+        (false, _) => {
+            "a snapshot is already being built or received, or nothing has been applied yet".to_owned()
+        }
     };
     Ok(Json(SnapshotAnswer {
         node: node.raft.replica().node_id,

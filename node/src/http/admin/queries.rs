@@ -18,10 +18,7 @@ use crate::plan::recovery::order::GroupRecovery;
 pub(super) fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<T, AdminError> {
     Query::try_from_uri(uri).map(|Query(query)| query).map_err(|_| {
         let query = uri.query().unwrap_or_default();
-        AdminError::new(
-            AdminErrorCode::BadQuery,
-            format!("the query `{query}` is not understood; use {usage}"),
-        )
+        AdminError::new(AdminErrorCode::BadQuery, format!("invalid query `{query}`; use {usage}"))
     })
 }
 
@@ -32,7 +29,7 @@ pub(super) fn id_of(id: Id) -> Result<u64, AdminError> {
     match id {
         Ok(Path(id)) if id > 0 => Ok(id),
         _ => {
-            let message = "name the node by its id, a whole number from 1 on, as in members/4";
+            let message = "specify the node by its id, a positive integer, as in members/4";
             Err(AdminError::new(AdminErrorCode::BadQuery, message))
         }
     }
@@ -130,7 +127,7 @@ struct RecoveryQuery {
 
 /// The order in the query of a request that `changes` something, or only looks.
 pub(super) fn group_recovery(uri: &Uri, changes: bool) -> Result<GroupRecovery, AdminError> {
-    let usage = "?groups=7,8 to look; a POST needs ?groups=7,8&accept_loss=true, and may have &empty=true";
+    let usage = "?groups=7,8 to check; a POST needs ?groups=7,8&accept_loss=true, and may add &empty=true";
     let RecoveryQuery { groups, accept_loss, empty, at_least, lost_nodes_are_off } = query(uri, usage)?;
     let at_least = serde_json::from_str::<Vec<[u64; 4]>>(at_least.as_deref().unwrap_or("[]"));
     let groups: Result<BTreeSet<u64>, _> =
@@ -166,7 +163,7 @@ pub(crate) fn new_node(uri: &Uri) -> Result<NewNode<BasicNode>, AdminError> {
     let not_understood = |what: String| {
         let query = uri.query().unwrap_or_default();
         let message = format!(
-            "the query `{query}` is not understood ({what}); the parameters are address=HOST:PORT, store_id=STORE and \
+            "invalid query `{query}` ({what}); the parameters are address=HOST:PORT, store_id=STORE and \
              learner=true"
         );
         AdminError::new(AdminErrorCode::BadQuery, message)

@@ -15,6 +15,6 @@ impl WeakNode {
     }
 
     pub(crate) fn node(&self) -> Result<Arc<Replica>, AdminError> {
-        self.0.upgrade().ok_or_else(|| AdminError::new(AdminErrorCode::Stopped, "the node has ended"))
+        self.0.upgrade().ok_or_else(|| AdminError::new(AdminErrorCode::Stopped, "the node has stopped"))
     }
 }

@@ -49,13 +49,14 @@ impl Named {
                 Ok(Self { group: Some(group), slot: None })
             }
             (None, None) => {
-                let message = "the cluster has a plan of groups, and a session belongs to one: open it and write in it with key=KEY or \
-                               group=N. A command without a key needs a named group";
+                let message = "the cluster is sharded, and each session belongs to one group: pass key=KEY \
+                    or group=N when you open a session and write in it. A command without a key needs an \
+                    explicit group";
                 Err(AdminError::new(AdminErrorCode::Moved, message))
             }
             (Some(group), None) if opened_in.is_some() && slots_may_move(node) => Err(AdminError::new(
                 AdminErrorCode::SessionOver,
-                format!("the group {group} of the session was removed"),
+                format!("the session's group {group} was removed"),
             )),
             (group, slot) => Ok(Self { group, slot }),
         }

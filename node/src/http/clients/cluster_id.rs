@@ -55,21 +55,24 @@ fn refusal(host: &Host, headers: &HeaderMap) -> Option<Response> {
         return None;
     }
     let Some(theirs) = str::from_utf8(theirs).ok().and_then(parse) else {
-        let message = format!("the header {CLUSTER_ID_HEADER} must have the id that a node has told");
+        let message =
+            format!("the header {CLUSTER_ID_HEADER} must contain a cluster id that a node returned");
         return stated.map(|_| AdminError::new(AdminErrorCode::BadQuery, message).into_response());
     };
     let (address, is_replaced) = (&host.address, host.replaced_clusters().contains(&theirs));
     let message = match host.cluster_id() {
-        None => format!("the client has used the cluster {theirs}, and the node at {address} is in none"),
+        None => {
+            format!("the client has used cluster {theirs}, but the node at {address} is not in any cluster")
+        }
         Some(own) if own == theirs => return None,
         // That client takes the new id of its group from the answer.
         Some(_) if is_replaced && stated.is_none() => return None,
         Some(own) if is_replaced => {
-            format!("the cluster {own} has replaced {theirs}, by a restore or a recovery")
+            format!("cluster {own} has replaced cluster {theirs} in a restore or recovery")
         }
         Some(own) => format!(
-            "the client has used the cluster {theirs}, and the node at {address} is in {own}, which has other data: correct the \
-             addresses, or start the client again to use that cluster"
+            "the client has used cluster {theirs}, but the node at {address} is in cluster {own}, which has \
+             different data: correct the addresses, or restart the client to use that cluster"
         ),
     };
     let mut refusal = AdminError::new(AdminErrorCode::NotReady, message).into_response();

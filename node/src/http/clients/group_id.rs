@@ -51,7 +51,7 @@ pub(super) fn check_session(replica: &Replica, opened_in: Option<ClusterId>) -> 
     match opened_in.and_then(|opened_in| Some(opened_in == replica.cluster_id()?)) {
         Some(false) => Err(AdminError::new(
             AdminErrorCode::SessionOver,
-            "the group was recovered or restored since the session was opened",
+            "the group has been recovered or restored since the session was opened",
         )),
         _ => Ok(()),
     }

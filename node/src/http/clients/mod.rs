@@ -211,7 +211,7 @@ fn refused(reason: String) -> AdminError {
 }
 
 fn no_replica(group: u64) -> AdminError {
-    AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of the group {group}"))
+    AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of group {group}"))
 }
 
 /// Where the group of a request is.
@@ -273,9 +273,8 @@ fn query<T: DeserializeOwned>(uri: &Uri, usage: &str) -> Result<(Named, T), Admi
 
 fn not_understood(uri: &Uri, usage: &str) -> AdminError {
     let query = uri.query().unwrap_or_default();
-    let message = format!(
-        "the query `{query}` is not understood; use {usage}; group=N, key=KEY or slot=N names a group"
-    );
+    let message =
+        format!("invalid query `{query}`; use {usage}; select a group with group=N, key=KEY or slot=N");
     AdminError::new(AdminErrorCode::BadQuery, message)
 }
 
@@ -312,7 +311,7 @@ impl Encoding {
             Self::Postcard => values::decode(body),
         };
         decoded.map_err(|cause| {
-            let message = format!("the body is no {}: {cause}", std::any::type_name::<T>());
+            let message = format!("the body is not a valid {}: {cause}", std::any::type_name::<T>());
             AdminError::new(AdminErrorCode::BadQuery, message)
         })
     }
@@ -380,7 +379,7 @@ async fn open_session(
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
     // It may be repeated like a read: a session that nobody uses expires.
-    let (named, SessionQuery {}) = query(&uri, "none for the group 0")?;
+    let (named, SessionQuery {}) = query(&uri, "no query for group 0")?;
     let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
         Place::Here(alive, replica) => (alive, replica),
         Place::Elsewhere(forwarded, targets) => {
@@ -417,7 +416,8 @@ struct InSession {
 
 /// The group in the query of a write, and its session if it has one.
 fn session(uri: &Uri) -> Result<(Named, Option<InSession>), AdminError> {
-    let usage = "?session=SESSION&number=N, with a session from POST session and the number of the write in it, from 1 on";
+    let usage = "?session=SESSION&number=N, where SESSION comes from POST session and N numbers its writes, \
+        starting at 1";
     let (named, WriteQuery { session, number }) = query(uri, usage)?;
     let parse = |session: &str, sequence| {
         let mut parts = session.splitn(3, '.');
@@ -594,7 +594,7 @@ async fn list(
     let listing: Listing = form.decode(&whole(&node, body).await?)?;
     if !app.is_listed(&listing.table) {
         return Err(refused(format!(
-            "the application lets no client list the table {:?} (`Keys::listed`)",
+            "the application does not allow clients to list the table {:?} (`Keys::listed`)",
             listing.table
         )));
     }

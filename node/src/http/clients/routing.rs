@@ -68,7 +68,7 @@ impl Named {
         let Some(slot) = self.slot else { return Ok(self.group.unwrap_or(0)) };
         match (self.group, slot_map(node).map(|slots| slots.group_of(slot))) {
             (Some(named), Ok(planned)) if named != planned => {
-                let message = format!("the slot {slot} belongs to the group {planned}, and not to {named}");
+                let message = format!("slot {slot} belongs to group {planned}, not to group {named}");
                 Err(AdminError::new(AdminErrorCode::Moved, message))
             }
             // Groups serve without the group 0.
@@ -86,7 +86,7 @@ pub(super) fn check_cluster(node: &Replica, headers: &HeaderMap) -> Result<(), A
     {
         None => Ok(()),
         Some(_) => {
-            let message = format!("at {} there is a node of another cluster", node.host.address);
+            let message = format!("the node at {} belongs to another cluster", node.host.address);
             Err(AdminError::new(AdminErrorCode::NotReady, message))
         }
     }
@@ -206,12 +206,16 @@ fn refusal(target: &str, answer: &Answer) -> (Effect, AdminError) {
         Some(error)
             if matches!(error.code.into(), AdminErrorCode::Unauthorized | AdminErrorCode::UnknownRoute) =>
         {
-            (Effect::NotTaken, format!("{target} refuses what this node passes on: {}", error.message))
+            (
+                Effect::NotTaken,
+                format!("{target} refuses requests that this node forwards: {}", error.message),
+            )
         }
         Some(error) => return (error.code.effect(), AdminError::new(error.code.into(), error.message)),
-        None => {
-            (Effect::Unknown, format!("{target} answered {}, which is not a node's answer", answer.status))
-        }
+        None => (
+            Effect::Unknown,
+            format!("{target} responded with {}, which is not a node's response", answer.status),
+        ),
     };
     (effect, failed(effect, reason))
 }

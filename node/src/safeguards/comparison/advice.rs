@@ -40,20 +40,21 @@ impl Difference {
         let (groups, replace) =
             (named("group", groups), format!("`raftctl member replace {id}`, which moves its files aside"));
         let next = match self {
-            Self::Serves => format!("It still serves, so its answers may be wrong: run {replace}"),
-            Self::Fetches => "It is fenced until it has fetched their state".to_owned(),
+            Self::Serves => format!("It is still serving and may return wrong results: run {replace}"),
+            Self::Fetches => "It is fenced until it has fetched the majority's state".to_owned(),
             Self::Again => format!(
-                "It had fetched their state once before, and stays fenced. Check its machine, and whether `apply` is deterministic; \
-                 then run {replace}"
+                "It has already fetched the majority's state once, so it stays fenced. Check the machine and \
+                 whether `apply` is deterministic, then run {replace}"
             ),
             Self::Disputed => {
                 return format!(
-                    "the replicas of {groups} have different states, and no majority of the voters has the same one. Any of them \
-                     may be right: keep all directories, replace no node, and start the voters that are down"
+                    "the replicas of {groups} have diverged, and no majority of voters agrees on a state. \
+                     Any of them may be right: keep all data directories, do not replace any node, and start \
+                     the voters that are down"
                 );
             }
         };
-        format!("in {groups}, the state of node {id} differs from that of a majority of the voters. {next}")
+        format!("in {groups}, the state of node {id} differs from the majority of voters. {next}")
     }
 }
 

@@ -30,10 +30,11 @@ pub(crate) const HASHES_PATH: &str = "/node/v1/state-hashes";
 /// The pause between two comparisons, unless the program chooses one.
 pub(crate) const USUAL_PAUSE: Duration = Duration::from_secs(60);
 
-/// A hash of `value` for [`NodeBuilder::state_hash`](crate::NodeBuilder::state_hash). It is the same on every platform
-/// and in every release.
+/// Hashes `value` for [`NodeBuilder::state_hash`](crate::NodeBuilder::state_hash). The result is the same on
+/// every platform and in every release.
 ///
-/// Equal values must serialize alike. So use ordered maps and sets: two equal `HashMap`s have different hashes.
+/// Equal values must serialize to the same bytes, so use ordered maps and sets: two equal `HashMap`s can have
+/// different hashes.
 ///
 /// # Panics
 /// If `value` cannot be serialized with postcard.

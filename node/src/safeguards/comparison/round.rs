@@ -169,7 +169,13 @@ fn judge_state(
         Finding::Differs { index, majority } => {
             if !matches!(before, Some(Finding::Differs { .. })) {
                 let nodes: Vec<u64> = majority.iter().map(|replica| replica.node_id).collect();
-                tracing::error!(id, group, index, majority = ?nodes, "the state differs from that of a majority of the voters");
+                tracing::error!(
+                    id,
+                    group,
+                    index,
+                    majority = ?nodes,
+                    "the state differs from the majority of voters"
+                );
             }
             if let Some(fence) = fence {
                 comparisons.fences.raise((group, me.store_id), &fence, index, majority);
@@ -179,7 +185,7 @@ fn judge_state(
             id,
             group,
             index,
-            "the states of the replicas differ, and no majority says which is right: keep all directories"
+            "the replicas have diverged, and no majority agrees on a state: keep all data directories"
         ),
         Finding::Disputed { .. } | Finding::Agrees { .. } => {}
     }

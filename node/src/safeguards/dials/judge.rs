@@ -34,10 +34,10 @@ impl WhyStillLeads {
     /// Completes "it still leads, because".
     pub(super) fn reason(self) -> &'static str {
         match self {
-            Self::TooFew => "those that say so are no quorum",
-            Self::NoTarget => "a quorum of them can dial no other voter either",
-            Self::Lately => "it has handed over less than a minute ago",
-            Self::TransferFailed => "the transfer has failed, and is tried again",
+            Self::TooFew => "the affected voters are not a quorum",
+            Self::NoTarget => "no quorum of them can connect to another voter either",
+            Self::Lately => "it last transferred leadership less than a minute ago",
+            Self::TransferFailed => "the leadership transfer failed and will be retried",
         }
     }
 }

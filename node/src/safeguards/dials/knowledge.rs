@@ -117,7 +117,7 @@ impl DialResults {
     pub(crate) fn lost_leaders(&self) -> BTreeMap<u64, String> {
         let lost = self.own.iter().filter(|(_, attempt)| !attempt.failing_for().is_zero());
         let lost = lost.filter_map(|(id, attempt)| Some((*id, attempt.failure.as_ref()?)));
-        lost.map(|(id, why)| (id, format!("node {id} leads, and cannot be dialled: {why}"))).collect()
+        lost.map(|(id, why)| (id, format!("cannot connect to the leader, node {id}: {why}"))).collect()
     }
 
     /// The sentence for `leader`, if it is lost and no earlier connection to it works either. Then nothing
@@ -137,8 +137,9 @@ impl DialResults {
 /// What an operator is told if the cluster with this id has a node at the address of the member `id`.
 pub(super) fn second_cluster(id: u64, cluster_id: ClusterId) -> String {
     format!(
-        "a second cluster, {cluster_id}, has a node at the address of node {id}: it was formed again, restored or recovered, and may \
-         serve other data. Stop the nodes of the wrong cluster, keep their directories, and let them join the right one on new ones"
+        "a second cluster, {cluster_id}, has a node at the address of node {id}: it was re-bootstrapped, \
+         restored or recovered, and may serve different data. Stop the wrong cluster's nodes, keep their \
+         directories, and let them join the right cluster on new directories"
     )
 }
 

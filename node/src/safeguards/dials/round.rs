@@ -153,7 +153,7 @@ impl Rounds {
         known.note_dial(self.env.now(), id, self.peers.leaders.contains(&id), failure);
         match known.lost_leaders().get(&id) {
             Some(why) if !was_lost => tracing::warn!(id = self.me, "{why}"),
-            None if was_lost && connected => tracing::info!(id = self.me, "node {id} can be dialled again"),
+            None if was_lost && connected => tracing::info!(id = self.me, "can connect to node {id} again"),
             _ => {}
         }
     }
@@ -237,7 +237,7 @@ impl Rounds {
             tracing::warn!(
                 id = self.me,
                 groups = handed.len(),
-                "a quorum cannot dial this node: it hands over"
+                "a quorum cannot connect to this node: transferring leadership"
             );
         }
         self.note_stays(stays);
@@ -269,7 +269,7 @@ impl Rounds {
             tracing::warn!(
                 id = self.me,
                 groups = handed.len(),
-                "the disk of this node is full: it hands over"
+                "this node's disk is full: transferring leadership"
             );
         }
         handed
@@ -278,7 +278,7 @@ impl Rounds {
     fn note_stays(&self, stays: BTreeMap<WhyStillLeads, BTreeSet<u64>>) {
         let sentence = |(why, voters): (WhyStillLeads, BTreeSet<u64>)| {
             format!(
-                "{} cannot dial this node. It still leads, because {}",
+                "{} cannot connect to this node. It is still the leader, because {}",
                 named("node", &voters),
                 why.reason()
             )
@@ -324,8 +324,8 @@ fn dials_of(
         // An earlier release, with the routes for clients or without them.
         Some(ErrorBody { code: Code::UnknownRoute, .. }) => Ok(Default::default()),
         None if answer.status == StatusCode::NOT_FOUND && answer.body.is_empty() => Ok(Default::default()),
-        Some(error) => Err(format!("answers: {}", error.message)),
-        None => Err(format!("answers {}, which is not a node's answer", answer.status)),
+        Some(error) => Err(format!("responded: {}", error.message)),
+        None => Err(format!("responded with {}, which is not a node's response", answer.status)),
     }
 }
 

@@ -78,7 +78,7 @@ impl<'a> Addition<'a> {
             Ok(()) => match env.timeout(within / 2, self.find_room()).await {
                 Ok(Ok(admitted)) => return Ok(Some(admitted)),
                 Ok(Err(refusal)) => refusal,
-                Err(_) => Outcome::NotTaken("the voters have not told their room in time".to_owned()),
+                Err(_) => Outcome::NotTaken("the voters did not report their free space in time".to_owned()),
             },
             Err(refusal) => refusal,
         };
@@ -130,13 +130,13 @@ impl<'a> Addition<'a> {
         }
         if is_quorum_with(&|room| room != Room::Lacking) {
             return Err(Outcome::NotTaken(
-                "the disks are nearly full, and other writes may take the rest".to_owned(),
+                "the disks are nearly full, and writes in flight may use up the remaining space".to_owned(),
             ));
         }
         let full: BTreeSet<u64> =
             members.voter_ids().into_iter().filter(|id| rooms.of(*id, cost) == Room::Lacking).collect();
         Err(Outcome::Refused(format!(
-            "too few voters have room for more data: make room on the disk of {}, or delete data",
+            "too few voters have space for more data: free some disk space on {}, or delete data",
             named("node", &full)
         )))
     }
@@ -193,6 +193,7 @@ fn answers(metrics: &Metrics, id: u64) -> bool {
 
 fn undecided() -> Outcome {
     Outcome::Unknown(
-        "there is no room for more data, and the leader cannot tell yet whether this repeats an earlier write".to_owned(),
+        "there is no space for more data, and the leader cannot tell yet whether this write is a retry"
+            .to_owned(),
     )
 }

@@ -32,14 +32,14 @@ impl Shortages {
         let failed = self
             .failure
             .as_ref()
-            .map(|cause| format!("node {id} takes no more writes until it is restarted: {cause}"));
+            .map(|cause| format!("node {id} accepts no more writes until it is restarted: {cause}"));
         let full = match (self.waiting.is_empty(), self.disk_bytes) {
             (false, _) => Some(format!(
-                "the disk of node {id} is full, so it applies no entries of {}: make room",
+                "the disk of node {id} is full, so it cannot apply entries in {}: free some disk space",
                 named("group", &self.waiting)
             )),
             (true, Some(bytes)) => Some(format!(
-                "the disk of node {id} has {} MiB left, and its files can grow no more: make room",
+                "the disk of node {id} has {} MiB left, so its files cannot grow: free some disk space",
                 bytes >> 20
             )),
             (true, None) => None,
@@ -73,7 +73,7 @@ pub(crate) fn of(node: &Replica) -> Shortages {
 pub(crate) fn waits_for_room(node: &Replica) -> Option<String> {
     let waiting = Capacity::on(&node.host).states.as_ref().filter(|_| node.group().is_none())?.waiting();
     let groups = (!waiting.is_empty()).then(|| named("group", &waiting))?;
-    Some(format!("for room on its disk, to apply the entries of {groups}"))
+    Some(format!("for room on its disk, to apply entries in {groups}"))
 }
 
 /// How many bytes this node has left for new data, if its disk says so. Under a quota, only a state that waits shows that

@@ -29,7 +29,7 @@ pub(super) fn note(node: &Replica) -> impl Future<Output = ()> + Send + use<> {
         let (Some(dir), true) = (dir, until_removed(&*raft).await) else { return };
         let store_id = raft.replica().store_id;
         if let Ok(Err(error)) = spawn_blocking(move || write(&dir, store_id)).await {
-            tracing::warn!(%error, "the file `{FILE}` in the node's directory cannot be written");
+            tracing::warn!(%error, "cannot write the file `{FILE}` to the data directory");
         }
     }
 }
