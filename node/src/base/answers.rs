@@ -27,7 +27,7 @@ pub(crate) fn json(value: &impl Serialize) -> Response<Full<Bytes>> {
 
 /// The answer to another method than `allowed`, on a path between nodes.
 pub(crate) fn only_for_nodes(allowed: &'static str) -> Response<Full<Bytes>> {
-    let mut answer = refusal(Code::MethodNotAllowed, "only other nodes use this path");
+    let mut answer = refusal(Code::MethodNotAllowed, "this path is only for requests between nodes");
     answer.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
     answer
 }

@@ -25,8 +25,8 @@ pub(crate) fn runtime() -> Result<(), StartError> {
             Ok(())
         }
         Err(_) => refused(
-            "a node must be started within a tokio runtime: write #[tokio::main] above main, or call start() inside \
-             tokio::runtime::Runtime::block_on; the runtime must live as long as the node"
+            "a node must be started within a tokio runtime: add #[tokio::main] to main, or call start() \
+             inside tokio::runtime::Runtime::block_on. The runtime must live as long as the node"
                 .to_owned(),
         ),
     }
@@ -50,22 +50,23 @@ pub(crate) fn list(me: u64, given: Vec<(u64, BasicNode)>) -> Result<BTreeMap<u64
         reachable(&format!("node {id} in the list of nodes"), &node.addr)?;
         if let Some(other) = owners.insert(node.addr.clone(), id).filter(|other| *other != id) {
             return refused(format!(
-                "nodes {other} and {id} have one address, {}, in the list of nodes: give every node its own",
+                "nodes {other} and {id} have the same address, {}, in the list of nodes: give each node \
+                 its own address",
                 node.addr
             ));
         }
         let address = node.addr.clone();
         if let Some(before) = list.insert(id, node) {
             return refused(format!(
-                "node {id} is in the list of nodes twice, at {} and at {address}: give every node an id of its own",
+                "node {id} is in the list of nodes twice, at {} and at {address}: give each node a unique id",
                 before.addr
             ));
         }
     }
     if !list.is_empty() && !list.contains_key(&me) {
         return refused(format!(
-            "node {me} is not in the list of nodes: give every node the same complete list, itself included; or let a \
-             node that comes later join the cluster instead"
+            "node {me} is not in the list of nodes: give every node the same complete list, including \
+             itself. To add a node to an existing cluster, have it join instead"
         ));
     }
     Ok(list)
@@ -80,22 +81,22 @@ pub(crate) fn unused(
 ) -> Option<String> {
     if !join.is_empty() {
         return Some(
-            "the directory belongs to a cluster already: the addresses of members to join are not used"
+            "ignoring the join addresses, because the directory already belongs to a cluster"
                 .to_owned(),
         );
     }
     let differs = |(id, node): (&u64, &BasicNode)| match membership.nodes().get(id) {
-        None => Some(format!("node {id} is no member")),
+        None => Some(format!("node {id} is not a member")),
         Some(member) if member.node != *node => {
-            Some(format!("node {id} is known at {}, not at {}", member.node, node))
+            Some(format!("node {id} is registered at {}, not at {}", member.node, node))
         }
         Some(_) => None,
     };
     let differences: Vec<String> = list.iter().filter_map(differs).collect();
     (!differences.is_empty()).then(|| {
         format!(
-            "the list of nodes differs from the members of the cluster ({}). It is not used to change them, only to look for \
-             nodes that do not answer",
+            "the list of nodes differs from the cluster's membership ({}). The list does not change the \
+             membership; it is only used to find unreachable nodes",
             differences.join("; ")
         )
     })
@@ -108,10 +109,12 @@ pub(crate) fn ignored(
     is_learner: bool,
 ) -> impl Iterator<Item = String> + use<> {
     let address = advertised.filter(|address| *address != listed.addr).map(|address| {
-        format!("the address {address} is not advertised: the list of nodes has this one at {listed}. Correct the list, or let the node join")
+        format!("ignoring the advertised address {address}, because the list of nodes has this node at \
+             {listed}. Correct the list, or have the node join instead")
     });
     let learner =
-        "this node was to be a learner, but all listed nodes vote: take it off the list, and let it join";
+        "ignoring the learner setting, because all listed nodes are voters: remove this node from the list \
+         and have it join instead";
     address.into_iter().chain(is_learner.then(|| learner.to_owned()))
 }
 
@@ -124,8 +127,8 @@ pub(crate) fn members(own: &str, members: &[BasicNode]) -> Result<(), StartError
         reachable("a member to join", &member.addr)?;
         if member.addr == own {
             return refused(format!(
-                "{own} is this node itself: to join a cluster, name nodes that are members of it already; to form a new \
-                 one, give the list of its nodes instead"
+                "{own} is this node's own address: to join a cluster, specify existing members. To \
+                 bootstrap a new cluster, specify its list of nodes instead"
             ));
         }
     }
@@ -140,15 +143,16 @@ pub(crate) fn reachable(whom: &str, address: &str) -> Result<(), StartError> {
     let (host, port) = parts(whom, address)?;
     if port == 0 {
         return refused(format!(
-            "the address of {whom} is {address}, and nobody can connect to port 0: give the port that it listens on"
+            "the address of {whom} is {address}, but other nodes cannot connect to port 0: specify the \
+             port that it listens on"
         ));
     }
     let host = host.trim_start_matches('[').trim_end_matches(']');
     if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
         return refused(format!(
-            "the address of {whom} is {address}, and nobody can connect to {host}: give the address at which the others \
-             find the node, in the list of nodes or, where it joins, as the one to advertise; {address} is one to listen \
-             on"
+            "the address of {whom} is {address}, but other nodes cannot connect to {host}: specify an \
+             address that they can reach, in the list of nodes or, for a joining node, as the advertised \
+             address. Use {address} only for listening"
         ));
     }
     Ok(())
@@ -174,8 +178,8 @@ fn parts<'a>(whom: &str, address: &'a str) -> Result<(&'a str, u16), StartError>
             Ok((host, port))
         }
         _ => refused(format!(
-            "the address of {whom} is {address:?}, which is not of the form host:port: write for example \
-             10.0.0.1:7000, db1.example.org:7000 or [::1]:7000, without http:// and without a path"
+            "the address of {whom} is {address:?}, which is not of the form host:port: use an address such \
+             as 10.0.0.1:7000, db1.example.org:7000 or [::1]:7000, without http:// or a path"
         )),
     }
 }
@@ -188,8 +192,9 @@ fn refused<T>(words: String) -> Result<T, StartError> {
 pub(crate) fn not_existing(id: u64, dir: Option<&std::path::Path>) -> StartError {
     let place = dir.map_or("its store".to_owned(), |dir| dir.display().to_string());
     let reason = format!(
-        "node {id} was started as a member of an existing cluster, but {place} belongs to none: is the volume mounted? If the \
-         directory is lost, run `raftctl member replace {id}` in its cluster, and let the node join"
+        "node {id} was started as a member of an existing cluster, but {place} does not belong to any \
+         cluster: is the volume mounted? If the directory is lost, run `raftctl member replace {id}` \
+         against the cluster and have the node join"
     );
     match dir {
         Some(dir) => StartError::Directory { dir: dir.to_owned(), reason },

@@ -24,7 +24,7 @@ use tokio::task::futures::TaskLocalFuture;
 use super::answers::refusal;
 
 /// Why a request is not begun.
-pub(crate) const TIME_IS_OVER: &str = "the time of the order was over before it could begin";
+pub(crate) const TIME_IS_OVER: &str = "the request's deadline passed before it could start";
 
 /// The pause before the next attempt to reach the leader.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
@@ -56,7 +56,7 @@ impl NotNow {
     pub(crate) fn answer(self) -> Response<Full<Bytes>> {
         let Self::Clock(now) = self else { return refusal(Code::NotProposed, TIME_IS_OVER) };
         let mut answer =
-            refusal(Code::NotProposed, "send the order again, with its end on this node's clock");
+            refusal(Code::NotProposed, "resend the request with a deadline based on this node's clock");
         *answer.status_mut() = StatusCode::PRECONDITION_REQUIRED;
         answer.headers_mut().insert(CLOCK_HEADER, now.to_header());
         answer

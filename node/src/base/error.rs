@@ -12,7 +12,7 @@ use openraft_core::{Fatal, InvalidConfig};
 #[non_exhaustive]
 pub enum StartError {
     /// The configuration cannot work.
-    #[error("the configuration cannot work: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(#[from] InvalidConfig),
     /// A setting of the builder is missing, or contradicts another.
     #[error("{0}")]
@@ -63,14 +63,15 @@ impl fmt::Debug for StartError {
 fn listen_remedy(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::AddrInUse => {
-            "stop what listens there, or give this node another address. If nothing listens, a connection has the port, or had it \
-             within the last minute"
+            "stop the process that is using the port, or give this node another address. If nothing is \
+             listening there, a connection is using the port or used it within the last minute"
         }
         ErrorKind::AddrNotAvailable => {
-            "that is not an address of this machine: listen on one that is, or on 0.0.0.0 for all of them"
+            "that is not an address of this machine: listen on a local address, or on 0.0.0.0 for all \
+             interfaces"
         }
-        ErrorKind::PermissionDenied => "ports below 1024 need a privilege: choose a greater one",
-        _ => "listen on an address of this machine, host:port",
+        ErrorKind::PermissionDenied => "ports below 1024 require privileges: choose a higher port",
+        _ => "specify a local address as host:port",
     }
 }
 

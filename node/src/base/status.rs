@@ -109,7 +109,8 @@ impl DiskStatus {
         let or_inodes = if self.free_bytes == 0 { " (or no inodes)" } else { "" };
         short.then(|| {
             format!(
-                "for room on its disk: {free} MiB are left{or_inodes}, and below {needed} it writes no snapshot, so that its log grows"
+                "for room on its disk: {free} MiB are left{or_inodes}, and below {needed} MiB it takes no \
+                 snapshots, so its log keeps growing"
             )
         })
     }

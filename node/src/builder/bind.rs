@@ -28,7 +28,7 @@ impl Settings {
             self.validate()?;
             if self.cluster.is_empty() == self.join.is_empty() {
                 return Err(StartError::Incomplete(
-                "give either cluster(), to form a new one, or join(), to become a member of one that exists"
+                "call either cluster() to bootstrap a new cluster, or join() to join an existing one"
                     .to_owned(),
             ));
             }
@@ -36,8 +36,8 @@ impl Settings {
             if !check::is_exact_in_json(id) {
                 tracing::warn!(
                     id,
-                    "many programs round numbers in JSON above 9007199254740992: with a smaller id, scripts cannot confuse this node \
-                 with another"
+                    "this node's id is above 9007199254740992, so many JSON parsers will round it and \
+                     scripts may confuse it with another node; prefer a smaller id"
                 );
             }
             if let Some(listed) = list.get(&id) {
@@ -54,7 +54,7 @@ impl Settings {
             listeners.extend(self.further_listeners.drain(..).map(|listener| (listener.into(), Role::Node)));
             for (address, highest) in self.listen_also.clone() {
                 let (listener, address) = listen(None, Some(address)).await?;
-                tracing::info!(id, listen = %address, "a further address serves the roles up to {highest}");
+                tracing::info!(id, listen = %address, "listening on an additional address, for roles up to {highest}");
                 listeners.push((listener, highest));
             }
             Ok((Listeners::of(listeners), Addresses { listens_at, advertised, list }))
@@ -66,19 +66,19 @@ impl Settings {
         self.config.validate()?;
         if self.compares_every.is_some_and(|pause| pause.is_zero()) {
             return Err(StartError::Incomplete(
-                "compare_states_every is zero: give it a pause, such as a minute".to_owned(),
+                "compare_states_every is zero: set an interval, such as one minute".to_owned(),
             ));
         }
         if let Some(role) =
             self.token.as_ref().map(|token| token.own_role()).filter(|role| *role != Role::Node)
         {
             return Err(StartError::Incomplete(format!(
-                "a node sends the first token of its file to its peers, and this one has the role {role}: write the token of \
-                 the nodes into the first line"
+                "a node sends the first token in its token file to its peers, but that token has the role \
+                 {role}: put the node token on the first line"
             )));
         }
         if self.tls.as_ref().is_some_and(|tls| tls.has_roles() && tls.present_mode() != TlsMode::Require) {
-            let reason = "roles for certificates need the TLS mode `require`: finish the change to TLS first";
+            let reason = "certificate roles need the TLS mode `require`: finish the migration to TLS first";
             return Err(StartError::Incomplete(reason.to_owned()));
         }
         Ok(())
@@ -102,7 +102,7 @@ async fn listen(
         }
         (None, None) => {
             return Err(StartError::Incomplete(
-                "a node that joins must be told by listen() where the others find it".to_owned(),
+                "a joining node needs an address that other nodes can reach: call listen()".to_owned(),
             ));
         }
     };

@@ -23,7 +23,7 @@ use crate::base::status::NodeStatus;
 use crate::http::access::probes::Probe;
 use crate::http::access::{Admitted, Gate};
 
-const STARTING: &str = "it is starting, and waits for a snapshot or for room";
+const STARTING: &str = "it is starting and is waiting for a snapshot or for free disk space";
 
 /// The answers to clients.
 pub(super) struct StartupAnswers {
@@ -66,8 +66,8 @@ impl StartupAnswers {
         let waits = match self.cause.borrow().clone() {
             cause if cause.starts_with(FOR_ROOM) => cause,
             cause => format!(
-                "for the snapshot of another member, because it cannot restore its own ({cause}). Start the other members. If all \
-                 have lost theirs, restore a backup"
+                "for the snapshot of another member, because it cannot restore its own ({cause}). Start \
+                 the other members. If all of them have lost their snapshots, restore a backup"
             ),
         };
         if self.gate.probes.probe(method, path) == Some(Probe::Health) {
@@ -75,7 +75,7 @@ impl StartupAnswers {
         } else if method == Method::GET && [STATUS_PATH, &self.gate.probes.status].contains(&path) {
             json(&NodeStatus { waiting_for: vec![waits], ..self.status.clone() })
         } else {
-            refusal(Code::NotReady, &format!("the node is starting, and waits {waits}"))
+            refusal(Code::NotReady, &format!("the node is starting and is waiting {waits}"))
         }
     }
 }

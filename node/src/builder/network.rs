@@ -71,7 +71,7 @@ impl<C: NodeTypeConfig> Network<C> {
         let http = self.http.as_ref();
         let with_token: TokenNetwork = match (&settings.token, http) {
             (None, _) => Err("it has no token: start it with the token of the cluster (--token-file)"),
-            (Some(_), None) => Err("it has a network of its application, which does not send the token"),
+            (Some(_), None) => Err("it uses a custom transport, which does not send the token"),
             (Some(_), Some(http)) => Ok(Arc::new(http.clone())),
         };
         AnyNetwork {

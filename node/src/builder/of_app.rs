@@ -340,7 +340,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let keyed = A::keys().map(|_| Box::new(states.clone()) as _);
             return Ok(Some(Planning::new(states.clone(), keyed, settings.clone())));
         }
-        let reason = "a plan needs a store for groups, and the library's own network";
+        let reason = "a plan needs a group store and the built-in transport";
         settings.wish.map_or(Ok(None), |_| Err(StartError::Incomplete(reason.to_owned())))
     }
 
@@ -360,9 +360,9 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             let needs = [
                 (
                     matches!(self.machine.place, Storage::Store(_)),
-                    "a directory, to remember a fence and to keep the old state",
+                    "a data directory, to record the fence and keep the old state",
                 ),
-                (self.network.is_some(), "the library's own network, to ask the other members"),
+                (self.network.is_some(), "the built-in transport, to query the other members"),
                 (
                     settings.hash.is_none() && !kind.measures_itself(),
                     "a hash of the state: call state_hash too",

@@ -331,7 +331,7 @@ impl Starting {
         };
         let (report, standing) = watch::channel(context.standing());
         let arriving =
-            or_end(raft.clone(), "forming or joining the cluster", context.arrive(arrival, report));
+            or_end(raft.clone(), "the task that bootstraps or joins the cluster", context.arrive(arrival, report));
         Arriving { task: self.env.spawn("arrival", arriving), standing, waiting }
     }
 
@@ -369,7 +369,7 @@ impl Starting {
         if let Some(open) = node.host.open().as_mut() {
             open.server = Some(ServerTask { task, ended: ended.shared() });
         }
-        tracing::info!(id, listen = %addresses.listens_at, address = %addresses.advertised, "the node answers");
+        tracing::info!(id, listen = %addresses.listens_at, address = %addresses.advertised, "the node is accepting connections");
         tracing::info!(id, "{}", open_to(settings.tls.as_ref(), settings.token.is_some()));
     }
 }
@@ -399,31 +399,34 @@ fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
     match (tls.map(Tls::present_mode), token) {
         (Some(TlsMode::Require), _) if tls.is_some_and(Tls::trusts_anyone) => match token {
             false => {
-                "connections are encrypted, but no certificate is verified and there is no token: whoever reaches this \
-                 address can read and change the data and the members, and take part as a node"
+                "connections are encrypted, but certificates are not verified and no token is set: anyone \
+                 who can reach this address can read and change the data and the membership, and act as a \
+                 node"
             }
             true => {
-                "only holders of the token can read and change the data and the members; but no certificate is verified: \
-                 whoever can redirect a connection can read the token. Unless the cluster requires the token (`raftctl \
-                 require-token`), whoever reaches this address can take part as a node"
+                "only holders of the token can read and change the data and the membership, but \
+                 certificates are not verified: anyone who can redirect a connection can read the token. \
+                 Unless the cluster requires the token (`raftctl require-token`), anyone who can reach \
+                 this address can act as a node"
             }
         },
-        (Some(TlsMode::Require), false) => "only holders of a certificate of the CA can use this node",
+        (Some(TlsMode::Require), false) => "only holders of a certificate from the CA can use this node",
         (Some(TlsMode::Require), true) => {
-            "only holders of a certificate of the CA and the token can use this node"
+            "only holders of a certificate from the CA who also have the token can use this node"
         }
         (_, true) => {
-            "only holders of the token can read and change the data and the members; but plain text is accepted: whoever can read \
-             the network can read the token. Unless the cluster requires the token (`raftctl require-token`), whoever reaches this \
-             address can take part as a node"
+            "only holders of the token can read and change the data and the membership, but plaintext \
+             connections are accepted: anyone who can read the network traffic can read the token. Unless \
+             the cluster requires the token (`raftctl require-token`), anyone who can reach this address \
+             can act as a node"
         }
         (None, false) => {
-            "there is no TLS and no token: whoever reaches this address can read and change the data and the members, and \
-             take part as a node"
+            "neither TLS nor a token is configured: anyone who can reach this address can read and change \
+             the data and the membership, and act as a node"
         }
         (Some(TlsMode::Accept | TlsMode::Prefer), false) => {
-            "plain text is still accepted besides TLS: until it is refused, whoever reaches this address can read and change \
-             the data and the members, and take part as a node"
+            "plaintext connections are still accepted alongside TLS: until they are refused, anyone who \
+             can reach this address can read and change the data and the membership, and act as a node"
         }
     }
 }
@@ -432,7 +435,7 @@ fn open_to(tls: Option<&Tls>, token: bool) -> &'static str {
 async fn or_end(raft: Arc<dyn AnyRaft>, what: &str, task: impl Future<Output = ()>) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let (id, panic) = (raft.replica().node_id, panic_text(&*panic));
-        tracing::error!(id, panic, "{what} has panicked: the node ends");
+        tracing::error!(id, panic, "{what} panicked; shutting down the node");
         // It may have ended already.
         let _ = raft.shutdown().await;
     }

@@ -116,7 +116,7 @@ fn open_unless_removed<C: NodeTypeConfig>(
     let aside = openraft_storage_sled::set_aside(dir)?;
     tracing::warn!(
         id = options.node_id, to = %aside.display(),
-        "the old files of this node were moved aside; keep them until the cluster serves all data without them"
+        "moved this node's old files aside; keep them until the cluster serves all data without them"
     );
     SledStore::open(dir, options.clone())
 }

@@ -14,8 +14,8 @@ pub(crate) fn changed<E>(
 ) -> Result<LogId<u64>, Outcome> {
     let Ok(result) = result else {
         return Err(Outcome::Unknown(format!(
-            "the change of the members has begun and is not finished within {}; the status of the leader shows how \
-             far it is",
+            "the membership change has started but did not finish within {}; check the leader's status for \
+             its progress",
             HumanTime(within)
         )));
     };

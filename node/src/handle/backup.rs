@@ -30,7 +30,7 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
         let held = self.hold_view(Consistency::Linearizable, idle, None).await?;
         let position = held.look(|view| Ok(Stored::decode(A::records(view)?)?.map(|it| it.position))).await?;
         let Some((last_log_id, stored)) = position.and_then(|it| Some((it.applied?, it.membership))) else {
-            return Err(BackupError::NoSnapshot { reason: "nothing was written yet".to_owned() });
+            return Err(BackupError::NoSnapshot { reason: "nothing has been written yet".to_owned() });
         };
         let host = &self.raft_node().replica.host;
         let head = Head {

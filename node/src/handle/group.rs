@@ -109,7 +109,7 @@ impl<A: Protocol> Group<A> {
             _ = self.state.gauges().reaches(written.log_id.index) => {}
             // A leader tells a follower that reads at once what is committed.
             confirmed = self.confirm(Consistency::Linearizable) => confirmed.map_err(|error| {
-                WriteError::OutcomeUnknown { reason: format!("the write took effect, but not on this node yet: {error}") }
+                WriteError::OutcomeUnknown { reason: format!("the write took effect, but this node has not applied it yet: {error}") }
             })?,
         }
         Ok(written.reply)

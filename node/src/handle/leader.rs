@@ -104,7 +104,7 @@ impl<A: Protocol> Leader<A> {
         let unavailable = |reason| Err(ReadError::Unavailable { reason });
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(applied) if applied.leader_id.term == self.term => self.state.clone().query(query).await,
-            Ok(_) => unavailable(format!("the term {} is over", self.term)),
+            Ok(_) => unavailable(format!("term {} has ended", self.term)),
             Err(ReadIndexError::Fatal(fatal)) => Err(fatal.into()),
             Err(error) => unavailable(error.to_string()),
         }
@@ -188,7 +188,7 @@ async fn supervise<A: Protocol>(job: Job<A>, leader: Leader<A>, mut terms: watch
                 let work = AssertUnwindSafe(async { job(Leader { term, ..leader.clone() }).await });
                 if let Err(panic) = work.catch_unwind().await {
                     let (group, panic) = (leader.group, panic_text(&*panic));
-                    tracing::error!(group, term, panic, "the leader's job has panicked: the node hands over");
+                    tracing::error!(group, term, panic, "a leader job panicked; transferring leadership");
                     // If no other node can lead, the job begins again in the next term.
                     let _ = leader.raft.transfer_leader(None).await;
                 }

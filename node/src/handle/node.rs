@@ -120,7 +120,8 @@ impl<A: Protocol> Node<A> {
 
     /// The group 0, for a call that only this one takes.
     fn unless_by_key(&self) -> Result<&Group<A>, WriteError> {
-        let reason = "with keys and a plan, make this call on the replica that `Node::group` returns, or use a `Client`";
+        let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, or use a \
+             `Client`";
         self.by_key().map_or(Ok(&self.own), |_| Err(WriteError::Refused { reason: reason.to_owned() }))
     }
 

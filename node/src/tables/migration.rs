@@ -47,7 +47,8 @@ impl Migration {
                 (Some(_), Some(_)) if !Store::is_in(&unfinished)? => {
                     let file = self.file;
                     return Err(StateError::damaged(format!(
-                        "its tables are gone. If {file} has the state, move {file}.{MIGRATED} away"
+                        "its tables are missing. If {file} holds the state, move {file}.{MIGRATED} out of \
+                         the directory"
                     )));
                 }
                 _ => {}
@@ -75,17 +76,18 @@ impl Migration {
         if !reporter.has_room(bytes) || StatePlace::room_in(directory) < bytes {
             let (file, mib) = (self.file, bytes.div_ceil(1 << 20));
             return Err(StateError::no_room(format!(
-                "moving {file} into tables needs up to {mib} MiB, and the disk lacks them"
+                "migrating {file} into tables needs up to {mib} MiB, but the disk does not have that much \
+                 free space"
             )));
         }
-        tracing::info!(group, file = %former.display(), bytes, "the state moves into tables");
+        tracing::info!(group, file = %former.display(), bytes, "migrating the state into tables");
         fs::create_dir(&unfinished, 0o700)?;
         fs::sync_dir(directory)?;
         // If they stay, the next attempt removes them.
         self.fill(&former, &unfinished, reporter.pool()).inspect_err(|_| drop(remove(&unfinished)))?;
         let kept = self.kept_in(directory);
         fs::rename(&former, &kept)?;
-        tracing::info!(group, file = %kept.display(), "the state is in tables; delete this file when the node serves");
+        tracing::info!(group, file = %kept.display(), "migrated the state into tables; you can delete this file once the node is serving");
         Ok(())
     }
 
@@ -105,7 +107,7 @@ impl Migration {
 /// Damage of the new file says nothing about the state.
 fn of_new_file(error: Error) -> StateError {
     match error.kind() {
-        TableErrorKind::Damaged => StateError::new(format!("moving the state into tables: {error}")),
+        TableErrorKind::Damaged => StateError::new(format!("migrating the state into tables failed: {error}")),
         _ => error.into(),
     }
 }
@@ -130,7 +132,8 @@ pub(super) fn check_nothing_is_left(dir: &Path) -> Result<(), StateError> {
     let is_foreign = |path: &PathBuf| path.extension().is_none_or(|end| end != MIGRATED && end != "new");
     match fs::list(dir)?.into_iter().find(is_foreign) {
         Some(file) if !Store::is_in(dir)? => Err(StateError::new(format!(
-            "it has no tables, but {}: run the program that has written this, or one with a TableApp::migration for it",
+            "it has no tables, but contains {}: run the application that wrote this file, or one with a \
+             TableApp::migration for it",
             file.display()
         ))),
         _ => Ok(()),

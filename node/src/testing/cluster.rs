@@ -106,7 +106,7 @@ struct Life<A: Protocol> {
 
 /// A node does not run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("node {id} does not run{}", .cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
+#[error("node {id} is not running{}", .cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
 #[non_exhaustive]
 pub struct NodeDown {
     /// The node.

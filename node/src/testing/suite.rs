@@ -59,13 +59,13 @@ pub struct BrokenPromise(String);
 
 impl From<StateError> for BrokenPromise {
     fn from(error: StateError) -> Self {
-        Self(format!("a call has failed: {error}"))
+        Self(format!("a call failed: {error}"))
     }
 }
 
 impl From<io::Error> for BrokenPromise {
     fn from(error: io::Error) -> Self {
-        Self(format!("a directory cannot be copied: {error}"))
+        Self(format!("cannot copy a directory: {error}"))
     }
 }
 
@@ -130,11 +130,11 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         match told.recv_timeout(PATIENCE) {
             Ok(checked) => checked,
             Err(RecvTimeoutError::Timeout) => {
-                ensure(false, "a call does not return: views and writes must not wait for each other")
+                ensure(false, "a call did not return: views and writes must not block each other")
             }
             Err(RecvTimeoutError::Disconnected) => {
                 let panic = checking.join().err().map(|panic| panic_text(&*panic)).unwrap_or_default();
-                ensure(false, &format!("a call has panicked: {panic}"))
+                ensure(false, &format!("a call panicked: {panic}"))
             }
         }
     }
@@ -143,7 +143,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         let (trial, reference) = self.run_without_crash()?;
         ensure(
             reference.states[0].answers != self.see(&*trial.database)?.answers,
-            "the queries show nothing of the commands",
+            "the commands do not change the answer to any of the queries",
         )?;
         for (moment, synced, files) in &reference.crashes {
             let checked = self.go_on(self.reopen(files)?, *synced, &reference);
@@ -193,7 +193,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         let database = self.opener.open(OWNER.group, dir.path())?;
         let stored = database.view()?.records()?;
         let stored = stored.ok_or(BrokenPromise(
-            "the records are gone in a copy of the directory, although they were synced".to_owned(),
+            "synced records are missing from a copy of the directory".to_owned(),
         ))?;
         Ok(Trial {
             ledger: Ledger { sessions: stored.sessions()?, position: stored.position },
@@ -273,15 +273,15 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         let after = self.see(&**database)?;
         let has_all = after.position == ledger.position
             && after.sessions == ledger.sessions.encode(ClusterVersion::NEWEST);
-        ensure(has_all, "a view does not show the records of a batch whose apply has returned")?;
+        ensure(has_all, "a view does not show a batch's records after apply has returned")?;
         ensure(self.see_in(&old_view)? == before, "a view has changed")?;
         for seen in during {
-            ensure(or_panic(seen)? == before, "a view shows a part of a batch that is not committed")?;
+            ensure(or_panic(seen)? == before, "a view shows part of an uncommitted batch")?;
         }
         let is_whole = |seen: &Seen| *seen == before || *seen == after;
         ensure(
             or_panic(beside)?.iter().all(is_whole),
-            "a view shows commands and records of different batches",
+            "a view mixes commands and records from different batches",
         )?;
         reference.crashes.extend(crash.transpose()?.map(|files| ("in a batch", synced, files)));
         reference.states.push(after);
@@ -292,19 +292,19 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
     fn go_on(&self, mut trial: Trial<A>, synced: usize, reference: &Reference) -> Checked {
         let seen = self.see(&*trial.database)?;
         let batches = reference.states.iter().position(|state| state.position == seen.position);
-        ensure(batches.is_some_and(|batches| batches >= synced), "batches are lost that were synced")?;
+        ensure(batches.is_some_and(|batches| batches >= synced), "synced batches were lost")?;
         let batches = batches.expect("just checked");
-        ensure(seen == reference.states[batches], "the state is not the one that its records describe")?;
+        ensure(seen == reference.states[batches], "the state does not match its records")?;
         for number in batches..reference.replies.len() {
             let replies = trial.ledger.apply(trial.database.typed(), &self.batch(number as u64))?;
             ensure(
                 format!("{replies:?}") == reference.replies[number],
-                "the same commands get other replies",
+                "the same commands produce different replies",
             )?;
         }
         ensure(
             Some(&self.see(&*trial.database)?) == reference.states.last(),
-            "the same commands lead to another state",
+            "the same commands produce a different state",
         )
     }
 
@@ -321,7 +321,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         )?;
         drop(database);
         let seen = self.see(&*self.reopen(&pack(dir.path())?)?.database)?;
-        ensure(seen == reference.states[0], "a batch that has failed leaves a part of itself")
+        ensure(seen == reference.states[0], "a failed batch was partly applied")
     }
 
     fn check_snapshots(&self, reference: &Reference) -> Checked {
@@ -346,7 +346,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         trial.database.sync()?;
         let Trial { database, mut ledger, dir: _dir } = self.reopen(&pack_at_rest(trial.dir.path())?)?;
         let (export, mut first, mut second) = (Export::of(&*database)?, Vec::new(), Vec::new());
-        ensure(export.position.applied.next_index() > 0, "batches are lost that were synced")?;
+        ensure(export.position.applied.next_index() > 0, "synced batches were lost")?;
         export.write(&mut first)?;
         ledger.apply(database.typed(), &self.batch(next))?;
         export.write(&mut second)?;

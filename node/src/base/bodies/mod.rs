@@ -40,7 +40,7 @@ const MAX_DISCARDED_BYTES: u64 = 64 << 20;
 #[non_exhaustive]
 pub enum BodyError {
     /// It is larger than the route allows.
-    #[error("the body has more than {limit} bytes")]
+    #[error("the request body is larger than {limit} bytes")]
     TooLarge {
         /// Its size; `None` if it was not read to its end.
         size: Option<u64>,
@@ -49,7 +49,7 @@ pub enum BodyError {
     },
     /// It has fallen behind the least rate for too long, or while another body needed its memory.
     #[error(
-        "the body arrived more slowly than {} KiB a second, and was {} behind; nothing was done",
+        "the request body arrived at less than {} KiB per second and fell {} behind; nothing was done",
         LEAST_RATE >> 10,
         HumanTime(*behind)
     )]
@@ -64,7 +64,7 @@ pub enum BodyError {
         reason: String,
     },
     /// The connection broke, or the client has given up.
-    #[error("the request did not arrive whole: {cause}")]
+    #[error("the request body is incomplete: {cause}")]
     Incomplete {
         /// What happened.
         cause: String,

@@ -82,8 +82,8 @@ impl<'a> Upload<'a> {
         while holders.bytes > 0 && holders.bytes + bytes > share {
             if !holders.end_slowest(now) {
                 return Err(format!(
-                    "other requests that are still arriving take {} bytes of memory, and {share} are for all of them: try \
-                     again after a pause, or raise memory_budget_bytes",
+                    "other incoming requests are using {} of the {share} bytes of memory available for \
+                     request bodies: retry later, or raise memory_budget_bytes",
                     holders.bytes
                 ));
             }
