@@ -1,131 +1,133 @@
-//! What nodes and their clients say to each other over HTTP: paths, headers, and errors with their codes.
+//! The HTTP API between nodes and their clients: paths, headers and error codes.
 
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 
-/// The routes of a node are below this path.
+/// The prefix of all of a node's routes.
 pub const PREFIX: &str = "/node/v1";
-/// The status of a node.
+/// Returns the node's status.
 pub const STATUS_PATH: &str = "/node/v1/status";
-/// Whether the process runs.
+/// The liveness probe, which succeeds while the process is running.
 pub const HEALTH_PATH: &str = "/node/v1/health";
-/// Whether the node can serve.
+/// The readiness probe, which succeeds while the node can serve requests.
 pub const READY_PATH: &str = "/node/v1/ready";
-/// The groups of a node.
+/// Lists the node's groups.
 pub const GROUPS_PATH: &str = "/node/v1/groups";
-/// The status of every member.
+/// Returns the status of every member.
 pub const CLUSTER_PATH: &str = "/node/v1/cluster";
-/// The state of the groups of all members.
+/// Returns the state of the groups on all members.
 pub const GROUPS_HEALTH_PATH: &str = "/node/v1/cluster/groups";
-/// The plan of groups.
+/// Returns the plan, which assigns groups to nodes.
 pub const PLAN_PATH: &str = "/node/v1/plan";
-/// `POST` changes the number of groups, `DELETE` stops that, and `GET` shows the progress.
+/// `POST` starts changing the number of groups, `DELETE` stops the resize, and `GET` shows its progress.
 pub const RESIZE_PATH: &str = "/node/v1/plan/resize";
-/// Looks at groups that have lost their majority, and recovers them.
+/// Inspects and recovers groups that have lost their quorum.
 pub const RECOVER_GROUPS_PATH: &str = "/node/v1/recover-groups";
-/// A member: this path, then the id of the node.
+/// The prefix of a member's routes. Append the node id.
 pub const MEMBERS_PATH: &str = "/node/v1/members/";
-/// Transfers the leadership.
+/// Transfers leadership to another node.
 pub const TRANSFER_PATH: &str = "/node/v1/transfer-leader";
-/// Raises the version of the cluster.
+/// Raises the cluster version.
 pub const RAISE_VERSION_PATH: &str = "/node/v1/raise-version";
-/// Raises the version of the application.
+/// Raises the application version.
 pub const RAISE_APP_VERSION_PATH: &str = "/node/v1/raise-app-version";
-/// `POST` makes the nodes demand the token from each other, and `DELETE` takes that back.
+/// `POST` makes the nodes require the token from each other, and `DELETE` lifts the requirement.
 pub const REQUIRE_TOKEN_PATH: &str = "/node/v1/require-token";
 /// Builds a snapshot.
 pub const SNAPSHOT_PATH: &str = "/node/v1/snapshot";
-/// The state as a backup.
+/// Returns a backup of the state.
 pub const BACKUP_PATH: &str = "/node/v1/backup";
-/// The same, but the node does not ask the leader first, so the state may be old.
+/// Returns a backup without checking with the leader first, so the state may be stale.
 pub const STALE_BACKUP_PATH: &str = "/node/v1/backup?stale=true";
-/// The application: this path, then `session`, `write`, `read`, `applied`, `slots` or `list`.
+/// The prefix of the application's routes. Append `session`, `write`, `read`, `applied`, `slots` or `list`.
 pub const APP_PATH: &str = "/node/v1/app/";
 
-/// The type of a body in postcard. Any other body is JSON.
+/// The content type of a postcard-encoded body. Any other body is JSON.
 pub const POSTCARD: &str = "application/octet-stream";
-/// The address of the leader, in an answer of another node.
+/// The response header in which a node that is not the leader gives the leader's address.
 pub const LEADER_HEADER: &str = "openraft-leader";
-/// The group that has answered, unless it is the group 0.
+/// The response header that names the group that answered. It is absent for group 0.
 pub const GROUP_HEADER: &str = "openraft-group";
-/// The id of the planned group that has answered. A client sends the last one that it has got, so that no replica
-/// serves it whose id a recovery has replaced.
+/// The header with the id of the planned group that answered. A client sends back the last id it received, so
+/// that it is never served by a replica whose id a recovery has replaced.
 pub const GROUP_ID_HEADER: &str = "openraft-group-id";
-/// The id of the cluster, in the answers of the application's routes. A client sends the first one that it has got,
-/// and a node of another cluster does not serve it.
+/// The header with the cluster id, in responses from the application's routes. A client sends back the first
+/// id it received, and nodes of any other cluster refuse to serve it.
 pub const CLUSTER_ID_HEADER: &str = "openraft-cluster-id";
-/// In such a refusal: the id that the client has sent, if the node's cluster was restored or recovered from that one.
+/// The header with which a node that refuses a client's cluster id echoes that id, if the node's own cluster
+/// was restored or recovered from that cluster.
 pub const REPLACES_HEADER: &str = "openraft-replaces";
-/// In the refusal of `applied`, if a restore or a recovery has lost the entry that the client has seen: the index of the
-/// last entry that was kept, a hyphen, and the index at which the history goes on.
+/// The header with which `applied` is refused if a restore or recovery lost the entry that the client saw.
+/// Its value is the index of the last entry kept, a hyphen, and the index at which the history resumes.
 pub const HISTORY_CUT_HEADER: &str = "openraft-history-cut";
-/// In a refusal with [`Code::Moved`], if the group itself has refused the write: no attempt with this session and number has
-/// taken effect, or ever will.
+/// The header that marks a [`Code::Moved`] error as coming from the group itself. It guarantees that no
+/// attempt with this session and sequence number has taken effect, or ever will.
 pub const FINAL_HEADER: &str = "openraft-final";
-/// How many milliseconds the client still waits. A node that finds no leader says so before that.
+/// The request header that says how many more milliseconds the client will wait. A node that cannot find a
+/// leader reports that before the time is up.
 pub const WITHIN_HEADER: &str = "openraft-within-ms";
-/// A field of the status, `true` if the node was asked at its address for clients or for metrics. The status
-/// then has no `leader_address`, because the client may be unable to reach that.
+/// A status field that is `true` if the request arrived at the node's client or metrics address. The status
+/// then omits `leader_address`, which the client may be unable to reach.
 pub const AT_OTHER_ADDRESS: &str = "at_other_address";
-/// A field of the status, `true` while the node demands the token from other nodes. Otherwise it is absent.
+/// A status field that is `true` while the node requires the token from other nodes, and absent otherwise.
 pub const REQUIRES_TOKEN: &str = "requires_token";
-/// A field of the status: the names of the members by their decimal ids. It is absent if they have none.
+/// A status field that maps decimal member ids to names. It is absent if the members have no names.
 pub const MEMBER_NAMES: &str = "names";
-/// What the answer to a request without the token says in the header `WWW-Authenticate`.
+/// The value of `WWW-Authenticate` in the response to a request that lacks the token.
 pub const TOKEN_CHALLENGE: &str = "Bearer realm=\"openraft\"";
 
-/// What has become of a request that failed. [`Code::effect`] gives it for the errors of a node.
+/// What happened to a failed request. [`Code::effect`] maps a node's error code to its effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Effect {
-    /// Nothing was done. Another node may take the request, or this one later.
+    /// The request had no effect. Retry it on another node, or on this one later.
     NotTaken,
-    /// Nothing was done, because too much waits. The same node may take the request after a pause.
+    /// The request had no effect, because the node is overloaded. Retry it on the same node after a pause.
     Overloaded,
-    /// Nothing was done, and sending the request again does not help.
+    /// The request had no effect, and retrying will not help.
     Refused,
-    /// The request may have taken effect, may take effect later, or never.
+    /// The request may have taken effect, may do so later, or may never do so.
     Unknown,
-    /// The request has taken effect, but there is no reply.
+    /// The request took effect, but its reply is not available.
     Done,
 }
 
-/// The kind of an error of a node. Programs decide by this; the message is for people.
+/// The kind of error that a node returned. Match on this rather than on the message, which is for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Code {
-    /// No such path.
+    /// The path does not exist.
     UnknownRoute,
-    /// The path does not take this method.
+    /// The path does not support this method.
     MethodNotAllowed,
-    /// The request lacks the node's token (401), or its sender may not do this (403).
+    /// The request lacks a valid token (401), or the caller is not allowed to do this (403).
     Unauthorized,
-    /// Path, query string or body are not understood.
+    /// The path, query string or body is invalid.
     BadQuery,
-    /// The time was over before anything was proposed.
+    /// The request timed out before anything was proposed.
     NotProposed,
     /// The request may or may not take effect, now or later.
     OutcomeUnknown,
     /// The membership change was refused.
     ChangeRefused,
-    /// The transfer has failed, and the leader stays.
+    /// The leadership transfer failed, and the leader is unchanged.
     TransferFailed,
     /// The node has failed or is stopping.
     Stopped,
-    /// The node is not ready to serve, or is no member.
+    /// The node is not ready to serve, or is not a member.
     NotReady,
-    /// Too much waits.
+    /// The node is overloaded.
     Overloaded,
-    /// No node takes this request.
+    /// The request was refused, and every other node would refuse it too.
     Refused,
-    /// The client session has expired, or a later write of it came first.
+    /// The client session has expired, or a later write in it was executed first.
     SessionOver,
-    /// The write took effect in an earlier request, and its reply is no longer kept.
+    /// The write took effect in an earlier request, and its reply is no longer available.
     ReplyDropped,
-    /// The cluster has no client sessions.
+    /// The cluster does not support client sessions.
     NoSessions,
-    /// The slot of the request belongs to another group, or is on its way to one.
+    /// The request's slot belongs to another group, or is moving to one.
     Moved,
 }
 
@@ -150,39 +152,39 @@ impl Code {
         }
     }
 
-    /// The usual status of an answer with this code. Clients do not decide by a status, because a proxy may
-    /// have set it.
+    /// Returns the usual HTTP status for this code. Clients should not rely on the status, because a proxy
+    /// may have set it.
     pub fn status(self) -> StatusCode {
         self.row().0
     }
 
-    /// What has become of a request that is answered with this code.
+    /// Returns what happened to a request that failed with this code.
     pub fn effect(self) -> Effect {
         self.row().1
     }
 }
 
-/// The body of a node's answer with an error, in JSON.
+/// The JSON body of a node's error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ErrorBody {
-    /// The kind.
+    /// The kind of error.
     pub code: Code,
-    /// What happened and what to do, in a sentence.
+    /// A sentence that says what happened and what to do.
     pub message: String,
-    /// The address of the leader, where it is known and is not the answering node.
+    /// The leader's address, if the leader is known and is not the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
 }
 
 impl ErrorBody {
-    /// An error that names no leader.
+    /// Creates an error without a leader address.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), leader: None }
     }
 
-    /// The error in the body of an answer. `None` if no node has sent it: proxies may answer in JSON too, but
-    /// with other codes.
+    /// Parses the body of an error response. Returns `None` if it did not come from a node: proxies may also
+    /// respond with JSON, but they use different codes.
     pub fn of(body: &[u8]) -> Option<Self> {
         serde_json::from_slice(body).ok()
     }

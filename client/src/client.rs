@@ -40,8 +40,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// The pause before the next node is asked.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Uses an application from a process that is no node of its cluster. The nodes must have been
-/// built with `serve_clients()`.
+/// A client for an application, for use in processes outside the cluster. The nodes must be built with
+/// `serve_clients()`.
 ///
 /// ```no_run
 /// use openraft_client::{App, Client, Consistency};
@@ -65,12 +65,12 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// # }
 /// ```
 ///
-/// It finds the leader by itself, and goes on with another node if one does not answer. It is cheap to clone,
-/// and all clones share their connections.
+/// The client finds the leader automatically, and fails over to another node if one does not respond. It is
+/// cheap to clone, and clones share their connections.
 ///
-/// It stays with the cluster that has served it first, and passes over the nodes of any other. If that cluster
-/// is restored or recovered, the client logs a warning and follows to the new one. A write that may have taken
-/// effect before then ends with [`WriteError::OutcomeUnknown`].
+/// The client sticks to the first cluster that serves it, and skips nodes of any other. If that cluster is
+/// restored or recovered, the client logs a warning and switches to the new one. A write that may have taken
+/// effect before the switch fails with [`WriteError::OutcomeUnknown`].
 pub struct Client<A: Protocol> {
     exchange: Exchange,
     connect: Arc<dyn Connect>,
@@ -114,11 +114,11 @@ impl<A: Protocol> fmt::Debug for Client<A> {
 }
 
 impl<A: Protocol> Client<A> {
-    /// A client of the cluster with nodes at these addresses, each `"host:port"`. One that answers is enough.
-    /// This opens no connection: the first call does.
+    /// Creates a client for the nodes at these `"host:port"` addresses. Only one of them needs to respond. No
+    /// connection is opened until the first call.
     ///
-    /// An address may be written as `"http://host:port"` or `"https://host:port"`. With the latter, every
-    /// call fails unless the client is given [certificates](Self::tls).
+    /// An address may also be written as `"http://host:port"` or `"https://host:port"`. With `https`, every
+    /// call fails unless you give the client [certificates](Self::tls).
     pub fn connect<S: Into<String>>(addresses: impl IntoIterator<Item = S>) -> Self {
         let dialer = Arc::new(Dialer::new(None, CONNECT_WITHIN));
         let given: Vec<String> = addresses.into_iter().map(Into::into).collect();
@@ -139,8 +139,7 @@ impl<A: Protocol> Client<A> {
         }
     }
 
-    /// Encrypts the connections with mutual TLS (mTLS), as the nodes require it with
-    /// `NodeBuilder::tls`.
+    /// Secures connections with mutual TLS (mTLS). Use this if the nodes are built with `NodeBuilder::tls`.
     #[doc(alias("mTLS", "mutual TLS"))]
     #[must_use]
     pub fn tls(self, tls: Tls) -> Self {
@@ -148,8 +147,8 @@ impl<A: Protocol> Client<A> {
         self.through(env, Arc::new(Dialer::new(Some(tls), CONNECT_WITHIN)))
     }
 
-    /// Takes time and tasks from `env`, and connections from `connect`: for example from a `Dialer` with a
-    /// [`Resolver`](crate::Resolver) of your own. This replaces an earlier [`tls`](Self::tls).
+    /// Uses `env` for time and tasks, and `connect` for connections, such as a `Dialer` with a custom
+    /// [`Resolver`](crate::Resolver). This overrides any earlier call to [`tls`](Self::tls).
     #[must_use]
     pub fn through(self, env: Env, connect: Arc<dyn Connect>) -> Self {
         let exchange =
@@ -158,18 +157,22 @@ impl<A: Protocol> Client<A> {
         Self { exchange, connect, route: routes.of(self.route.group), routes, lacks_tls: false, ..self }
     }
 
-    /// A client of another group (shard), with the same connections and settings. Any node passes its calls on to
-    /// a group of the cluster's plan. Of any other group, one of its addresses must have a replica. This is cheap: all clients that come
-    /// from one [`connect`](Self::connect) share the leader and the sessions of each group.
+    /// Returns a client for another group (shard), with the same connections and settings. If the group is in
+    /// the cluster's plan, any node forwards calls to it. Otherwise one of the client's addresses must host a
+    /// replica of the group.
+    ///
+    /// This is cheap: all clients derived from one [`connect`](Self::connect) share each group's known leader
+    /// and sessions.
     #[doc(alias = "shard")]
     #[must_use]
     pub fn group(&self, group: u64) -> Self {
         Self { route: self.routes.of(group), slot: None, names_group: true, ..self.clone() }
     }
 
-    /// A client of the group that the cluster's plan gives the [slot](crate::slot_of) of `key`. This is as cheap as
-    /// [`group`](Self::group). In a cluster without a plan, its calls are refused. If the application [has keys](Protocol::keys),
-    /// writes and reads find their group without this.
+    /// Returns a client for the group that owns the [slot](crate::slot_of) of `key` in the cluster's plan.
+    /// This is as cheap as [`group`](Self::group). If the cluster has no plan, the client's calls are
+    /// refused. If the application [has keys](Protocol::keys), writes and reads are routed automatically and
+    /// do not need this.
     ///
     /// ```no_run
     /// # use openraft_client::{Client, Protocol, WriteError};
@@ -183,15 +186,16 @@ impl<A: Protocol> Client<A> {
         Self { slot: Some(slot_of(key.as_ref())), names_group: false, ..self.clone() }
     }
 
-    /// The group of each slot: for work on all groups, and to sort many keys by their groups. The client asks a node
-    /// once, and again when one says that a slot has moved. If the application has [keys](Protocol::keys), each call asks: groups may
-    /// split at any time, so prefer [`list`](Self::list) to asking each group.
+    /// Returns the map from slots to groups, which is useful for visiting every group or batching keys by
+    /// group. The client caches the map until a node reports that a slot has moved. If the application has
+    /// [keys](Protocol::keys), every call fetches it again. Groups can then split at any time, so prefer
+    /// [`list`](Self::list) to querying each group.
     ///
     /// # Errors
-    /// If no node answers in time, or the cluster has no plan.
+    /// Fails if no node responds in time, or if the cluster has no plan.
     ///
     /// # Cancellation
-    /// The future may be dropped at any time.
+    /// The future can safely be dropped at any time.
     pub async fn slots(&self) -> Result<SlotMap, ReadError> {
         if A::keys().is_some() {
             self.routes.forget_slots();
@@ -232,8 +236,8 @@ impl<A: Protocol> Client<A> {
         }
     }
 
-    /// One page of the rows of a slotted table, over all groups. The application must [allow it](crate::Keys::listed).
-    /// The pages are [no single instant](Page).
+    /// Returns one page of a slotted table's rows, across all groups. The application must [allow
+    /// this](crate::Keys::listed). The pages are [not a point-in-time snapshot](Page).
     ///
     /// ```no_run
     /// # use openraft_client::{Client, Listing, Protocol, ReadError};
@@ -249,45 +253,44 @@ impl<A: Protocol> Client<A> {
     /// ```
     ///
     /// # Errors
-    /// Like [`read`](Self::read). The same page may be asked for again.
+    /// Fails like [`read`](Self::read). It is safe to request the same page again.
     ///
     /// # Cancellation
-    /// The future may be dropped at any time.
+    /// The future can safely be dropped at any time.
     pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
         let body = postcard::to_stdvec(listing).unwrap_or_default().into();
         let answer = self.group(0).look_here("list", body, self.env().now() + self.within).await?;
         values::decode(&answer).map_err(|reason| ReadError::Refused { reason })
     }
 
-    /// Sends this token, as the nodes require it with `NodeBuilder::token`.
+    /// Sends this token with every request. Use this if the nodes are built with `NodeBuilder::token`.
     #[must_use]
     pub fn token(self, token: Token) -> Self {
         Self { exchange: self.exchange.with_token(Some(token.clone())), token: Some(token), ..self }
     }
 
-    /// Sets how long each call may take, up to a year. Default: 10 seconds.
+    /// Sets the timeout for each call. The default is 10 seconds, and the maximum is one year.
     #[must_use]
     pub fn within(self, within: Duration) -> Self {
         Self { within: within.min(LONGEST), ..self }
     }
 
-    /// Lets [`write`](Self::write) fail with [`WriteError::NoSessions`] if the cluster has no sessions. By
-    /// default, the client then logs a warning once a minute, and writes without one.
+    /// Makes [`write`](Self::write) fail with [`WriteError::NoSessions`] if the cluster does not support
+    /// sessions. By default, the client writes without a session instead, and logs a warning once a minute.
     #[must_use]
     pub fn require_sessions(self) -> Self {
         Self { requires_sessions: true, ..self }
     }
 
-    /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied
-    /// it.
+    /// Writes a command and returns its reply. On success, the command is durable on a quorum, and the leader
+    /// has applied it.
     ///
-    /// The command takes effect once, however often the client must send it: it does so until the time is
-    /// over, in a session that the nodes know. If the cluster has a
-    /// [version](openraft_engine::ClusterVersion::SESSIONS) without sessions, the client does not repeat a
-    /// command that may have been proposed.
+    /// The client retries until the call times out, using a session so that the command takes effect only
+    /// once, however often it is sent. If the [cluster version](openraft_engine::ClusterVersion::SESSIONS)
+    /// does not support sessions, the client never retries a command that may have been proposed.
     ///
     /// # Errors
-    /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
+    /// The [`WriteError`] tells you whether nothing was written or the outcome is unknown.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
@@ -387,13 +390,13 @@ impl<A: Protocol> Client<A> {
         }
     }
 
-    /// Asks the state of a node, as soon as that is as new as `consistency` requires.
+    /// Runs a query on a node, once that node's state is as fresh as `consistency` requires.
     ///
     /// # Errors
-    /// If no node answers in time, or if the nodes refuse the query.
+    /// Fails if no node responds in time, or if the nodes refuse the query.
     ///
     /// # Cancellation
-    /// The future may be dropped at any time.
+    /// The future can safely be dropped at any time.
     pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError>
     where
         A::Query: Serialize,
@@ -412,9 +415,9 @@ impl<A: Protocol> Client<A> {
         values::decode(&answer).map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)))
     }
 
-    /// Waits until an entry after `index` is applied, and returns the index of the last one that is. A
-    /// linearizable read then sees it. For a watch, keep the events in the state, and read the new ones after each
-    /// call:
+    /// Waits until an entry after `index` has been applied, and returns the last applied index. A subsequent
+    /// linearizable read sees that entry. To implement a watch, store events in the state and read the new
+    /// ones after each call:
     ///
     /// ```no_run
     /// # use openraft_client::{Client, Consistency, Protocol, ReadError};
@@ -430,15 +433,16 @@ impl<A: Protocol> Client<A> {
     /// # }
     /// ```
     ///
-    /// This may take any time. It goes on with another node if one is cut off or shuts down. A client of a [`key`](Self::key) follows
-    /// its slot, and then gets numbers that go on rising, in the place of the indexes of one group.
+    /// This can wait indefinitely, and fails over to another node if one is partitioned or shuts down. A
+    /// client for a [`key`](Self::key) follows its slot between groups, so it gets numbers that keep
+    /// increasing across moves instead of one group's log indexes.
     ///
     /// # Errors
-    /// If no node with a leader answers for as long as [a call may take](Self::within). It is
-    /// [`ReadError::HistoryCut`] if a restore or a recovery has lost the entry at `index`.
+    /// Fails if no node that has a leader responds within the [call timeout](Self::within). Returns
+    /// [`ReadError::HistoryCut`] if a restore or recovery lost the entry at `index`.
     ///
     /// # Cancellation
-    /// The future may be dropped at any time.
+    /// The future can safely be dropped at any time.
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
         let path = format!("applied?beyond={index}");
         loop {
@@ -511,16 +515,17 @@ impl<A: Protocol> Client<A> {
         tries: &mut Tries,
     ) -> Result<Bytes, ErrorBody> {
         if self.lacks_tls {
-            let message = "an address of the client begins with https://: give the client certificates";
+            let message =
+                "an address starts with https://, but TLS is not configured: give the client certificates";
             return Err(ErrorBody::new(Code::Unauthorized, message));
         }
         let Some(target) = self.target() else {
-            return Err(ErrorBody::new(Code::NotProposed, "the client was given no address"));
+            return Err(ErrorBody::new(Code::NotProposed, "the client has no addresses to connect to"));
         };
         let Known { id: cluster_id, epoch } = self.routes.cluster.known();
         // The new cluster may have the session, and lack the write that an earlier attempt has made in it.
         if tries.session_epoch.is_some_and(|opened_in| opened_in != epoch) {
-            let message = "the cluster was restored or recovered since the session was opened";
+            let message = "the cluster was restored or recovered after the session was opened";
             return Err(ErrorBody::new(Code::SessionOver, message));
         }
         let left = end.since(self.env().now());
@@ -541,7 +546,7 @@ impl<A: Protocol> Client<A> {
             Ok(answer)
                 if answer.status.is_success() && !self.routes.cluster.served(epoch, &answer.headers) =>
             {
-                (Effect::Unknown, "is in another cluster than the one that this client uses".to_owned())
+                (Effect::Unknown, "belongs to a different cluster than the one this client uses".to_owned())
             }
             Ok(answer) => {
                 let leader = answer.headers.get(LEADER_HEADER).and_then(|leader| leader.to_str().ok());
@@ -555,10 +560,12 @@ impl<A: Protocol> Client<A> {
                 if let Some(mut error) = refusal(&target, &answer) {
                     match (path, error.code) {
                         ("slots", Code::UnknownRoute) => {
-                            error.message += ". If its program does, it needs release 0.3.0 or later for keys"
+                            error.message +=
+                                ". If the application already does, keys require release 0.3.0 or later"
                         }
                         ("list", Code::UnknownRoute) => {
-                            error.message += ". If its program does, it needs release 0.4.0 or later to list"
+                            error.message +=
+                                ". If the application already does, listing requires release 0.4.0 or later"
                         }
                         _ => {}
                     }
@@ -580,7 +587,8 @@ impl<A: Protocol> Client<A> {
                 }
                 // A proxy may say this after the node has carried out the request.
                 let what = format!(
-                    "answered {}, which is not a node's answer: does a node of this program run there?",
+                    "answered {}, which is not a node's response: is a node of this application running \
+                     there?",
                     answer.status
                 );
                 (Effect::Unknown, what)
@@ -690,7 +698,8 @@ fn refusal(target: &str, answer: &Answer) -> Option<ErrorBody> {
     }
     let mut error = ErrorBody::of(&answer.body)?;
     if error.code == Code::UnknownRoute {
-        error.message = format!("{target} serves no clients: call serve_clients() when the node is built");
+        error.message =
+            format!("{target} does not serve clients: call serve_clients() when building the node");
     }
     Some(error)
 }

@@ -58,7 +58,8 @@ impl Cluster {
             tracing::warn!(
                 ?old,
                 ?new,
-                "the cluster was restored or recovered, and may lack acknowledged writes: the client goes on with the new one"
+                "the cluster was restored or recovered and may have lost acknowledged writes; switching to \
+                 the new cluster"
             );
         }
     }

@@ -6,74 +6,77 @@ use openraft_adapters::Fatal;
 
 use crate::api::{Code, Effect, ErrorBody};
 
-/// Why a write has no reply. Only after [`OutcomeUnknown`](WriteError::OutcomeUnknown) may it still take
-/// effect, and only after [`ReplyDropped`](WriteError::ReplyDropped) has it certainly taken effect.
+/// The error returned by a write. The write can still take effect only after
+/// [`OutcomeUnknown`](WriteError::OutcomeUnknown), and is known to have taken effect only after
+/// [`ReplyDropped`](WriteError::ReplyDropped).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// Certainly not written: it is safe to try again.
+    /// Nothing was written, and it is safe to retry.
     #[error("nothing was written: {reason}; it is safe to try again")]
     NotWritten {
-        /// Why.
+        /// Why the request failed.
         reason: String,
     },
-    /// Certainly not written, because the cluster has too much to do. Try again after a pause.
+    /// Nothing was written, because the cluster is overloaded. Retry after a pause.
     #[error("nothing was written: {reason}")]
     Overloaded {
         /// Which limit was reached.
         reason: String,
     },
-    /// Certainly not written, and trying again does not help.
+    /// Nothing was written, and retrying will not help.
     #[error("nothing was written: {reason}")]
     Refused {
-        /// Why.
+        /// Why the request failed.
         reason: String,
     },
-    /// It was proposed, or may have been. It may have taken effect, may take effect later, or never.
+    /// The write was or may have been proposed. It may have taken effect, may do so later, or may never do
+    /// so.
     #[error("the outcome is unknown: {reason}")]
     OutcomeUnknown {
-        /// What happened.
+        /// Why the outcome is unknown.
         reason: String,
     },
-    /// A write in a client session: certainly not written by this call, because the session has expired or a
-    /// later write of it came first. Open another session. If an earlier call had an unknown outcome, the
-    /// outcome stays unknown.
+    /// This call wrote nothing, because its client session has expired or a later write in the session was
+    /// executed first. Open a new session. If an earlier attempt had an unknown outcome, it remains unknown.
     #[error("nothing was written: {reason}")]
     SessionOver {
         /// What happened to the session.
         reason: String,
     },
-    /// A write in a client session: it took effect in an earlier call, and its reply is no longer kept.
-    #[error("the write has taken effect before, and its reply is no longer kept")]
+    /// The write took effect in an earlier call in the same client session, and its reply is no longer
+    /// available.
+    #[error("the write has already taken effect, and its reply is no longer available")]
     ReplyDropped,
-    /// Certainly not written: this cluster has no client sessions.
+    /// Nothing was written, because the cluster does not support client sessions.
     #[error("nothing was written: {reason}")]
     NoSessions {
-        /// Why not, and what to do.
+        /// Why sessions are unavailable, and what to do.
         reason: String,
     },
-    /// Certainly not written: this node is in no cluster and will not come into one by itself. It was
-    /// removed, its `join` was refused, or its directory belongs to another cluster.
+    /// Nothing was written, because this node is not in a cluster and will not join one without intervention.
+    /// It was removed, its `join` was refused, or its directory belongs to another cluster.
     #[error("nothing was written: this node is not a member of its cluster: {reason}")]
     NoMember {
-        /// Why, and what to do.
+        /// The cause, and what to do about it.
         reason: String,
     },
     /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Fatal),
-    /// Certainly not written, also by no earlier call with the same number in a session: the group that was named does not serve
-    /// the [key](crate::Protocol::keys) now. A call that names no group follows the key by itself.
+    /// The specified group does not currently serve the [key](crate::Protocol::keys). Nothing was written,
+    /// either by this call or by an earlier one with the same session and sequence number. Calls that do not
+    /// specify a group follow the key automatically.
     #[error("nothing was written: {reason}")]
     Moved {
-        /// Why.
+        /// Why the request failed.
         reason: String,
     },
 }
 
 impl WriteError {
-    /// The code with which a node answers this error. Its [`effect`](Code::effect) says whether the write may
-    /// have taken effect, also for errors that later releases add.
+    /// Returns the code that a node responds with for this error. Its [`effect`](Code::effect) tells you
+    /// whether the write may have taken effect, even for variants added in later releases.
     pub fn code(&self) -> Code {
         match self {
             Self::NotWritten { .. } => Code::NotProposed,
@@ -89,7 +92,8 @@ impl WriteError {
         }
     }
 
-    /// Why the write has failed, without the words that its [`code`](Self::code) stands for.
+    /// Returns the reason for the failure, without the standard wording that its [`code`](Self::code)
+    /// implies.
     pub fn into_reason(self) -> String {
         match self {
             Self::NotWritten { reason }
@@ -114,14 +118,14 @@ impl WriteError {
             | (_, error @ (Self::ReplyDropped | Self::OutcomeUnknown { .. } | Self::Moved { .. })) => error,
             (Some(earlier), error) => {
                 let then = error.into_reason();
-                let reason = if then == earlier { earlier } else { format!("{earlier}; and then: {then}") };
+                let reason = if then == earlier { earlier } else { format!("{earlier}; then: {then}") };
                 Self::OutcomeUnknown { reason }
             }
         }
     }
 }
 
-/// What the error of another node means for a write.
+/// Converts another node's error response into a write error.
 impl From<ErrorBody> for WriteError {
     fn from(ErrorBody { code, message: reason, .. }: ErrorBody) -> Self {
         match (code, code.effect()) {
@@ -136,59 +140,61 @@ impl From<ErrorBody> for WriteError {
     }
 }
 
-/// Why a read has no answer.
+/// The error returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// No leader answered in time.
+    /// No leader confirmed the read in time.
     #[error(
         "no leader confirmed the read within {} s: {reason}; Consistency::Stale needs no leader",
         within.as_secs_f64()
     )]
     NotConfirmed {
-        /// For how long it was tried.
+        /// How long the read was attempted.
         within: Duration,
-        /// Why.
+        /// Why the request failed.
         reason: String,
     },
-    /// This node is in no cluster and will not get into one by itself. So nobody can tell it whether its
-    /// state is new enough.
-    #[error("this node is not a member of its cluster: {reason}; Consistency::Stale reads what it has")]
+    /// This node is not in a cluster and will not join one without intervention, so it cannot confirm that
+    /// its state is fresh enough.
+    #[error(
+        "this node is not a member of its cluster: {reason}; use Consistency::Stale to read its local state"
+    )]
     NoMember {
-        /// Why, and what to do.
+        /// The cause, and what to do about it.
         reason: String,
     },
-    /// The nodes refuse the query, or the [`Client`](crate::Client). Trying again does not
-    /// help.
+    /// The nodes refused the query or the [`Client`](crate::Client). Retrying will not help.
     #[error("the read was refused: {reason}")]
     Refused {
-        /// Why, and what to do.
+        /// The cause, and what to do about it.
         reason: String,
     },
     /// The read asked for a lease, but `lease_reads` is off in this node's configuration.
     #[error(
-        "a lease read was requested, but lease reads are off: where no machine is ever suspended or moved while it \
-         runs, set lease_reads in the config() of every node; else read with Consistency::Linearizable"
+        "a lease read was requested, but lease reads are off: use Consistency::Linearizable, or, if no \
+         machine is ever suspended or live-migrated, set lease_reads in every node's config()"
     )]
     LeasesOff,
     /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Fatal),
-    /// A watcher has seen entries that are lost. It must read the state anew, and wait from the index 0. If a node of
-    /// release 0.3.0 has passed its request on, a [`Client`](crate::Client) gets [`Refused`](Self::Refused) instead.
-    #[error("{0}: what this watcher has seen in between is lost, so read the state anew")]
+    /// Entries that a watcher has seen were lost. It must read the state again and resume waiting from index
+    /// 0. If a node on release 0.3.0 forwarded the request, a [`Client`](crate::Client) gets
+    /// [`Refused`](Self::Refused) instead.
+    #[error("{0}: the changes that this watcher saw in between are lost, so read the state again")]
     HistoryCut(openraft_adapters::HistoryCut),
-    /// This node cannot answer now, for example because it fetches its state. Another one may.
+    /// This node cannot answer right now, for example because it is fetching its state. Try another node.
     #[error("this node cannot answer now: {reason}")]
     Unavailable {
-        /// Why.
+        /// Why the request failed.
         reason: String,
     },
-    /// The group that was named does not serve the [key](crate::Protocol::keys) now. A call that names no group follows the
-    /// key by itself.
+    /// The specified group does not currently serve the [key](crate::Protocol::keys). Calls that do not
+    /// specify a group follow the key automatically.
     #[error("{reason}")]
     Moved {
-        /// Why.
+        /// Why the request failed.
         reason: String,
     },
 }
@@ -213,7 +219,7 @@ mod tests {
             assert_eq!(error.clone().after(None), error);
             let after = error.after(Some("no answer came".to_owned()));
             assert!(
-                matches!(&after, WriteError::OutcomeUnknown { reason } if reason.starts_with("no answer came; and then: ")),
+                matches!(&after, WriteError::OutcomeUnknown { reason } if reason.starts_with("no answer came; then: ")),
                 "{after:?}"
             );
         }

@@ -1,8 +1,8 @@
-//! One request to one node, and its answer. If there is none, the error says whether the request may have
-//! arrived.
+//! Sends a single request to a single node. If there is no response, the error says whether the request may
+//! have arrived.
 //!
-//! An [`Exchange`] takes its connections from [`Connect`], and its time and tasks from an [`Env`]. It never
-//! sends a request again that a node may have carried out.
+//! An [`Exchange`] gets its connections from [`Connect`], and its time and tasks from an [`Env`]. It never
+//! resends a request that a node may have executed.
 
 mod connect;
 mod liveness;
@@ -49,15 +49,15 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Connections {
-    /// HTTP/2: all requests to a node share one connection. It is closed if the node falls silent.
+    /// HTTP/2: all requests to a node share one connection, which is closed if the node becomes unresponsive.
     Shared,
-    /// HTTP/1.1: a request has a connection for itself, which then stays open for later ones.
+    /// HTTP/1.1: each request has a connection to itself, which then stays open for reuse.
     Reused,
-    /// HTTP/1.1: every request opens a connection, and so reaches the process that listens now.
+    /// HTTP/1.1: each request opens a new connection, so it reaches whichever process is listening now.
     Fresh,
 }
 
-/// A request, without the node to which it goes.
+/// A request that can be sent to any node.
 #[derive(Clone, Debug)]
 pub struct Request {
     method: Method,
@@ -67,7 +67,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request without headers and body. `path` may have a query.
+    /// Creates a request with no headers and an empty body. `path` may include a query string.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), headers: HeaderMap::new(), body: Bytes::new() }
     }
@@ -75,7 +75,7 @@ impl Request {
     /// Sets a header.
     ///
     /// # Panics
-    /// If `name` is not the name of a header in lower case.
+    /// Panics if `name` is not a valid lowercase header name.
     #[must_use]
     pub fn header(mut self, name: &'static str, value: HeaderValue) -> Self {
         self.headers.insert(HeaderName::from_static(name), value);
@@ -93,52 +93,53 @@ impl Request {
     }
 }
 
-/// A whole answer, of a node or of whatever else listens at its address.
+/// A complete response, from a node or from whatever else is listening at its address.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Answer {
-    /// The status.
+    /// The HTTP status code.
     pub status: StatusCode,
-    /// The headers.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// The body.
+    /// The response body.
     pub body: Bytes,
 }
 
 impl Answer {
-    /// Whether a node has refused the request because it came in plain text.
+    /// Returns whether a node refused the request because it was sent in plain text.
     pub fn requires_tls(&self) -> bool {
         self.headers.contains_key(REQUIRES_TLS_HEADER)
     }
 
-    /// Whether a node has refused the request because it lacks the node's token.
+    /// Returns whether a node refused the request because it lacked the node's token.
     pub fn requires_token(&self) -> bool {
         self.status == StatusCode::UNAUTHORIZED
             && self.headers.get(WWW_AUTHENTICATE).is_some_and(|challenge| challenge == TOKEN_CHALLENGE)
     }
 }
 
-/// Why a request has no answer. The text follows the name of the node, as in "10.0.0.1:7000 cannot be
-/// reached: …".
+/// The reason that a request got no response. The message is meant to follow the node's name, as in
+/// "10.0.0.1:7000 cannot be reached: …".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoAnswer {
-    /// There was no connection, so nothing was sent.
+    /// No connection was made, so nothing was sent.
     #[error("cannot be reached: {0}")]
     NotSent(String),
-    /// The request may have arrived. Then the connection broke, or the answer cannot be read.
+    /// The connection broke or the response could not be read. The request may have arrived.
     #[error("gave no answer: {0}")]
     Broken(String),
-    /// The request may have arrived, and this time has passed without a whole answer.
+    /// No complete response came within this time. The request may have arrived.
     #[error("gave no answer within {}", HumanTime(*.0))]
     Silent(Duration),
-    /// The request has arrived. Its answer has so many bytes, and was not read; see [`Exchange::with_answer_memory`].
-    #[error("has an answer of {0} bytes, and other answers take the memory for it: try again after a pause")]
+    /// The request arrived, but there was no memory to read its response of this many bytes. See
+    /// [`Exchange::with_answer_memory`].
+    #[error("sent a response of {0} bytes, but other responses are using the memory for it: try again later")]
     NoRoom(u64),
 }
 
 impl NoAnswer {
-    /// What has become of the request.
+    /// Returns what happened to the request.
     pub fn effect(&self) -> Effect {
         match self {
             Self::NotSent(_) => Effect::NotTaken,
@@ -147,7 +148,7 @@ impl NoAnswer {
     }
 }
 
-/// Sends requests to nodes. It is cheap to clone, and all clones share their connections.
+/// Sends requests to nodes. It is cheap to clone, and clones share their connections.
 #[derive(Clone)]
 pub struct Exchange {
     pool: Arc<Client<Connector, Full<Bytes>>>,
@@ -167,7 +168,7 @@ impl fmt::Debug for Exchange {
 }
 
 impl Exchange {
-    /// This opens no connection: the first request to a node does.
+    /// Creates an exchange. It does not connect to a node until the first request for that node.
     pub fn new(env: Env, connect: Arc<dyn Connect>, connections: Connections) -> Self {
         let runtime = Runtime::new(env.clone());
         let mut pool = Client::builder(runtime.clone());
@@ -200,14 +201,14 @@ impl Exchange {
         Self { token, ..self }
     }
 
-    /// Sets the size of the largest answer that is read. Default: 64 MiB.
+    /// Sets the maximum size of a response body, in bytes. The default is 64 MiB.
     #[must_use]
     pub fn with_max_answer_bytes(self, max_answer_bytes: usize) -> Self {
         Self { max_answer_bytes, ..self }
     }
 
-    /// Calls `reserve` with the size of each answer before it is read, and keeps the result while it is. With `None`, the
-    /// request fails with [`NoAnswer::NoRoom`].
+    /// Calls `reserve` with each response's size in bytes before reading it, and holds the returned guard
+    /// until the read finishes. If `reserve` returns `None`, the request fails with [`NoAnswer::NoRoom`].
     #[must_use]
     pub fn with_answer_memory(
         self,
@@ -216,15 +217,16 @@ impl Exchange {
         Self { reserve: Some(Arc::new(reserve)), ..self }
     }
 
-    /// The clock by which this waits.
+    /// Returns the environment whose clock is used for timeouts.
     pub fn env(&self) -> &Env {
         &self.env
     }
 
-    /// Sends `request` to `target`, as `host:port`, and reads the answer, all `within` this time.
+    /// Sends `request` to `target` (`host:port`) and reads the response. The timeout `within` covers the
+    /// whole call, including connecting.
     ///
     /// # Errors
-    /// If there is no whole answer. An answer with an error is no error here.
+    /// Fails if no complete response arrives. A response with an error status is returned as `Ok`.
     ///
     /// # Cancellation
     /// If the future is dropped, the request may still arrive.
@@ -235,17 +237,17 @@ impl Exchange {
             Ok(answer) => answer,
             // A request gets its connection before its first byte is written, and has now been dropped.
             Err(_) if connection.connection_metadata().is_none() => {
-                Err(NoAnswer::NotSent(format!("no connection was made within {}", HumanTime(within))))
+                Err(NoAnswer::NotSent(format!("the connection timed out after {}", HumanTime(within))))
             }
             Err(_) => Err(NoAnswer::Silent(within)),
         }
     }
 
-    /// Like [`ask`](Self::ask), but the time begins when there is a connection. Before that, the limits of
-    /// [`Connect`] apply.
+    /// Like [`ask`](Self::ask), but the timeout only starts once there is a connection. Until then, the
+    /// limits of [`Connect`] apply.
     ///
     /// # Errors
-    /// Like [`ask`](Self::ask).
+    /// Fails like [`ask`](Self::ask).
     pub async fn ask_once_connected(
         &self,
         target: &str,
@@ -287,11 +289,11 @@ impl Exchange {
         }
     }
 
-    /// Sends `request` to `target`, and returns the answer before its body was read. There is no limit of
-    /// time or size.
+    /// Sends `request` to `target`, and returns the response without reading its body. There is no time or
+    /// size limit.
     ///
     /// # Errors
-    /// If no answer begins.
+    /// Fails if the response headers do not arrive.
     pub async fn open(&self, target: &str, request: Request) -> Result<Response<Incoming>, NoAnswer> {
         self.head(self.addressed(target, request)?).await
     }
@@ -299,7 +301,7 @@ impl Exchange {
     fn addressed(&self, target: &str, request: Request) -> Result<hyper::Request<Full<Bytes>>, NoAnswer> {
         let Request { method, path, mut headers, body } = request;
         let uri = format!("http://{target}{path}").parse();
-        let uri = uri.map_err(|error| NoAnswer::NotSent(format!("it is not an address: {error}")))?;
+        let uri = uri.map_err(|error| NoAnswer::NotSent(format!("the address is invalid: {error}")))?;
         if let Some(token) = &self.token {
             headers.insert(AUTHORIZATION, token.authorization());
         }
@@ -327,7 +329,7 @@ impl Exchange {
             .map(|reserve| reserve(bytes as usize).ok_or(NoAnswer::NoRoom(bytes)))
             .transpose()?;
         let body = Limited::new(body, self.max_answer_bytes).collect().await;
-        let body = body.map_err(|error| NoAnswer::Broken(format!("it is incomplete: {error}")))?;
+        let body = body.map_err(|error| NoAnswer::Broken(format!("the response is incomplete: {error}")))?;
         Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
     }
 }

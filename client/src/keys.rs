@@ -7,25 +7,25 @@ use serde::de::DeserializeOwned;
 
 use crate::{Protocol, slot_of, values};
 
-/// The key by which a command or a query is routed: its bucket, directory or tenant, for example. Only its
-/// [slot](slot_of) is kept.
+/// The key that routes a command or query, such as its bucket, directory or tenant. Only the key's
+/// [slot](slot_of) is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(alias("shard key", "partition key", "routing key"))]
 pub struct Key(u16);
 
 impl Key {
-    /// The key with these bytes.
+    /// Creates a key from these bytes.
     pub fn of(bytes: impl AsRef<[u8]>) -> Self {
         Self(slot_of(bytes.as_ref()))
     }
 
-    /// Its slot.
+    /// Returns the key's slot.
     pub fn slot(self) -> u16 {
         self.0
     }
 }
 
-/// What [`Protocol::keys`] returns: the key of each command and of each query.
+/// The functions that extract the key from each command and query, as returned by [`Protocol::keys`].
 ///
 /// ```
 /// use openraft_client::{Key, Keys, Protocol};
@@ -76,10 +76,12 @@ impl<A: Protocol> fmt::Debug for Keys<A> {
 }
 
 impl<A: Protocol> Keys<A> {
-    /// Each function returns `None` for a request that is about a whole group. The caller of such a one must name the group.
+    /// Creates the key extractors. Each returns `None` for a request that concerns a whole group, in which
+    /// case the caller must specify the group.
     ///
-    /// Every replica calls `of_command` when it applies a command. So it must give a command the same key on every node, in
-    /// every later version of your program too. Queries and answers travel between nodes in postcard.
+    /// Every replica calls `of_command` when it applies a command, so it must return the same key on every
+    /// node and in every later version of your application. Queries and answers are encoded with postcard
+    /// when they travel between nodes.
     pub fn new(of_command: fn(&A::Command) -> Option<Key>, of_query: fn(&A::Query) -> Option<Key>) -> Self
     where
         A::Query: Serialize + DeserializeOwned,
@@ -88,23 +90,24 @@ impl<A: Protocol> Keys<A> {
         Self { of_command, of_query, listed: &[], queries: Codec::new(), answers: Codec::new() }
     }
 
-    /// Lets every client [list](crate::Client::list) all rows of the slotted tables with these names. Default: none.
+    /// Allows any client to [list](crate::Client::list) all rows of the named slotted tables. By default, no
+    /// table can be listed.
     #[must_use]
     pub fn listed(self, tables: &'static [&'static str]) -> Self {
         Self { listed: tables, ..self }
     }
 
-    /// The key of a command.
+    /// Returns the key of a command, if it has one.
     pub fn of_command(&self, command: &A::Command) -> Option<Key> {
         (self.of_command)(command)
     }
 
-    /// The key of a query.
+    /// Returns the key of a query, if it has one.
     pub fn of_query(&self, query: &A::Query) -> Option<Key> {
         (self.of_query)(query)
     }
 
-    /// The same functions, for another type with the same messages.
+    /// Reuses these functions for another type that has the same messages.
     pub fn for_type<B>(self) -> Keys<B>
     where
         B: Protocol<Command = A::Command, Query = A::Query, Answer = A::Answer>,
@@ -131,7 +134,7 @@ impl<A: Protocol> Keys<A> {
 pub fn one_slot(named: Option<u16>, key: Option<Key>) -> Result<Option<u16>, String> {
     match (named, key.map(Key::slot)) {
         (Some(named), Some(own)) if named != own => Err(format!(
-            "the request is sent to the slot {named}, and its own key has the slot {own}: name no key"
+            "the request was sent to slot {named}, but its own key is in slot {own}: do not specify a key"
         )),
         (named, own) => Ok(named.or(own)),
     }

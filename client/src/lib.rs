@@ -1,4 +1,4 @@
-//! Uses an application of `openraft-node` from a process that is no node of its cluster.
+//! A client for applications built with `openraft-node`, for use in processes outside the cluster.
 //!
 //! ```no_run
 //! use openraft_client::{App, Client, Consistency, LogId};
@@ -31,20 +31,22 @@
 //! # }
 //! ```
 //!
-//! Keep the type that implements [`App`] in a library that nodes and clients share. `openraft-node` has
-//! everything that is here under the same names, so that library needs this package only.
+//! Put the type that implements [`App`] in a library that nodes and clients share. `openraft-node` re-exports
+//! everything here under the same names, so that library only needs to depend on this crate.
 //!
 //! # Layout
 //!
-//! - [`App`]: the application; [`Protocol`]: its messages alone; [`Consistency`]: how new its state must be
-//!   for a query.
-//! - [`Client`]: finds the leader, and repeats what has no answer. `sessions` makes this safe, `attempts`
-//!   decides what may be sent again, `targets` and `suspects` to which node, and `cluster` whose answers count.
-//! - [`Keys`]: the key of a request. [`slot_of`], [`SlotMap`]: the group of a key. [`Listing`]: the rows of all groups.
-//! - [`WriteError`], [`ReadError`]: what goes wrong, and whether a command may have been carried out.
-//! - [`Token`], [`Tls`]: how a client shows that it may ask.
-//! - [`api`]: paths, headers and error codes. [`exchange`]: one request and its answer. `values`: how
-//!   commands and replies are encoded. Nodes and the operator's commands use these as well.
+//! - [`App`] is the application, and [`Protocol`] is just its message types. [`Consistency`] sets how fresh
+//!   the state must be for a query.
+//! - [`Client`] finds the leader and retries unanswered requests. Internally, `sessions` makes retries safe,
+//!   `attempts` decides what may be retried, `targets` and `suspects` choose the node, and `cluster` decides
+//!   whose responses to accept.
+//! - [`Keys`] extracts a request's key, and [`slot_of`] and [`SlotMap`] map the key to its group. [`Listing`]
+//!   scans a table across all groups.
+//! - [`WriteError`] and [`ReadError`] report what went wrong, and whether a command may have taken effect.
+//! - [`Token`] and [`Tls`] authenticate the client.
+//! - [`api`] defines the paths, headers and error codes, [`exchange`] sends a single request, and `values`
+//!   encodes commands and replies. Nodes and the admin commands use these too.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 // A program that is no node has no `Env`: for it, this crate makes one from tokio's clock and tasks.
 

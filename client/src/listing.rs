@@ -2,22 +2,23 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What [`Client::list`](crate::Client::list) is asked for.
+/// A request for one page from [`Client::list`](crate::Client::list).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[doc(alias = "scan")]
 pub struct Listing {
     /// The name of a slotted table.
     pub table: String,
-    /// How many rows a page has at most: 1 to 10,000. A page also ends after 1 MiB.
+    /// The maximum number of rows per page, from 1 to 10,000. A page also ends once it reaches 1 MiB.
     pub limit: u32,
-    /// Where the page begins. It is empty at first, and then that of [`Page::next`].
+    /// The cursor at which the page starts. It is empty for the first page, and comes from [`Page::next`]
+    /// after that.
     #[serde(default)]
     pub from: Vec<u8>,
 }
 
 impl Listing {
-    /// The first page of `table`, with 1,000 rows at most.
+    /// Requests the first page of `table`, with up to 1,000 rows.
     pub fn of(table: impl Into<String>) -> Self {
         Self { table: table.into(), limit: 1_000, from: Vec::new() }
     }
@@ -29,16 +30,17 @@ impl Listing {
     }
 }
 
-/// A part of a listing, in the order of slots, and of keys within one routing key.
+/// One page of a listing. Rows are ordered by slot, and by key within each routing key.
 ///
-/// The pages together are no single instant. Each row that exists throughout is in exactly one of them, also while slots
-/// move. One that is written or deleted meanwhile may be there or not.
+/// The pages are not a point-in-time snapshot. Every row that exists for the whole listing appears on exactly
+/// one page, even while slots move. A row that is written or deleted during the listing may or may not
+/// appear.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Page {
-    /// There may be fewer than the limit, or none, although the listing goes on.
+    /// The rows on this page. There may be fewer than the limit, or none, even if more pages follow.
     pub rows: Vec<ListedRow>,
-    /// The request for the next page. `None` after the last.
+    /// The request for the next page, or `None` if this is the last.
     pub next: Option<Listing>,
 }
 
@@ -46,10 +48,10 @@ pub struct Page {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListedRow {
-    /// What its table was given in `of`.
+    /// The routing key that was passed to the table's `of`.
     pub routing_key: Vec<u8>,
-    /// Its key.
+    /// The row's key.
     pub key: Vec<u8>,
-    /// Its value.
+    /// The row's value.
     pub value: Vec<u8>,
 }

@@ -71,7 +71,7 @@ impl Sessions {
         if self.0.lock().none_until.replace(now + ASK_AGAIN).is_none_or(|until| until <= now) {
             tracing::warn!(
                 reason,
-                "the client writes without a session, so it cannot repeat a write that gets no answer"
+                "the client is writing without a session, so it cannot retry a write that gets no response"
             );
         }
     }

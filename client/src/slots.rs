@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use openraft_adapters::slots::{self, SlotSet};
 use serde::{Deserialize, Serialize};
 
-/// How many slots there are: 16,384. This never changes.
+/// The number of slots: 16,384. This will never change.
 pub const SLOTS: u16 = slots::SLOTS;
 
-/// The slot of a key: its CRC-32, as in zlib and gzip, modulo [`SLOTS`]. This never changes.
+/// Returns a key's slot: its CRC-32 (as in zlib and gzip) modulo [`SLOTS`]. This will never change.
 ///
 /// ```
 /// assert_eq!(openraft_client::slot_of(b"123456789"), 14_630);
@@ -17,31 +17,31 @@ pub fn slot_of(key: &[u8]) -> u16 {
     slots::slot_of(key)
 }
 
-/// The shard map: the group of each slot.
+/// The shard map, which assigns each slot to a group.
 #[doc(alias("shard map", "routing table"))]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SlotMap {
-    /// The slots are divided evenly among the groups 1 to this: a slot belongs to the group
+    /// The number of groups that share the slots evenly. Unless it has moved, a slot belongs to group
     /// `1 + slot * groups / 16384`, rounded down.
     pub groups: u16,
-    /// The exceptions: the first and the last slot of a range, and its group.
+    /// The exceptions to the even split, each as the first slot, the last slot (inclusive) and their group.
     pub moved: Vec<(u16, u16, u64)>,
 }
 
 impl SlotMap {
-    /// The slots, divided evenly among the groups 1 to `groups`.
+    /// Creates a map that divides the slots evenly among groups 1 to `groups`.
     pub fn even(groups: u16) -> Self {
         Self { groups, moved: Vec::new() }
     }
 
-    /// The group of a slot.
+    /// Returns the group that owns `slot`.
     pub fn group_of(&self, slot: u16) -> u64 {
         let moved = self.moved.iter().find(|(first, last, _)| (*first..=*last).contains(&slot));
         moved.map_or(1 + u64::from(slot) * u64::from(self.groups) / u64::from(SLOTS), |(_, _, group)| *group)
     }
 
-    /// The slots of each group. A group that is new, or is about to be removed, has none.
+    /// Returns the slots that each group owns. A group that is new or about to be removed owns none.
     pub fn owners(&self) -> BTreeMap<u64, SlotSet> {
         let moved: SlotSet = self.moved.iter().map(|(first, last, _)| *first..=*last).collect();
         let mut owners: BTreeMap<_, _> =

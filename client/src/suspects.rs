@@ -47,7 +47,7 @@ impl Suspects {
         let answer = tokio::select! {
             biased;
             answer = exchange.ask(target, request, within) => answer,
-            () = is_silent(exchange, target), if is_short => Err(NoAnswer::Broken("it shows no sign of life".to_owned())),
+            () = is_silent(exchange, target), if is_short => Err(NoAnswer::Broken("it is unresponsive".to_owned())),
         };
         let mut suspects = self.0.lock();
         match &answer {

@@ -8,33 +8,33 @@ use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use openraft_network_http::TokenSet;
 
-/// A secret that a node shares with its peers, clients and operators. Each request must have it in the header
-/// `Authorization: Bearer TOKEN`. It is the first of a [`TokenSet`].
+/// A secret that a node shares with its peers, clients and operators. Every request must carry it in an
+/// `Authorization: Bearer TOKEN` header. It is the first token of a [`TokenSet`].
 ///
-/// Without TLS it is sent in plain text: whoever can read the network can read the token.
+/// Without TLS the token is sent in plain text, so anyone who can observe the network can read it.
 #[derive(Clone)]
 pub struct Token(TokenSet);
 
-/// Why a file has no token that can be used. The text says which file, and why.
+/// The error for a file without a usable token. Its message names the file and the problem.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TokenError(String);
 
 impl Token {
-    /// Reads a file with a token in each line. The first is sent, and all are accepted.
+    /// Reads a file with one token per line. The first token is sent, and all of them are accepted.
     ///
     /// # Errors
-    /// Like [`TokenSet::open`].
+    /// Fails like [`TokenSet::open`].
     pub fn open(file: impl AsRef<Path>) -> Result<Self, TokenError> {
         TokenSet::open(file.as_ref()).map(Self).map_err(|error| TokenError(error.to_string()))
     }
 
-    /// The value of the header `Authorization` that sends this token.
+    /// Returns the `Authorization` header value that carries this token.
     pub fn authorization(&self) -> HeaderValue {
         self.0.authorization()
     }
 
-    /// Whether a request with these headers has one of the tokens, of whatever role.
+    /// Returns whether these request headers carry one of the tokens, regardless of its role.
     pub fn is_in(&self, headers: &HeaderMap) -> bool {
         self.holder(headers).is_some()
     }

@@ -12,8 +12,8 @@ const UNSUITABLE: &str = "the format is not self-describing, so its types cannot
 /// The error message for a value that does not decode from its own bytes.
 pub fn unreadable<T>(cause: &str) -> String {
     format!(
-        "a value of type {} does not decode from what it was encoded to ({cause}). It is sent and stored in postcard: \
-         {UNSUITABLE}",
+        "a value of type {} cannot be decoded from its own encoding ({cause}). Values are sent and stored \
+         with postcard: {UNSUITABLE}",
         type_name::<T>()
     )
 }
@@ -21,8 +21,8 @@ pub fn unreadable<T>(cause: &str) -> String {
 /// The error message for a peer's command that does not decode on this node.
 pub fn foreign_command<T>(cause: &str) -> String {
     format!(
-        "the leader does not understand the command as {} ({cause}): its program has a different version. Upgrade all nodes \
-         before new commands are used",
+        "the leader cannot decode the command as {} ({cause}): it runs a different version of the \
+         application. Upgrade all nodes before using new commands",
         type_name::<T>()
     )
 }
@@ -30,8 +30,8 @@ pub fn foreign_command<T>(cause: &str) -> String {
 /// The error message for a reply that does not decode here.
 pub fn foreign_reply<T>(cause: &str) -> String {
     format!(
-        "the write took effect, but its reply does not decode as {} ({cause}): the leader's program has a different version, \
-         or the type does not work with postcard ({UNSUITABLE})",
+        "the write took effect, but its reply cannot be decoded as {} ({cause}): the leader runs a different \
+         version of the application, or the type does not work with postcard ({UNSUITABLE})",
         type_name::<T>()
     )
 }
@@ -39,7 +39,8 @@ pub fn foreign_reply<T>(cause: &str) -> String {
 /// The error message for a state that does not decode.
 pub fn foreign_state<T>(cause: &str) -> String {
     format!(
-        "it does not decode as {} ({cause}): the type was changed, or does not work with postcard ({UNSUITABLE})",
+        "it cannot be decoded as {} ({cause}): the type has changed, or does not work with postcard \
+         ({UNSUITABLE})",
         type_name::<T>()
     )
 }

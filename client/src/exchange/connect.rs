@@ -19,12 +19,12 @@ use tower_service::Service;
 
 use super::liveness::{Signs, Watched};
 
-/// The bytes of a connection, in both directions.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
-/// What will be spoken on a connection.
+/// The HTTP version that a connection will use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HttpVersion {
@@ -34,17 +34,17 @@ pub enum HttpVersion {
     Http2,
 }
 
-/// Opens connections to nodes. [`Dialer`] does so with TCP and TLS; a simulation has connections of its own.
+/// Opens connections to nodes. [`Dialer`] uses TCP and TLS, while simulations provide their own connections.
 #[async_trait]
 pub trait Connect: Send + Sync + 'static {
-    /// Connects to `address`, as `host:port`, in a limited time.
+    /// Connects to `address` (`host:port`). Implementations must apply their own timeout.
     ///
     /// # Errors
-    /// Why there is no connection, as a sentence for an operator.
+    /// Returns a sentence that tells an operator why the connection failed.
     async fn connect(&self, address: &str, version: HttpVersion) -> Result<Box<dyn Stream>, String>;
 
-    /// Says that a connection to `address` may be needed soon, so that its name can be looked up meanwhile.
-    /// It does not wait.
+    /// Hints that a connection to `address` may be needed soon, so that its name can be resolved in the
+    /// background. This does not block.
     fn prepare(&self, _address: &str) {}
 }
 

@@ -65,7 +65,7 @@ impl<S> Watched<S> {
             self.tick = self.env.sleep(TICK);
             self.silent += 1;
         }
-        let message = format!("it has shown no sign of life for {}", HumanTime(TICK * SILENT_TICKS));
+        let message = format!("it has been unresponsive for {}", HumanTime(TICK * SILENT_TICKS));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
     }
 

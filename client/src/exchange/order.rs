@@ -67,12 +67,12 @@ fn milliseconds(time: Duration) -> u64 {
 }
 
 impl Exchange {
-    /// Like [`ask`](Self::ask), but the node begins the request only `within` this time, however late it gets
-    /// it. The answer may take `margin` longer. This needs a second round trip. A node of release 0.3.0 or
-    /// earlier begins the request whenever it arrives.
+    /// Like [`ask`](Self::ask), but the node only starts the request `within` this time, however late it
+    /// arrives. The response may take up to `margin` longer. This costs a second round trip. Nodes on release
+    /// 0.3.0 or earlier start the request whenever it arrives.
     ///
     /// # Errors
-    /// Like [`ask`](Self::ask).
+    /// Fails like [`ask`](Self::ask).
     pub async fn order(
         &self,
         target: &str,
@@ -81,7 +81,7 @@ impl Exchange {
         margin: Duration,
     ) -> Result<Answer, NoAnswer> {
         if within.is_zero() {
-            return Err(NoAnswer::NotSent("no time is left".to_owned()));
+            return Err(NoAnswer::NotSent("the deadline has already passed".to_owned()));
         }
         let end = self.env.now() + within;
         let first = request.clone().header(UNTIL_HEADER, HeaderValue::from_static(ASKS_FOR_CLOCK));
@@ -91,7 +91,10 @@ impl Exchange {
         let Some(clock) = clock.and_then(Moment::of) else { return Ok(answer) };
         let left = end.since(self.env.now());
         if left.is_zero() {
-            return Err(NoAnswer::NotSent(format!("it has not told its clock within {}", HumanTime(within))));
+            return Err(NoAnswer::NotSent(format!(
+                "it did not report its clock within {}",
+                HumanTime(within)
+            )));
         }
         let until = Moment { uptime: clock.uptime.saturating_add(left), ..clock };
         let request =

@@ -12,8 +12,8 @@ use openraft_adapters::{Clock, Env, Spawn, TaskHandle};
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
-/// The clock and the tasks of the tokio runtime in which each call is made. Unlike [`Env::tokio`], this may
-/// be created outside a runtime, and used in several.
+/// Returns an environment that uses the clock and tasks of whichever tokio runtime each call is made in.
+/// Unlike [`Env::tokio`], it can be created outside a runtime and used in several.
 pub fn env_of_caller() -> Env {
     if let Some(program) = openraft_adapters::system::simulated() {
         return program.env();

@@ -98,8 +98,8 @@ async fn a_request_counts_as_not_sent_only_if_it_had_no_connection() {
         let exchange = exchange(connections);
         for (target, effect, words) in [
             ("nobody:1", Effect::NotTaken, "cannot be reached: nobody listens"),
-            ("no address", Effect::NotTaken, "cannot be reached: it is not an address"),
-            ("far:1", Effect::NotTaken, "cannot be reached: no connection was made within 2 s"),
+            ("no address", Effect::NotTaken, "cannot be reached: the address is invalid"),
+            ("far:1", Effect::NotTaken, "cannot be reached: the connection timed out after 2 s"),
             ("hangs-up:1", Effect::Unknown, "gave no answer: "),
             ("stopped:1", Effect::Unknown, "gave no answer within 2 s"),
         ] {
