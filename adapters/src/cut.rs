@@ -43,7 +43,8 @@ impl fmt::Display for HistoryCut {
         let Self { last_kept, resumed_at } = self;
         write!(
             f,
-            "a restore or a recovery has cut the history after index {last_kept}, and it goes on at {resumed_at}"
+            "a restore or recovery has cut the history after index {last_kept}, and it resumes at \
+             {resumed_at}"
         )
     }
 }

@@ -45,19 +45,20 @@ pub enum Fatal {
     /// The cluster has removed this node so that it joins with a new store. The next start moves the old
     /// files aside.
     #[error(
-        "the node has stopped because it is being replaced: start it again, and it moves its files aside and joins with a new store"
+        "the node stopped because it is being replaced: restart it, and it will move its files aside and \
+         rejoin with a new store"
     )]
     Replaced,
     /// The cluster requires a token, and the node was started without one.
     #[error(
-        "the cluster requires a token, and this node has none, so it would give the data to everybody: start it with the token \
-         of the cluster (--token-file)"
+        "the cluster requires a token, and this node has none, so it would expose the data to anyone: start \
+         it with the cluster's token (--token-file)"
     )]
     NoToken,
     /// The cluster may have commands that this program does not know.
     #[error(
-        "the cluster has the version {cluster} of the application, and this program knows versions up to {known}: run the newer \
-         program"
+        "the cluster is at application version {cluster}, but this binary only supports versions up to \
+         {known}: run the newer binary"
     )]
     NewerApp {
         /// The version of the application in the cluster.
@@ -68,14 +69,16 @@ pub enum Fatal {
     /// The node had lost its stores, and has formed a second cluster on new ones. A node that can note this
     /// in a directory of its own ends with [`Replaced`](Self::Replaced) instead.
     #[error(
-        "the node has stopped because it has formed a second cluster, while the first one knows it under another store: keep its \
-         stores, run `raftctl member replace` in the first cluster, and let it join on new stores"
+        "the node stopped because it bootstrapped a second cluster while it is still a member of the first \
+         with a different store: keep its stores, run `raftctl member replace` in the first cluster, and \
+         rejoin with new stores"
     )]
     SecondCluster,
     /// A restore or a recovery has replaced the node's cluster. Its files are kept, and it does not start on them.
     #[error(
-        "the node has stopped because a restore or a recovery has replaced its cluster with {by}: move its directory aside, and let \
-         it join that cluster. If the old one is to go on instead, run `raftctl resume-cluster DIR`"
+        "the node stopped because a restore or recovery has replaced its cluster with {by}: move its \
+         directory aside and join that cluster. To continue with the old cluster instead, run \
+         `raftctl resume-cluster DIR`"
     )]
     ClusterReplaced {
         /// The id of the new cluster.
@@ -93,7 +96,7 @@ fn cause<E: std::error::Error + 'static>(error: &E) -> AnyError {
 #[non_exhaustive]
 pub enum ReadError {
     /// The entries were purged, because a snapshot covers them. This is a normal case.
-    #[error("the entries from {wanted} on are compacted: the log begins at {first}")]
+    #[error("entry {wanted} has been compacted: the log starts at {first}")]
     Compacted {
         /// The first index that was asked for.
         wanted: u64,
@@ -126,7 +129,7 @@ pub enum NetworkError {
         after: Duration,
     },
     /// The peer refuses this node, because the cluster, the identity or the version is wrong.
-    #[error("{target} refuses us: {reason}")]
+    #[error("{target} refused this node: {reason}")]
     Refused {
         /// The peer.
         target: String,
@@ -152,12 +155,12 @@ impl NetworkError {
 #[non_exhaustive]
 pub enum ServerError {
     /// Too many messages wait already. This one was not handled.
-    #[error("the node has more messages waiting than it accepts")]
+    #[error("the node is overloaded: its message queue is full")]
     Overloaded,
     /// The node has stopped or is about to stop.
     #[error("the node has stopped: {0}")]
     Stopped(String),
     /// The message is not valid, or cannot be accepted.
-    #[error("the message is refused: {0}")]
+    #[error("the message was refused: {0}")]
     Refused(String),
 }

@@ -94,7 +94,7 @@ impl PlanTable {
     pub fn of(mut rows: Vec<PlanRow>) -> Result<Self, String> {
         rows.sort_by_key(|row| row.key);
         if rows.windows(2).any(|pair| pair[0].key == pair[1].key) {
-            return Err("a row of the plan is there twice".to_owned());
+            return Err("the plan contains a duplicate row".to_owned());
         }
         let weight = rows.iter().map(PlanRow::weight).sum();
         Ok(Self((!rows.is_empty()).then(|| Arc::new(Rows { rows, weight }))))

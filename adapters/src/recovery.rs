@@ -103,7 +103,8 @@ async fn append_alone<C: RaftTypeConfig>(
         tracing::warn!(
             unix_micros = now,
             term = known,
-            "this machine's clock is behind: fencing tokens that were given out after the end of the data may be given again"
+            "this machine's clock is behind: fencing tokens issued after the recovered data was written may \
+             be issued again"
         );
     }
     let term = cut::term_after(known, now);

@@ -46,24 +46,23 @@ pub enum SessionError {
     /// The session does not exist, or no longer. If the write was sent before, it may have been executed
     /// then.
     #[error(
-        "the session is not known: it expires an hour after its last write, or earlier if there are too many sessions"
+        "unknown session: sessions expire an hour after their last write, or sooner if there are too many"
     )]
     Expired,
     /// A later write of the session came first. If this one was sent before, it may have been executed then.
     #[error(
-        "a later write of the session was executed already: send one write at a time in a session, and number them upwards"
+        "a later write in this session has already been executed: send one write at a time per session, with \
+         increasing sequence numbers"
     )]
     Superseded,
     /// The write was executed before, and its reply is no longer kept.
-    #[error("the write was executed before, and its reply is no longer kept")]
+    #[error("the write has already been executed, and its reply is no longer available")]
     ReplyDropped,
     /// The group does not serve the slot of its key now. No repetition in its session is executed either.
-    #[error("the group does not serve the slot of the key: that is moving, or belongs to another group")]
+    #[error("the group does not serve the key's slot: the slot is moving or belongs to another group")]
     Moved,
     /// The command has used rows of a slot that it may not use, and has no effect. The same holds for its repetitions.
-    #[error(
-        "the command has used rows of another slot than that of its key, or of a slot that its group does not serve"
-    )]
+    #[error("the command accessed rows outside its key's slot, or in a slot that its group does not serve")]
     OtherSlot,
 }
 
@@ -418,7 +417,9 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             input.read_exact(&mut length)?;
             let length = u64::from_le_bytes(length);
             if length > MAX_TABLE_BYTES {
-                return Err(io::Error::other(format!("the client sessions claim to have {length} bytes")));
+                return Err(io::Error::other(format!(
+                    "the client session table has an invalid length of {length} bytes"
+                )));
             }
             let mut table = Vec::new();
             if input.take(length).read_to_end(&mut table)? as u64 != length {
@@ -449,7 +450,7 @@ impl<C: RaftTypeConfig> ClientSessions<C> {
             read.insert(session);
         }
         if (read.by_use.len(), read.by_client.len()) != (count, count) {
-            return Err(io::Error::other("a client session is there twice"));
+            return Err(io::Error::other("the client session table contains a duplicate session"));
         }
         *self = read;
         Ok(())

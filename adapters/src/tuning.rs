@@ -80,7 +80,8 @@ mod switches {
     #[cfg(feature = "tuning-switches")]
     fn read(file: &std::path::Path) -> u32 {
         let names = std::fs::read_to_string(file).map_err(|error| error.to_string());
-        let off = names.and_then(|names| bits(&names).map_err(|name| format!("{name:?} is none of {ALL:?}")));
+        let off =
+            names.and_then(|names| bits(&names).map_err(|name| format!("{name:?} is not one of {ALL:?}")));
         off.unwrap_or_else(|reason| {
             eprintln!("OPENRAFT_WITHOUT={}: {reason}", file.display());
             std::process::exit(2)

@@ -232,7 +232,10 @@ pub enum Reply<NID: NodeId> {
 #[non_exhaustive]
 pub enum InitializeError<NID: NodeId> {
     /// The node has a log already, so it belongs to a cluster.
-    #[error("this node belongs to a cluster already: its log ends with {}, its vote is {vote}", named(.last_log_id))]
+    #[error(
+        "this node already belongs to a cluster: its log ends with {}, and its vote is {vote}",
+        named(.last_log_id)
+    )]
     NotAllowed {
         /// The last entry.
         last_log_id: Option<LogId<NID>>,
@@ -240,13 +243,13 @@ pub enum InitializeError<NID: NodeId> {
         vote: Vote<NID>,
     },
     /// The initial list does not name this node on this store.
-    #[error("the initial list does not name this node with the store that it runs on, {me}")]
+    #[error("the initial member list does not include this node with its current store, {me}")]
     NotInList {
         /// This node.
         me: Replica<NID>,
     },
     /// The initial list does not give a valid membership.
-    #[error("the initial list is not valid: {0}")]
+    #[error("the initial member list is invalid: {0}")]
     Invalid(String),
 }
 
@@ -257,23 +260,23 @@ pub enum InitializeError<NID: NodeId> {
 #[non_exhaustive]
 pub enum ChangeRefused<NID: NodeId> {
     /// This node does not lead.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if this node knows it.
         leader: Option<NID>,
     },
     /// Leadership is being handed over.
-    #[error("leadership is being handed to node {to}; ask again when that is over")]
+    #[error("leadership is being transferred to node {to}; try again when the transfer has finished")]
     Transferring {
         /// The node that leadership is being handed to.
         to: NID,
     },
     /// This leadership has just begun: its first entry is not committed yet (Ongaro, "bug in single-server
     /// membership changes", 2015).
-    #[error("this leadership has just begun; ask again when its first entry is committed")]
+    #[error("the leader was just elected; try again once its first entry is committed")]
     NotReady,
     /// Another change is under way.
-    #[error("another membership change is under way, to {}", list(.voters))]
+    #[error("another membership change is in progress, to voters {}", list(.voters))]
     InProgress {
         /// The entry that states the membership in force.
         log_id: LogId<NID>,
@@ -282,7 +285,8 @@ pub enum ChangeRefused<NID: NodeId> {
     },
     /// A precondition does not hold.
     #[error(
-        "{expected}, which does not hold: the membership is that of {}, the log ends with {}, and {leader} leads",
+        "precondition failed: {expected}, but the membership is from entry {}, the log ends with {}, and the \
+         leader is {leader}",
         named(.membership), named(.last_log)
     )]
     Precondition {
@@ -300,8 +304,9 @@ pub enum ChangeRefused<NID: NodeId> {
     Invalid(InvalidChange<NID>),
     /// A node that would become a voter lags behind, so that the cluster would wait for it (thesis 4.2.1).
     #[error(
-        "node {id} has not caught up: it holds the log up to {} of {}{}; add it as a learner that is promoted automatically, or ask again later",
-        index(.matched), index(.last), if *.reachable { "" } else { ", and does not answer" }
+        "node {id} has not caught up (replicated: {}; leader's last entry: {}){}: add it as a learner with \
+         automatic promotion, or try again later",
+        index(.matched), index(.last), if *.reachable { "" } else { " and is not responding" }
     )]
     NotCaughtUp {
         /// The node.
@@ -316,8 +321,9 @@ pub enum ChangeRefused<NID: NodeId> {
     /// Voters do not answer, and without them the changed cluster could commit nothing: no write, and no
     /// other change either.
     #[error(
-        "the voters {} do not answer, and after this change the service would stop without them: start them, or remove them \
-         from the cluster first; if you insist on the change, ask for it with force", list(.silent)
+        "voters {} are not responding, and after this change the cluster would have no quorum without them: \
+         start them or remove them from the cluster first, or force the change if you are sure",
+        list(.silent)
     )]
     VotersSilent {
         /// The voters that did not answer.
@@ -325,7 +331,7 @@ pub enum ChangeRefused<NID: NodeId> {
     },
     /// The cluster cannot have a version that this program does not know.
     #[error(
-        "this program knows versions up to {}, not {to}: run a newer release on all nodes first",
+        "this binary only supports cluster versions up to {}, not {to}: upgrade all nodes first",
         ClusterVersion::NEWEST
     )]
     UnknownVersion {
@@ -334,7 +340,7 @@ pub enum ChangeRefused<NID: NodeId> {
     },
     /// Not all members have shown that they understand the version, and the version of the cluster never
     /// exceeds what a member understands.
-    #[error("the cluster is not raised to version {to}: {}", who_is_behind(.behind))]
+    #[error("cannot raise the cluster to version {to}: {}", who_is_behind(.behind))]
     MembersBehind {
         /// The version that was asked for.
         to: ClusterVersion,
@@ -344,11 +350,12 @@ pub enum ChangeRefused<NID: NodeId> {
     },
     /// This node lost its leadership while the change was under way. The next leader finishes the change if
     /// its log has the entry with which the change began. Otherwise nothing was changed.
-    #[error("leadership was lost after the change had begun; its outcome is unknown: check the membership")]
+    #[error("leadership was lost after the change started, so its outcome is unknown: check the membership")]
     LeadershipLost,
     /// The change needs a later version of the cluster.
     #[error(
-        "the cluster has version {version}, and this needs version {needed}: end the upgrade with `raise-version` first"
+        "this requires cluster version {needed}, but the cluster is at version {version}: finish the upgrade \
+         with `raise-version` first"
     )]
     VersionTooLow {
         /// The version of the cluster.
@@ -371,8 +378,8 @@ fn index(index: &Option<u64>) -> String {
 /// The members that do not understand a version, as text for an operator.
 fn who_is_behind<NID: NodeId>(members: &BTreeMap<NID, Option<ClusterVersion>>) -> String {
     let each = members.iter().map(|(id, known)| match known {
-        Some(known) => format!("node {id} knows versions up to {known}, run a newer release there first"),
-        None => format!("node {id} does not answer, start it or remove it first"),
+        Some(known) => format!("node {id} only supports versions up to {known}, so upgrade it first"),
+        None => format!("node {id} is not responding, so start or remove it first"),
     });
     each.collect::<Vec<_>>().join("; ")
 }
@@ -403,17 +410,17 @@ pub enum ReadRefused<NID: NodeId> {
 #[non_exhaustive]
 pub enum TransferRefused<NID: NodeId> {
     /// This node does not lead, or has lost its leadership for another reason.
-    #[error("this node does not lead")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if this node knows it.
         leader: Option<NID>,
     },
     /// The node that was asked for is not another voter, or does not answer. If none was asked for: no other
     /// voter answers.
-    #[error("there is no such voter besides this node that answers")]
+    #[error("no transfer target: it must be another voter that is responding")]
     NoTarget,
     /// Another transfer is under way.
-    #[error("leadership is being handed to node {to} already")]
+    #[error("leadership is already being transferred to node {to}")]
     InProgress {
         /// The node that leadership is being handed to.
         to: NID,

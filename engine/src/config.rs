@@ -170,12 +170,13 @@ impl<NID> EngineConfig<NID> {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The heartbeat interval is zero.
-    #[error("the heartbeat interval is zero: choose some tens of milliseconds")]
+    #[error("the heartbeat interval is zero: use a few tens of milliseconds")]
     ZeroHeartbeat,
     /// The heartbeat interval is so long that followers would campaign although the leader works.
     #[error(
-        "the heartbeat interval {} is more than half of the shortest election timeout {}: followers would campaign \
-         although the leader works; make it a third or less", HumanTime(*heartbeat), HumanTime(*election_min)
+        "the heartbeat interval {} is more than half of the shortest election timeout {}, so followers would \
+         start elections against a healthy leader; make it a third or less",
+        HumanTime(*heartbeat), HumanTime(*election_min)
     )]
     HeartbeatTooSlow {
         /// The interval given.
@@ -191,7 +192,8 @@ pub enum ConfigError {
     },
     /// The stall timeout is so short that leaders would step down for pauses shorter than an election.
     #[error(
-        "the stall timeout {} is not greater than the longest election timeout {}: make it several times as long, or none",
+        "the stall timeout {} is not greater than the longest election timeout {}: make it several times as \
+         long, or disable it",
         HumanTime(*stall), HumanTime(*election_max)
     )]
     StallTooShort {
@@ -201,7 +203,7 @@ pub enum ConfigError {
         election_max: Duration,
     },
     /// The clock drift is so great that promises would never count.
-    #[error("a clock drift of {ppm} millionths leaves no time for a lease: choose less than 1,000,000")]
+    #[error("a clock drift of {ppm} ppm leaves no time for a lease: choose less than 1,000,000")]
     NoLeaseLeft {
         /// The drift given.
         ppm: u32,

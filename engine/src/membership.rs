@@ -248,21 +248,22 @@ impl<NID: Ord + fmt::Display, N> fmt::Display for Membership<NID, N> {
 pub enum InvalidMembership {
     /// The cluster has a version that this program does not know: a newer release has raised it.
     #[error(
-        "the cluster has version {0}, and this program knows versions up to {newest}: run the newer release that its other \
-         nodes run", newest = ClusterVersion::NEWEST
+        "the cluster is at version {0}, but this binary only supports versions up to {newest}: run the newer \
+         release that the other nodes run",
+        newest = ClusterVersion::NEWEST
     )]
     NewerVersion(ClusterVersion),
     /// There is no voter set, or there are more than two.
-    #[error("a membership has one voter set, or two during a change; this one has {0}")]
+    #[error("a membership must have one voter set, or two during a change, but this one has {0}")]
     VoterSets(usize),
     /// A voter set has no voters. It would agree to everything.
     #[error("a voter set is empty: a cluster needs at least one voter")]
     EmptyVoterSet,
     /// A voter, or a node that remains after the change, is not among the nodes.
-    #[error("a voter is not among the nodes: give every voter an address and a store id")]
+    #[error("a voter is missing from the node list: give every voter an address and a store id")]
     UnknownVoter,
     /// A voter of the last set is not among the nodes that remain after the change.
-    #[error("a voter is not among the nodes that remain after the change: every voter must stay a member")]
+    #[error("a voter is missing from the nodes that remain after the change: every voter must stay a member")]
     LeavingVoter,
 }
 

@@ -66,9 +66,9 @@ pub enum ChangePrecondition<NID> {
 impl<NID: fmt::Display> fmt::Display for ChangePrecondition<NID> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Membership(log_id) => write!(f, "the membership should be that of {log_id}"),
-            Self::LastLog(log_id) => write!(f, "the log should end with {log_id}"),
-            Self::Leader(leader) => write!(f, "{leader} should lead"),
+            Self::Membership(log_id) => write!(f, "expected the membership from entry {log_id}"),
+            Self::LastLog(log_id) => write!(f, "expected the log to end with {log_id}"),
+            Self::Leader(leader) => write!(f, "expected {leader} to be the leader"),
         }
     }
 }
@@ -85,8 +85,8 @@ pub enum InvalidChange<NID: std::fmt::Display> {
     },
     /// The node is a member with another store.
     #[error(
-        "node {id} is a member on the store {known}, not on {given}: if its directory was replaced, remove the node \
-         first and add it when that is done"
+        "node {id} is already a member with store {known}, not {given}: if its directory was replaced, \
+         remove the node first, and add it again once the removal has finished"
     )]
     OtherStore {
         /// The node.

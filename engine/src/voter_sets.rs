@@ -62,7 +62,9 @@ impl<'de, NID: Ord + Deserialize<'de>> Deserialize<'de> for VoterSets<NID> {
         let version =
             u16::try_from(empty - 1).ok().and_then(|above| ClusterVersion::FIRST.0.checked_add(above));
         let Some(version) = version.map(ClusterVersion) else {
-            return Err(D::Error::custom(format!("{empty} empty voter sets state no version")));
+            return Err(D::Error::custom(format!(
+                "{empty} empty voter sets do not encode a valid cluster version"
+            )));
         };
         // What a version cannot state stays, so the membership is not valid and is refused.
         let most = match version {

@@ -238,8 +238,8 @@ pub enum InvalidConfig {
     Engine(#[from] ConfigError),
     /// One proposal could exceed its half of the memory budget.
     #[error(
-        "a proposal may have {proposal} bytes, more than half of the memory budget of {budget}: \
-         raise memory_budget_bytes or lower max_proposal_bytes"
+        "a proposal can be {proposal} bytes, which is more than half of the memory budget of {budget}: raise \
+         memory_budget_bytes or lower max_proposal_bytes"
     )]
     ProposalBeyondBudget {
         /// The largest proposal.

@@ -9,7 +9,11 @@ use crate::InvalidConfig;
 
 /// This node does not lead. Contains the leader, if this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this node is not the leader{}", .leader.as_ref().map(|(id, _)| format!("; node {id} is")).unwrap_or_else(|| ", and it knows of none".into()))]
+#[error(
+    "this node is not the leader{}",
+    .leader.as_ref().map(|(id, _)| format!("; node {id} is"))
+        .unwrap_or_else(|| ", and does not know who is".into())
+)]
 pub struct ForwardToLeader<C: RaftTypeConfig> {
     /// The id of the leader, and its address as the membership has it.
     pub leader: Option<(C::NodeId, C::Node)>,
@@ -44,7 +48,7 @@ pub enum WriteError<C: RaftTypeConfig> {
         limit: u64,
     },
     /// Not proposed: it is larger than `max_proposal_bytes`.
-    #[error("the proposal has {size} bytes, the limit is {limit}: split it, or raise max_proposal_bytes")]
+    #[error("the proposal is {size} bytes, but the limit is {limit}: split it, or raise max_proposal_bytes")]
     TooLarge {
         /// The size of its stored form, in bytes.
         size: u64,
@@ -61,7 +65,7 @@ pub enum WriteError<C: RaftTypeConfig> {
         reason: &'static str,
     },
     /// Not proposed: this cluster accepts no writes in client sessions.
-    #[error("no write in a client session is accepted: {reason}")]
+    #[error("cannot write in a client session: {reason}")]
     NoSessions {
         /// Why not, and what to do.
         reason: &'static str,
@@ -99,11 +103,11 @@ impl std::fmt::Display for WriteLimit {
         f.write_str(match self {
             WriteLimit::Memory => "are held by pending writes; try again later, or raise memory_budget_bytes",
             WriteLimit::Uncommitted => {
-                "wait for a quorum to commit them; try again later, and see which followers are slow or down \
-                 (or raise max_uncommitted_bytes)"
+                "are waiting for a quorum to commit them; try again later, and check for slow or unreachable \
+                 followers (or raise max_uncommitted_bytes)"
             }
             WriteLimit::Unapplied => {
-                "are committed and wait for the state machine; try again later, and see why it is slow \
+                "are committed and waiting for the state machine; try again later, and check why it is slow \
                  (or raise max_unapplied_bytes)"
             }
         })
@@ -129,16 +133,14 @@ pub enum ReadIndexError<C: RaftTypeConfig> {
     #[error(transparent)]
     NotLeader(#[from] ForwardToLeader<C>),
     /// Too many reads wait. Try again after a pause.
-    #[error("overloaded: max_waiting_reads wait already; try again later")]
+    #[error("overloaded: too many reads are waiting (max_waiting_reads); try again later")]
     Overloaded,
     /// No quorum confirmed the leader in time, or this node did not apply the entries in time.
-    #[error(
-        "no quorum confirmed the leader, or this node did not catch up with it, before the read's deadline"
-    )]
+    #[error("the read timed out: no quorum confirmed the leader, or this node did not catch up with it")]
     TimedOut,
     /// This node asked its leader for the read index and got no answer. If the leader has failed, another one
     /// will be elected.
-    #[error("the leader, node {leader}, was asked for the read index and gave no answer: {error}")]
+    #[error("the leader, node {leader}, did not answer the read index request: {error}")]
     Unanswered {
         /// The leader that was asked.
         leader: C::NodeId,
@@ -203,14 +205,15 @@ pub const FOR_ROOM: &str = "for room on its disk";
 #[non_exhaustive]
 pub enum StartError<C: RaftTypeConfig> {
     /// The configuration cannot work.
-    #[error("the configuration cannot work: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(#[from] InvalidConfig),
     /// The log store or the state machine cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The cluster has a version that this program does not know.
     #[error(
-        "the cluster has version {cluster}, and this program knows versions up to {}: run the newer release that ran before",
+        "the cluster is at version {cluster}, but this binary only supports versions up to {}: run the newer \
+         release that this node ran before",
         ClusterVersion::NEWEST
     )]
     NewerVersion {
@@ -218,7 +221,7 @@ pub enum StartError<C: RaftTypeConfig> {
         cluster: ClusterVersion,
     },
     /// According to the log, this node runs on another store.
-    #[error("the log says that node {} runs on another store than {me}: was a directory copied?", me.node_id)]
+    #[error("the log records a different store for node {} than {me}: was a directory copied?", me.node_id)]
     OtherStore {
         /// This node, and the store on which it was started.
         me: Replica<C::NodeId>,
@@ -254,8 +257,8 @@ pub enum StartError<C: RaftTypeConfig> {
     },
     /// The state does not come from this log: it is of another cluster, or of another history.
     #[error(
-        "the state machine has applied the entry {}, but the log has {} in its place: this state does not belong \
-         to this log; put the node's own state back, or move this one aside",
+        "the state machine has applied entry {}, but the log has {} at that index: this state does not \
+         belong to this log; put the node's own state back, or move this one aside",
         .applied, .logged
     )]
     ForeignState {
@@ -266,7 +269,7 @@ pub enum StartError<C: RaftTypeConfig> {
     },
     /// The replica needs the snapshot of another member, and none has sent one. Only
     /// [`Raft::try_start_group`](crate::Raft::try_start_group) returns this: try again later.
-    #[error("it waits for the snapshot of another member, because it cannot restore its own ({cause})")]
+    #[error("it is waiting for a snapshot from another member, because it cannot restore its own ({cause})")]
     NoSnapshotYet {
         /// Why its own state cannot be restored.
         cause: String,
@@ -283,26 +286,27 @@ pub enum StartError<C: RaftTypeConfig> {
 fn gap_remedy(state_is_ahead: bool) -> &'static str {
     match state_is_ahead {
         true => {
-            "the state machine's files are from another time or store than the log; put back the log that belongs to them, or, \
-             if this node is to join with a new store, move them aside too and start again"
+            "the state machine's files and the log come from different points in time or different stores; \
+             put the matching log back, or, to rejoin with a new store, move the state machine's files aside \
+             too and restart"
         }
         false => {
-            "the snapshot is damaged or missing; replace this member (`raftctl member replace`), or restore a backup if there \
-             is no other"
+            "the snapshot is corrupt or missing; replace this member (`raftctl member replace`), or restore \
+             a backup if it is the only member"
         }
     }
 }
 
 fn entries_up_to(last: Option<u64>) -> String {
-    last.map_or_else(|| "no entry".to_owned(), |last| format!("all entries up to {last}"))
+    last.map_or_else(|| "no entries".to_owned(), |last| format!("all entries up to {last}"))
 }
 
 /// What a log has that ends with `last`, and from which everything up to `purged` was removed.
 fn entries_between(purged: Option<u64>, last: Option<u64>) -> String {
     let first = purged.map_or(0, |purged| purged + 1);
     match last.filter(|last| *last >= first) {
-        Some(last) => format!("only the entries {first} to {last}"),
-        None => format!("no entry any more, and the next one is {first}"),
+        Some(last) => format!("only entries {first} to {last}"),
+        None => format!("no entries left, and its next index is {first}"),
     }
 }
 
@@ -320,15 +324,15 @@ mod tests {
         for (gap, told) in [
             (
                 words(None, Some(301), Some(302)),
-                "has applied no entry, but the log has only the entries 302 to 302:",
+                "has applied no entries, but the log has only entries 302 to 302:",
             ),
             (
                 words(Some(9), None, Some(4)),
-                "has applied all entries up to 9, but the log has only the entries 0 to 4:",
+                "has applied all entries up to 9, but the log has only entries 0 to 4:",
             ),
             (
                 words(None, Some(301), Some(301)),
-                "has applied no entry, but the log has no entry any more, and the next one is 302:",
+                "has applied no entries, but the log has no entries left, and its next index is 302:",
             ),
         ] {
             assert!(gap.contains(told), "{gap}");

@@ -38,7 +38,7 @@ pub(crate) enum FetchError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The log has entries that may not be sent under the task's vote.
-    #[error("the log is not this leader's: {0}")]
+    #[error("the log does not belong to this leader: {0}")]
     NotOurs(String),
 }
 
@@ -185,16 +185,16 @@ impl<C: RaftTypeConfig> LogSource<C> {
             return not_ours("a later leader wrote it");
         }
         if plan.entries.is_empty() {
-            return if load.entries.is_empty() { Ok(()) } else { not_ours("entries were not asked for") };
+            return if load.entries.is_empty() { Ok(()) } else { not_ours("no entries were requested") };
         }
         let Some((first, end)) = load.entries.first_log_id().zip(load.entries.end_index()) else {
             return not_ours("there are no entries");
         };
         if first.index != plan.entries.start || end > plan.entries.end {
-            return not_ours("other entries than those asked for");
+            return not_ours("the entries differ from those requested");
         }
         if load.prev.is_some_and(|prev| first.leader_id < prev.leader_id) {
-            return not_ours("leader ids fall");
+            return not_ours("leader ids decrease");
         }
         Ok(())
     }

@@ -97,7 +97,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
             SnapshotStep::Chosen(Ok(Some(snapshot)), send) => self.send_snapshot(snapshot, send, now),
             SnapshotStep::Chosen(chosen, _) => {
                 self.sender.on_snapshot_failed(now);
-                Err(chosen.map_or_else(|error| error.to_string(), |_| "there is none".to_owned()))
+                Err(chosen.map_or_else(|error| error.to_string(), |_| "no snapshot is available".to_owned()))
             }
             SnapshotStep::Answered(Ok(reply)) => match self.sender.on_snapshot_reply(now, &reply) {
                 Ok(installed) => {

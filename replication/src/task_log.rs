@@ -17,63 +17,63 @@ impl TaskLog<'_> {
     pub(crate) fn reachable_again(&self) {
         tracing::info!(
             session = self.session, target = %self.target, group = self.group,
-            "the follower answers again"
+            "the follower is responding again"
         );
     }
 
     pub(crate) fn unreachable(&self, error: &NetworkError) {
         tracing::warn!(
             session = self.session, target = %self.target, %error, group = self.group,
-            "the follower does not answer"
+            "the follower is not responding"
         );
     }
 
     pub(crate) fn impossible_answer(&self, error: &dyn Display) {
         tracing::error!(
             session = self.session, target = %self.target, %error, group = self.group,
-            "a follower gave an impossible answer; probing its log again"
+            "a follower sent an impossible reply; probing its log again"
         );
     }
 
     pub(crate) fn purged_id_unknown(&self, first: u64, next: u64) {
         tracing::error!(
             session = self.session, target = %self.target, first, next, group = self.group,
-            "the last purged log id is not known; tries again later"
+            "the last purged log id is unknown; will retry"
         );
     }
 
     pub(crate) fn read_failed(&self, error: &StorageError) {
         tracing::error!(
             session = self.session, target = %self.target, %error, group = self.group,
-            "the log cannot be read for a follower; tries again later"
+            "cannot read the log for a follower; will retry"
         );
     }
 
     pub(crate) fn foreign_entries(&self, vote: &dyn Display, error: &dyn Display) {
         tracing::error!(
             session = self.session, target = %self.target, %vote, %error, group = self.group,
-            "replication to this follower ends: the log has entries that may not be sent under this vote"
+            "stopping replication to this follower: the log has entries that must not be sent under this vote"
         );
     }
 
     pub(crate) fn sends_snapshot(&self, snapshot: &str, log_id: &dyn Debug) {
         tracing::info!(
             session = self.session, target = %self.target, snapshot, ?log_id, group = self.group,
-            "sends a snapshot: the log no longer holds what the follower lacks"
+            "sending a snapshot: the log no longer has the entries that the follower needs"
         );
     }
 
     pub(crate) fn snapshot_not_sent(&self, reason: &str) {
         tracing::warn!(
             session = self.session, target = %self.target, reason, group = self.group,
-            "a snapshot was not sent; tries again later"
+            "could not send a snapshot; will retry"
         );
     }
 
     pub(crate) fn panicked(&self, panic: &(dyn Any + Send)) {
         tracing::error!(
             session = self.session, target = %self.target, panic = panic_text(panic), group = self.group,
-            "replication has panicked and is restarted"
+            "replication panicked; restarting it"
         );
     }
 }

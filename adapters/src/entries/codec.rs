@@ -14,7 +14,7 @@ use crate::{ClientSession, Entry, LogIdOf, MembershipOf, RaftTypeConfig};
 #[non_exhaustive]
 pub enum CodecError {
     /// The bytes end inside an entry.
-    #[error("the bytes end inside an entry: {wanted} more were expected, {left} are left")]
+    #[error("an entry is truncated: expected {wanted} more bytes, but only {left} are left")]
     Truncated {
         /// How many bytes should follow.
         wanted: usize,
@@ -27,9 +27,10 @@ pub enum CodecError {
     /// The proposal in the entry cannot be decoded as the application's type, for example because that type
     /// has changed.
     #[error(
-        "the proposal in entry {log_id} does not decode as {proposal} ({cause}): it was written by a program with \
-         a different proposal type. Nothing is lost: run the program that wrote it, or change this one to decode it as well (add variants \
-         only at the end of an enum; never remove or reorder them or change their fields)"
+        "the proposal in entry {log_id} cannot be decoded as {proposal} ({cause}): it was written by a \
+         program with a different proposal type. Nothing is lost: run the program that wrote it, or change \
+         this one to decode it as well (add variants only at the end of an enum; never remove or reorder \
+         them or change their fields)"
     )]
     Proposal {
         /// The log id of the entry.
@@ -40,10 +41,10 @@ pub enum CodecError {
         cause: String,
     },
     /// A newer release wrote the entry.
-    #[error("an entry has the flags {0:#x}, which this version does not know: a newer version wrote it")]
+    #[error("an entry has unknown flags {0:#x}: it was written by a newer release")]
     UnknownFlags(u32),
     /// The indexes are not consecutive.
-    #[error("entry {found} follows entry {after}")]
+    #[error("the indexes are not consecutive: entry {found} follows entry {after}")]
     Gap {
         /// The index before the gap.
         after: u64,
@@ -54,7 +55,7 @@ pub enum CodecError {
     #[error("an entry has the greatest possible index, so none can follow it")]
     NoEnd,
     /// There is no entry, although there must be one.
-    #[error("no entry")]
+    #[error("expected at least one entry")]
     Empty,
 }
 

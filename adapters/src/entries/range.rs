@@ -372,7 +372,7 @@ mod tests {
             panic!("it must fail with `CodecError::Proposal`")
         };
         let said = error.to_string();
-        assert!(said.contains("entry T1-N1-7 does not decode as (u8, bool)"), "{said}");
+        assert!(said.contains("entry T1-N1-7 cannot be decoded as (u8, bool)"), "{said}");
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl<C: RaftTypeConfig> Log<C> {
         let first = self.purged.next_index();
         if since < first {
             return Err(StorageError::message(
-                format!("truncating the log from {since} on"),
+                format!("truncating the log from index {since}"),
                 format!("the entries before {first} are purged"),
             ));
         }

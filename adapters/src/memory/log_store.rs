@@ -116,7 +116,7 @@ impl Damage {
 
     fn of(place: impl fmt::Display) -> StorageError {
         StorageError::message(
-            format!("reading {place} from the disk in memory"),
+            format!("reading {place} from the in-memory disk"),
             "the record does not match its checksum",
         )
     }
@@ -263,7 +263,7 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     /// Breaks the disk for writing: all waiting writes and all later ones fail with `reason`, until the store
     /// is opened again. Waiting writes are lost. Reads still work.
     pub fn fail(&self, reason: impl ToString) {
-        let error = StorageError::message("writing to the disk in memory", reason);
+        let error = StorageError::message("writing to the in-memory disk", reason);
         let failed: Vec<Unflushed<C>> = {
             let mut disk = self.shared.lock();
             disk.failed = Some(error.clone());
@@ -278,7 +278,7 @@ impl<C: RaftTypeConfig> MemDisk<C> {
     /// again or [`mend_reads`](MemDisk::mend_reads) is called. Writes still work.
     pub fn fail_reads(&self, reason: impl ToString) {
         self.shared.lock().unreadable =
-            Some(StorageError::message("reading from the disk in memory", reason));
+            Some(StorageError::message("reading from the in-memory disk", reason));
     }
 
     /// Makes reads work again after [`fail_reads`](MemDisk::fail_reads).
@@ -340,7 +340,7 @@ impl<C: RaftTypeConfig> MemDisk<C> {
 }
 
 fn closed() -> StorageError {
-    StorageError::message("using a store in memory", "it crashed, or its disk was opened again")
+    StorageError::message("using an in-memory store", "it crashed, or its disk was opened again")
 }
 
 /// A log store in memory, opened by [`MemDisk::open`]. It shares the entries with the caller of `append`, and

@@ -170,7 +170,7 @@ impl<C: RaftTypeConfig> SnapshotStore<C> for MemSnapshots<C> {
 
 fn damaged(id: &str) -> StorageError {
     StorageError::message(
-        format!("reading snapshot {id} in memory"),
+        format!("reading in-memory snapshot {id}"),
         "the content does not match its checksum",
     )
 }

@@ -77,7 +77,10 @@ impl Owner {
         if path.symlink_metadata().is_ok_and(is_ours)
             && let Err(error) = lchown(path, Some(self.user), Some(self.group))
         {
-            tracing::warn!(path = %path.display(), user = self.user, %error, "this belongs to root, and cannot be given to the node's user");
+            tracing::warn!(
+                path = %path.display(), user = self.user, %error,
+                "this path is owned by root, and its owner could not be changed to the node's user"
+            );
         }
     }
 }
@@ -145,7 +148,10 @@ impl DirCopy {
             None => 0,
         };
         if blocks > 0 {
-            tracing::warn!(file = %from.display(), blocks, "the copy has zeros for blocks that cannot be read");
+            tracing::warn!(
+                file = %from.display(), blocks,
+                "unreadable blocks were filled with zeros in the copy"
+            );
         }
         inherit_owner(to);
         if self.durable {

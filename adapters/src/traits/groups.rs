@@ -130,7 +130,7 @@ pub trait GroupStore<C: RaftTypeConfig>: Send + Sync + 'static {
     async fn clear_state(&self, group: u64) -> Result<(), StorageError> {
         Err(StorageError::message(
             format!("clearing the state of group {group}"),
-            "this store cannot do that",
+            "this store does not support that",
         ))
     }
 
@@ -289,7 +289,7 @@ impl<N: Node> GroupReply<N> {
         match self {
             Self::Ended { .. } => Self::Destroyed,
             Self::Creating => Self::NotNow { reason: "it is creating the group".to_owned() },
-            Self::Failed => Self::NotNow { reason: "its replica does not run".to_owned() },
+            Self::Failed => Self::NotNow { reason: "its replica is not running".to_owned() },
             known => known,
         }
     }

@@ -38,7 +38,7 @@ impl Drop for IoFlushed {
         if let Some(callback) = self.callback.take() {
             callback(Err(StorageError::message(
                 "a write to the log store",
-                "the store dropped its completion",
+                "the store dropped its completion callback",
             )));
         }
     }
@@ -73,7 +73,10 @@ pub async fn flushed(submit: impl FnOnce(IoFlushed)) -> Result<(), StorageError>
         let _ = tell.send(result);
     }));
     told.await.unwrap_or_else(|_| {
-        Err(StorageError::message("a write to the log store", "its completion was leaked, not fired"))
+        Err(StorageError::message(
+            "a write to the log store",
+            "its completion callback was leaked without being called",
+        ))
     })
 }
 
@@ -217,7 +220,7 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     /// Replaces damaged copies of entries by intact ones. The log itself does not change. This is called only
     /// if [`damaged`](Self::damaged) has returned something.
     fn repair(&self, entries: EntryRange<C>, flushed: IoFlushed) {
-        let reason = "this store cannot replace damaged entries";
+        let reason = "this store cannot replace corrupt entries";
         flushed.done(Err(StorageError::message(format!("repairing {entries:?}"), reason)));
     }
 }

@@ -420,7 +420,7 @@ pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
         request: ReadLogRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<LogPart<C>, ServerError>> {
         let _ = request;
-        ready(Err(ServerError::Refused("this node sends no entries to others".to_owned()))).boxed()
+        ready(Err(ServerError::Refused("this node does not serve entries to other nodes".to_owned()))).boxed()
     }
 
     /// Returns a part of this node's snapshot, for a node that cannot restore its own state. The default
@@ -430,7 +430,8 @@ pub trait RaftServer<C: RaftTypeConfig>: Send + Sync + 'static {
         request: ReadSnapshotRequest<C::NodeId>,
     ) -> BoxFuture<'static, Result<Option<SnapshotPart<C>>, ServerError>> {
         let _ = request;
-        ready(Err(ServerError::Refused("this node sends no snapshots to others".to_owned()))).boxed()
+        ready(Err(ServerError::Refused("this node does not serve snapshots to other nodes".to_owned())))
+            .boxed()
     }
 
     /// Opens a sink for the snapshot that `header` describes.

@@ -114,7 +114,7 @@ pub trait SnapshotAccess<C: RaftTypeConfig>: Send + Sync + 'static {
         entries: EntryRange<C>,
     ) -> Result<SnapshotMetaOf<C>, StorageError> {
         let action = format!("applying {entries:?} to snapshot {:?}", meta.snapshot_id);
-        Err(StorageError::message(action, "the state machine cannot do that"))
+        Err(StorageError::message(action, "the state machine does not support that"))
     }
 }
 
@@ -286,8 +286,11 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// # Errors
     /// Any error ends the start, and the next one tries again. The default always returns an error.
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
-        let action = format!("making snapshot {:?}, because {cut}", meta.snapshot_id);
-        Err(StorageError::message(action, "this state machine has `passes_cuts`, but no `pass_cut`"))
+        let action = format!("building snapshot {:?}, because {cut}", meta.snapshot_id);
+        Err(StorageError::message(
+            action,
+            "this state machine enables `passes_cuts` but does not implement `pass_cut`",
+        ))
     }
 
     /// Like [`apply`](Self::apply), for entries of which at least one has a
@@ -303,8 +306,8 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     ) -> Result<Vec<SessionResult<C>>, StorageError> {
         Err(StorageError::message(
             format!("applying {entries:?}"),
-            "a client has written in a session, and this state machine keeps no sessions: run the program that accepted the \
-             write",
+            "a client wrote in a session, but this state machine does not support sessions: run the binary \
+             that accepted the write",
         ))
     }
 

@@ -103,7 +103,7 @@ pub enum ReplyEffect<NID> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum UntruthfulReply<NID: NodeId> {
     /// No message waits for a reply.
-    #[error("a reply came though no message waits for one")]
+    #[error("received a reply with no request outstanding")]
     Unsolicited,
     /// The follower acknowledges entries that were not sent to it.
     #[error("it claims to match up to {claimed:?}, but was sent the log up to {sent:?}")]
@@ -114,7 +114,9 @@ pub enum UntruthfulReply<NID: NodeId> {
         sent: Option<LogId<NID>>,
     },
     /// The follower lacks entries that it has acknowledged as durable.
-    #[error("it denies entries up to {matched:?}, which it acknowledged as durable: was its data lost?")]
+    #[error(
+        "it no longer has entries up to {matched:?}, which it acknowledged as durable: was its data lost?"
+    )]
     DeniesMatched {
         /// What it acknowledged.
         matched: Option<LogId<NID>>,

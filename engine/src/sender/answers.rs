@@ -13,7 +13,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Disbelieved<NID: NodeId> {
     /// Another store answered. It may not know what the follower promised.
-    #[error("it is {from}, not the replica of the membership")]
+    #[error("the reply came from {from}, which is not the replica in the membership")]
     OtherReplica {
         /// Who answered.
         from: Replica<NID>,

@@ -113,7 +113,7 @@ pub enum Next<NID> {
 
 /// The newest snapshot ends before the entry that the follower needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it covers the log before {ends}, which begins at {needed}")]
+#[error("the snapshot only covers entries before {ends}, but the log starts at {needed}")]
 pub struct SnapshotTooOld {
     /// The first index that the snapshot does not cover.
     pub ends: u64,

@@ -206,7 +206,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         if let Some(applied) = self.applied.filter(goes_back) {
             return Err(StorageError::message(
                 format!("installing snapshot {:?}", meta.snapshot_id),
-                format!("the state is newer: it has the entries up to {applied}"),
+                format!("the state is newer: it has already applied entries up to {applied}"),
             ));
         }
         self.check_known(meta.membership.membership.app_version())?;
@@ -242,7 +242,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         let applied = self.applied.map_or_else(|| "nothing".to_owned(), |applied| applied.to_string());
         Err(StorageError::message(
             format!("applying {entries:?}"),
-            format!("these entries do not follow what was applied last, which is {applied}"),
+            format!("these entries do not follow the last applied entry ({applied})"),
         ))
     }
 
@@ -406,7 +406,7 @@ impl<C: RaftTypeConfig> Applier<C> {
             Err(fenced) => Err(fenced),
             Ok(None) => Err(StorageError::message(
                 "building a snapshot",
-                "the membership may be stated in a damaged entry, and the next one is not applied yet",
+                "the membership may be in a corrupt entry, and the next membership has not been applied yet",
             )),
         };
         match builder {
@@ -435,7 +435,7 @@ fn check_plan_changes<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Result<(), 
     let mut marked = entries.iter().filter(|entry| entry.session.as_deref() == Some(&ClientSession::OF_PLAN));
     marked.find(|entry| entry.plan_change().is_none()).map_or(Ok(()), |entry| {
         let cause =
-            "a log store or a network has dropped its change of the plan: keep Entry::plan_change too";
+            "a log store or transport dropped the entry's plan change: it must preserve Entry::plan_change";
         Err(StorageError::message(format!("applying entry {}", entry.log_id), cause))
     })
 }
@@ -577,7 +577,7 @@ mod tests {
             let at_once = applier.apply_now(entries.clone()).unwrap_err();
             let by_the_task = applier.apply_batch(entries).await.unwrap_err();
             assert_eq!(at_once, by_the_task);
-            assert!(at_once.to_string().contains("do not follow what was applied last"), "{at_once}");
+            assert!(at_once.to_string().contains("do not follow the last applied entry"), "{at_once}");
         }
         applier.apply_batch(blanks(2, 5..8)).await.unwrap();
     }

@@ -90,7 +90,7 @@ impl Hashes {
         let hashing = AssertUnwindSafe(hashing).catch_unwind().map(move |hashed| {
             hashed
                 .inspect_err(|panic| {
-                    tracing::error!(panic = panic_text(&**panic), group, "the state was not hashed")
+                    tracing::error!(panic = panic_text(&**panic), group, "hashing the state failed")
                 })
                 .ok()?
         });

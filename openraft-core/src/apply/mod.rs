@@ -283,7 +283,7 @@ impl<C: RaftTypeConfig> Snapshots<C> {
 
     /// See [`Raft::would_execute`](crate::Raft::would_execute).
     pub(crate) async fn would_execute(self, write: ClientSession) -> Option<bool> {
-        self.ask("looking at a session", |tx| StateMachineCommand::WouldExecute { write, tx }).await.ok()?
+        self.ask("checking a session", |tx| StateMachineCommand::WouldExecute { write, tx }).await.ok()?
     }
 
     /// The snapshot of which `member` asks for the part at `offset`.
@@ -368,7 +368,7 @@ impl<C: RaftTypeConfig> SnapshotSource for WatchedSource<C> {
     async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError> {
         let read = self.source.read_at(offset, max_bytes).await;
         if let Err(error) = &read {
-            tracing::error!(%error, group = self.group, "the snapshot cannot be read: another one is built");
+            tracing::error!(%error, group = self.group, "the snapshot cannot be read; building a new one");
             // Sending fails only if the core has ended.
             let _ = self.inbox.send(RaftMsg::SnapshotDamaged);
         }

@@ -60,7 +60,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             Some(StateFault::Lost(cause)) if !was_lost => {
                 tracing::error!(
                     %id, error = %cause, group = self.group,
-                    "the state is lost: other members are asked for theirs"
+                    "the state is lost; requesting a copy from other members"
                 );
                 self.engine.handle_state_lost(true);
                 self.awake.repair.cause = Some(cause);

@@ -222,13 +222,22 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         self.env.spawn("timeout-now", async move {
             match network.timeout_now(request, within).await {
                 Ok(reply) if reply.accepted => {
-                    tracing::info!(target = %to, group, "the target of the transfer campaigns")
+                    tracing::info!(
+                        target = %to, group,
+                        "the leadership transfer target is starting an election"
+                    )
                 }
                 Ok(reply) => {
-                    tracing::warn!(target = %to, vote = %reply.vote, group, "the target of the transfer refuses")
+                    tracing::warn!(
+                        target = %to, vote = %reply.vote, group,
+                        "the leadership transfer target refused"
+                    )
                 }
                 Err(error) => {
-                    tracing::warn!(target = %to, %error, group, "no answer from the target of the transfer")
+                    tracing::warn!(
+                        target = %to, %error, group,
+                        "no response from the leadership transfer target"
+                    )
                 }
             }
         });

@@ -54,7 +54,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 self.check_room();
                 tracing::warn!(
                     id = %self.me.node_id, %error, group = self.group,
-                    "no snapshot was built; the one before it remains"
+                    "could not build a snapshot; keeping the previous one"
                 );
                 self.last_snapshot.note(Some(&error));
                 self.engine.handle_snapshot_built(now, None);
@@ -64,7 +64,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 if let Err(error) = &result {
                     tracing::warn!(
                         id = %self.me.node_id, %error, group = self.group,
-                        "the snapshot of another node was not installed"
+                        "could not install a snapshot from another node"
                     );
                 }
                 self.last_snapshot.note(result.as_ref().err());
@@ -249,7 +249,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if update.unreadable {
             tracing::warn!(
                 id = %self.me.node_id, %target, group = self.group,
-                "transferring leadership: this log lacks what a follower needs"
+                "transferring leadership: this log lacks entries that a follower needs"
             );
             // If no voter can take over, this node remains the leader.
             self.transfer_leader(now, NOBODY, None);
@@ -261,7 +261,8 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
             tracing::error!(
                 id = %self.me.node_id, %leader, index, own, leaders, group = self.group,
-                "the state machines differ although they applied the same entries: one is damaged, or `apply` is not deterministic"
+                "the state machines have diverged although they applied the same entries: one is corrupt, or \
+                 `apply` is not deterministic"
             );
         }
     }

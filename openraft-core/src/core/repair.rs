@@ -158,7 +158,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if self.awake.repair.cause.is_none() {
             tracing::error!(
                 id = %self.me.node_id, error = %cause, group = self.group,
-                "entries of the log are damaged: other members are asked for them"
+                "log entries are corrupt; requesting them from other members"
             );
             self.awake.repair.cause = Some(cause);
         }
@@ -196,7 +196,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             (_, None) => {
                 tracing::info!(
                     id = %self.me.node_id, group = self.group,
-                    "no entry of the log is known to be damaged any more"
+                    "no known corrupt log entries remain"
                 );
                 self.awake.repair.end();
             }
@@ -298,7 +298,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         tracing::warn!(
             id = %self.me.node_id, entry = first, group = self.group,
-            "no other member has sent the damaged entry: they are asked again"
+            "no other member has sent the corrupt entry yet; retrying"
         );
         repair.step = Step::Pauses(now + PAUSE);
         if is_applied {
@@ -342,7 +342,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             let meta = fetched.await.inspect_err(|error| {
                 tracing::warn!(
                     id = %donor.me.node_id, from = %donor.replica.node_id, %error, group,
-                    "no snapshot came for what is damaged"
+                    "could not fetch a snapshot to repair the corruption"
                 );
             });
             // Sending fails only if the core has ended.
@@ -406,7 +406,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             self.kept.repaired_entries += entries.end - entries.start;
             tracing::warn!(
                 id = %self.me.node_id, %from, ?entries, group = self.group,
-                "damaged entries of the log were repaired: check this node's disk"
+                "corrupt log entries were repaired: check this node's disk"
             );
         }
         self.awake.repair.asked.clear();

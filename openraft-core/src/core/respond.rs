@@ -27,7 +27,7 @@ pub(super) enum Responder<C: RaftTypeConfig> {
 }
 
 /// Why the outcome of a write is unknown that was proposed and not committed before this node ceased to lead.
-pub(super) const LEADERSHIP_LOST: &str = "the node ceased to lead after it had proposed the write";
+pub(super) const LEADERSHIP_LOST: &str = "the node lost leadership after proposing the write";
 
 /// Sends the answer. Does nothing if the caller no longer waits.
 fn answer<T>(tx: oneshot::Sender<T>, reply: T) {
@@ -147,7 +147,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         }
         for write in self.kept.pending.take_all() {
             match fatal {
-                Fatal::Stopped => write.unknown("the node stopped after it had proposed the write"),
+                Fatal::Stopped => write.unknown("the node stopped after proposing the write"),
                 cause => write.answer(Err(WriteError::Fatal(cause.clone()))),
             }
         }

@@ -55,8 +55,8 @@ pub enum FormError {
     },
     /// The directory belongs to another cluster.
     #[error(
-        "this directory belongs to the cluster {found}, but the name {name:?} and the list given make {wanted}: use \
-         the list that the cluster was formed with, or another directory"
+        "this directory belongs to cluster {found}, but the name {name:?} and the given list identify \
+         cluster {wanted}: use the list that the cluster was bootstrapped with, or another directory"
     )]
     OtherCluster {
         /// The given name.
@@ -106,7 +106,7 @@ impl<C: RaftTypeConfig> Formation<C> {
         let Identity { replica: me, cluster_name, .. } = identity.identity();
         let mut peers = BTreeMap::new();
         for id in list.keys().filter(|id| **id != me.node_id) {
-            peers.insert(*id, PeerFormation::Waiting { reason: "it was not asked yet".to_owned() });
+            peers.insert(*id, PeerFormation::Waiting { reason: "it has not been contacted yet".to_owned() });
         }
         let mut known = BTreeMap::new();
         known.insert(me.node_id, me.store_id);
@@ -213,22 +213,23 @@ impl<C: RaftTypeConfig> Formation<C> {
         let request = FormRequest { from: me, to: target, cluster_name, cluster_id: self.cluster_id };
         let (from, known) = match env.timeout(ANSWER_WITHIN, network.form(target, node, request)).await {
             Ok(Ok(FormReply::Recorded { from, known })) => (from, known),
-            Ok(Ok(FormReply::Refused { reason })) => return Ok(Err(format!("it refuses: {reason}"))),
+            Ok(Ok(FormReply::Refused { reason })) => return Ok(Err(format!("it refused: {reason}"))),
             Ok(Err(error)) => return Ok(Err(error.to_string())),
             Err(_) => return Ok(Err(format!("it did not answer within {ANSWER_WITHIN:?}"))),
         };
         if from.node_id != target {
             return Ok(Err(format!(
-                "node {} answers at its address: check the addresses in the list of nodes",
+                "node {} answered at its address: check the addresses in the list of nodes",
                 from.node_id
             )));
         }
         let recorded = self.record(from).await?;
         if recorded != from {
             return Ok(Err(format!(
-                "it comes from another store ({}) than the one recorded here ({}): its directory was wiped or replaced, or \
-                 two nodes run with the id {target}. Give each node its own id; or bring the old directory back; or, if \
-                 no node has formed the cluster yet, stop all nodes, move all directories aside and start again",
+                "its store ({}) differs from the one recorded here ({}): its directory was wiped or \
+                 replaced, or two nodes are running with id {target}. Give each node its own id, or put the \
+                 old directory back, or, if no node has completed bootstrap yet, stop all nodes, move all \
+                 directories aside and start again",
                 from.store_id, recorded.store_id
             )));
         }
@@ -255,10 +256,10 @@ impl<C: RaftTypeConfig> Formation<C> {
                 (Some(our), Some(their)) if our == their => {}
                 (Some(our), Some(their)) => {
                     return Err(format!(
-                        "it has recorded another store ({their}) for node {id} than this node ({our}): the directory \
-                         of node {id} was wiped or replaced while the cluster formed, or two nodes run with the id {id}. \
-                         Give each node its own id; then, if no node has formed the cluster yet, stop all nodes, move \
-                         all directories aside and start again"
+                        "it has recorded store {their} for node {id}, but this node has recorded {our}: the \
+                         directory of node {id} was wiped or replaced during bootstrap, or two nodes are \
+                         running with id {id}. Give each node its own id; then, if no node has completed \
+                         bootstrap yet, stop all nodes, move all directories aside and start again"
                     ));
                 }
                 (None, _) => {
@@ -286,12 +287,12 @@ impl<C: RaftTypeConfig> Formation<C> {
         self.identity.record_cluster(cluster_id).await?;
         if cluster_id == self.cluster_id {
             tracing::warn!(
-                "the id of this cluster follows from its name and its list, so a second forming can repeat it: a store is of \
-                 release 0.3.0, or its id was not made with StoreId::marked"
+                "this cluster's id is derived only from its name and node list, so a second bootstrap could \
+                 reuse it: a store was created by release 0.3.0, or its id was not made with StoreId::marked"
             );
         }
         self.set_formed(members);
-        tracing::info!(%cluster_id, nodes = nodes.len(), "the cluster is formed");
+        tracing::info!(%cluster_id, nodes = nodes.len(), "the cluster is bootstrapped");
         Ok(nodes)
     }
 
@@ -304,9 +305,9 @@ impl<C: RaftTypeConfig> Formation<C> {
             let changed = status.peers.get(&id) != Some(&now);
             if changed {
                 match verdict {
-                    Ok(()) => tracing::info!(target = %id, "forming a cluster: a node is ready"),
+                    Ok(()) => tracing::info!(target = %id, "bootstrapping a cluster: a node is ready"),
                     Err(reason) => {
-                        tracing::info!(target = %id, reason, "forming a cluster: waiting for a node")
+                        tracing::info!(target = %id, reason, "bootstrapping a cluster: waiting for a node")
                     }
                 }
                 status.peers.insert(id, now);
@@ -324,7 +325,7 @@ impl<C: RaftTypeConfig> Formation<C> {
         let wanted = me.cluster_id.unwrap_or(self.cluster_id);
         if *cluster_name != me.cluster_name {
             return Some(format!(
-                "this is the cluster {:?}, not {cluster_name:?}: give every node of a cluster the same name",
+                "this is cluster {:?}, not {cluster_name:?}: use the same cluster name on every node",
                 me.cluster_name
             ));
         }
@@ -335,23 +336,23 @@ impl<C: RaftTypeConfig> Formation<C> {
         }
         if from.node_id == node_id {
             return Some(if from.store_id == me.replica.store_id {
-                format!("node {node_id} was asked by itself, or by a copy of its directory")
+                format!("node {node_id} received a request from itself, or from a copy of its directory")
             } else {
-                format!("two nodes say that they are node {node_id}: give each its own id")
+                format!("two nodes claim to be node {node_id}: give each node its own id")
             });
         }
         let is_same_list = is_formed_from(wanted, *cluster_id);
         if !is_same_list && me.cluster_id.is_some() {
             return Some(format!(
-                "this node is in a cluster already ({wanted}), which was formed with another list than yours (that makes \
-                 {cluster_id}): a node that comes later must join it instead of forming one; a node that was there from \
-                 the start needs its old directory or the old list"
+                "this node is already in a cluster ({wanted}), which was bootstrapped with a different list \
+                 than yours (yours gives {cluster_id}): a new node must join the cluster instead of \
+                 bootstrapping it, and an original member needs its old directory or the old list"
             ));
         }
         if !is_same_list {
             return Some(format!(
-                "the lists of nodes differ: yours makes the cluster {cluster_id}, this node belongs to {wanted}. Start \
-                 every node with the same list"
+                "the lists of nodes differ: yours gives cluster {cluster_id}, but this node belongs to \
+                 {wanted}. Start every node with the same list"
             ));
         }
         None
@@ -362,9 +363,9 @@ impl<C: RaftTypeConfig> Formation<C> {
 fn wiped<NID: NodeId>(me: NID, asker: Replica<NID>, known: StoreId) -> String {
     let id = asker.node_id;
     format!(
-        "node {me} knows node {id} under another store ({known}): the directory of node {id} was wiped or replaced, or two \
-         nodes run with the id {id}. Give each node its own id; or bring the old directory back; or replace the \
-         member (`raftctl member replace {id}`)"
+        "node {me} has recorded a different store ({known}) for node {id}: the directory of node {id} was \
+         wiped or replaced, or two nodes are running with id {id}. Give each node its own id, put the old \
+         directory back, or replace the member (`raftctl member replace {id}`)"
     )
 }
 
@@ -385,7 +386,8 @@ impl<C: RaftTypeConfig> FormationServer<C> for Formation<C> {
                 Some(store_id) => FormReply::Refused { reason: wiped(my_id, asker, *store_id) },
                 None => FormReply::Refused {
                     reason: format!(
-                        "node {} is not a member of this cluster, which is formed already: it must join it instead",
+                        "node {} is not a member of this cluster, which is already bootstrapped: it must \
+                         join instead",
                         asker.node_id
                     ),
                 },
@@ -400,7 +402,9 @@ impl<C: RaftTypeConfig> FormationServer<C> for Formation<C> {
                 FormReply::Recorded { from: me.replica, known: self.state.lock().known.clone() }
             }
             Ok(recorded) => FormReply::Refused { reason: wiped(my_id, asker, recorded.store_id) },
-            Err(error) => FormReply::Refused { reason: format!("node {my_id} cannot record you: {error}") },
+            Err(error) => {
+                FormReply::Refused { reason: format!("node {my_id} could not record your store: {error}") }
+            }
         }
     }
 }

@@ -29,7 +29,7 @@ impl<NID: fmt::Display> fmt::Display for FormationStatus<NID> {
         if self.formed {
             return f.write_str("in a cluster");
         }
-        f.write_str("forming a cluster")?;
+        f.write_str("bootstrapping a cluster")?;
         let mut separator = ": ";
         for (id, peer) in &self.peers {
             match peer {

@@ -245,7 +245,7 @@ async fn without_one_of_them_the_others_wait_and_say_for_whom() {
     assert!(world.waits_for(1, 3).contains("nobody listens"), "{}", world.waits_for(1, 3));
     assert!(world.waits_for(1, 2).contains("node 3"), "{}", world.waits_for(1, 2));
     let status = world.wires.running.lock()[&1].status().borrow().to_string();
-    assert!(status.starts_with("forming a cluster: waiting for node 2: "), "{status}");
+    assert!(status.starts_with("bootstrapping a cluster: waiting for node 2: "), "{status}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -378,10 +378,10 @@ async fn an_asker_is_refused_for_every_mistake_in_its_request() {
         request
     };
     let table: [(FormRequest<u64>, &str); 6] = [
-        (request(|r| r.cluster_name = "other".to_owned()), "this is the cluster \"test\""),
+        (request(|r| r.cluster_name = "other".to_owned()), "this is cluster \"test\""),
         (request(|r| r.to = 3), "this is node 1, not node 3"),
-        (request(|r| r.from.node_id = 1), "two nodes say that they are node 1"),
-        (request(|r| r.from = Replica { node_id: 1, store_id: StoreId(1) }), "by itself"),
+        (request(|r| r.from.node_id = 1), "two nodes claim to be node 1"),
+        (request(|r| r.from = Replica { node_id: 1, store_id: StoreId(1) }), "from itself"),
         (request(|r| r.cluster_id = ClusterId(1)), "the lists of nodes differ"),
         (request(|r| r.from.node_id = 9), "node 9 is not in the list"),
     ];

@@ -279,7 +279,7 @@ impl<C: RaftTypeConfig> Raft<C> {
         mut within: Duration,
     ) -> Result<WriteReply<C>, WriteError<C>> {
         if session.sequence == 0 {
-            return Err(WriteError::NoSessions { reason: "the writes of a session are numbered from 1 on" });
+            return Err(WriteError::NoSessions { reason: "sequence numbers in a session start at 1" });
         }
         if let Some(deciding) = self.screen_in_session(session, &data, within) {
             within = deciding.await?;
@@ -306,7 +306,9 @@ impl<C: RaftTypeConfig> Raft<C> {
         within: Duration,
     ) -> Result<LogIdOf<C>, WriteError<C>> {
         if !self.shared.keeps_plan {
-            return Err(WriteError::NoSessions { reason: "the state machine of this node keeps no plan" });
+            return Err(WriteError::NoSessions {
+                reason: "this node's state machine does not support a plan",
+            });
         }
         let change = if edits.is_empty() { Vec::new() } else { PlanEdit::encode(edits) };
         let weight = match change.is_empty() {
@@ -327,10 +329,12 @@ impl<C: RaftTypeConfig> Raft<C> {
         caller: WriteCaller<C>,
     ) -> Result<(), WriteError<C>> {
         if !self.shared.keeps_sessions {
-            return Err(WriteError::NoSessions { reason: "the state machine of this node keeps none" });
+            return Err(WriteError::NoSessions {
+                reason: "this node's state machine does not support sessions",
+            });
         }
         if session.client_id == ClientSession::TIME {
-            return Err(WriteError::NoSessions { reason: "no session has the id 0: draw one at random" });
+            return Err(WriteError::NoSessions { reason: "0 is not a valid session id: pick one at random" });
         }
         let write = Box::new(SessionWrite { session, data });
         self.propose(Proposals::InSession(write), weight, within, caller)
@@ -340,7 +344,7 @@ impl<C: RaftTypeConfig> Raft<C> {
     async fn outcome<T>(&self, rx: oneshot::Receiver<WriteAnswer<C, T>>) -> Result<T, WriteError<C>> {
         match rx.await {
             Ok(Ok(_)) if self.refusal().is_some() => Err(WriteError::OutcomeUnknown {
-                reason: "the node began to stop after it had proposed the write",
+                reason: "the node began shutting down after proposing the write",
             }),
             Ok(answer) => answer.map_err(|error| *error),
             // In a box, because it is rare, and would make the future of every write larger.

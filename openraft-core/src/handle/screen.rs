@@ -84,7 +84,7 @@ impl<C: RaftTypeConfig> Raft<C> {
                 Ok(Some(true)) => Err(refusal),
                 Ok(Some(false)) if may_repeat => Ok(end.since(env.now())),
                 _ => Err(WriteError::OutcomeUnknown {
-                    reason: "the write is refused, but may repeat an earlier one",
+                    reason: "the write is refused, but it may be a retry of one that took effect",
                 }),
             }
         }))

@@ -135,7 +135,10 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
                 }
                 // Not a refusal: the asker would take that for one that lasts, and might stop.
                 Err(error) => {
-                    tracing::warn!(to = %from.node_id, %error, group, "entries that a member asks for cannot be read");
+                    tracing::warn!(
+                        to = %from.node_id, %error, group,
+                        "cannot read entries that a member requested"
+                    );
                     Ok(LogPart::Missing)
                 }
             }
@@ -202,12 +205,12 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             let Some(snapshots) = snapshots else { return Err(stopped(shared.upgrade())) };
             if snapshots.fenced().is_some_and(|fenced| !fenced.donors.contains(&header.from)) {
                 let reason =
-                    "this state is fenced, and that of the leader is not known to be that of the majority";
+                    "this state is fenced, and the leader's state is not known to match the majority";
                 return Err(ServerError::Refused(reason.to_owned()));
             }
             let sink = snapshots.sink(header.meta).await;
             drop(permit);
-            sink.map_err(|error| ServerError::Refused(format!("no snapshot can be received now: {error}")))
+            sink.map_err(|error| ServerError::Refused(format!("cannot receive a snapshot now: {error}")))
         }
         .boxed()
     }

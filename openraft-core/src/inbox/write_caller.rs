@@ -67,7 +67,7 @@ impl<C: RaftTypeConfig> WriteCaller<C> {
             && many.has_replies()
         {
             let reason =
-                "some of the writes took effect, the others did not: the leadership was lost between them";
+                "leadership was lost partway through: some of the writes took effect, and the others did not";
             return self.answer(Err(WriteError::OutcomeUnknown { reason }));
         }
         self.answer(Err(WriteError::NotLeader(by)));

@@ -112,14 +112,14 @@ impl<C: RaftTypeConfig> Admission<C> {
         let asker = request.from;
         if request.cluster_name != me.cluster_name {
             return Some(format!(
-                "this is the cluster {:?}, not {:?}: give every node of a cluster the same name",
+                "this is cluster {:?}, not {:?}: use the same cluster name on every node",
                 me.cluster_name, request.cluster_name
             ));
         }
         if let Some(theirs) = request.cluster_id.filter(|theirs| *theirs != cluster_id) {
             return Some(format!(
-                "your directory belongs to the cluster {theirs}, and this is {cluster_id}: give the addresses of that \
-                 cluster, or another directory"
+                "your directory belongs to cluster {theirs}, but this is cluster {cluster_id}: use the \
+                 addresses of that cluster, or another directory"
             ));
         }
         let metrics = self.raft.metrics();
@@ -133,7 +133,8 @@ impl<C: RaftTypeConfig> Admission<C> {
         let mut others = membership.nodes().iter().filter(|(id, _)| **id != asker.node_id);
         let (id, _) = others.find(|(_, member)| member.node == request.node)?;
         Some(format!(
-            "node {id} of this cluster has the address that you give as yours: give every node its own"
+            "node {id} of this cluster already has the address that you advertise: give every node its own \
+             address"
         ))
     }
 
@@ -182,7 +183,7 @@ impl<C: RaftTypeConfig> Admission<C> {
 fn myself<NID: NodeId>(me: &Replica<NID>, asker: &Replica<NID>) -> String {
     let id = me.node_id;
     if me == asker {
-        format!("node {id} asked itself: give it the address of a node that is a member already")
+        format!("node {id} tried to join through itself: give it the address of an existing member")
     } else {
         format!("this is node {id} itself: give the new node another id")
     }
@@ -197,9 +198,8 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         }
         let Some(cluster_id) = me.cluster_id.filter(|_| self.raft.is_initialized()) else {
             return JoinReply::NotNow {
-                reason:
-                    "it is not in a cluster itself yet; form a cluster first, then let further nodes join"
-                        .to_owned(),
+                reason: "it is not in a cluster yet; bootstrap a cluster first, then have more nodes join"
+                    .to_owned(),
             };
         };
         if let Some(reason) = self.objection(&me, cluster_id, &request) {
@@ -221,7 +221,7 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
         // The server has let the request in without a look at its token. It checks the next one.
         if !required_token && self.leads_and_states_token() {
             return JoinReply::NotNow {
-                reason: "the cluster has just begun to require its token".to_owned(),
+                reason: "the cluster has just started requiring its token".to_owned(),
             };
         }
         let new = NewNode { store_id: from.store_id, node, promote };
@@ -235,7 +235,7 @@ impl<C: RaftTypeConfig> JoinServer<C> for Admission<C> {
             }
             Err(ChangeMembershipError::NotLeader(forward)) => match forward.leader {
                 Some((_, node)) => JoinReply::AskLeader { node },
-                None => JoinReply::NotNow { reason: "it knows no leader".to_owned() },
+                None => JoinReply::NotNow { reason: "it has no leader".to_owned() },
             },
             Err(ChangeMembershipError::Refused(ChangeRefused::Invalid(invalid))) => {
                 JoinReply::Refused { reason: invalid.to_string() }
@@ -356,7 +356,7 @@ impl<C: RaftTypeConfig> Joining<C> {
                     // Two members that name each other are not asked without a pause.
                     "the leader is changing".to_owned()
                 }
-                Ok(Ok(JoinReply::NotNow { reason })) => format!("a member answers: {reason}"),
+                Ok(Ok(JoinReply::NotNow { reason })) => format!("a member replied: {reason}"),
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => format!("a member did not answer within {ANSWER_WITHIN:?}"),
             };

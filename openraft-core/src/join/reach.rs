@@ -61,19 +61,19 @@ pub(super) async fn is_new<C: RaftTypeConfig>(
         Ok((from, _)) if from != asker => Ok(()),
         // Not a lasting one: an earlier request may have admitted it just now.
         Ok((_, AppendResult::Matched(_) | AppendResult::Conflict { .. })) => Err(Objection::Now(format!(
-            "the cluster has removed node {0}: to use it again, run `raftctl member replace {0}` with its address among the \
-             endpoints",
+            "node {0} was removed from the cluster: to use it again, run `raftctl member replace {0}` with \
+             its address among the endpoints",
             asker.node_id
         ))),
-        Ok(_) => Err(Objection::Now("you are no member, and cannot take entries now".to_owned())),
+        Ok(_) => Err(Objection::Now("you are not a member, and cannot accept entries right now".to_owned())),
         Err(error) => Err(unreachable(&error)),
     }
 }
 
 fn unreachable(error: &NetworkError) -> Objection {
     Objection::Now(format!(
-        "the leader cannot reach you at the address that you give as yours ({error}): give one at which the other nodes \
-         reach you"
+        "the leader cannot reach you at the address that you advertise ({error}): advertise one that the \
+         other nodes can reach"
     ))
 }
 
@@ -95,14 +95,14 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
     match old {
         Ok((from, _)) if from == asker => {
             return Err(Objection::Lasting(format!(
-                "node {id} still answers at {was}, and you say that it is at {is}: stop one of the two if both run, because they \
-                 must not run on copies of one directory"
+                "node {id} still answers at {was}, but you claim that it is at {is}: if both are running, \
+                 stop one, because two nodes must never run on copies of the same directory"
             )));
         }
         Err(error @ NetworkError::Timeout { .. }) => {
             return Err(Objection::Now(format!(
-                "a process accepts connections at {was}, where node {id} was, and does not answer ({error}): it must \
-                 end before the new address {is} can be used"
+                "a process accepts connections at {was}, the old address of node {id}, but does not respond \
+                 ({error}): it must exit before the new address {is} can be used"
             )));
         }
         _ => {}
@@ -115,8 +115,10 @@ pub(super) async fn has_moved<C: RaftTypeConfig>(
             "the directory of node {id} lacks entries that it had acknowledged: it is an older copy. Keep it, and replace \
              the member (`raftctl member replace {id}`)"
         ))),
-        Ok((from, _)) if from == asker => Err(Objection::Now("you cannot take entries now".to_owned())),
-        Ok((from, _)) => Err(Objection::Lasting(format!("{from} answers at {is}, not {asker}"))),
+        Ok((from, _)) if from == asker => {
+            Err(Objection::Now("you cannot accept entries right now".to_owned()))
+        }
+        Ok((from, _)) => Err(Objection::Lasting(format!("{from} answered at {is} instead of {asker}"))),
         Err(error) => Err(unreachable(&error)),
     }
 }

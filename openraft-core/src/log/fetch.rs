@@ -35,7 +35,7 @@ pub(crate) struct Donor<C: RaftTypeConfig> {
 pub(crate) enum NoSnapshot {
     #[error(transparent)]
     Network(#[from] NetworkError),
-    #[error("it has none that covers enough, or has replaced it during the transfer")]
+    #[error("it has no sufficiently recent snapshot, or replaced it during the transfer")]
     NotYet,
     /// It cannot be stored or restored here.
     #[error(transparent)]

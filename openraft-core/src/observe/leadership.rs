@@ -196,7 +196,7 @@ impl<C: RaftTypeConfig> Hooks<C> {
                     let panic = panic_text(&*panic);
                     tracing::error!(
                         ?change, %panic, group,
-                        "a leadership hook panicked; it is called again at the next change"
+                        "a leadership hook panicked; it will be called again on the next change"
                     );
                 }
             }

@@ -184,7 +184,7 @@ pub struct Wait<C: RaftTypeConfig> {
 #[non_exhaustive]
 pub enum WaitError<C: RaftTypeConfig> {
     /// The time is over.
-    #[error("waited {} for {what} without success; the last metrics were {last:?}", HumanTime(*timeout))]
+    #[error("timed out after {} waiting for {what}; the last metrics were {last:?}", HumanTime(*timeout))]
     Timeout {
         /// What was waited for.
         what: String,
@@ -194,7 +194,7 @@ pub enum WaitError<C: RaftTypeConfig> {
         last: Box<RaftMetrics<C>>,
     },
     /// The node stopped first.
-    #[error("the node stopped while something waited for {what}")]
+    #[error("the node stopped while waiting for {what}")]
     Stopped {
         /// What was waited for.
         what: String,

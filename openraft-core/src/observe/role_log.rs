@@ -29,15 +29,15 @@ impl RoleLog<'_> {
         match misfit {
             Some(why @ Misfit::Contradicted) => tracing::error!(
                 %id, ?why, group,
-                "takes no part in its cluster: the leader contradicts entries that are committed here. Keep this \
-                 directory: it may have the only copy of acknowledged writes"
+                "this replica is quarantined: the leader contradicts entries that are committed here. Keep \
+                 this directory: it may have the only copy of acknowledged writes"
             ),
             Some(why) => tracing::error!(
                 %id, ?why, group,
-                "takes no part in its cluster: replace this member (`raftctl member replace`). Its files are then \
-                 moved aside, and it joins with a new store"
+                "this replica is quarantined: replace this member (`raftctl member replace`). Its files will \
+                 be moved aside, and it will rejoin with a new store"
             ),
-            None => tracing::info!(%id, group, "takes part in its cluster again"),
+            None => tracing::info!(%id, group, "this replica is no longer quarantined"),
         }
     }
 
@@ -45,8 +45,8 @@ impl RoleLog<'_> {
     pub(crate) fn leadership_ended(self, vote: &dyn Display, why: Option<StepDown>) {
         let Self { id, group } = self;
         match why {
-            Some(why) => tracing::warn!(%id, %vote, ?why, group, "gives up leadership"),
-            None => tracing::info!(%id, %vote, group, "no longer leads"),
+            Some(why) => tracing::warn!(%id, %vote, ?why, group, "stepping down as leader"),
+            None => tracing::info!(%id, %vote, group, "no longer the leader"),
         }
     }
 
@@ -55,7 +55,8 @@ impl RoleLog<'_> {
         let Self { id, group } = self;
         tracing::warn!(
             %id, group,
-            "hands over its leadership: its disk is slow or full, and a quorum has stored entries without it"
+            "transferring leadership: this node's disk is slow or full, and a quorum has stored entries \
+             without it"
         );
     }
 
@@ -63,13 +64,13 @@ impl RoleLog<'_> {
     pub(crate) fn role_changed(self, vote: &dyn Display, role: ServerState, leader: Option<&dyn Display>) {
         let Self { id, group } = self;
         match (role, leader) {
-            (ServerState::Leader, _) => tracing::info!(%id, %vote, group, "leads"),
-            (ServerState::Candidate, _) => tracing::info!(%id, %vote, group, "campaigns"),
+            (ServerState::Leader, _) => tracing::info!(%id, %vote, group, "became leader"),
+            (ServerState::Candidate, _) => tracing::info!(%id, %vote, group, "starting an election"),
             (ServerState::PreCandidate, _) => {
-                tracing::info!(%id, %vote, group, "knows no leader, starts a pre-vote")
+                tracing::info!(%id, %vote, group, "no known leader; starting a pre-vote")
             }
-            (_, Some(leader)) => tracing::info!(%id, %leader, %vote, group, "follows"),
-            (_, None) => tracing::info!(%id, %vote, group, "has no leader"),
+            (_, Some(leader)) => tracing::info!(%id, %leader, %vote, group, "following a leader"),
+            (_, None) => tracing::info!(%id, %vote, group, "no known leader"),
         }
     }
 

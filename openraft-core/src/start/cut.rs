@@ -17,8 +17,8 @@ use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, RestartState, Saved
 use crate::StartError;
 
 /// What has failed. An operator must not take it for damage: this replica may be the only copy.
-const PASSING: &str = "saving the state after a restore or a recovery (the log is whole, so do not discard it: if the disk \
-                       is full, make room and restart the node)";
+const PASSING: &str = "saving the state after a restore or recovery (the log is intact, so do not discard \
+                       it: if the disk is full, free some space and restart the node)";
 
 type Found<C> = RestartState<<C as RaftTypeConfig>::NodeId, <C as RaftTypeConfig>::Node>;
 
@@ -93,7 +93,7 @@ async fn apply<C: RaftTypeConfig>(
             reader.read(next..end, max_bytes).await.map_err(|error| StorageError::new(&action, &error))?;
         let entries = entries.slice(next..next + machine.entries_with_room(&entries).max(1) as u64);
         let read = entries.end_index().filter(|read| *read > next);
-        next = read.ok_or_else(|| StorageError::message(action, "the log store returned none"))?;
+        next = read.ok_or_else(|| StorageError::message(action, "the log store returned no entries"))?;
         match machine.keeps_sessions() {
             true => drop(machine.apply_in_sessions(entries).await?),
             false => drop(machine.apply(entries).await?),

@@ -181,7 +181,7 @@ impl<C: RaftTypeConfig> Raft<C> {
             // entry that adds it.
             tracing::info!(
                 id = %me.node_id, group,
-                "the log names an earlier store of this node; waiting for newer entries"
+                "the log refers to an earlier store of this node; waiting for newer entries"
             );
         }
 

@@ -105,17 +105,17 @@ pub(super) async fn membership_at<C: RaftTypeConfig>(
             return Ok(None);
         }
         let entries = read.map_err(|error| {
-            StorageError::new(
-                format!("reading entries {next}..{end} for the membership stated in them"),
-                &error,
-            )
+            StorageError::new(format!("reading entries {next}..{end} to find the membership"), &error)
         })?;
         let stated = entries.iter().filter_map(|entry| Some((entry.log_id, entry.membership()?))).last();
         if let Some((log_id, stated)) = stated {
             membership = StoredMembershipOf::<C>::new(log_id, stated.clone());
         }
         next = entries.end_index().filter(|read| *read > next).ok_or_else(|| {
-            StorageError::message(format!("reading entries {next}..{end}"), "the log store returned none")
+            StorageError::message(
+                format!("reading entries {next}..{end}"),
+                "the log store returned no entries",
+            )
         })?;
     }
     Ok(Some(membership))

@@ -69,14 +69,15 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         if found.vote.is_contradicted() {
             return Err(StorageError::message(
                 "restoring the state",
-                "the snapshot is damaged or missing, and that of another member is not taken, because a leader has contradicted \
-                 committed entries of this log. Keep this directory: it may have the only copy of acknowledged writes",
+                "the snapshot is corrupt or missing, and this node will not use another member's, because a \
+                 leader has contradicted committed entries in this log. Keep this directory: it may have the \
+                 only copy of acknowledged writes",
             )
             .into());
         }
         // The advice of this error is to replace the node, which is needless while a member may repair it.
         let reason = match &cause {
-            StartError::Gap { .. } => "the snapshot is damaged or missing".to_owned(),
+            StartError::Gap { .. } => "the snapshot is corrupt or missing".to_owned(),
             cause => cause.to_string(),
         };
         let reason = match &self.donors {
@@ -110,7 +111,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             && members.is_empty()
             && found.purged.is_some()
         {
-            let advice = "Its log names no member that it could ask. If other members run, use `raftctl member replace`";
+            let advice = "Its log lists no member to fetch a snapshot from. If other members are running, \
+                          use `raftctl member replace`";
             return Err(StorageError::message("restoring the state", format!("{error}. {advice}")).into());
         }
         let may_send = |node_id, store_id| {
@@ -140,7 +142,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                         if refusals.get(*id) != Some(&refusal) {
                             tracing::warn!(
                                 id = %self.me.node_id, refusal, group = self.group,
-                                "a member refuses to send its snapshot"
+                                "a member refused to send its snapshot"
                             );
                         }
                         refusals.insert(**id, refusal);
@@ -157,8 +159,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                 }
                 tracing::error!(
                     id = %self.me.node_id, error = %reason, group = self.group,
-                    "this node cannot restore its state: its snapshot is damaged or missing, and no other member has sent one yet. They \
-                     are asked again. If all members have lost theirs, restore a backup"
+                    "this node cannot restore its state: its snapshot is corrupt or missing, and no other \
+                     member has sent one yet; retrying. If all members have lost theirs, restore a backup"
                 );
                 self.env.sleep(pauses.next_pause()).await;
             }
@@ -166,7 +168,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         // The remedy may be as small as the right token.
         if let (Ask::UntilOneSends(Some(waiting)), Some(refusal)) = (&self.ask, refusals.values().next()) {
             waiting.send_replace(format!(
-                "{cause}. But first check why no other member sends its snapshot, which would repair this node: {refusal}"
+                "{cause}. But first check why no other member is sending its snapshot, which would repair \
+                 this node: {refusal}"
             ));
         }
         Err(cause)

@@ -23,7 +23,7 @@ pub(super) fn report<C: RaftTypeConfig>(
     let Ask::UntilOneSends(waiting) = ask else {
         return Err(StartError::NoRoomYet { cause: cause.to_string() });
     };
-    tracing::error!(error = %cause, group, "the disk is full: the start waits for room");
+    tracing::error!(error = %cause, group, "the disk is full; startup is waiting for free space");
     if let Some(waiting) = waiting {
         waiting.send_replace(format!("{FOR_ROOM} ({cause})"));
     }

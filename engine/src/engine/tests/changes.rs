@@ -145,7 +145,7 @@ fn a_second_change_is_refused_and_the_one_under_way_is_named() {
     change(&mut node, Change::AddVoters(btreeset! {4}));
     let in_progress = ChangeRefused::InProgress { log_id: at(1, 3), voters: btreeset! {1, 2, 3, 4} };
     assert_eq!(refusal(&mut node, learner(5, false)), in_progress);
-    assert_eq!(in_progress.to_string(), "another membership change is under way, to {1,2,3,4}");
+    assert_eq!(in_progress.to_string(), "another membership change is in progress, to voters {1,2,3,4}");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_change_that_would_strand_the_service_is_refused_and_the_silent_voter_is_nam
         ChangeRefused::VotersSilent { silent: btreeset! {3} },
         "of nodes 1 and 3 both are needed"
     );
-    assert!(refused.to_string().contains("the voters {3} do not answer"), "{refused}");
+    assert!(refused.to_string().contains("voters {3} are not responding"), "{refused}");
     assert_eq!((text(&node), node.engine.last_log_id()), ("{1,2,3}".to_owned(), Some(at(1, 1))));
 }
 
@@ -327,7 +327,7 @@ fn a_node_that_lags_or_does_not_answer_becomes_no_voter() {
     report.reachable = false;
     node.engine.handle_replication_report(node.now, report);
     let refused = refusal(&mut node, Change::AddVoters(btreeset! {4}));
-    assert!(refused.to_string().contains("does not answer"), "{refused}");
+    assert!(refused.to_string().contains("is not responding"), "{refused}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn configurations_that_make_no_sense_are_refused() {
     let table = [
         (EngineConfig { election_priority: 4, ..config(1) }, "priority"),
         (EngineConfig { stall_timeout: Some(ms(1_000)), ..config(1) }, "stall timeout"),
-        (EngineConfig { clock_drift_ppm: 1_000_000, ..config(1) }, "millionths"),
+        (EngineConfig { clock_drift_ppm: 1_000_000, ..config(1) }, "ppm"),
     ];
     for (config, word) in table {
         let error: ConfigError = config.validate().expect_err(word);

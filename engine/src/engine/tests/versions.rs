@@ -49,7 +49,7 @@ fn a_member_that_does_not_know_the_version_or_does_not_answer_keeps_it_down() {
     let refused = refusal_of(&mut node, token);
     let behind = btreemap! {2 => Some(FIRST), 3 => None};
     assert_eq!(refused, ChangeRefused::MembersBehind { to: STATED, behind });
-    assert!(refused.to_string().contains("node 2 knows versions up to 4"), "{refused}");
+    assert!(refused.to_string().contains("node 2 only supports versions up to 4"), "{refused}");
 
     let silent = ReplicationReport { reachable: false, ..node.report_of(3, Some(at(1, 1)), 1) };
     node.engine.handle_replication_report(node.now, silent);
