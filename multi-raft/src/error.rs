@@ -10,7 +10,7 @@ pub enum MultiError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The network carries only one group.
-    #[error("this network carries only one group: its `for_group` returns nothing")]
+    #[error("this transport supports only one group: its `for_group` returns `None`")]
     Network,
 }
 
@@ -19,28 +19,28 @@ pub enum MultiError {
 #[non_exhaustive]
 pub enum GroupError {
     /// The group 0 belongs to the node itself.
-    #[error("the group 0 belongs to the node itself: give this group another number")]
+    #[error("group 0 is reserved for the node itself: use another group number")]
     Reserved,
     /// This node has no replica of the group.
-    #[error("this node has no replica of the group {group}")]
+    #[error("this node has no replica of group {group}")]
     NoReplica {
         /// The group.
         group: u64,
     },
     /// Another call for this group is not finished.
-    #[error("the group {group} is being created, left or destroyed by another call")]
+    #[error("another call is already creating, leaving or destroying group {group}")]
     Busy {
         /// The group.
         group: u64,
     },
     /// The group has ended, and its number is not used again.
-    #[error("the group {group} was destroyed: use another number")]
+    #[error("group {group} was destroyed: use another number")]
     Destroyed {
         /// The group.
         group: u64,
     },
     /// The group does not do this. Asking again does not help.
-    #[error("the group {group} refuses this: {reason}")]
+    #[error("group {group} refused the request: {reason}")]
     Refused {
         /// The group.
         group: u64,
@@ -48,7 +48,7 @@ pub enum GroupError {
         reason: String,
     },
     /// The time limit is over. The group may still do it; it is safe to call again.
-    #[error("the group {group} has not done this in time: {reason}")]
+    #[error("the request to group {group} timed out: {reason}")]
     Timeout {
         /// The group.
         group: u64,
@@ -56,7 +56,7 @@ pub enum GroupError {
         reason: String,
     },
     /// The replica cannot be started, or its data cannot be changed.
-    #[error("the replica of the group {group} has failed: {reason}")]
+    #[error("the replica of group {group} has failed: {reason}")]
     Failed {
         /// The group.
         group: u64,
@@ -64,12 +64,10 @@ pub enum GroupError {
         reason: String,
     },
     /// The node has ended.
-    #[error("the node has ended")]
+    #[error("the node has stopped")]
     Stopped,
     /// The group is not created, because other nodes have one with this number.
-    #[error(
-        "the group {group} exists already: {reason}. Call `join` to become a member, or use another number"
-    )]
+    #[error("group {group} already exists: {reason}. Call `join` to become a member, or use another number")]
     Exists {
         /// The group.
         group: u64,
@@ -78,8 +76,8 @@ pub enum GroupError {
     },
     /// The store of this node has lost writes, so the node may not know which groups it has.
     #[error(
-        "the group {group} is not changed, because the store of this node was set back: give the node a new store with \
-         `raftctl member replace`"
+        "cannot change group {group}, because this node's store was rolled back: give the node a new store \
+         with `raftctl member replace`"
     )]
     #[doc(alias = "rolled back")]
     SetBack {

@@ -50,12 +50,14 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
         let (group, me) = (request.group, replicas.parts.node_id);
         if request.cluster_name != replicas.parts.cluster_name {
             return refused(format!(
-                "this node belongs to the cluster {:?}, and you to {:?}",
+                "this node belongs to cluster {:?}, but you belong to {:?}",
                 replicas.parts.cluster_name, request.cluster_name
             ));
         }
         if replicas.parts.store.is_set_back() {
-            return not_now(format!("the store of node {me} was set back, so it does not know its groups"));
+            return not_now(format!(
+                "the store of node {me} was rolled back, so it does not know which groups it has"
+            ));
         }
         if let GroupQuestion::Alive { led } = request.question {
             // A node that names no group asks whether it should wake its leaders. Their messages would only
@@ -86,8 +88,8 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
         };
         if let Some(theirs) = request.group_id.filter(|theirs| *theirs != group_id) {
             return refused(format!(
-                "there are two groups {group}: yours is {theirs}, and that of node {me} is {group_id}. Destroy the one that \
-                 was created by mistake, and let its nodes join the other"
+                "two groups have the number {group}: yours has id {theirs}, and the one on node {me} has id \
+                 {group_id}. Destroy the one that was created by mistake, and have its nodes join the other"
             ));
         }
         if is_inquiry(&request) {
@@ -114,11 +116,9 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             None if groups.founding.contains(&group) => GroupReply::Creating,
             None if failed && is_inquiry(request) => GroupReply::Failed,
             None if failed || is_changing || replicas.changes.is_under_way(group) => {
-                not_now(format!("the replica of node {me} does not run"))
+                not_now(format!("the replica on node {me} is not running"))
             }
-            None => {
-                GroupReply::NoReplica { reason: format!("node {me} has no replica of the group {group}") }
-            }
+            None => GroupReply::NoReplica { reason: format!("node {me} has no replica of group {group}") },
         })
     }
 
@@ -168,7 +168,7 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
                 let work = async move { destroy_led(&owned, &running).await };
                 replicas.change(group, replica, Box::pin(work)).await.map_or_else(not_now, |()| done)
             }
-            other => refused(format!("this release does not know the request {other:?}")),
+            other => refused(format!("this release does not support the request {other:?}")),
         }
     }
 }
@@ -184,7 +184,7 @@ fn answer_while_joining<C: RaftTypeConfig>(
             group_id.map_or(GroupReply::NoMember, |group_id| GroupReply::Done { group_id })
         }
         // It will record this id. After `Joining`, a leader that lacks the id would draw another one.
-        Some(_) => not_now("it has not been told yet that it is a member itself"),
+        Some(_) => not_now("it has not been confirmed as a member itself yet"),
         None => GroupReply::Joining,
     }
 }

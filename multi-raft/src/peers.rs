@@ -16,7 +16,7 @@ pub(crate) const STILL_JOINING: &str = "it is still joining the group itself";
 pub(crate) const STILL_CREATING: &str = "it is still creating the group";
 /// Why [`GroupReply::Destroyed`] is not believed.
 pub(crate) const ENDED_WITHOUT_ID: &str =
-    "it says that a group with this number was destroyed, but not which one: run the newer release there";
+    "it reports that a group with this number was destroyed, but not which one: upgrade that node";
 
 /// A node to ask: its id, if that is known, and its address.
 pub(crate) type Addressee<C> = (Option<<C as RaftTypeConfig>::NodeId>, <C as RaftTypeConfig>::Node);
@@ -73,7 +73,7 @@ pub(crate) fn not_now<N: Node>(reason: impl ToString) -> GroupReply<N> {
 
 /// The answer that names the leader, if one is known.
 pub(crate) fn redirect<N: Node>(leader: Option<N>) -> GroupReply<N> {
-    leader.map_or_else(|| not_now("it knows no leader"), |node| GroupReply::AskLeader { node })
+    leader.map_or_else(|| not_now("it has no leader"), |node| GroupReply::AskLeader { node })
 }
 
 /// Sends requests about groups to other nodes.

@@ -62,7 +62,7 @@ impl<C: RaftTypeConfig> Life<C> {
             store_id: record.store_id,
             check: None,
         });
-        let reason = "it was stopped for the recovery of its group, and keeps its files".to_owned();
+        let reason = "it was stopped for group recovery; its files are kept".to_owned();
         Self::Halted { replica, reason }
     }
 

@@ -273,8 +273,7 @@ impl Progress {
             let SnapshotTransfer { peer, group, snapshot_id, length, breaks, .. } = &*transfer;
             let length = Some(*length).filter(|length| *length > 0);
             let percent = length.map(|length| (offset as f64 * 100.0 / length as f64) as u64);
-            let words =
-                if transfer.sends { "a snapshot is being sent" } else { "a snapshot is being received" };
+            let words = if transfer.sends { "sending a snapshot" } else { "receiving a snapshot" };
             let time = HumanTime(begun.elapsed());
             tracing::info!(
                 peer, snapshot = snapshot_id, percent, bytes = offset, length, breaks, %time, group,
@@ -307,7 +306,7 @@ impl Progress {
         state.totals.given_up += 1;
         drop(state);
         let SnapshotTransfer { peer, group, snapshot_id, bytes, length, sends, .. } = transfer;
-        let words = if sends { "a snapshot is no longer sent" } else { "a snapshot is no longer received" };
+        let words = if sends { "stopped sending a snapshot" } else { "stopped receiving a snapshot" };
         tracing::info!(peer, snapshot = snapshot_id, bytes, length, %reason, group, "{words}");
     }
 
@@ -328,7 +327,7 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        self.end(&"this node no longer leads, or stops");
+        self.end(&"this node is no longer the leader, or is stopping");
     }
 }
 

@@ -166,7 +166,7 @@ fn network_of<C: RaftTypeConfig>(
     group: u64,
     network: &dyn RaftNetworkFactory<C>,
 ) -> Result<Arc<dyn RaftNetworkFactory<C>>, GroupError> {
-    network.for_group(group).ok_or_else(|| GroupError::failed(group, "its network carries only one group"))
+    network.for_group(group).ok_or_else(|| GroupError::failed(group, "its transport supports only one group"))
 }
 
 struct TypedIdentity<C: RaftTypeConfig>(Arc<dyn IdentityStore<IdsOf<C>>>);

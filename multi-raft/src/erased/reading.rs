@@ -42,7 +42,7 @@ pub(crate) async fn read_snapshot(source: &dyn SnapshotSource) -> Result<(), Sto
     while offset < source.len() {
         match source.read_at(offset, READ_BYTES).await?.len() {
             0 if source.len() == UNKNOWN_LENGTH => break,
-            0 => return Err(StorageError::message("reading its snapshot", "it ends early")),
+            0 => return Err(StorageError::message("reading its snapshot", "it is truncated")),
             length => offset += length as u64,
         }
     }
@@ -100,7 +100,7 @@ pub(super) async fn read_stored<C: RaftTypeConfig>(
     };
     let covered = match covered {
         Ok(covered) if covered >= state.purged => covered,
-        Ok(_) => return up_to(None, Some("its snapshot is damaged or missing".to_owned())),
+        Ok(_) => return up_to(None, Some("its snapshot is corrupt or missing".to_owned())),
         Err(error) => return up_to(None, Some(error.to_string())),
     };
     let (reader, end) = (log.reader(), reaches.next_index());

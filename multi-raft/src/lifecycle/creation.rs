@@ -33,7 +33,7 @@ pub(crate) async fn create<C: RaftTypeConfig>(
     let (me, count) = (replicas.parts.node_id, voters.len());
     let is_first = preferred_leader(group, &voters.keys().copied().collect()) == Some(me);
     if voters.remove(&me).is_none() {
-        let reason = format!("node {me} is not in the list: add it, or let it join the group");
+        let reason = format!("node {me} is not in the list: add it, or have it join the group");
         return Err(GroupError::Refused { group, reason });
     }
     let others: Vec<_> = voters.iter().map(|(id, node)| (Some(*id), node.clone())).collect();

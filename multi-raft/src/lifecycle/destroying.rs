@@ -64,7 +64,7 @@ pub(crate) async fn note_destroyed<C: RaftTypeConfig>(
             None => return Ok(()),
         };
         let Some(own) = own else {
-            let reason = "this node does not know which group with this number it has".to_owned();
+            let reason = "this node does not know the id of its group yet".to_owned();
             return Err(GroupError::Timeout { group, reason });
         };
         if own != ended {

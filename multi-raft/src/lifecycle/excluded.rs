@@ -36,7 +36,7 @@ pub(crate) async fn forget_if_never_admitted<C: RaftTypeConfig>(
 ) {
     let Some(stage) = running.refused() else { return };
     tracing::info!(
-        group = running.group, why = ?running.standing(), "a replica that was never admitted is removed"
+        group = running.group, why = ?running.standing(), "removing a replica that was never admitted"
     );
     remove_excluded(replicas, running, stage, None).await;
 }
@@ -57,7 +57,7 @@ async fn remove_excluded<C: RaftTypeConfig>(
     match replicas.change(group, replica, Box::pin(work)).await {
         Ok(()) | Err(GroupError::Busy { .. } | GroupError::NoReplica { .. } | GroupError::Stopped) => {}
         Err(error) => {
-            tracing::warn!(group, %error, "a replica that is not a member could not be removed")
+            tracing::warn!(group, %error, "could not remove a replica that is not a member")
         }
     }
 }

@@ -126,9 +126,9 @@ async fn clear_state<C: RaftTypeConfig>(
     }
     let cleared = store.clear_state(group).await;
     match &cleared {
-        Ok(()) => tracing::warn!(group, "the state is damaged, and is made again from the log"),
+        Ok(()) => tracing::warn!(group, "the state is corrupt; rebuilding it from the log"),
         Err(error) => {
-            tracing::warn!(group, %error, "the state is damaged, and cannot be made again from the log")
+            tracing::warn!(group, %error, "the state is corrupt and cannot be rebuilt from the log")
         }
     }
     Ok(cleared.is_ok())
@@ -164,9 +164,10 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
                 let check = check_running(&owned, &running).await?;
                 if let Some(damage) = check.damage.filter(|_| check.is_unsaved) {
                     let reason = format!(
-                        "only its state has what follows the damage, and it writes no snapshot: {damage}"
+                        "the data after the corruption exists only in its state, and it could not write a \
+                         snapshot: {damage}"
                     );
-                    tracing::warn!(group, reason, "the replica is not stopped for the recovery of its group");
+                    tracing::warn!(group, reason, "could not stop the replica for group recovery");
                     return Err(GroupError::Timeout { group, reason });
                 }
                 base = checkpoint(&*running.raft, &owned.parts.env).await.then_some(Base::Snapshot);
@@ -186,17 +187,12 @@ pub(crate) async fn halt<C: RaftTypeConfig>(
             }
             owned.advance(group, |_| Some(Life::halted(&halted)));
             owned.lock().closed.remove(&(group, group_id));
-            tracing::warn!(
-                group,
-                "the replica has stopped for the recovery of its group, and keeps its files"
-            );
+            tracing::warn!(group, "stopped the replica for group recovery; its files are kept");
         }
         match read_halted(&owned, group, group_id, base).await?.damage {
             None => Ok(()),
-            Some(damage) => Err(owned.note_failure(
-                group,
-                format!("it was stopped for the recovery of its group, and is damaged: {damage}"),
-            )),
+            Some(damage) => Err(owned
+                .note_failure(group, format!("it was stopped for group recovery and is corrupt: {damage}"))),
         }
     };
     replicas.carry_out(group, Box::pin(work)).await
@@ -242,7 +238,8 @@ async fn read_halted<C: RaftTypeConfig>(
     };
     let check = read.await.map_err(|error| {
         let reason = format!(
-            "it was stopped for a recovery, and cannot be read ({error}): `discard --force` leaves it out"
+            "it was stopped for a recovery and cannot be read ({error}): use `discard --force` to leave it \
+             out"
         );
         replicas.note_failure(group, reason)
     })?;
@@ -276,7 +273,7 @@ async fn cut_off<C: RaftTypeConfig>(
     if let Some(keep) = keep {
         keep(&*log, last.index + 1).await.map_err(|reason| replicas.note_failure(group, reason))?;
     }
-    tracing::warn!(group, %last, damage, "the log is cut off at its damage");
+    tracing::warn!(group, %last, damage, "truncating the log at the point of corruption");
     flushed(|io| log.truncate(last.index + 1, io)).await.map_err(|error| GroupError::failed(group, error))?;
     note_check(replicas, group, None);
     Ok(())

@@ -89,8 +89,8 @@ async fn check_that_duplicate_ended<C: RaftTypeConfig>(
     }
     // The record is needed until all former members are told.
     let reason = format!(
-        "this node has destroyed another group with this number, and has not yet told {untold:?}. Ask again when they \
-         have answered, or were removed from the cluster"
+        "this node destroyed another group with this number and has not notified {untold:?} yet. Try again \
+         once they have responded or been removed from the cluster"
     );
     Err(GroupError::Timeout { group, reason })
 }

@@ -105,7 +105,7 @@ async fn ask_leader<C: RaftTypeConfig>(
             asked_now = Some(member.1);
             reply.unwrap_or_else(not_now)
         } else {
-            not_now("this node knows no other member, and does not lead")
+            not_now("this node is not the leader and knows no other member")
         };
         let reason = match reply {
             GroupReply::Done { .. } => return Ok(()),
@@ -115,7 +115,7 @@ async fn ask_leader<C: RaftTypeConfig>(
                 return Ok(());
             }
             GroupReply::Ended { .. } => "this replica does not know the id of its group yet".to_owned(),
-            GroupReply::Destroyed => format!("a member answers: {ENDED_WITHOUT_ID}"),
+            GroupReply::Destroyed => format!("a member replied: {ENDED_WITHOUT_ID}"),
             GroupReply::AskLeader { node } => {
                 named =
                     Some((members.iter().find(|member| member.1 == node).and_then(|member| member.0), node));
@@ -136,7 +136,7 @@ async fn ask_leader<C: RaftTypeConfig>(
                 }
                 reason
             }
-            other => format!("a member's answer is from a later release: {other:?}"),
+            other => format!("a member sent a reply from a newer release: {other:?}"),
         };
         if env.now() + PAUSE >= end {
             return Err(GroupError::Timeout { group, reason });

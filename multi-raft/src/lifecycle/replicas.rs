@@ -31,8 +31,9 @@ use crate::running::replica::{LeftReplica, Running};
 use crate::running::start::{Start, finish_start};
 use crate::table::{GroupTable, Life, Remains};
 
-const NO_RECORD: &str = "this node has a log of the group and no record of it, so its store is damaged. The log is kept. If other \
-                         nodes have the group, give this one a new store with `raftctl member replace`";
+const NO_RECORD: &str = "this node has a log for the group but no record of the group, so its store is \
+                         corrupt. The log has been kept. If other nodes have the group, give this node a new \
+                         store with `raftctl member replace`";
 
 /// What a replica needs before it can start.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -431,11 +432,14 @@ impl<C: RaftTypeConfig> Replicas<C> {
             {
                 return tracing::warn!(
                     group,
-                    "the store was set back, and has a record of this group but no data"
+                    "the store was rolled back: it has a record of this group but no data"
                 );
             }
             GroupStage::Led if !self.has_data(group).await.unwrap_or(true) => {
-                tracing::warn!(group, "the node ended while it created this group: `lead` creates it anew");
+                tracing::warn!(
+                    group,
+                    "the node stopped while creating this group: `lead` will create it again"
+                );
                 (record.group_id, record.stage) = (None, GroupStage::Removed);
             }
             // An error is logged, and stays in the list of groups.

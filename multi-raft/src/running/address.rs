@@ -45,6 +45,6 @@ pub(crate) async fn tell_address<C: RaftTypeConfig>(parts: &Parts<C>, running: &
         }
     };
     if let Err(error) = told {
-        tracing::info!(group, error, "the group keeps the old address of this node for now");
+        tracing::info!(group, error, "could not update this node's address in the group yet");
     }
 }

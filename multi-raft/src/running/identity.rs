@@ -45,7 +45,8 @@ impl<C: RaftTypeConfig> GroupIdentity<C> {
     pub(crate) async fn record_asking(&self, group_id: ClusterId) -> Result<(), StorageError> {
         let record = self.record();
         let GroupStage::Joined { members, promote } = record.stage else {
-            let action = format!("recording that this replica of the group {} asks {group_id}", self.group);
+            let action =
+                format!("recording that this replica of group {} is asking to join {group_id}", self.group);
             return Err(StorageError::message(action, format!("its stage is {:?}", record.stage)));
         };
         self.replace(GroupRecord { stage: GroupStage::Asking { members, promote, group_id }, ..record }).await
@@ -76,14 +77,14 @@ impl<C: RaftTypeConfig> IdentityStore<C> for GroupIdentity<C> {
     }
 
     async fn record_peer(&self, _: ReplicaOf<C>) -> Result<ReplicaOf<C>, StorageError> {
-        let action = format!("recording another replica of the group {}", self.group);
-        Err(StorageError::message(action, "a group begins with one member, and not with a list of nodes"))
+        let action = format!("recording another replica of group {}", self.group);
+        Err(StorageError::message(action, "a group starts with one member, not with a list of nodes"))
     }
 
     async fn record_cluster(&self, group_id: ClusterId) -> Result<(), StorageError> {
         if let Some(recorded) = self.group_id().filter(|recorded| *recorded != group_id) {
             return Err(StorageError::message(
-                format!("recording that this replica of the group {} belongs to {group_id}", self.group),
+                format!("recording that this replica of group {} belongs to {group_id}", self.group),
                 format!("it belongs to {recorded}"),
             ));
         }

@@ -74,7 +74,7 @@ impl<C: RaftTypeConfig> JoinNetwork<C> for JoinRequester<C> {
                     Ok(()) => request.group_id = Some(group_id),
                     Err(error) => return Ok(retry_later(error)),
                 },
-                GroupReply::Failed => return Ok(retry_later("its replica does not run")),
+                GroupReply::Failed => return Ok(retry_later("its replica is not running")),
                 reply if has_replica(&reply) => {}
                 reply => return Ok(self.judge(member, &request, reply).await),
             }
@@ -150,7 +150,7 @@ impl<C: RaftTypeConfig> JoinRequester<C> {
                     false => destroyed(),
                 }
             }
-            other => retry_later(format!("its answer is from a later release: {other:?}")),
+            other => retry_later(format!("its reply is from a newer release: {other:?}")),
         }
     }
 

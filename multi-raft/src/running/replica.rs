@@ -168,7 +168,7 @@ impl<C: RaftTypeConfig> Running<C> {
         let metrics = self.raft.wait_for(&is_applied, "the confirmed entry").await.map_err(not_now)?;
         match metrics.membership.log_id <= metrics.committed {
             true => Ok(metrics.membership),
-            false => Err(not_now("a membership change is under way")),
+            false => Err(not_now("a membership change is in progress")),
         }
     }
 
@@ -198,7 +198,7 @@ fn reply_for<N: Node>(error: CallError<N>) -> GroupReply<N> {
     match error.kind {
         CallErrorKind::NotLeader(leader) => redirect(leader),
         CallErrorKind::NoVoters => {
-            refused("no voter would remain. Let another node join before, or destroy the group".to_owned())
+            refused("no voter would remain. Have another node join first, or destroy the group".to_owned())
         }
         CallErrorKind::Other => not_now(error.message),
     }

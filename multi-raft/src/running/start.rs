@@ -19,8 +19,8 @@ use crate::running::replica::Running;
 
 /// Why the replica that has created a group does not start with an empty log. It would be a second group with
 /// the same id.
-const LOG_IS_GONE: &str = "this node has created the group, and its log is gone. If other nodes have the group, give \
-                                      this one a new store with `raftctl member replace`";
+const LOG_IS_GONE: &str = "this node created the group, but its log is missing. If other nodes have the \
+                           group, give this node a new store with `raftctl member replace`";
 
 /// Why a replica is started.
 #[derive(Clone, Copy, PartialEq, Eq)]

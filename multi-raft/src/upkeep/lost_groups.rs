@@ -117,7 +117,7 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
                     }
                     tracing::info!(
                         group,
-                        "a replica without a snapshot is no member any more, and is removed"
+                        "removing a replica that has no snapshot and is no longer a member"
                     );
                     owned.clear(group, GroupRecord { stage: GroupStage::Removed, ..record }).await
                 };

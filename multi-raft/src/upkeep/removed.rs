@@ -25,7 +25,7 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
             owned.stop(&running).await;
             let record = running.identity.record();
             if running.was_removed() && !running.may_be_last_copy() {
-                tracing::info!(group, "this replica was removed from its group, and its data is removed");
+                tracing::info!(group, "this replica was removed from its group; deleting its data");
                 return owned.remove(&running, GroupStage::Removed).await;
             }
             // Before it stopped, a leader may have admitted it again, and it may have acknowledged entries

@@ -58,7 +58,7 @@ impl DiskWatch {
         led.retain(|running| others_are_a_quorum(&running.raft.metrics().borrow()));
         tracing::warn!(
             groups = led.len(),
-            "the disk does not finish a write: this node hands over the groups that it leads"
+            "a disk write is stuck; transferring leadership of the groups that this node leads"
         );
         for some in led.chunks(AT_ONCE) {
             let attempts = some.iter().map(|running| hand_over(replicas, &*running.raft).boxed()).collect();

@@ -94,7 +94,10 @@ impl<C: RaftTypeConfig> Watched<C> {
                 _ => {
                     known.misses += 1;
                     if known.misses == MISSES && !groups.is_empty() {
-                        tracing::info!(node = %id, groups = groups.len(), "a node does not answer: its groups will elect other leaders");
+                        tracing::info!(
+                            node = %id, groups = groups.len(),
+                            "a node is not responding: its groups will elect new leaders"
+                        );
                     }
                     if known.misses >= MISSES {
                         doubted.extend(groups);

@@ -126,7 +126,7 @@ async fn a_replica_that_lost_its_snapshot_delays_no_other_and_starts_when_a_memb
     let (mut cluster, third) = alone_without_a_snapshot().await;
     assert_eq!(write(&leader(&[&third], 8).await, 1).await, 1);
     let status = format!("{:?}", third.groups()[&7]);
-    assert!(status.contains("waits for the snapshot of another member"), "{status}");
+    assert!(status.contains("waiting for a snapshot from another member"), "{status}");
     let join = || tokio::time::timeout(Duration::from_secs(600), third.join(7, vec![address(1)]));
     assert!(join().await.is_err(), "a program that joins at every start waits, and gets no error");
 

@@ -50,11 +50,11 @@ async fn every_line_of_a_replica_names_its_group_and_one_that_leaves_is_no_node_
         }
     }
     for message in [
-        "leads",
-        "follows",
+        "became leader",
+        "following a leader",
         "a replica has joined",
         "the group has admitted this replica",
-        "the follower does not answer",
+        "the follower is not responding",
         "the replica is closed",
     ] {
         assert!(messages.contains(message), "{message}: {log}");

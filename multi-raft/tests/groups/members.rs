@@ -124,7 +124,7 @@ async fn two_groups_of_one_number_refuse_each_other() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let standing = third.replica(7).unwrap().standing.borrow().clone();
     assert!(
-        matches!(&standing, Standing::Excluded(reason) if reason.contains("two groups 7")),
+        matches!(&standing, Standing::Excluded(reason) if reason.contains("two groups have the number 7")),
         "{standing:?}"
     );
 }
@@ -138,7 +138,7 @@ async fn joining_waits_for_a_member_and_may_be_given_up() {
     let replica = first.replica(7).unwrap();
     assert_eq!(*replica.standing.borrow(), Standing::Arriving);
     let waiting = replica.waiting.borrow().clone();
-    assert!(waiting.contains("node 2 has no replica of the group 7"), "{waiting}");
+    assert!(waiting.contains("node 2 has no replica of group 7"), "{waiting}");
     // It goes on by itself.
     second.lead(7).await.unwrap();
     first.join(7, vec![address(2)]).await.unwrap();

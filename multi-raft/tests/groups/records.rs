@@ -31,7 +31,7 @@ async fn a_group_whose_log_is_gone_is_not_created_again() {
     let mut cluster = stopped_founder().await;
     cluster.disks[&1].clear(7).await.unwrap();
     let node = cluster.start(1).await;
-    assert_failed(&node, "its log is gone");
+    assert_failed(&node, "its log is missing");
     assert!(matches!(node.lead(7).await, Err(GroupError::Failed { .. })));
     assert!(!cluster.has_log(1));
 }
@@ -128,7 +128,7 @@ async fn a_store_that_was_set_back_changes_no_group_and_answers_no_question() {
         let (from, cluster_name) = (group.replica(), "openraft".to_owned());
         let reply =
             cluster.ask(3, Request { group: number, group_id: None, from, cluster_name, question }).await;
-        assert!(matches!(&reply, Reply::NotNow { reason } if reason.contains("set back")), "{reply:?}");
+        assert!(matches!(&reply, Reply::NotNow { reason } if reason.contains("rolled back")), "{reply:?}");
     }
     nodes[0].destroy(7).await.unwrap();
     pass(60).await;

@@ -142,7 +142,7 @@ async fn a_removed_replica_that_has_lost_its_snapshot_does_not_wait_for_one_for_
     let (mut cluster, _others) = moved_away_from_a_lost_snapshot().await;
     let third = cluster.start(3).await;
     let status = format!("{:?}", third.groups()[&7]);
-    assert!(status.contains("waits for the snapshot of another member"), "{status}");
+    assert!(status.contains("waiting for a snapshot from another member"), "{status}");
     tokio::time::timeout(Duration::from_secs(120), third.join(7, vec![address(4)])).await.unwrap().unwrap();
 }
 

@@ -233,7 +233,7 @@ async fn a_node_joins_the_first_group_once_the_lost_member_of_its_twin_has_left_
     third.destroy(7).await.unwrap();
     pass(60).await;
     let waits = third.join(7, vec![address(1)]).await.unwrap_err().to_string();
-    assert!(waits.contains("has not yet told") && waits.contains(&address(2).addr), "{waits}");
+    assert!(waits.contains("has not notified") && waits.contains(&address(2).addr), "{waits}");
 
     cluster.stop(3, third).await;
     cluster.members = [1, 3].into();

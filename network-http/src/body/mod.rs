@@ -199,7 +199,7 @@ impl Body for FrameBody {
 pub(crate) enum ReadFrameError {
     #[error("the connection broke")]
     Broken(#[from] hyper::Error),
-    #[error("bad bytes: {0}")]
+    #[error("invalid frame: {0}")]
     Bad(#[from] FrameError),
 }
 

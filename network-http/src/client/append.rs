@@ -129,19 +129,19 @@ impl AppendSender {
                 Ok(())
             }
             Err(Full) => {
-                Err(self.fail_because("the messages of other groups fill the queue to it".to_owned()))
+                Err(self.fail_because("its send queue is full of other groups' messages".to_owned()))
             }
         }
     }
 
     /// Breaks the stream, because a message of `size` bytes is over the `limit`.
     pub(crate) fn too_large(&mut self, size: usize, limit: u32) -> NetworkError {
-        let reason = format!("a message of {size} bytes is over the limit of {limit} (max_append_bytes)");
+        let reason = format!("a message of {size} bytes exceeds the limit of {limit} (max_append_bytes)");
         tracing::error!(
             target = self.peer.route.name,
             reason,
             group = self.peer.group,
-            "entries cannot be sent"
+            "cannot send entries"
         );
         self.fail_because(reason)
     }
@@ -173,12 +173,12 @@ impl AppendSender {
         let oldest = self.waiting.front().map(|waiting| waiting.id);
         if oldest != Some(frame.request_id) {
             return Err(self.malformed(format!(
-                "it answered append {}, but the oldest one without an answer is {oldest:?}",
+                "it answered append {}, but the oldest outstanding append is {oldest:?}",
                 frame.request_id
             )));
         }
         if frame.group != self.peer.group {
-            return Err(self.malformed(format!("it answered for the group {}", frame.group)));
+            return Err(self.malformed(format!("it answered for group {}", frame.group)));
         }
         match frame.kind {
             Kind::AppendReply => Ok(()),
@@ -190,7 +190,7 @@ impl AppendSender {
                 }
                 Err(self.fail(error))
             }
-            other => Err(self.malformed(format!("an append was answered by a {other:?}"))),
+            other => Err(self.malformed(format!("unexpected {other:?} frame in response to an append"))),
         }
     }
 
@@ -211,7 +211,7 @@ impl AppendSender {
             target = self.peer.route.name,
             group = self.peer.group,
             reason,
-            "the append stream ends"
+            "closing the append stream"
         );
         self.fail_because(reason)
     }

@@ -66,9 +66,8 @@ pub fn innermost(error: &dyn std::error::Error) -> String {
 /// The error if a connection was made, but the other side does not answer as a node does.
 pub(crate) fn no_node(target: &str, error: &dyn std::error::Error) -> NetworkError {
     let cause = innermost(error);
-    let reason = format!(
-        "a connection was made, but nothing answers as a node does ({cause}): does a node listen there?"
-    );
+    let reason =
+        format!("connected, but the response did not come from a node ({cause}): is a node listening there?");
     NetworkError::unreachable_because(target, reason)
 }
 
@@ -168,8 +167,8 @@ where
 /// The error if an HTTP/2 server answers that is not a node.
 pub(crate) fn another_server(target: &str, status: StatusCode, path: &str) -> NetworkError {
     let reason = format!(
-        "another HTTP server listens there, not a node: it answered {status} to {path}; correct the address, or stop that \
-         server"
+        "another HTTP server is listening there, not a node: it answered {status} to {path}; correct the \
+         address, or stop that server"
     );
     NetworkError::unreachable_because(target, reason)
 }
@@ -221,7 +220,9 @@ pub(crate) async fn open_stream(
         let mut reader = FrameReader::new(response.into_body(), MAX_SMALL_FRAME_BYTES);
         let first = reader.next().await.map_err(|e| NetworkError::unreachable(name, &e))?;
         let Some(first) = first else {
-            return Err(NetworkError::unreachable_because(name, "it ended the handshake").into());
+            return Err(
+                NetworkError::unreachable_because(name, "it closed the stream during the handshake").into()
+            );
         };
         match target.judge_reply(&first).map_err(|e| NetworkError::unreachable(name, &e))? {
             Ok(peer_store) => Ok((reader, peer_store, known_version, resumes)),
@@ -240,7 +241,7 @@ impl WireError {
     pub(crate) fn into_network_error(self, target: &str, counters: &Counters) -> NetworkError {
         match self {
             Self::Overloaded => {
-                let reason = "it has more messages waiting than it accepts";
+                let reason = "it is overloaded: its message queue is full";
                 counters.refused(reason);
                 NetworkError::unreachable_because(target, reason)
             }

@@ -88,9 +88,9 @@ impl Control {
         let _remove = RemoveOnDrop { shared: &self.shared, id };
         let begun = Instant::now();
         let frame = frame::encode_small(group, kind, id, payload);
-        self.outbound.try_send(Piece::counted(frame)).map_err(|_| {
-            NetworkError::unreachable_because(name, "too many messages wait to be sent to it")
-        })?;
+        self.outbound
+            .try_send(Piece::counted(frame))
+            .map_err(|_| NetworkError::unreachable_because(name, "its send queue is full"))?;
         let answer = receiver
             .await
             .unwrap_or_else(|_| Err(NetworkError::unreachable_because(name, "the connection was closed")))?;
@@ -101,7 +101,10 @@ impl Control {
             return Err(error.into_network_error(name, &self.shared.counters));
         }
         if answer.kind != answer_kind {
-            return Err(self.shared.close(&format!("a {kind:?} was answered by a {:?}", answer.kind)));
+            return Err(self.shared.close(&format!(
+                "a {kind:?} request got an unexpected {:?} frame in response",
+                answer.kind
+            )));
         }
         Ok(answer)
     }
@@ -129,7 +132,7 @@ impl Drop for RemoveOnDrop<'_> {
 impl ControlShared {
     /// Ends the connection, because the peer sent something that it must not send.
     fn close(&self, reason: &str) -> NetworkError {
-        tracing::warn!(target = self.name, reason, "the control connection ends");
+        tracing::warn!(target = self.name, reason, "closing the control connection");
         let error = NetworkError::unreachable_because(&self.name, reason);
         self.fail(error.clone());
         error

@@ -147,11 +147,11 @@ async fn tcp(
             Ok(connected) => match connected {
                 Ok(stream) => return Ok((stream, begun.elapsed())),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                    format!("nobody listens at {address} (connection refused)")
+                    format!("nothing is listening at {address} (connection refused)")
                 }
-                Err(error) => format!("no connection to {address}: {error}"),
+                Err(error) => format!("cannot connect to {address}: {error}"),
             },
-            Err(_) => format!("{address} did not take a connection within {}", HumanTime(within)),
+            Err(_) => format!("connecting to {address} timed out after {}", HumanTime(within)),
         };
     }
     Err(last)

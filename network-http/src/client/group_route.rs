@@ -29,7 +29,7 @@ impl GroupRoute {
 
     /// The replica answered, but does not follow this node, although this node is its leader.
     pub(crate) fn refuses_its_leader(&self) {
-        let reason = "it does not follow its leader; its own status says why".to_owned();
+        let reason = "it is not following its leader; check its status for the reason".to_owned();
         self.acceptance.rejected(&NetworkError::Refused { target: self.route.name.clone(), reason });
     }
 

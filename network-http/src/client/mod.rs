@@ -262,7 +262,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     ) -> Result<Option<Replica<C::NodeId>>, NetworkError> {
         let address = (self.shared.address)(node);
         match self
-            .ask((TOKEN_PATH, "compare the tokens of"), &describe(&target, &address), &address, &(), None)
+            .ask((TOKEN_PATH, "token comparison"), &describe(&target, &address), &address, &(), None)
             .await
         {
             Err(NetworkError::Refused { reason, .. }) if reason == UNKNOWN_PATH => Ok(None),
@@ -280,7 +280,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
         let address = (self.shared.address)(node);
         let name = target.map_or_else(|| address.clone(), |target| describe(&target, &address));
         let meant = NodeName::new(self.shared.identity.identity().cluster_id, target);
-        self.ask((GROUP_PATH, "change a group of"), &name, &address, request, Some(meant)).await
+        self.ask((GROUP_PATH, "group"), &name, &address, request, Some(meant)).await
     }
 
     /// Sends a plain request to form or to join a cluster, or to change a group of it (`what`). The latter
@@ -295,7 +295,7 @@ impl<C: RaftTypeConfig> HttpNetwork<C> {
     ) -> Result<A, NetworkError> {
         let answer = self.shared.client.ask(path, target, address, wire::to_payload(request), meant).await?;
         codec::decode_value(&answer).map_err(|e| {
-            let reason = format!("its answer to a request to {what} a cluster does not decode: {e}");
+            let reason = format!("its reply to a {what} request cannot be decoded: {e}");
             NetworkError::unreachable_because(target, reason)
         })
     }
@@ -326,7 +326,7 @@ impl<C: RaftTypeConfig> FormationNetwork<C> for HttpNetwork<C> {
         request: FormRequest<C::NodeId>,
     ) -> Result<FormReply<C::NodeId>, NetworkError> {
         let address = (self.shared.address)(node);
-        self.ask((FORM_PATH, "form"), &describe(&target, &address), &address, &request, None).await
+        self.ask((FORM_PATH, "bootstrap"), &describe(&target, &address), &address, &request, None).await
     }
 }
 

@@ -91,7 +91,7 @@ impl Outage {
         state.pause = None;
         state.trouble = None;
         if state.reported.take().is_some() {
-            tracing::info!(target = self.target, "the peer is back");
+            tracing::info!(target = self.target, "the peer is reachable again");
         } else {
             tracing::debug!(target = self.target, "connected to the peer");
         }
@@ -118,7 +118,7 @@ impl Outage {
         state.trouble = Some(error.clone());
         if state.reported.is_none() {
             state.reported = Some(String::new());
-            tracing::warn!(target = self.target, %error, "a peer cannot be reached; trying again until it can");
+            tracing::warn!(target = self.target, %error, "a peer cannot be reached; will keep retrying");
         } else {
             tracing::debug!(target = self.target, %error, "the peer still cannot be reached");
         }
@@ -134,7 +134,7 @@ impl Outage {
         state.earliest_retry = None;
         state.trouble = Some(error.clone());
         if state.reported.as_deref() != Some(&*refusal.reason) {
-            tracing::warn!(target = self.target, reason = refusal.reason, "a peer refuses this node");
+            tracing::warn!(target = self.target, reason = refusal.reason, "a peer refused this node");
             state.reported = Some(refusal.reason);
         }
         error
@@ -156,7 +156,7 @@ impl Outage {
     pub(crate) fn rejected(&self, group: u64, error: &NetworkError) {
         let mut state = self.state.lock();
         if state.rejected.get(&group) != Some(error) {
-            tracing::warn!(target = self.target, group, %error, "a peer rejects the messages of this node");
+            tracing::warn!(target = self.target, group, %error, "a peer is rejecting this node's messages");
             state.rejected.insert(group, error.clone());
         }
     }
@@ -164,7 +164,7 @@ impl Outage {
     /// The peer accepts the messages of this group again.
     pub(crate) fn accepted_again(&self, group: u64) {
         if self.state.lock().rejected.remove(&group).is_some() {
-            tracing::info!(target = self.target, group, "the peer accepts the messages of this node again");
+            tracing::info!(target = self.target, group, "the peer is accepting this node's messages again");
         }
     }
 

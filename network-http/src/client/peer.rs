@@ -48,7 +48,7 @@ fn decode_answer<NID: NodeId, A: DeserializeOwned>(
     let answer: A = wire::from_frame(frame).map_err(|error| error.to_string())?;
     let stated = from(&answer);
     if !handshake::may_speak(peer, group, stated) {
-        return Err(format!("{stated} answered on the connection of {peer}"));
+        return Err(format!("{stated} replied on the connection to {peer}"));
     }
     Ok(answer)
 }
@@ -78,7 +78,7 @@ impl<C: RaftTypeConfig> Peer<C> {
         let request = wire::to_payload(&RepairRequest { hello, group: self.to.group, wanted });
         let answer = route.ask_for_repair(request, within).await?;
         let answer = decode(&answer).map_err(|error| {
-            NetworkError::unreachable_because(&route.name, format!("its answer does not decode: {error}"))
+            NetworkError::unreachable_because(&route.name, format!("its reply cannot be decoded: {error}"))
         })?;
         answer.map_err(|error| error.into_network_error(&route.name, &route.counters))
     }

@@ -58,7 +58,7 @@ impl Connections {
 
 /// The error if a peer of an earlier release does not know the path of a request.
 pub(super) const UNKNOWN_PATH: &str =
-    "it runs an earlier release, which does not know this request: run the newer release there";
+    "it runs an earlier release that does not support this request: upgrade that node";
 
 impl PlainRequest<'_> {
     /// Sends the request on a connection of `connections` or a new one, and returns the answer.
@@ -85,7 +85,7 @@ impl PlainRequest<'_> {
         let answer =
             tokio::time::timeout(within, self.exchange(&mut open.sender)).await.unwrap_or_else(|_| {
                 let reason = format!(
-                    "a connection was made, but no answer came within {}: does a node listen there?",
+                    "connected, but got no response within {}: is a node listening there?",
                     HumanTime(within)
                 );
                 Err(NetworkError::unreachable_because(target, reason))

@@ -63,7 +63,7 @@ impl Resolver for BTreeMap<String, SocketAddr> {
         let found = self.get(address).copied();
         found
             .map(|found| vec![found])
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it is not in the table of addresses"))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it is not in the address table"))
     }
 }
 
@@ -141,7 +141,7 @@ impl Lookups {
             return Ok(answer.found.clone());
         }
         Err(format!(
-            "the name in {address} cannot be resolved ({cause}): check its spelling, and the name service"
+            "the host name in {address} cannot be resolved ({cause}): check its spelling and your DNS setup"
         ))
     }
 
@@ -311,7 +311,9 @@ mod tests {
         let there = SocketAddr::from(([10, 0, 0, 7], 7000));
         let lookups = Lookups::new(Arc::new(maplit::btreemap! {"shop-1:7000".to_owned() => there}));
         assert_eq!(lookups.resolve("shop-1:7000", FRESH).await, Ok(vec![there]));
-        assert!(lookups.resolve("shop-2:7000", FRESH).await.unwrap_err().contains("not in the table"));
+        assert!(
+            lookups.resolve("shop-2:7000", FRESH).await.unwrap_err().contains("not in the address table")
+        );
         let numbers = SocketAddr::from(([127, 0, 0, 1], 9));
         assert_eq!(lookups.resolve("127.0.0.1:9", FRESH).await, Ok(vec![numbers]));
     }

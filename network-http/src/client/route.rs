@@ -242,7 +242,7 @@ impl Route {
         let name = self.name.clone();
         async move {
             attempt.await.unwrap_or_else(|_| {
-                Err(NetworkError::unreachable_because(name, "the attempt to connect was aborted"))
+                Err(NetworkError::unreachable_because(name, "the connection attempt was aborted"))
             })
         }
         .boxed()

@@ -100,7 +100,9 @@ impl<'a> SentPart<'a> {
             self.arrived > Some(0) || self.offset > WINDOW_BYTES + u64::from(MAX_SNAPSHOT_CHUNK_BYTES);
         if bytes == 0 && had_some {
             // The caller finds out which, and chooses the newest snapshot if one is still needed.
-            return Err("it has installed the snapshot, or has lost its first part".to_owned());
+            return Err(
+                "it has either installed the snapshot or lost the part that it had received".to_owned()
+            );
         }
         self.stalls = match self.arrived.replace(bytes) {
             Some(before) if bytes <= before => self.stalls + 1,
@@ -116,7 +118,10 @@ impl<'a> SentPart<'a> {
         while self.offset < bytes {
             let missing = usize::try_from(bytes - self.offset).unwrap_or(usize::MAX);
             if self.read(missing.min(READ_BYTES)).await?.is_none() {
-                return Err(format!("it has {bytes} bytes of {}", self.offset));
+                return Err(format!(
+                    "it reports {bytes} bytes received, but the snapshot has only {}",
+                    self.offset
+                ));
             }
         }
         Ok(self.crc32())

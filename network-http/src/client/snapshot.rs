@@ -168,7 +168,7 @@ async fn send_and_resume(mut connection: Connection, snapshot: Outgoing) -> Resu
             progress.broke();
             tracing::info!(
                 target = peer.route.name, snapshot = snapshot_id, %error, group = peer.group,
-                "the transfer of a snapshot broke; it continues when the peer is reached"
+                "the snapshot transfer was interrupted; it will resume when the peer is reachable"
             );
         }
         drop(connection);
@@ -295,14 +295,18 @@ impl Connection {
             _ => Err(self
                 .answer(&frame)
                 .err()
-                .unwrap_or_else(|| self.bad("an answer without a question".to_owned()))),
+                .unwrap_or_else(|| self.bad("received a reply with no request outstanding".to_owned()))),
         }
     }
 
     /// Continues after the part that the peer has.
     async fn resume(&mut self, sent: &mut SentPart<'_>, ready: SnapshotReady) -> Result<(), TransferError> {
         if ready.bytes > sent.length() {
-            return Err(self.bad(format!("it has {} bytes of {}", ready.bytes, sent.length())));
+            return Err(self.bad(format!(
+                "it reports {} bytes received, but the snapshot has only {}",
+                ready.bytes,
+                sent.length()
+            )));
         }
         let own = sent.resume(ready.bytes).await.map_err(|reason| self.unreadable(reason))?;
         if own != ready.crc32 {
@@ -310,7 +314,9 @@ impl Connection {
             let end = SnapshotEnd { length: ready.bytes, crc32: own };
             self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, ready.bytes, &end)).await?;
             let _ = timeout(self.within, self.link.reader.next()).await;
-            return Err(self.bad("its first part of the snapshot is not what this node has".to_owned()));
+            return Err(self.bad(
+                "the part of the snapshot that it has received differs from this node's copy".to_owned(),
+            ));
         }
         if ready.bytes > 0 {
             tracing::info!(
@@ -318,7 +324,7 @@ impl Connection {
                 from = ready.bytes,
                 of = Some(sent.length()).filter(|length| *length != UNKNOWN_LENGTH),
                 group = self.peer.group,
-                "the transfer of a snapshot continues"
+                "resuming the snapshot transfer"
             );
         }
         Ok(())
@@ -354,7 +360,7 @@ impl Connection {
         let error = match frame {
             Ok(Some(frame)) => return Ok(frame),
             Ok(None) => {
-                NetworkError::unreachable_because(&self.peer.route.name, "it gave up the snapshot's stream")
+                NetworkError::unreachable_because(&self.peer.route.name, "it closed the snapshot stream")
             }
             Err(error) => NetworkError::unreachable(&self.peer.route.name, &error),
         };
@@ -373,7 +379,7 @@ impl Connection {
                 };
                 Err(kind(error.into_network_error(&self.peer.route.name, &self.peer.route.counters)))
             }
-            other => Err(self.bad(format!("a snapshot was answered by a {other:?}"))),
+            other => Err(self.bad(format!("unexpected {other:?} frame in response to a snapshot"))),
         }
     }
 
@@ -383,7 +389,7 @@ impl Connection {
             target = self.peer.route.name,
             reason,
             group = self.peer.group,
-            "the snapshot's stream ends"
+            "closing the snapshot stream"
         );
         TransferError::Final(NetworkError::unreachable_because(&self.peer.route.name, reason))
     }

@@ -91,13 +91,13 @@ async fn accept_until(parts: Server, mut shutdown: BoxFuture<'_, ()>) {
     drop(busy);
     let _ = phase.send(Phase::Draining);
     if timeout(drain_timeout, idle.recv()).await.is_err() {
-        tracing::warn!(?drain_timeout, "some requests of clients had not finished when the server stopped");
+        tracing::warn!(?drain_timeout, "some client requests were still running when the server stopped");
     }
     let _ = phase.send(Phase::Cut);
     if timeout(CUT_WITHIN, async { while connections.join_next().await.is_some() {} }).await.is_err() {
         tracing::warn!(
             connections = connections.len(),
-            "the server stops without waiting for handlers that block their threads"
+            "stopping the server without waiting for handlers that are blocking their threads"
         );
     }
     server.intake.clear().await;

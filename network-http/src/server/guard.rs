@@ -14,7 +14,7 @@ use crate::tokens::TokenSet;
 use crate::wire::{self, FORM_PATH, GROUP_PATH, REPAIR_PATH, StreamKind};
 
 const HAS_NONE: &str = "it has no token: start it with the token of the cluster (--token-file)";
-const SENDS_NONE: &str = "it has a network of its application, which does not send the token";
+const SENDS_NONE: &str = "it uses a custom transport, which does not send the token";
 
 /// The tokens of a node, and whether it demands one from its peers.
 #[derive(Default)]
@@ -57,19 +57,17 @@ impl Guard {
         let tokens = self.tokens.get().ok_or(HAS_NONE)?;
         match tokens.holder(headers).map(|holder| holder.role()) {
             Some(Role::Node) => Ok(()),
-            Some(role) => {
-                Err(format!("your token has the role {role} there, and a node needs the role node"))
-            }
+            Some(role) => Err(format!("your token has the role {role} there, but nodes need the role node")),
             None if headers.contains_key(AUTHORIZATION) => {
-                Err("it does not accept your token: give all nodes the same".to_owned())
+                Err("it does not accept your token: give all nodes the same token".to_owned())
             }
             None if known < ClusterVersion::TOKEN => {
                 Err(wire::outdated("your", known, ClusterVersion::TOKEN))
             }
-            None => Err(
-                "it requires a token, and you have none: start with the token of the cluster (--token-file)"
-                    .to_owned(),
-            ),
+            None => {
+                Err("it requires a token, and you have none: start with the cluster's token (--token-file)"
+                    .to_owned())
+            }
         }
     }
 
@@ -88,9 +86,9 @@ impl Guard {
         match self.tokens.get() {
             None => Err(HAS_NONE),
             Some(_) if !self.sends_token() => Err(SENDS_NONE),
-            Some(tokens) if !tokens.own_is_in(headers) => {
-                Err("it sends another token: the first line of the file must be the same on all nodes")
-            }
+            Some(tokens) if !tokens.own_is_in(headers) => Err(
+                "it sends a different token: the first line of the token file must be the same on all nodes",
+            ),
             Some(_) => Ok(()),
         }
     }

@@ -140,7 +140,7 @@ impl Intake {
                 }
             };
             if timeout_at(deadline, before.changed()).await.is_err() {
-                return Err(refused("the snapshot before this one is still being written"));
+                return Err(refused("the previous snapshot is still being written"));
             }
         }
     }
@@ -161,7 +161,7 @@ impl Intake {
             if arrived.header.is_same_snapshot(&**header) && arrived.content.length() == length {
                 return Ok(arrived);
             }
-            arrived.delete(&"another one is received").await;
+            arrived.delete(&"a different snapshot is being received").await;
         }
         let sink = offer.core.begin().await?;
         let id = header.snapshot_id();
@@ -214,7 +214,7 @@ impl Intake {
             std::mem::take(&mut state.kept)
         };
         for (_, KeptPart { arrived, .. }) in kept {
-            arrived.delete(&"this node stops").await;
+            arrived.delete(&"this node is stopping").await;
         }
     }
 }
@@ -227,7 +227,7 @@ impl Current {
     /// Why the other one cannot begin.
     fn preempt(&mut self, header: &dyn Header) -> Result<watch::Receiver<()>, &'static str> {
         if self.header.has_later_leader_than(header) {
-            return Err("a later leader sends a snapshot");
+            return Err("a newer leader is sending a snapshot");
         }
         if self.installs {
             return Err(INSTALLING);
@@ -257,7 +257,7 @@ async fn delete_later(state: Weak<Mutex<IntakeState>>, (group, number): (u64, u6
         Entry::Occupied(kept) if kept.get().number == number => kept.remove(),
         _ => return,
     };
-    kept.arrived.delete(&"its connection broke, and the rest has not come in time").await;
+    kept.arrived.delete(&"its connection broke, and the rest did not arrive in time").await;
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub(super) async fn serve_peer(
     let resumes = request.headers().contains_key(RESUME_HEADER);
     let mut answered_by = None;
     let body = if request.method() != Method::POST {
-        Err((StatusCode::METHOD_NOT_ALLOWED, "only nodes use this path, by POST\n".to_owned()))
+        Err((StatusCode::METHOD_NOT_ALLOWED, "this path is for nodes only, and requires POST\n".to_owned()))
     } else if let Some(words) = other_version(&request) {
         Err((StatusCode::BAD_REQUEST, words))
     } else if let Err(reason) = server.guard.judge(request.uri().path(), request.headers()) {
@@ -81,7 +81,7 @@ async fn serve_plain(
         }
         FORM_PATH => {
             let body = read(body, server).await?;
-            peers.form(&body, origin).await.map_err(|e| undecodable("form", &e))?.into()
+            peers.form(&body, origin).await.map_err(|e| undecodable("bootstrap", &e))?.into()
         }
         JOIN_PATH => {
             let body = read(body, server).await?;
@@ -92,7 +92,7 @@ async fn serve_plain(
         GROUP_PATH => {
             let body = read(body, server).await?;
             let answer = peers.about_group(&body, known, origin, NodeName::read(headers)).await;
-            match answer.map_err(|e| undecodable("change", &e))? {
+            match answer.map_err(|e| undecodable("group", &e))? {
                 GroupAnswer::Reply(reply, by) => {
                     *answered_by = by;
                     reply.into()
@@ -104,7 +104,7 @@ async fn serve_plain(
             let body = read(body, server).await?;
             peers.repair(&body, known, origin).await.map_err(|e| undecodable("repair", &e))?
         }
-        _ => return Err((StatusCode::NOT_FOUND, "no such path between nodes\n".to_owned())),
+        _ => return Err((StatusCode::NOT_FOUND, "no such peer endpoint\n".to_owned())),
     };
     Ok(FrameBody::fixed(answer))
 }
@@ -152,7 +152,7 @@ async fn read(body: Incoming, server: &SharedServer) -> Result<Bytes, (StatusCod
     }
 }
 
-/// The error for a body that is not a request to do `what` with a cluster.
+/// The error for a body that is not a valid request of the kind `what`.
 fn undecodable(what: &str, reason: &str) -> (StatusCode, String) {
-    (StatusCode::BAD_REQUEST, format!("this is not a request to {what} a cluster: {reason}\n"))
+    (StatusCode::BAD_REQUEST, format!("this is not a valid {what} request: {reason}\n"))
 }

@@ -86,7 +86,7 @@ impl Places {
     {
         let free = self.all.clone().try_acquire_owned().ok();
         if free.is_none() && !self.close_oldest_newcomer(address_serves) {
-            self.tell("all connections are in use; further ones are closed (max_connections)");
+            self.tell("all connections are in use; closing new ones (max_connections)");
             return None;
         }
         let (places, place) = (self.clone(), self.newcomer(address_serves));
@@ -143,7 +143,9 @@ impl ConnectionPlace {
         let mut holder = self.holder.lock();
         if let Holder::Newcomer = *holder {
             let Ok(permit) = self.places.for_clients.clone().try_acquire_owned() else {
-                self.places.tell("clients use all connections that are not kept for nodes (max_connections)");
+                self.places.tell(
+                    "clients are using all connections that are not reserved for nodes (max_connections)",
+                );
                 return false;
             };
             *holder = Holder::Client(permit);

@@ -65,7 +65,7 @@ pub(super) async fn no_place(
 ) -> Answered {
     let max = origin.place.max();
     let message =
-        format!("this node has {max} connections, which is its limit: ask another node, or this one later");
+        format!("this node has reached its limit of {max} connections: try another node, or try again later");
     let body = not_ready(&message);
     let response = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).header(RETRY_AFTER, "1");
     let response =

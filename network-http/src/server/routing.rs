@@ -18,12 +18,12 @@ use crate::role::Role;
 use crate::wire::KNOWN_VERSION_HEADER;
 
 /// The error of a node that requires TLS, for connections without a certificate.
-const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certificate that its CA has signed";
+const ONLY_TLS: &str = "it accepts only TLS connections: connect with a certificate signed by its CA";
 /// Why a request on a path for peers is refused.
-const NOT_FOR_PEERS: &str =
-    "this is its address for clients or metrics: use the one that the other nodes know";
-const NO_NODE: &str = "your certificate is not that of a node: it lacks a DNS name node-ID.CLUSTER";
-const FROM_A_PAGE: &str = "only nodes use this path, and this request comes from a web page";
+const NOT_FOR_PEERS: &str = "this is its client or metrics address: use the address that the other nodes use";
+const NO_NODE: &str =
+    "your certificate is not a node certificate: it lacks a DNS name of the form node-ID.CLUSTER";
+const FROM_A_PAGE: &str = "this path is for nodes only, and this request came from a web page";
 
 /// Decides who answers a request, and returns the future of its answer.
 pub(super) fn handle(
@@ -38,7 +38,7 @@ pub(super) fn handle(
         if !is_probe {
             origin.in_plain_text.get_or_init(|| tls.in_plain_text(origin.remote.ip()));
             if visitor.lacks_certificate() {
-                server.refusals.log(&origin.remote.ip().to_string(), "it came without a certificate");
+                server.refusals.log(&origin.remote.ip().to_string(), "it connected without a certificate");
                 return refusal::refuse(request, server.clone(), origin.clone(), ONLY_TLS).boxed();
             }
         }

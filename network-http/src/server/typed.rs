@@ -152,11 +152,11 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
         let core = match (verdict, self.raft.of_group(group)) {
             (Err(Refusal { reason, lasting: true }), _) => Err(ServerError::Refused(reason)),
             (Err(Refusal { reason, .. }), _) => Err(ServerError::Stopped(reason)),
-            (Ok(peer), _) if !handshake::may_speak(peer, group, from) => {
-                Err(ServerError::Refused(format!("the request names {from}, but its sender is {peer}")))
-            }
+            (Ok(peer), _) if !handshake::may_speak(peer, group, from) => Err(ServerError::Refused(format!(
+                "the request claims to be from {from}, but was sent by {peer}"
+            ))),
             (Ok(_), Some(core)) => Ok(core),
-            (Ok(_), None) => Err(ServerError::Stopped(format!("it has no replica of the group {group} yet"))),
+            (Ok(_), None) => Err(ServerError::Stopped(format!("it has no replica of group {group} yet"))),
         };
         Ok(repair::encode_answer::<C>(match (core, wanted) {
             (Err(error), _) => RepairAnswer::Entries(Err(error)),
@@ -181,9 +181,7 @@ impl<C: RaftTypeConfig> TypedStream<C> {
     /// # Errors
     /// The answer to the message, if this node has no replica of the group.
     fn core(&self, group: u64) -> Result<Arc<dyn RaftServer<C>>, ServerError> {
-        self.cores
-            .of_group(group)
-            .ok_or_else(|| self.refuse(format!("it has no replica of the group {group}")))
+        self.cores.of_group(group).ok_or_else(|| self.refuse(format!("it has no replica of group {group}")))
     }
 
     /// Logs that a message is refused, and returns the answer to it.
@@ -198,7 +196,7 @@ impl<C: RaftTypeConfig> TypedStream<C> {
             return Ok(());
         }
         Err(StreamEnd::Bad(format!(
-            "a message states that {stated} sent it, but the connection belongs to {}",
+            "a message claims to be from {stated}, but the connection belongs to {}",
             self.peer
         )))
     }
@@ -236,13 +234,13 @@ impl<C: RaftTypeConfig> StreamService for TypedStream<C> {
                 self.check_sender(group, request.from)?;
                 encoded(Kind::ReadIndexReply, core.read_index(request))
             }
-            other => return Err(StreamEnd::Bad(format!("a {other:?} on the control stream"))),
+            other => return Err(StreamEnd::Bad(format!("unexpected {other:?} frame on the control stream"))),
         })
     }
 
     fn append(&self, frame: &Frame) -> Result<Answering, StreamEnd> {
         if frame.kind != Kind::Append {
-            return Err(StreamEnd::Bad(format!("a {:?} on the append stream", frame.kind)));
+            return Err(StreamEnd::Bad(format!("unexpected {:?} frame on the append stream", frame.kind)));
         }
         let core = match self.core(frame.group) {
             Ok(core) => core,

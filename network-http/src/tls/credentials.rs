@@ -62,10 +62,7 @@ impl Credentials {
         }
         if provider().key_provider.load_private_key(key.clone_key()).is_err() {
             let file = files.key.display();
-            return Err(TlsError(format!(
-                "{file} contains a kind of key that is not supported: {}",
-                explain::KEYS
-            )));
+            return Err(TlsError(format!("{file} contains an unsupported key type: {}", explain::KEYS)));
         }
         ParsedCertificate::try_from(&chain[0])
             .map_err(|error| refusal(files, &explain::certificate(&error)))?;
@@ -158,7 +155,7 @@ fn client_config(
         .with_client_auth_cert(chain.to_vec(), key);
     let mut client = client.map_err(|error| {
         let (key, cert) = (files.key.display(), files.cert.display());
-        TlsError(format!("{key} is not the key of the certificate in {cert}: {error}"))
+        TlsError(format!("{key} is not the private key for the certificate in {cert}: {error}"))
     })?;
     client.resumption = Resumption::disabled();
     Ok(Arc::new(client))

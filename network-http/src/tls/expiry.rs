@@ -36,7 +36,7 @@ impl ChainLink {
         let (which, file) = match self {
             Self::Own => ("the certificate", &files.cert),
             Self::Intermediate => ("an intermediate certificate", &files.cert),
-            Self::Ca => ("the certificate of the CA", files.ca.as_ref().unwrap_or(&files.cert)),
+            Self::Ca => ("the CA certificate", files.ca.as_ref().unwrap_or(&files.cert)),
         };
         format!("{which} in {}", file.display())
     }
@@ -72,9 +72,12 @@ impl Reminder {
         self.last = Some((now, passed));
         let (which, time) = (first.link.described(files), explain::span(first.unix_seconds.abs_diff(now)));
         Some(match passed {
-            false => format!("{which} expires in {time}: renew it. The new file is used without a restart"),
+            false => {
+                format!("{which} expires in {time}: renew it. The new file is picked up without a restart")
+            }
             true => format!(
-                "{which} expired {time} ago: open connections go on, but new ones are refused. Renew it"
+                "{which} expired {time} ago: open connections keep working, but new ones are refused. Renew \
+                 it"
             ),
         })
     }
@@ -97,11 +100,11 @@ mod tests {
         let mut reminder = Reminder::default();
         for (now, expected) in [
             (78 * DAY_S, None),
-            (79 * DAY_S, Some("the certificate of the CA in ca.pem expires in 21 days")),
+            (79 * DAY_S, Some("the CA certificate in ca.pem expires in 21 days")),
             (80 * DAY_S - 1, None),
-            (80 * DAY_S, Some("the certificate of the CA in ca.pem expires in 20 days")),
-            (100 * DAY_S - 5, Some("the certificate of the CA in ca.pem expires in 5 s")),
-            (100 * DAY_S + 5, Some("the certificate of the CA in ca.pem expired 5 s ago")),
+            (80 * DAY_S, Some("the CA certificate in ca.pem expires in 20 days")),
+            (100 * DAY_S - 5, Some("the CA certificate in ca.pem expires in 5 s")),
+            (100 * DAY_S + 5, Some("the CA certificate in ca.pem expired 5 s ago")),
             (100 * DAY_S + 15, None),
         ] {
             let warning = reminder.due(&ends, &files, UnixTime::since_unix_epoch(Duration::from_secs(now)));

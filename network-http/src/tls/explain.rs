@@ -6,8 +6,7 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 /// The keys that `ring` can sign with.
-pub(super) const KEYS: &str =
-    "use ECDSA with the curve P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
+pub(super) const KEYS: &str = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
 /// What is wrong with a certificate that does not pass. Continues "the certificate".
 pub(super) fn certificate(error: &Error) -> String {
@@ -17,16 +16,17 @@ pub(super) fn certificate(error: &Error) -> String {
         // The signature is wrong if the name of the CA is right, as with two CAs that were made by the same
         // command.
         Bad::UnknownIssuer | Bad::BadSignature => {
-            "was not signed by the CA: it signed itself, or another CA did, or a certificate between them is missing"
+            "was not signed by the CA: it is self-signed, another CA signed it, or an intermediate \
+             certificate is missing"
                 .to_owned()
         }
         Bad::ExpiredContext { time, not_after } => format!("expired {} ago", distance(*time, *not_after)),
         Bad::Revoked => "was revoked".to_owned(),
         Bad::Expired => "has expired".to_owned(),
         Bad::NotValidYetContext { time, not_before } => {
-            format!("is valid only in {}: compare the clocks", distance(*not_before, *time))
+            format!("is not valid for another {}: check the clocks", distance(*not_before, *time))
         }
-        Bad::NotValidYet => "is not valid yet: compare the clocks".to_owned(),
+        Bad::NotValidYet => "is not valid yet: check the clocks".to_owned(),
         Bad::NotValidForNameContext { expected, presented } => {
             // They come as `DnsName("node-1.shop")`.
             let name = |shown: &String| {
@@ -35,20 +35,27 @@ pub(super) fn certificate(error: &Error) -> String {
             };
             let presented: Vec<String> = presented.iter().map(name).collect();
             let presented = if presented.is_empty() { "no name".to_owned() } else { presented.join(", ") };
-            format!("is not for {}: it has {presented}", expected.to_str())
+            format!("is not valid for {}: it has {presented}", expected.to_str())
         }
         Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => {
-            "may not be used for this: its extended key usage must name both server and client authentication".to_owned()
+            "cannot be used for this purpose: its extended key usage must include both server and client \
+             authentication"
+                .to_owned()
         }
-        Bad::UnsupportedSignatureAlgorithmContext { .. } | Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            format!("has a signature that is not supported: sign with SHA-256 or SHA-384, and for the CA's key {KEYS}")
+        Bad::UnsupportedSignatureAlgorithmContext { .. }
+        | Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            format!(
+                "has an unsupported signature algorithm: sign with SHA-256 or SHA-384, and for the CA's key \
+                 {KEYS}"
+            )
         }
         Bad::Other(other) => match other.0.downcast_ref::<webpki::Error>() {
             Some(webpki::Error::UnsupportedCertVersion) => {
-                "is not of X.509 version 3: make it with an extension, such as subjectAltName".to_owned()
+                "is not an X.509 version 3 certificate: reissue it with an extension, such as subjectAltName"
+                    .to_owned()
             }
             Some(webpki::Error::CaUsedAsEndEntity) => {
-                "is that of a CA: make it with basicConstraints=CA:FALSE".to_owned()
+                "is a CA certificate: reissue it with basicConstraints=CA:FALSE".to_owned()
             }
             Some(webpki::Error::EndEntityUsedAsCa) => {
                 "was signed by an intermediate certificate that lacks basicConstraints=CA:TRUE".to_owned()
@@ -93,7 +100,7 @@ pub(super) fn handshake(error: &io::Error) -> String {
             format!("its certificate {}, or an intermediate one did", certificate(error))
         }
         Some(error @ Error::InvalidCertificate(_)) => format!("its certificate {}", certificate(error)),
-        Some(Error::NoCertificatesPresented) => "it shows no certificate".to_owned(),
+        Some(Error::NoCertificatesPresented) => "it presented no certificate".to_owned(),
         Some(Error::AlertReceived(alert)) => alert_received(*alert),
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
             "it does not speak TLS, and this side requires it".to_owned()
@@ -101,7 +108,7 @@ pub(super) fn handshake(error: &io::Error) -> String {
         Some(Error::PeerIncompatible(_)) => "it does not speak TLS 1.3".to_owned(),
         Some(error) => format!("the TLS handshake failed: {error}"),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "it ended the connection during the TLS handshake".to_owned()
+            "it closed the connection during the TLS handshake".to_owned()
         }
         None => format!("the connection broke during the TLS handshake: {error}"),
     }
@@ -112,15 +119,15 @@ fn alert_received(alert: AlertDescription) -> String {
     let why = match alert {
         Alert::UnknownCA | Alert::DecryptError => "it does not trust the CA that signed it",
         Alert::CertificateExpired => "it has expired, or is not valid yet",
-        Alert::CertificateRequired => return "it requires a certificate, and none was shown".to_owned(),
+        Alert::CertificateRequired => return "it requires a certificate, and none was presented".to_owned(),
         Alert::BadCertificate
         | Alert::CertificateUnknown
         | Alert::CertificateRevoked
-        | Alert::AccessDenied => "its log says why",
-        Alert::UnsupportedCertificate => "its extended key usage does not name client authentication",
+        | Alert::AccessDenied => "see its log for the reason",
+        Alert::UnsupportedCertificate => "its extended key usage does not include client authentication",
         Alert::NoApplicationProtocol => return "it does not speak HTTP/2".to_owned(),
         Alert::ProtocolVersion => return "it does not speak TLS 1.3".to_owned(),
         alert => return format!("it refused the TLS handshake ({alert:?})"),
     };
-    format!("it refuses the certificate of this side: {why}")
+    format!("it rejected this side's certificate: {why}")
 }

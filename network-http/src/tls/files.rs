@@ -101,7 +101,9 @@ pub(super) fn revocations(file: &Path, bytes: &[u8]) -> Result<Vec<Revocations>,
     let found: Result<Vec<_>, _> = Revocations::pem_slice_iter(bytes).collect();
     match found {
         Ok(found) if found.is_empty() => Ok(vec![bytes.to_vec().into()]),
-        found => found.map_err(|error| TlsError(format!("{} is no PEM file: {error}", file.display()))),
+        found => {
+            found.map_err(|error| TlsError(format!("{} is not a valid PEM file: {error}", file.display())))
+        }
     }
 }
 
@@ -110,15 +112,15 @@ pub(super) fn certificates(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(TlsError(format!("{} contains no certificate in PEM", file.display()))),
-        Err(error) => Err(TlsError(format!("{} is no PEM file: {error}", file.display()))),
+        Ok(_) => Err(TlsError(format!("{} contains no PEM certificate", file.display()))),
+        Err(error) => Err(TlsError(format!("{} is not a valid PEM file: {error}", file.display()))),
     }
 }
 
 pub(super) fn private_key(file: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|error| {
         TlsError(format!(
-            "{} contains no private key in PEM ({error}); a key with a password cannot be used",
+            "{} contains no PEM private key ({error}); password-protected keys are not supported",
             file.display()
         ))
     })

@@ -101,13 +101,13 @@ impl Tls {
             Ok(Err(error)) => error,
             Err(_) => {
                 return Err(DialError::Tls(format!(
-                    "no TLS handshake was completed within {}",
+                    "the TLS handshake timed out after {}",
                     HumanTime(within)
                 )));
             }
         };
         if tls.mode == TlsMode::Prefer && explain::is_plain_text(&error) {
-            tracing::info!(address, "a node does not speak TLS yet: the connection to it is in plain text");
+            tracing::info!(address, "a node does not speak TLS yet; connecting to it in plain text");
             let (stream, round_trip) = tcp().await.map_err(DialError::Tcp)?;
             return Ok(Connection::plain(stream).dialled_in(round_trip));
         }

@@ -10,7 +10,7 @@ use webpki::EndEntityCert;
 use crate::role::Role;
 
 pub(super) const UNVERIFIED: &str =
-    "the names in certificates that are not verified prove neither a node nor a role: use a CA";
+    "names in unverified certificates cannot prove a node id or a role: use a CA";
 
 /// What the names in certificates decide. Each includes the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,8 +58,8 @@ fn role_of(name: &str, cluster: &str) -> Option<Role> {
 pub(crate) fn node_name(node_id: &impl fmt::Display, cluster: &str) -> Result<ServerName<'static>, String> {
     ServerName::try_from(format!("node-{node_id}.{cluster}")).map_err(|_| {
         format!(
-            "certificates cannot be bound to nodes of the cluster {cluster:?}: its name is not valid in a DNS name; use letters, \
-             digits and hyphens"
+            "certificates cannot be bound to nodes of cluster {cluster:?}: its name is not valid in a DNS \
+             name; use letters, digits and hyphens"
         )
     })
 }
@@ -105,7 +105,7 @@ impl Shown {
             .and_then(|parsed| verify_server_name(&parsed, &name));
         fits.map_err(|_| {
             format!(
-                "{whose} certificate is not that of node {node_id}: it lacks the DNS name {}",
+                "{whose} certificate does not belong to node {node_id}: it lacks the DNS name {}",
                 name.to_str()
             )
         })

@@ -46,10 +46,13 @@ impl PlainText {
                 let from = newest.map(|ip| ip.to_string());
                 tracing::info!(
                     from,
-                    "some peers or clients still connect in plain text: with TLS required, they would be refused"
+                    "some peers or clients still connect in plain text: they would be refused if TLS were \
+                     required"
                 );
             }
-            Some((false, _)) => tracing::info!("nobody connects in plain text now: TLS can be required"),
+            Some((false, _)) => {
+                tracing::info!("there are no more plain text connections: TLS can be required")
+            }
             None => {}
         }
     }

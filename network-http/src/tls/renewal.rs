@@ -110,11 +110,11 @@ impl Loaded {
             match files.revocations {
                 None => tracing::info!(
                     closed,
-                    "a CA was removed: the connections with its certificates are closed"
+                    "a CA was removed; closed the connections that used its certificates"
                 ),
                 Some(_) => tracing::info!(
                     closed,
-                    "connections are closed: their certificates were revoked, or their CA removed"
+                    "closed connections whose certificates were revoked or whose CA was removed"
                 ),
             }
         }
@@ -126,10 +126,10 @@ impl Loaded {
         let whose = if self.files.purpose == Purpose::Mutual { "" } else { " for clients" };
         match self.reload_at(UnixTime::now()) {
             Ok(false) => {}
-            Ok(true) => tracing::info!("the changed certificates{whose} are in use for new connections"),
+            Ok(true) => tracing::info!("the changed certificates{whose} are now in use for new connections"),
             Err(error) => tracing::warn!(
                 %error,
-                "the changed certificates{whose} cannot be used: the old ones stay in use, and the new ones are tried again later"
+                "the changed certificates{whose} cannot be used; keeping the old ones and retrying later"
             ),
         }
     }
@@ -206,5 +206,5 @@ impl Tls {
 }
 
 fn warn_of(fault: &TlsError) {
-    tracing::warn!(%fault, "others will refuse the certificate that is in use");
+    tracing::warn!(%fault, "others will reject the certificate in use");
 }

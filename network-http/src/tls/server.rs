@@ -145,7 +145,8 @@ impl ServerTls {
         let reason = match explain::of_tls(&error).ok_or(None)? {
             Error::PeerIncompatible(what) => {
                 format!(
-                    "it has no version of TLS, cipher or kind of signature in common with this side ({what:?})"
+                    "it has no TLS version, cipher suite or signature scheme in common with this side \
+                     ({what:?})"
                 )
             }
             _ => explain::handshake(&error),

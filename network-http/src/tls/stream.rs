@@ -99,7 +99,7 @@ macro_rules! guarded_io {
                         // The other process was killed, for example. The TLS library says more than an operator
                         // needs.
                         io::ErrorKind::UnexpectedEof => {
-                            io::Error::new(error.kind(), "the other side ended the connection")
+                            io::Error::new(error.kind(), "the other side closed the connection")
                         }
                         _ => error,
                     }

@@ -94,7 +94,7 @@ async fn every_wrong_certificate_of_a_server_is_refused_and_the_client_says_why(
         (unchecked(ca.sign_expired("old", &[HOST])), "its certificate expired"),
         (
             open(ca.sign("elsewhere", &["elsewhere.example", "127.0.0.9"])),
-            "its certificate is not for 127.0.0.1: it has elsewhere.example, 127.0.0.9",
+            "its certificate is not valid for 127.0.0.1: it has elsewhere.example, 127.0.0.9",
         ),
     ];
     for (server, words) in table {
@@ -110,8 +110,8 @@ async fn a_client_without_a_certificate_is_refused() {
     let client = open(ca.sign("client", &[]));
     Arc::make_mut(&mut client.loaded.in_use.lock()).client = without_certificate(&ca);
     let (of_client, of_server) = shake_hands(&server, &client).await;
-    assert_eq!(of_client.as_deref(), Some("it shows no certificate"));
-    assert_eq!(of_server.as_deref(), Some("it requires a certificate, and none was shown"));
+    assert_eq!(of_client.as_deref(), Some("it presented no certificate"));
+    assert_eq!(of_server.as_deref(), Some("it requires a certificate, and none was presented"));
 }
 
 #[tokio::test]
@@ -132,7 +132,7 @@ async fn a_client_that_sends_a_request_at_once_learns_that_it_needs_a_certificat
         stream.read_u8().await.unwrap_err()
     };
     let ((), error) = tokio::join!(refusing, asking);
-    assert_eq!(explain::handshake(&error), "it requires a certificate, and none was shown");
+    assert_eq!(explain::handshake(&error), "it requires a certificate, and none was presented");
 }
 
 #[test]
@@ -144,10 +144,10 @@ fn files_that_cannot_be_used_are_refused_at_once_with_their_name_and_the_reason(
         (Files { ca: other.file(), ..good.clone() }, "good.pem was not signed by the CA"),
         (
             Files { key: ca.sign("two", &[HOST]).key, ..good.clone() },
-            "two.key is not the key of the certificate",
+            "two.key is not the private key for the certificate",
         ),
-        (Files { key: ca.file(), ..good.clone() }, "ca.pem contains no private key"),
-        (Files { cert: good.key.clone(), ..good.clone() }, "good.key contains no certificate"),
+        (Files { key: ca.file(), ..good.clone() }, "ca.pem contains no PEM private key"),
+        (Files { cert: good.key.clone(), ..good.clone() }, "good.key contains no PEM certificate"),
         (Files { ca: ca.dir.path().join("nowhere"), ..good.clone() }, "nowhere cannot be read"),
     ];
     for (files, words) in table {
@@ -165,7 +165,7 @@ async fn changed_files_are_used_for_new_connections_and_a_broken_one_changes_not
 
     std::fs::write(&files.cert, "half a").unwrap();
     let error = server.reload().unwrap_err().to_string();
-    assert!(error.contains("server.pem contains no certificate"), "{error}");
+    assert!(error.contains("server.pem contains no PEM certificate"), "{error}");
     assert_eq!(server.reload(), Ok(false), "what was said is not said again");
     assert_eq!(shake_hands(&server, &client).await, (None, None));
 

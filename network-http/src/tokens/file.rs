@@ -36,7 +36,7 @@ impl fmt::Display for TokenHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.name {
             Some(name) => write!(f, "the token of {name}"),
-            None => write!(f, "the token in line {}", self.line),
+            None => write!(f, "the token on line {}", self.line),
         }
     }
 }
@@ -69,19 +69,21 @@ pub(super) fn parse(text: &str) -> Result<Vec<Line>, String> {
         let authorization = header(token)?;
         let role = words.next().map_or(Some(Role::Node), Role::named).ok_or_else(|| {
             let roles = Role::ALL.map(Role::name).join(", ");
-            format!("has no role after the token in line {line}: the roles are {roles}")
+            format!("has an unknown role after the token on line {line}: the roles are {roles}")
         })?;
         let name = words.next().map(Arc::from);
         if words.next().is_some() {
-            return Err(format!("has more than a token, a role and a name in line {line}"));
+            return Err(format!("has more than a token, a role and a name on line {line}"));
         }
         if lines.iter().any(|other| other.authorization == authorization && other.holder.role != role) {
-            return Err(format!("gives a second role to the token in line {line}: each role needs its own"));
+            return Err(format!(
+                "gives a second role to the token on line {line}: each role needs its own token"
+            ));
         }
         lines.push(Line { authorization, holder: TokenHolder { role, name, line } });
     }
     if lines.is_empty() {
-        return Err("contains no token: write a long random one into it".to_owned());
+        return Err("contains no token: add a long random one".to_owned());
     }
     Ok(lines)
 }
@@ -89,7 +91,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Line>, String> {
 fn header(token: &str) -> Result<HeaderValue, String> {
     if token.len() < MIN_CHARACTERS {
         return Err(format!(
-            "contains a token with less than {MIN_CHARACTERS} characters: it could be guessed"
+            "contains a token shorter than {MIN_CHARACTERS} characters: it could be guessed"
         ));
     }
     if !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte)) {

@@ -104,7 +104,7 @@ impl TokenSet {
             }
             Err(error) if refused.as_ref() == Some(&error) => {}
             Err(error) => {
-                tracing::warn!(error, "the changed tokens cannot be used: the old ones stay in use");
+                tracing::warn!(error, "the changed tokens cannot be used; keeping the old ones");
                 *refused = Some(error);
             }
         }
@@ -114,7 +114,7 @@ impl TokenSet {
     fn check_successor(&self, new: Vec<Line>) -> Result<Vec<Line>, String> {
         match new[0].holder.role {
             role if role != Role::Node && self.own_role() == Role::Node => Err(format!(
-                "the first token in {} is the one that is sent, and now has the role {role}",
+                "the first token in {} is the one that this node sends, but it now has the role {role}",
                 self.0.file.display()
             )),
             _ => Ok(new),

@@ -47,7 +47,7 @@ fn whatever_is_no_token_of_the_file_is_refused() {
 fn a_token_has_the_role_and_the_name_of_its_line_and_without_a_role_that_of_a_node() {
     let (token, _) = opened(&format!("\n{OLD}\n{NEW}\toperator alice\n"));
     let holder = |secret| token.holder(&bearer(secret)).map(|holder| (holder.role(), holder.to_string()));
-    assert_eq!(holder(OLD), Some((Role::Node, "the token in line 2".to_owned())));
+    assert_eq!(holder(OLD), Some((Role::Node, "the token on line 2".to_owned())));
     assert_eq!(holder(NEW), Some((Role::Operator, "the token of alice".to_owned())));
     assert_eq!(token.own_role(), Role::Node);
 }
@@ -56,11 +56,11 @@ fn a_token_has_the_role_and_the_name_of_its_line_and_without_a_role_that_of_a_no
 fn a_file_without_a_usable_token_is_refused_with_the_reason() {
     for (text, words) in [
         ("\n \n".to_owned(), "no token"),
-        ("short".to_owned(), "less than 20 characters"),
+        ("short".to_owned(), "shorter than 20 characters"),
         ("twenty,characters,and,commas".to_owned(), "characters other than"),
-        (format!("{OLD} {NEW}"), "no role after the token in line 1"),
+        (format!("{OLD} {NEW}"), "an unknown role after the token on line 1"),
         (format!("{OLD} client two names"), "more than a token, a role and a name"),
-        (format!("{OLD} monitor\n{OLD}"), "second role to the token in line 2"),
+        (format!("{OLD} monitor\n{OLD}"), "second role to the token on line 2"),
     ] {
         let error = file::parse(&text).unwrap_err();
         assert!(error.contains(words), "{error}");

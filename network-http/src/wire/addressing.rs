@@ -63,10 +63,11 @@ impl NodeName {
         } else if self.cluster != found.cluster {
             let (theirs, yours) = (text(&found.cluster), text(&self.cluster));
             Err(format!(
-                "it is in the cluster {theirs}, and you in {yours}: the address you have belongs to a node of another cluster"
+                "it is in cluster {theirs}, but you are in {yours}: this address belongs to a node of \
+                 another cluster"
             ))
         } else if self.node.is_some() && self.node != found.node {
-            Err("the address you have belongs to another node of this cluster".to_owned())
+            Err("this address belongs to a different node of this cluster".to_owned())
         } else {
             Ok(())
         }
@@ -88,8 +89,8 @@ mod tests {
         let table = [
             ((Some(5), Some(2)), (Some(5), Some(2)), None),
             ((Some(5), None), (Some(5), Some(2)), None),
-            ((Some(5), Some(3)), (Some(5), Some(2)), Some("another node")),
-            ((Some(5), Some(2)), (Some(5), None), Some("another node")),
+            ((Some(5), Some(3)), (Some(5), Some(2)), Some("a different node")),
+            ((Some(5), Some(2)), (Some(5), None), Some("a different node")),
             ((Some(6), Some(2)), (Some(5), Some(2)), Some("another cluster")),
             ((Some(6), None), (Some(5), Some(2)), Some("another cluster")),
             ((Some(5), Some(2)), (None, Some(2)), Some("it is not in a cluster")),

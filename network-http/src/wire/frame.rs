@@ -114,10 +114,10 @@ pub struct Frame {
 #[non_exhaustive]
 pub enum FrameError {
     /// A kind that this version does not know.
-    #[error("a frame of the unknown kind {0}")]
+    #[error("unknown frame kind {0}")]
     UnknownKind(u8),
     /// A payload that is larger than this stream accepts.
-    #[error("a frame of {length} bytes, where at most {limit} are accepted")]
+    #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The size that the frame states, in bytes.
         length: u32,
@@ -125,7 +125,7 @@ pub enum FrameError {
         limit: u32,
     },
     /// The head or the payload was changed on the way.
-    #[error("a frame's checksum is {found:08x}, its content gives {computed:08x}")]
+    #[error("frame checksum mismatch: the frame has {found:08x}, but its content gives {computed:08x}")]
     Checksum {
         /// The checksum that the frame states.
         found: u32,
@@ -133,7 +133,7 @@ pub enum FrameError {
         computed: u32,
     },
     /// The stream ended inside a frame.
-    #[error("the stream ended inside a frame")]
+    #[error("the stream ended in the middle of a frame")]
     Truncated,
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn judge_peer<NID: NodeId>(
     }
     if hello.to != me.replica.node_id {
         return lasting(format!(
-            "it is node {}, not node {}: the address you have belongs to another node",
+            "it is node {}, not node {}: this address belongs to a different node",
             me.replica.node_id, hello.to
         ));
     }
@@ -98,18 +98,15 @@ pub(crate) fn judge_peer<NID: NodeId>(
                 hello.from.node_id
             )
         } else {
-            format!(
-                "two nodes with one id: both of us say that we are node {}; give each its own",
-                hello.from.node_id
-            )
+            format!("two nodes claim to be node {}: give each node its own id", hello.from.node_id)
         });
     }
     match (me.cluster_id, hello.cluster_id) {
         (None, _) => for_now("it is not in a cluster yet"),
         (_, None) => for_now("you are not in a cluster yet"),
         (Some(mine), Some(theirs)) if mine != theirs => lasting(format!(
-            "it is in the cluster {mine}, and you in {theirs}: two clusters of one name, formed with different lists or on \
-             different directories, or one recovered from the other"
+            "it is in cluster {mine}, but you are in {theirs}: two clusters share a name, because they were \
+             bootstrapped with different lists or directories, or one was recovered from the other"
         )),
         _ if !running => for_now("it is starting"),
         _ => Ok(hello.from),
@@ -127,7 +124,8 @@ pub(crate) fn call_as_member<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> 
 /// The reason to refuse a node whose cluster has another name.
 pub(crate) fn other_name(mine: &str, theirs: &str) -> String {
     format!(
-        "it belongs to the cluster {mine:?}, and you to {theirs:?}: give every node of a cluster the same name"
+        "it belongs to cluster {mine:?}, but you belong to {theirs:?}: use the same cluster name on every \
+         node"
     )
 }
 
@@ -154,11 +152,11 @@ pub(crate) fn judge_reply<NID: NodeId>(
     match wire::from_versioned(frame.kind, rest)? {
         HelloReply::Refused { reason, lasting } => Ok(HelloVerdict::Refused(Refusal { reason, lasting })),
         HelloReply::Accepted { .. } if version != WIRE_VERSION => lasting(format!(
-            "it answered in version {version} of the wire format, we speak {WIRE_VERSION}: run programs with one \
-                 version of this library on all nodes"
+            "it answered in wire format version {version}, but this node speaks version {WIRE_VERSION}: run \
+             the same version of this library on all nodes"
         )),
         HelloReply::Accepted { from } if from.node_id != target => lasting(format!(
-            "node {} answered where node {target} should: check the addresses in the list of nodes",
+            "node {} answered instead of node {target}: check the addresses in the list of nodes",
             from.node_id
         )),
         HelloReply::Accepted { from } => Ok(HelloVerdict::Accepted(from)),
@@ -204,11 +202,11 @@ mod tests {
             hello
         };
         let table = [
-            (changed(|h| h.cluster_name = "bank".to_owned()), "belongs to the cluster \"shop\"", true),
-            (changed(|h| h.cluster_id = Some(ClusterId(6))), "two clusters of one name", true),
+            (changed(|h| h.cluster_name = "bank".to_owned()), "belongs to cluster \"shop\"", true),
+            (changed(|h| h.cluster_id = Some(ClusterId(6))), "two clusters share a name", true),
             (changed(|h| h.cluster_id = None), "you are not in a cluster yet", false),
             (changed(|h| h.to = 3), "it is node 2, not node 3", true),
-            (changed(|h| h.from = replica(2, 99)), "two nodes with one id", true),
+            (changed(|h| h.from = replica(2, 99)), "two nodes claim to be node 2", true),
             (changed(|h| h.from = replica(2, 22)), "from itself", true),
         ];
         for (hello, words, lasting) in table {
@@ -245,7 +243,7 @@ mod tests {
         let frame = frame(Kind::Hello, WIRE_VERSION + 1, &"whatever a later version may say");
         let refusal = judge_hello(&me(), true, &frame).unwrap_err();
         let (mine, theirs) = (WIRE_VERSION, WIRE_VERSION + 1);
-        let words = format!("version {mine} of the wire format, and you version {theirs}");
+        let words = format!("wire format version {mine}, but you speak version {theirs}");
         assert!(refusal.reason.contains(&words), "{refusal:?}");
     }
 
@@ -256,7 +254,7 @@ mod tests {
         let Ok(HelloVerdict::Refused(refusal)) = judge_reply(2u64, &accepted(replica(3, 33))) else {
             panic!()
         };
-        assert!(refusal.reason.contains("node 3 answered where node 2 should"), "{refusal:?}");
+        assert!(refusal.reason.contains("node 3 answered instead of node 2"), "{refusal:?}");
     }
 
     #[test]

@@ -58,16 +58,16 @@ pub(crate) fn known_version(headers: &HeaderMap) -> ClusterVersion {
 /// The error message for a program that does not know the version of its cluster.
 pub(crate) fn outdated(whose: &str, known: ClusterVersion, cluster: ClusterVersion) -> String {
     format!(
-        "the cluster has version {cluster}, and {whose} program knows versions up to {known}: run the newer release there that \
-         the other nodes run"
+        "the cluster is at version {cluster}, but {whose} binary only supports versions up to {known}: run \
+         the newer release that the other nodes run"
     )
 }
 
 /// The answer to a peer that uses another wire version.
 pub(crate) fn other_version(theirs: impl std::fmt::Display) -> String {
     format!(
-        "it speaks version {WIRE_VERSION} of the wire format, and you version {theirs}: run programs with one version of \
-         this library on all nodes"
+        "it speaks wire format version {WIRE_VERSION}, but you speak version {theirs}: run the same version \
+         of this library on all nodes"
     )
 }
 
@@ -178,7 +178,7 @@ pub(crate) struct SnapshotReady {
 
 /// A payload that cannot be decoded as the message of its kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame of kind {kind:?} does not decode: {reason}")]
+#[error("a frame of kind {kind:?} cannot be decoded: {reason}")]
 pub(crate) struct PayloadError {
     kind: Kind,
     reason: String,
@@ -216,7 +216,7 @@ pub(crate) fn split_version(frame: &Frame) -> Result<(u16, &[u8]), PayloadError>
     let (version, rest) = frame
         .payload
         .split_first_chunk::<2>()
-        .ok_or_else(|| PayloadError { kind: frame.kind, reason: "no wire version".to_owned() })?;
+        .ok_or_else(|| PayloadError { kind: frame.kind, reason: "the wire version is missing".to_owned() })?;
     Ok((u16::from_le_bytes(*version), rest))
 }
 
@@ -256,10 +256,10 @@ pub(crate) fn append_from_frame<C: RaftTypeConfig>(
     let (length, rest) = frame
         .payload
         .split_first_chunk::<4>()
-        .ok_or_else(|| malformed("no length of the head".to_owned()))?;
+        .ok_or_else(|| malformed("the header length is missing".to_owned()))?;
     let length = u32::from_le_bytes(*length);
     if length > MAX_SMALL_FRAME_BYTES || length as usize > rest.len() {
-        return Err(malformed(format!("a head of {length} bytes")));
+        return Err(malformed(format!("invalid header length of {length} bytes")));
     }
     let header: AppendHeader<C::NodeId> = from_bytes(frame.kind, &rest[..length as usize])?;
     let entries = frame.payload.slice(4 + length as usize..);

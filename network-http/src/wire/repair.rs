@@ -80,14 +80,14 @@ pub(crate) type Decoded<T> = Result<Result<T, WireError>, String>;
 
 /// The first byte of the answer, the number behind it, and the rest.
 fn split(answer: &Bytes) -> Result<(u32, Bytes), String> {
-    let number = answer.get(1..).and_then(|rest| rest.first_chunk::<4>()).ok_or("it is cut off")?;
+    let number = answer.get(1..).and_then(|rest| rest.first_chunk::<4>()).ok_or("it is truncated")?;
     Ok((u32::from_le_bytes(*number), answer.slice(5..)))
 }
 
 fn nothing(answer: &Bytes) -> Result<EmptyAnswer, String> {
     match answer.split_first() {
         Some((&NOTHING, rest)) => codec::decode_value(rest),
-        _ => Err("the start of the answer is invalid".to_owned()),
+        _ => Err("it starts with an invalid byte".to_owned()),
     }
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn decode_entries<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<LogPa
     let (count, entries) = split(answer)?;
     let entries = EntryBatch::decode(entries).map_err(|error| error.to_string())?;
     if entries.entries().len() != count as usize {
-        return Err("its number of entries differs from the stated one".to_owned());
+        return Err("its entry count does not match its header".to_owned());
     }
     Ok(Ok(LogPart::Entries(EntryRange::from_batch(entries))))
 }
@@ -118,11 +118,11 @@ pub(crate) fn decode_snapshot<C: RaftTypeConfig>(answer: &Bytes) -> Decoded<Opti
     }
     let (described, rest) = split(answer)?;
     let described = described as usize;
-    let head = rest.get(..described).ok_or("it is cut off")?;
+    let head = rest.get(..described).ok_or("it is truncated")?;
     let (meta, length, bytes): (_, _, u64) = codec::decode_value(head)?;
     let content = rest.slice(described..);
     if content.len() as u64 != bytes {
-        return Err("its number of bytes differs from the stated one".to_owned());
+        return Err("its length does not match its header".to_owned());
     }
     Ok(Ok(Some(SnapshotPart { meta, length, content })))
 }

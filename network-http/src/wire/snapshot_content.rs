@@ -56,7 +56,7 @@ impl SnapshotContent {
                 let end: SnapshotEnd = wire::from_frame(frame).map_err(|error| error.to_string())?;
                 self.end(end).map(|()| Part::End)
             }
-            other => Err(format!("a {other:?} inside a snapshot")),
+            other => Err(format!("unexpected {other:?} frame inside a snapshot")),
         }
     }
 
@@ -64,7 +64,8 @@ impl SnapshotContent {
         let (size, length, written) = (content.len() as u64, self.length, self.written);
         if offset != written || size == 0 || size > length - written {
             return Err(format!(
-                "a chunk of {size} bytes at {offset} where {written} of {length} bytes are there"
+                "unexpected chunk of {size} bytes at offset {offset}, after receiving {written} of {length} \
+                 bytes"
             ));
         }
         self.hasher.update(content);
@@ -76,7 +77,10 @@ impl SnapshotContent {
         let found = SnapshotEnd { length: self.written, crc32: self.hasher.clone().finalize() };
         if end != found || ![self.written, UNKNOWN_LENGTH].contains(&self.length) {
             let length = self.length;
-            return Err(format!("a snapshot of {length} bytes ends as {found:x?} where {end:x?} was sent"));
+            return Err(format!(
+                "a snapshot of {length} bytes failed verification: received {found:x?}, but the sender \
+                 reported {end:x?}"
+            ));
         }
         Ok(())
     }
@@ -141,6 +145,6 @@ mod tests {
     fn a_changed_byte_shows_at_the_end() {
         let mut content = SnapshotContent::new(3);
         content.take(&chunk(0, b"abd")).unwrap();
-        assert!(content.take(&end(3, b"abc")).is_err_and(|reason| reason.contains("ends as")));
+        assert!(content.take(&end(3, b"abc")).is_err_and(|reason| reason.contains("failed verification")));
     }
 }

@@ -104,7 +104,7 @@ async fn an_append_that_the_node_has_no_room_for_breaks_the_stream_but_not_the_c
     stream.send(append(0, 10)).unwrap();
     let error = soon(stream.recv()).await.unwrap_err();
     assert!(matches!(&error, NetworkError::Unreachable { .. }), "{error}");
-    assert!(error.to_string().contains("more messages waiting"), "{error}");
+    assert!(error.to_string().contains("message queue is full"), "{error}");
     node.raft.overloaded.store(false, Ordering::SeqCst);
     soon(async {
         while network.append(append(0, 10), LONG).await.is_err() {

@@ -157,7 +157,7 @@ async fn entries_that_do_not_decode_are_answered_with_the_reason() {
     let answers = stream.finish().await;
     assert_eq!(kinds(&answers), [Kind::HelloReply, Kind::Error]);
     let words = String::from_utf8_lossy(&answers[1].1);
-    assert!(words.contains("does not decode"), "{words}");
+    assert!(words.contains("cannot be decoded"), "{words}");
     assert!(node.raft.appends.lock().unwrap().is_empty());
     still_serves(&node).await;
 }

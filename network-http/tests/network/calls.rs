@@ -240,7 +240,7 @@ async fn nodes_of_other_clusters_and_of_earlier_releases_give_no_entries() {
     stranger.0.lock().unwrap().cluster_id = Some(ClusterId(99));
     let network = network_from(stranger, 2, node.addr, HttpOptions::default());
     let refused = soon(network.read_log(request.clone(), LONG)).await.unwrap_err();
-    assert!(refused.to_string().contains("two clusters of one name"), "{refused}");
+    assert!(refused.to_string().contains("two clusters share a name"), "{refused}");
 
     let listener = listener().await;
     let addr = listener.local_addr().unwrap();

@@ -187,7 +187,7 @@ async fn clients_that_hold_all_connections_they_can_get_leave_some_for_peers() {
     }
     let put = "PUT /hello HTTP/1.1\r\nhost: test\r\ncontent-length: 5\r\n\r\nvalue";
     let (mut refused, answer) = ask(&node, put).await;
-    assert!(answer.contains("503") && answer.contains("8 connections, which is its limit"), "{answer}");
+    assert!(answer.contains("503") && answer.contains("its limit of 8 connections"), "{answer}");
     assert_eq!(soon(refused.read(&mut [0; 8])).await.unwrap_or(0), 0, "it is closed after the answer");
     // Those who say nothing hold no place that a peer needs.
     let mut silent = Vec::new();

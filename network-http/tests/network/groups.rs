@@ -174,7 +174,7 @@ async fn a_group_without_a_replica_is_refused_and_the_others_go_on() {
     let networks = networks(node.addr, [4, 6]);
     let mut stream = networks[0].clone().append_stream(LONG);
     assert_eq!(exchange(&mut stream, append(1, 10)).await, 1);
-    let words = "it has no replica of the group 6";
+    let words = "it has no replica of group 6";
     let refused = soon(networks[1].heartbeat(heartbeat(1), LONG)).await.unwrap_err();
     assert!(refused.to_string().contains(words), "{refused}");
     let refused = soon(networks[1].append(append(1, 10), LONG)).await.unwrap_err();
@@ -183,7 +183,7 @@ async fn a_group_without_a_replica_is_refused_and_the_others_go_on() {
     assert!(node.cores.remove(4));
     stream.send(append(3, 10)).unwrap();
     let refused = soon(stream.recv()).await.unwrap_err();
-    assert!(refused.to_string().contains("it has no replica of the group 4"), "{refused}");
+    assert!(refused.to_string().contains("it has no replica of group 4"), "{refused}");
 }
 
 #[tokio::test]
@@ -233,13 +233,13 @@ async fn a_question_about_a_group_reaches_only_the_node_of_this_cluster_that_is_
     let (me, address) = (identity(1), BasicNode::new(node.addr.to_string()));
     let network = HttpNetwork::<T>::new(me.clone(), HttpOptions::default());
     let error = soon(network.ask_node_about_group(3, &address, still_member("test"))).await.unwrap_err();
-    assert!(error.to_string().contains("belongs to another node"), "{error}");
+    assert!(error.to_string().contains("belongs to a different node"), "{error}");
     me.0.lock().unwrap().cluster_id = Some(ClusterId(43));
     let error = soon(network.ask_about_group(&address, still_member("test"))).await.unwrap_err();
     assert!(error.to_string().contains("a node of another cluster"), "{error}");
     let reply = soon(network.ask_about_group(&address, still_member("shop"))).await.unwrap();
     assert!(
-        matches!(&reply, GroupReply::Refused { reason } if reason.contains("the same name")),
+        matches!(&reply, GroupReply::Refused { reason } if reason.contains("the same cluster name")),
         "{reply:?}"
     );
     assert_eq!(server.0.load(Ordering::SeqCst), 0);

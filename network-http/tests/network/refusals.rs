@@ -20,11 +20,11 @@ fn changed(change: impl FnOnce(&mut openraft_adapters::Identity<u64>)) -> Arc<Fa
 async fn every_reason_for_a_refusal_reaches_the_one_who_connected_and_the_server_goes_on() {
     let node = fake::node(2).await;
     let table = [
-        (changed(|i| i.cluster_name = "other".to_owned()), 2, "belongs to the cluster \"test\""),
-        (changed(|i| i.cluster_id = Some(ClusterId(43))), 2, "formed with different lists"),
+        (changed(|i| i.cluster_name = "other".to_owned()), 2, "belongs to cluster \"test\""),
+        (changed(|i| i.cluster_id = Some(ClusterId(43))), 2, "bootstrapped with different lists"),
         (changed(|i| i.cluster_id = None), 2, "you are not in a cluster yet"),
         (identity(1), 3, "it is node 2, not node 3"),
-        (changed(|i| i.replica = Replica { node_id: 2, store_id: StoreId(1) }), 2, "two nodes with one id"),
+        (changed(|i| i.replica = Replica { node_id: 2, store_id: StoreId(1) }), 2, "two nodes claim to be"),
     ];
     for (identity, target, words) in table {
         let network = network_from(identity, target, node.addr, HttpOptions::default());

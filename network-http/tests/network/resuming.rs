@@ -180,7 +180,7 @@ async fn a_part_that_differs_from_the_senders_snapshot_is_deleted() {
     leave_a_part(&node, header(), vec![9; 5 * MIB as usize].into()).await;
     let whole = || Box::new(source(5 * MIB as usize));
     let error = soon(node.network().snapshot(header(), whole(), LONG)).await.unwrap_err();
-    assert!(error.to_string().contains("not what this node has"), "{error}");
+    assert!(error.to_string().contains("differs from this node's copy"), "{error}");
     soon(node.raft.aborted.notified()).await;
     soon(node.network().snapshot(header(), whole(), LONG)).await.unwrap();
     assert!(received(&node) == source(5 * MIB as usize).content);
@@ -219,7 +219,7 @@ async fn a_snapshot_of_a_deposed_leader_ends_and_its_first_part_stays() {
     };
     let (reply, ()) = soon(futures::future::join(transfer, votes)).await;
     let Err(NetworkError::Refused { reason, .. }) = reply else { panic!("{reply:?}") };
-    assert!(reason.contains("later leader"), "{reason}");
+    assert!(reason.contains("newer leader"), "{reason}");
 }
 
 #[tokio::test]
@@ -292,7 +292,7 @@ async fn a_transfer_lasts_as_long_as_the_peer_says_that_it_installs() {
     }
     node.raft.hold_installs.send_replace(false);
     let error = soon(transfer).await.unwrap_err();
-    assert!(error.to_string().contains("has installed the snapshot"), "{error}");
+    assert!(error.to_string().contains("has either installed the snapshot"), "{error}");
     assert_eq!(node.transfers.totals().bytes_received, MIB);
 }
 

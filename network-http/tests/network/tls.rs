@@ -128,17 +128,17 @@ async fn on_request_the_certificate_of_another_node_is_refused_on_both_sides() {
     };
     connect(1, 2).await.unwrap();
     let error = connect(3, 2).await.unwrap_err();
-    let words = "your certificate is not that of node 1: it lacks the DNS name node-1.test";
+    let words = "your certificate does not belong to node 1: it lacks the DNS name node-1.test";
     assert!(matches!(&error, NetworkError::Refused { reason, .. } if reason == words), "{error}");
 
     let wrong = self::node(2, Some(node_tls(&ca, 3))).await;
     let network = network(1, Some(node_tls(&ca, 1).node_names()));
     let error = soon(peer(&network, 2, wrong.addr).heartbeat(heartbeat(1), LONG)).await.unwrap_err();
-    let words = "its certificate is not that of node 2: it lacks the DNS name node-2.test";
+    let words = "its certificate does not belong to node 2: it lacks the DNS name node-2.test";
     assert!(matches!(&error, NetworkError::Refused { reason, .. } if reason == words), "{error}");
 
     let request =
         FormRequest { from: replica(3), to: 2, cluster_name: "test".to_owned(), cluster_id: ClusterId(1) };
     let formed = soon(network.form(2, &BasicNode::new(node.addr.to_string()), request)).await.unwrap();
-    assert!(matches!(formed, FormReply::Refused { reason } if reason.contains("not that of node 3")));
+    assert!(matches!(formed, FormReply::Refused { reason } if reason.contains("does not belong to node 3")));
 }

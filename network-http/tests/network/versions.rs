@@ -43,7 +43,7 @@ async fn a_program_of_release_0_1_0_takes_part_until_the_version_is_raised_and_i
         stream.send(hello(WIRE_VERSION, replica(1)));
         let frames = soon(stream.rest()).await;
         let [(Kind::HelloReply, reply)] = &frames[..] else { panic!("{frames:?}") };
-        let refused = String::from_utf8_lossy(reply).contains("your program knows versions up to 4");
+        let refused = String::from_utf8_lossy(reply).contains("your binary only supports versions up to 4");
         assert_eq!(refused, !accepted, "{reply:?}");
     }
 }
@@ -60,7 +60,7 @@ async fn a_peer_shows_what_it_knows_and_gets_nothing_in_a_cluster_that_is_beyond
 
     factory.use_version(newer());
     let refused = soon(factory.network(2, &target).heartbeat(heartbeat(1), LONG)).await.unwrap_err();
-    assert!(refused.to_string().contains("its program knows versions up to"), "{refused}");
+    assert!(refused.to_string().contains("its binary only supports versions up to"), "{refused}");
 }
 
 #[tokio::test]

@@ -75,7 +75,10 @@ pub(super) fn open(
             () = cut => {}
             reason = server.guard.until_refused(kind, &headers) => {
                 // After a change of the token this is usual: the peer connects again, with the new one.
-                tracing::info!(remote = %origin.remote, ?kind, reason, "a peer's stream is closed for its token");
+                tracing::info!(
+                    remote = %origin.remote, ?kind, reason,
+                    "closing a peer's stream because its token is no longer accepted"
+                );
             }
             () = serve(kind, request, outbound, &server, &origin) => {}
         }
@@ -115,7 +118,7 @@ async fn serve(
     match end {
         StreamEnd::Closed => tracing::debug!(%peer, ?kind, "a peer's stream ended"),
         StreamEnd::Bad(reason) => {
-            tracing::warn!(%peer, remote = %origin.remote, ?kind, reason, "a peer's stream is closed");
+            tracing::warn!(%peer, remote = %origin.remote, ?kind, reason, "closing a peer's stream");
         }
     }
 }
@@ -152,6 +155,6 @@ async fn first_frame(reader: &mut FrameReader, within: Duration) -> Result<Frame
         Ok(Ok(Some(frame))) => Ok(frame),
         Ok(Ok(None)) => Err("the stream ended before the hello".to_owned()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no hello came within {}", HumanTime(within))),
+        Err(_) => Err(format!("no hello was received within {}", HumanTime(within))),
     }
 }

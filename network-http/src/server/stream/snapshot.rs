@@ -50,7 +50,7 @@ async fn receive(
     }
     let frame = next(stream, within).await?;
     if frame.kind != Kind::SnapshotBegin {
-        return Err(StreamEnd::Bad(format!("a snapshot begins with a {:?}", frame.kind)));
+        return Err(StreamEnd::Bad(format!("the snapshot starts with an unexpected {:?} frame", frame.kind)));
     }
     let (group, offer) = (frame.group, stream.service.snapshot(&frame)?);
     let begun = async {
@@ -90,7 +90,7 @@ async fn receive(
             return Err(StreamEnd::Bad(reason));
         }
         Err(ContentError::Sink(error)) => {
-            tracing::warn!(peer = %stream.service.peer(), %error, group, "a snapshot cannot be stored");
+            tracing::warn!(peer = %stream.service.peer(), %error, group, "cannot store a snapshot");
             arrived.delete(&error).await;
             return stream.answer_error(group, 0, ServerError::Stopped(error.to_string())).await;
         }
@@ -108,7 +108,7 @@ async fn say_ready(stream: &PeerStream, group: u64, ready: SnapshotReady) -> Res
 }
 
 fn later_leader() -> ServerError {
-    ServerError::Refused("this node has a later leader, or stops".to_owned())
+    ServerError::Refused("this node has a newer leader, or is stopping".to_owned())
 }
 
 /// Why the content did not arrive.

@@ -66,8 +66,8 @@ async fn a_node_refuses_a_renewal_that_others_would_refuse_and_keeps_its_certifi
     for (new, words) in [
         (ca.sign_changed("a", &names, only_for(Purpose::ClientAuth)), "extended key usage"),
         (ca.sign_changed("b", &names, only_for(Purpose::ServerAuth)), "extended key usage"),
-        (ca.sign("c", &["elsewhere.example", names[1]]), "is not for 127.0.0.1"),
-        (ca.sign("d", &[HOST, "node-4.shop"]), "is not for node-3.shop"),
+        (ca.sign("c", &["elsewhere.example", names[1]]), "is not valid for 127.0.0.1"),
+        (ca.sign("d", &[HOST, "node-4.shop"]), "is not valid for node-3.shop"),
         (ca.self_signed("e", &names), "was not signed by the CA"),
     ] {
         give(&node, &new);
@@ -106,7 +106,9 @@ fn a_renewal_that_comes_early_is_taken_when_it_has_begun() {
     let ca = Ca::new();
     let node = open(ca.sign("node", &[HOST]));
     give(&node, &ca.sign_changed("early", &[HOST], |params| params.not_before = date_time_ymd(3002, 1, 1)));
-    assert!(node.loaded.reload_at(new_year(3000)).unwrap_err().to_string().contains("is valid only in"));
+    assert!(
+        node.loaded.reload_at(new_year(3000)).unwrap_err().to_string().contains("is not valid for another")
+    );
     assert_eq!(node.loaded.reload_at(new_year(3001)), Ok(false));
     assert_eq!(node.loaded.reload_at(new_year(3003)), Ok(true));
     assert_eq!(node.loaded.reload_at(new_year(3003)), Ok(false));

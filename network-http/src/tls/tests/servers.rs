@@ -57,13 +57,13 @@ async fn a_server_speaks_its_versions_and_asks_for_a_certificate_only_with_a_ca(
     let (own, client) = (other.sign_expired("server", &[HOST]), ca.sign("client", &[]));
     let lenient = ServerTls::open(options(&own).versions(true, false)).unwrap();
     assert_eq!(visit(&lenient, &TLS12, Some(&client)).await.unwrap().certificate(), None);
-    assert!(says(visit(&lenient, &TLS13, None).await).contains("no version of TLS"));
+    assert!(says(visit(&lenient, &TLS13, None).await).contains("no TLS version"));
     assert!(ServerTls::open(options(&own).versions(false, false)).is_err());
 
     let strict = ServerTls::open(options(&own).client_ca(ca.file())).unwrap();
     for version in [&TLS12, &TLS13] {
         assert!(visit(&strict, version, Some(&client)).await.unwrap().certificate().is_some());
-        assert_eq!(says(visit(&strict, version, None).await), "it shows no certificate");
+        assert_eq!(says(visit(&strict, version, None).await), "it presented no certificate");
         let foreign = other.sign("foreign", &[]);
         assert!(says(visit(&strict, version, Some(&foreign)).await).contains("was not signed by the CA"));
     }
@@ -83,8 +83,8 @@ fn a_server_refuses_a_renewal_that_fails_where_the_certificate_in_use_passes() {
     let early = ca.sign_changed("early", &[HOST], |params| params.not_before = date_time_ymd(3000, 1, 1));
     for (new, words, is_refused) in [
         (ca.sign_expired("old", &[HOST]), "server.pem expired", true),
-        (early, "is valid only in", true),
-        (ca.sign("elsewhere", &["elsewhere.example"]), "is not for 127.0.0.1", true),
+        (early, "is not valid for another", true),
+        (ca.sign("elsewhere", &["elsewhere.example"]), "is not valid for 127.0.0.1", true),
         // Clients may trust another CA than the one that signs them.
         (other.sign("foreign", &[HOST]), "", false),
     ] {

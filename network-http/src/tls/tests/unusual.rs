@@ -21,12 +21,9 @@ fn what_is_not_supported_gets_a_sentence() {
     let is_ca =
         ca.sign_changed("is-ca", &[HOST], |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained));
     for (files, words) in [
-        (
-            of_openssl("p521.pem", "p521.key"),
-            "p521.key contains a kind of key that is not supported: use ECDSA",
-        ),
-        (of_openssl("version-1.pem", "p256.key"), "version-1.pem is not of X.509 version 3"),
-        (is_ca, "is-ca.pem is that of a CA"),
+        (of_openssl("p521.pem", "p521.key"), "p521.key contains an unsupported key type: use ECDSA"),
+        (of_openssl("version-1.pem", "p256.key"), "version-1.pem is not an X.509 version 3 certificate"),
+        (is_ca, "is-ca.pem is a CA certificate"),
         (expired.sign("node", &[HOST]), "node.pem comes with an intermediate certificate that expired"),
         (no_ca.sign("node", &[HOST]), "lacks basicConstraints=CA:TRUE"),
         (Files { ca: "/dev/zero".into(), ..ca.sign("node", &[HOST]) }, "/dev/zero is larger than the limit"),
@@ -42,7 +39,7 @@ fn a_signature_that_is_not_supported_gets_a_sentence() {
     // At a time when the files are valid, whatever this machine's clock says.
     let at = UnixTime::since_unix_epoch(Duration::from_secs(node.certificate_ends()[0].unix_seconds));
     let error = node.in_use().meet(&Demand::Signed(Side::Client), &node.loaded.files, at).unwrap_err();
-    assert!(error.to_string().contains("sha512.pem has a signature that is not supported"), "{error}");
+    assert!(error.to_string().contains("sha512.pem has an unsupported signature algorithm"), "{error}");
 }
 
 #[test]

@@ -28,7 +28,7 @@ async fn a_certificate_that_is_its_own_ca_passes_on_both_sides_with_its_dates_an
     assert_eq!(shake_hands(&good, &good).await, (None, None));
 
     let elsewhere = open(own_ca(&place, "elsewhere", "elsewhere.example", 4000));
-    assert!(shake_hands(&elsewhere, &elsewhere).await.1.unwrap().contains("is not for 127.0.0.1"));
+    assert!(shake_hands(&elsewhere, &elsewhere).await.1.unwrap().contains("is not valid for 127.0.0.1"));
 
     let old = own_ca(&place, "old", HOST, 2020);
     assert!(Tls::open(old.clone().into()).unwrap_err().to_string().contains("old.pem expired"));
@@ -64,7 +64,7 @@ async fn who_trusts_anyone_takes_every_certificate_but_demands_one() {
 
     Arc::make_mut(&mut client.loaded.in_use.lock()).client = without_certificate(&ca);
     let server = anyone(ca.sign("server", &[HOST]));
-    assert_eq!(shake_hands(&server, &client).await.0.as_deref(), Some("it shows no certificate"));
+    assert_eq!(shake_hands(&server, &client).await.0.as_deref(), Some("it presented no certificate"));
 }
 
 #[tokio::test]
