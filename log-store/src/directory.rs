@@ -46,7 +46,7 @@ impl Directory {
             }
             opened => opened,
         };
-        let lock = lock.map_err(failed("opening the lock of", dir))?;
+        let lock = lock.map_err(failed("opening the lock file in", dir))?;
         check_lock(lock.try_lock(LockKind::Exclusive), dir)?;
         let copies_on_write = copies_on_write(&lock);
         Ok(Self { dir: dir.to_owned(), lock: Some(lock), is_read_only: false, copies_on_write })
@@ -57,7 +57,7 @@ impl Directory {
         let lock = match File::open(dir.join(LOCK_FILE)) {
             // A process that had the directory open would have created it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            opened => Some(opened.map_err(failed("opening the lock of", dir))?),
+            opened => Some(opened.map_err(failed("opening the lock file in", dir))?),
         };
         if let Some(lock) = &lock {
             check_lock(lock.try_lock(LockKind::Shared), dir)?;

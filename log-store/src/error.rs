@@ -11,7 +11,7 @@ use crate::system::{is_full, is_shortage};
 
 /// Data that is missing from a file, or damaged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{file} is damaged at byte {at}: {what}")]
+#[error("{file} is corrupt at byte {at}: {what}")]
 #[doc(alias("corrupt", "corruption"))]
 pub struct Damage {
     /// The file.
@@ -27,13 +27,14 @@ pub struct Damage {
 #[non_exhaustive]
 pub enum OpenError {
     /// Another process, or another store in this process, has the directory open.
-    #[error("another process, or another store of this process, uses {}: stop it first", dir.display())]
+    #[error("{} is in use by another process, or by another store in this process: stop it \
+        first", dir.display())]
     InUse {
         /// The directory.
         dir: PathBuf,
     },
     /// There is no log, and the options do not allow to create one.
-    #[error("{} holds no log, or has lost it", dir.display())]
+    #[error("{} contains no log: it was never created, or has been lost", dir.display())]
     Missing {
         /// The directory.
         dir: PathBuf,
@@ -64,7 +65,8 @@ pub enum OpenError {
     },
     /// The log has lost writes, so its evidence must stay.
     #[error(
-        "the log in {} has lost writes, and an earlier release might not notice: remove this node from the cluster, move its directory aside, and add the node again",
+        "the log in {} has lost writes, which an earlier release might not detect: remove this node from the \
+         cluster, move its directory aside, and add the node again",
         dir.display()
     )]
     #[doc(alias = "rolled back")]
@@ -74,7 +76,8 @@ pub enum OpenError {
     },
     /// A newer version of this library wrote the log.
     #[error(
-        "{file} was written in format {found}, and this version knows formats up to {known}: run the newer version"
+        "{file} was written in format {found}, but this version only supports formats up to {known}: run the \
+         newer version"
     )]
     Newer {
         /// The file.
@@ -139,7 +142,7 @@ pub(crate) enum ReadFailure {
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// These entries are lost.
-    #[error("{damage}; so the entries from {} to before {} are lost here", entries.start, entries.end)]
+    #[error("{damage}; this node has lost entries {}..{}", entries.start, entries.end)]
     Lost { entries: Range<u64>, damage: Damage },
 }
 

@@ -84,10 +84,7 @@ impl Slot {
             && sectors::read_around(&*file, &mut record, 0).map_err(failed)?.is_empty();
         let reach = Reach::decode(&record);
         if reach.is_none() {
-            tracing::warn!(
-                file = disk.name(id),
-                "one of the two files that name the log's last round is damaged"
-            );
+            tracing::warn!(file = disk.name(id), "one of the log's two high-water mark files is corrupt");
         }
         let file = (is_readable && file.len() == BLOCK as u64).then_some(file);
         Ok(Self { id, file, reach, is_unsynced: false })

@@ -250,7 +250,7 @@ impl Extents {
     ) -> Result<Self, String> {
         let bounds = record.iter().flat_map(|stored| [stored.first, stored.end]).chain([next]);
         if !bounds.is_sorted() || record.iter().any(|stored| stored.first == stored.end) {
-            return Err("the places of a group's entries are not in order".to_owned());
+            return Err("a group's entry locations are out of order".to_owned());
         }
         let part = |stored: StoredExtent| Extent {
             segment: segment(stored.segment),

@@ -158,8 +158,7 @@ impl<C: RaftTypeConfig> Group<C> {
             }
             Work::Truncate(since) => {
                 let truncated = state.truncate(*since);
-                return truncated
-                    .map_err(|reason| refused(format!("dropping the entries from {since} on"), reason));
+                return truncated.map_err(|reason| refused(format!("truncating at index {since}"), reason));
             }
             Work::Purge(upto) => return Ok(state.purge(*upto)),
             Work::Repair(entries) => {

@@ -168,7 +168,7 @@ pub(crate) fn read<C: RaftTypeConfig>(
                 return Err(ReadError::Compacted { wanted: indexes.start, first });
             }
             if indexes.end > index.next {
-                let reason = format!("the log holds only the entries from {first} to before {}", index.next);
+                let reason = format!("the log only contains entries {first}..{}", index.next);
                 return Err(StorageError::message(action(), reason).into());
             }
             let place = index.extents.find(next);
@@ -195,7 +195,7 @@ pub(crate) fn read<C: RaftTypeConfig>(
 }
 
 fn reading(group: u64, indexes: &Range<u64>) -> String {
-    format!("reading the entries from {} to before {} of group {group}", indexes.start, indexes.end)
+    format!("reading entries {}..{} of group {group}", indexes.start, indexes.end)
 }
 
 /// Reads the entry `indexes.start` and those after it that are found from `place` on.

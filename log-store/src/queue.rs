@@ -160,7 +160,7 @@ impl<C: RaftTypeConfig> Queue<C> {
             state.waiting.push((wanted, tell));
             told
         };
-        let closed = || StorageError::message("a read of the log", "the store was closed");
+        let closed = || StorageError::message("reading the log", "the store was closed");
         told.await.map_err(|_| self.failure().unwrap_or_else(closed))
     }
 

@@ -39,7 +39,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.waits = true;
         match stored {
             Err(halt) if halt.is_shortage => {
-                tracing::warn!(cause = %halt, "the log opens, but cannot be written to yet");
+                tracing::warn!(cause = %halt, "the log is open but not writable yet");
                 if self.journal.has_new_mark {
                     // Its first round may be half written.
                     self.journal.active = None;
@@ -77,7 +77,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         let needed = len as u64 + ROOM_MARGIN;
         match self.journal.disk.room_to_overwrite() {
             Some(room) if room < needed => {
-                let reason = format!("the disk has {room} bytes free, and needs {needed} for the next write");
+                let reason = format!("the disk has {room} bytes free, but the next write needs {needed}");
                 Err(Halt::of("writing to the log", io::Error::new(io::ErrorKind::StorageFull, reason)))
             }
             _ => Ok(()),
@@ -106,15 +106,21 @@ impl<C: RaftTypeConfig> Writer<C> {
                         continue;
                     }
                     if halt.is_full() {
-                        tracing::error!(cause = %halt, "the disk is full: the log waits for room, and acknowledges nothing");
+                        tracing::error!(
+                            cause = %halt,
+                            "the disk is full: log writes are paused until you free some space"
+                        );
                     } else {
-                        tracing::error!(cause = %halt, "too many files are open: the log waits for a descriptor, and acknowledges nothing");
+                        tracing::error!(
+                            cause = %halt,
+                            "too many open files: log writes are paused until a file descriptor is available"
+                        );
                     }
                 }
                 result => {
                     if has_waited && result.is_ok() {
                         tracing::info!(
-                            "the disk has room again, or a descriptor is free, and the log continues"
+                            "disk space or a file descriptor is available again: log writes have resumed"
                         );
                     }
                     return result;

@@ -91,19 +91,19 @@ impl<C: RaftTypeConfig> Opened<C> {
                 FileUse::None => journal.unused.push(file),
                 FileUse::Unfinished => journal.unfit.push(id),
                 FileUse::Unknown => {
-                    let what = "the disk cannot read which segment the file holds".to_owned();
+                    let what = "the segment header is unreadable".to_owned();
                     let damage = Damage { file: name, at: 0, what };
                     if journal.evidence.reach().is_none() {
                         // Nothing tells whether it is the newest one.
                         return Err(damage.into());
                     }
-                    tracing::error!(%damage, "a file of the log is left as it is, and not used");
+                    tracing::error!(%damage, "ignoring a log file and leaving it untouched");
                     self.damage.push(damage);
                 }
             }
         }
         for damage in segments.iter().filter_map(|segment| segment.cut()) {
-            tracing::error!(%damage, "a file of the log has lost its end");
+            tracing::error!(%damage, "a log file is truncated");
             self.damage.push(damage);
         }
         segments.sort_by_key(|segment| segment.seed.number);
@@ -133,7 +133,11 @@ impl<C: RaftTypeConfig> Opened<C> {
                 self.mark(if is_shorter { Mark::SetBack } else { Mark::LostVotes }, damage);
                 break End::Torn;
             };
-            tracing::error!(%damage, "a part of the log is damaged: votes and log ids are read from their second copy, and the entries have to come from other nodes");
+            tracing::error!(
+                %damage,
+                "part of the log is corrupt: votes and log ids are read from their second copy, but the \
+                 entries must be refetched from other nodes"
+            );
             self.damage.push(damage);
             records.iter().try_for_each(|record| replay.repeated(record))?;
         };
@@ -157,12 +161,13 @@ impl<C: RaftTypeConfig> Opened<C> {
         let Journal { disk, evidence, reach, newest, .. } = &self.journal;
         let (file, what) = match evidence.reach() {
             Some(named) if named.segment > reach.segment => (
-                format!("the log's segment {}", named.segment),
-                format!("it had {} rounds, and none is left", named.round),
+                format!("log segment {}", named.segment),
+                format!("all of its {} write batches are missing", named.round),
             ),
             None if is_demanded && newest.is_some() => (
                 disk.name(EVIDENCE[0]),
-                "neither this file nor its twin names the last round, so the log may have become shorter"
+                "neither this file nor its copy holds a valid high-water mark, so the log may have lost \
+                 writes"
                     .to_owned(),
             ),
             _ => return,
@@ -172,7 +177,7 @@ impl<C: RaftTypeConfig> Opened<C> {
 
     /// The start has found that writes are lost.
     fn mark(&mut self, mark: Mark, damage: Damage) {
-        tracing::error!(%damage, "a part of the log is lost, perhaps with votes");
+        tracing::error!(%damage, "part of the log is lost, possibly including votes");
         self.damage.push(damage);
         (self.journal.mark, self.journal.has_new_mark) = (self.journal.mark.max(mark), true);
     }
@@ -183,11 +188,7 @@ impl<C: RaftTypeConfig> Opened<C> {
             let index = &mut *group.index.lock();
             for part in index.extents.iter().filter(|part| part.segment.file.len() == 0) {
                 let (entries, file) = (part.first..part.end, &part.segment.name);
-                tracing::error!(
-                    group = group.id,
-                    ?entries,
-                    "entries of the log are missing: they were in {file}"
-                );
+                tracing::error!(group = group.id, ?entries, "log entries are missing: they were in {file}");
                 index.damaged.add(entries);
             }
         }

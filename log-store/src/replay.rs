@@ -53,7 +53,7 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
             }
             Kind::Moved => {
                 if first == end || end > group.state.lock().bounds().1 {
-                    return Err(damaged("entries are stored again that the log does not have".to_owned()));
+                    return Err(damaged("a record rewrites entries that are not in the log".to_owned()));
                 }
                 self.points += group.index.lock().moved(&written);
                 return Ok(());
@@ -82,7 +82,9 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
     ) -> Result<(), OpenError> {
         let at = *at;
         let damaged = |what: String| OpenError::from(self.segment.damaged(at, what));
-        let head = item.head().ok_or_else(|| damaged("an outline names an unknown record".to_owned()))?;
+        let head = item
+            .head()
+            .ok_or_else(|| damaged("a write batch's summary refers to an unknown record".to_owned()))?;
         let holds_entries = matches!(head.kind, Kind::Entries | Kind::Moved);
         if head.kind == Kind::Entries {
             let runs = item.runs::<C>().map_err(damaged)?;
@@ -117,7 +119,8 @@ impl<'a, C: RaftTypeConfig> Replay<'a, C> {
 
     /// What the segment's beginning says of a group: its state in the first `len` bytes, then its extents.
     fn group(&self, id: u64, len: usize, body: &[u8]) -> Result<Arc<Group<C>>, String> {
-        let (state, extents) = body.split_at_checked(len).ok_or("a state is longer than its record")?;
+        let (state, extents) =
+            body.split_at_checked(len).ok_or("a group's state is longer than its record")?;
         let extents: Vec<StoredExtent> = decode_value(extents)?;
         let segment = |number: u64| {
             let found = self.older.binary_search_by_key(&number, |segment| segment.seed.number);
@@ -140,7 +143,7 @@ fn append<C: RaftTypeConfig>(
     state.append(entries)?;
     let (stated, found) = (written.first..written.end, first..state.bounds().1);
     if stated != found || found.is_empty() {
-        return Err(format!("a record of the entries {stated:?} holds {found:?}"));
+        return Err(format!("the record for entries {stated:?} contains {found:?}"));
     }
     Ok(group.index.lock().append(written))
 }
@@ -166,6 +169,6 @@ fn missing(number: u64) -> Segment {
             Err(io::ErrorKind::NotFound.into())
         }
     }
-    let name = format!("the log's segment {number}, which no file holds,");
+    let name = format!("log segment {number}, whose file is missing,");
     Segment::new(Seed { number, tag: 0 }, Arc::new(NoFile), name)
 }

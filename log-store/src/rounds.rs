@@ -119,7 +119,7 @@ impl<'a> Rounds<'a> {
         let segment = self.window.segment;
         let next = self.ordinal + 1;
         if is_named {
-            return Ok(End::Damaged(self.damaged("a round is damaged or missing, although it was synced")));
+            return Ok(End::Damaged(self.damaged("a synced write batch is corrupt or missing")));
         }
         // `written` counts the first sectors that the next round has written, or may have.
         let (mut newest, mut written, mut gap) = (None, 0, false);
@@ -134,7 +134,7 @@ impl<'a> Rounds<'a> {
             return Ok(End::Clean);
         }
         if newest > Some(next) {
-            let what = "a round is damaged, although it was synced before the next one was written";
+            let what = "a write batch is corrupt, although it was synced before the next one was written";
             return Ok(End::Damaged(self.damaged(what)));
         }
         // If the first record is not whole, at least its own sectors must be there for it to count as
@@ -143,7 +143,7 @@ impl<'a> Rounds<'a> {
         let sectors = end.div_ceil(PAYLOAD as u64) - self.at / PAYLOAD as u64;
         // Without a gap, the round goes on in the part of the file that was cut off.
         if written >= sectors || (!gap && segment.cut().is_some()) {
-            let what = "the newest round is damaged: nothing shows that the device had not written all of it";
+            let what = "the newest write batch is corrupt, and there is no sign of an interrupted write";
             return Ok(End::Damaged(self.damaged(what)));
         }
         Ok(End::Torn)

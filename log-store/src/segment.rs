@@ -89,7 +89,7 @@ impl Segment {
 
     /// The damage, if the file has lost its end.
     pub(crate) fn cut(&self) -> Option<Damage> {
-        let what = format!("the file ends there, and had {} bytes", self.cut_from?);
+        let what = format!("the file is truncated there, and used to have {} bytes", self.cut_from?);
         Some(Damage { file: self.name.clone(), at: self.file.len(), what })
     }
 
@@ -109,7 +109,7 @@ impl Segment {
             tracing::error!(
                 file = self.name,
                 at,
-                "the disk cannot read a block of the log: what it held counts as damaged"
+                "a log block is unreadable: treating its contents as corrupt"
             );
         }
         Ok(unreadable)
@@ -177,7 +177,7 @@ impl Segment {
     /// Reads the record at `at`, which must be there.
     pub(crate) fn record(&self, at: u64) -> Result<(Head, Vec<u8>), ReadFailure> {
         let mut window = Window::new(self, HEAD);
-        let missing = || self.damaged(at, "the checksum of a record is wrong");
+        let missing = || self.damaged(at, "a record has a bad checksum");
         let (head, body) = window.record(at)?.ok_or_else(missing)?;
         Ok((head, body.to_vec()))
     }

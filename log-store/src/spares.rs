@@ -132,7 +132,7 @@ impl Spares {
 
 fn remove(disk: &dyn Disk, id: u64) {
     if let Err(error) = disk.remove(id) {
-        tracing::warn!(file = %disk.name(id), %error, "a file that is not needed cannot be removed");
+        tracing::warn!(file = %disk.name(id), %error, "cannot remove an unused log file");
     }
 }
 
@@ -166,7 +166,7 @@ fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)
             Ok(file) => state.keep(file),
             // The writer will try again itself, and report it if that fails as well.
             Err(error) => {
-                tracing::warn!(file = %disk.name(id), %error, "the next file of the log cannot be made yet")
+                tracing::warn!(file = %disk.name(id), %error, "cannot create the next log file yet")
             }
         }
         changed.notify_all();

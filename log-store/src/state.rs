@@ -107,7 +107,7 @@ impl<C: RaftTypeConfig> GroupState<C> {
     pub(crate) fn truncate(&mut self, since: u64) -> Result<bool, String> {
         let (first, end) = self.bounds();
         if since < first {
-            return Err(format!("the entries before {first} are purged"));
+            return Err(format!("entries before index {first} have been purged"));
         }
         if since >= end {
             return Ok(false);

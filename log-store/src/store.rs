@@ -170,7 +170,7 @@ impl<C: RaftTypeConfig> OpenStore<C> {
         let Writer { shared, journal, .. } = look(dir, Directory::open_read_only, &options)?;
         let refusal = StorageError::message(
             format!("writing to the log in {}", dir.display()),
-            "it was opened for reading only",
+            "it was opened read-only",
         );
         let has_evidence = journal.evidence.reach().is_some();
         let read_only = Some(ReadOnly { refusal, _disk: journal.disk });
@@ -184,9 +184,9 @@ impl<C: RaftTypeConfig> OpenStore<C> {
             return Err(OpenError::LostWrites { dir: dir.to_owned() });
         }
         let removed = EVIDENCE.into_iter().try_for_each(|id| evidence::remove(&*journal.disk, id));
-        removed
-            .and_then(|()| sync_dir(dir))
-            .map_err(|e| OpenError::io(format!("removing the evidence from {}", dir.display()), e))
+        removed.and_then(|()| sync_dir(dir)).map_err(|e| {
+            OpenError::io(format!("removing the high-water mark files from {}", dir.display()), e)
+        })
     }
 
     /// Starts the threads.

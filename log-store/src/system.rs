@@ -23,7 +23,7 @@ pub async fn blocking<T: Send + 'static>(
     if Handle::try_current().is_err() {
         return Ok(read());
     }
-    let ended = |e| StorageError::message("a read of the store", format!("the reading thread ended: {e}"));
+    let ended = |e| StorageError::message("reading from the store", format!("the reader thread exited: {e}"));
     thread::spawn_blocking(read).await.map_err(ended)
 }
 
@@ -160,7 +160,7 @@ pub fn forget_cached(file: &File, path: &Path) -> io::Result<()> {
     if let Err(error) = file.sync_all() {
         // The write that failed may be one of an earlier process. The system reports each failure only once,
         // so a second call shows whether the device works now.
-        tracing::warn!(path = %path.display(), %error, "the disk has failed to write data");
+        tracing::warn!(path = %path.display(), %error, "the disk reported a failed write");
         file.sync_all()?;
     }
     drop_cached(file)

@@ -73,11 +73,10 @@ impl<C: RaftTypeConfig> Writer<C> {
         let payload = 2 * (known_len + moved_len + items + len + 4 * HEAD) as u64;
         let file = self.patiently(|writer| {
             let file = writer.journal.spares.take(sectors::file_bytes(payload), usual);
-            file.map_err(|e| Halt::of("making the next file of the log", e))
+            file.map_err(|e| Halt::of("creating the next log file", e))
         })?;
         let mark = self.journal.mark;
-        let active =
-            self.journal.begin(file).map_err(|e| Halt::of("making the next segment of the log", e))?;
+        let active = self.journal.begin(file).map_err(|e| Halt::of("starting the next log segment", e))?;
         if mark != Mark::None {
             active.put(&mark.draft());
         }
@@ -155,7 +154,7 @@ impl<C: RaftTypeConfig> Writer<C> {
                 match copy(group, part) {
                     Ok(copied) => moved.extend(copied.into_iter().map(|draft| (group.clone(), draft))),
                     // Keep the segment. Readers of these entries get the error.
-                    Err(error) => tracing::error!(group = group.id, %error, "an old segment cannot be freed"),
+                    Err(error) => tracing::error!(group = group.id, %error, "cannot free an old log segment"),
                 }
             }
         }

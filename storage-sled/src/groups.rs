@@ -27,7 +27,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         let (shared, key) = (&self.handle.shared, format::group(group));
         let failed = |cause: String| shared.read_failed(format!("the record of group {group}"), cause);
         let value = shared.db().get(&key).map_err(|error| failed(error.to_string()))?;
-        let value = value.ok_or_else(|| failed("there is none".to_owned()))?;
+        let value = value.ok_or_else(|| failed("it does not exist".to_owned()))?;
         let record = format::unseal_value::<GroupRecord<C::Node>>(&key, &value);
         Ok(record.map_err(|damage| failed(damage.to_string()))?.store_id)
     }
@@ -37,12 +37,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
 impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
     fn records(&self) -> Result<BTreeMap<u64, GroupRecord<C::Node>>, StorageError> {
         let shared = &self.handle.shared;
-        let failed = |cause: String| shared.read_failed("the records of the groups", cause);
+        let failed = |cause: String| shared.read_failed("the group records", cause);
         let record = |item: Result<_, sled::Error>| {
             let (key, value): (sled::IVec, sled::IVec) = item.map_err(|e| failed(e.to_string()))?;
             let group = format::number(&key, 0).ok_or_else(|| failed("a key is too short".to_owned()))?;
             let record = format::unseal_value(&key, &value);
-            Ok((group, record.map_err(|damage| failed(format!("that of group {group}: {damage}")))?))
+            Ok((group, record.map_err(|damage| failed(format!("group {group}: {damage}")))?))
         };
         shared.db().scan_prefix(format::group_prefix()).map(record).collect()
     }
@@ -54,7 +54,7 @@ impl<C: RaftTypeConfig> GroupStore<C> for SledStore<C> {
     }
 
     fn draw(&self) -> Result<u128, StorageError> {
-        draw_id(self.dir()).map_err(|error| StorageError::new("drawing an id", &error))
+        draw_id(self.dir()).map_err(|error| StorageError::new("generating a random id", &error))
     }
 
     fn log(&self, group: u64) -> Arc<dyn RaftLogStorage<C>> {

@@ -28,7 +28,7 @@ impl<C: RaftTypeConfig> Drop for Handle<C> {
         let thread = self.thread.lock().take();
         // If a completion has dropped the last handle, this runs on the writer's thread.
         if thread.is_some_and(|thread| !thread.join()) {
-            tracing::error!(dir = %self.shared.dir.display(), "the writer of the store panicked");
+            tracing::error!(dir = %self.shared.dir.display(), "the store's writer thread panicked");
         }
     }
 }

@@ -70,7 +70,8 @@ impl<C: RaftTypeConfig> IdentityState<C> {
             || format!("{:?}", found.cluster_name) != marker.cluster
         {
             let reason = format!(
-                "the database is of node {node_id}, store {store_id}, the marker beside it of node {}, store {}",
+                "the database belongs to node {node_id}, store {store_id}, but the marker file names node \
+                 {}, store {}",
                 marker.node, marker.store
             );
             return Err(damaged(&reason));
@@ -177,5 +178,5 @@ impl<C: RaftTypeConfig> IdentityState<C> {
 }
 
 fn damaged(dir: &Path, cause: &dyn Display) -> OpenError {
-    OpenError::damaged(dir, format!("its identity: {cause}"))
+    OpenError::damaged(dir, format!("cannot read its identity: {cause}"))
 }

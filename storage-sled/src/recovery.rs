@@ -133,7 +133,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
             })
         })
         .await??;
-        tracing::info!(dir = %self.dir().display(), id = %me.node_id, cluster_id = %next.cluster_id, "a new cluster");
+        tracing::info!(
+            dir = %self.dir().display(),
+            id = %me.node_id,
+            cluster_id = %next.cluster_id,
+            "recovered the store as a new cluster"
+        );
         Ok(identity)
     }
 
@@ -164,7 +169,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
                 groups.insert(group);
             } else if stage.is_none() && (group == 0 || !is_set_back) {
                 let reason =
-                    if is_set_back { "has lost its membership" } else { "belongs to no cluster yet" };
+                    if is_set_back { "has lost its membership" } else { "does not belong to a cluster yet" };
                 return Err(StorageError::message(
                     format!("recovering {}", self.dir().display()),
                     format!("group {group} {reason}, so there is nothing to recover"),

@@ -24,7 +24,7 @@ pub(crate) fn remove(store: &Path) -> Result<(), OpenError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         removed => removed.and_then(|()| sync_dir(store)),
     };
-    removed.map_err(|e| OpenError::io(store, "removing the segments of the log", e))
+    removed.map_err(|e| OpenError::io(store, "removing the log segments", e))
 }
 
 /// What may be done with the segments.

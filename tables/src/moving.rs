@@ -25,7 +25,7 @@ impl View {
     /// # Errors
     /// If the file or `out` fails.
     pub fn export_slots(&self, slots: &RangeInclusive<u16>, out: &mut dyn Write) -> Result<(), Error> {
-        let failed = |error| Error::of_io("writing the rows of slots", &error);
+        let failed = |error| Error::of_io("exporting slots", &error);
         for name in self.slotted_names() {
             for (number, row) in self.0.scan(name, Span::of_slots(slots), Direction::Up).enumerate() {
                 let row = row?;
@@ -72,8 +72,7 @@ impl Writer {
             let Some((first, behind)) = counted(parts) else { break };
             rest = match (*kind, table) {
                 (TABLE, _) => {
-                    let name =
-                        str::from_utf8(first).map_err(|_| invalid("the name of a table is malformed"))?;
+                    let name = str::from_utf8(first).map_err(|_| invalid("a table name is malformed"))?;
                     table = Some((&rest[..rest.len() - behind.len()], name));
                     behind
                 }
@@ -82,13 +81,13 @@ impl Writer {
                     self.set(Name(Kind::Slotted, name), first, Some(value));
                     behind
                 }
-                _ => return Err(invalid("it has an item that is unknown or out of place")),
+                _ => return Err(invalid("it contains an unknown or misplaced item")),
             };
         }
         match (is_last, rest) {
             (false, _) => self.put(REST, [], [table.unwrap_or_default().0, rest].concat()),
             (true, []) => self.delete(REST, []),
-            (true, _) => return Err(invalid("it ends within an item")),
+            (true, _) => return Err(invalid("it ends in the middle of an item")),
         }
         Ok(())
     }

@@ -170,7 +170,7 @@ impl Pool {
         let pool = self.clone();
         if let Err(error) = Thread::start("raft-fold", Box::new(move || pool.work())) {
             self.0.state.lock().threads -= 1;
-            tracing::warn!(%error, "no thread could be started for a fold; the next tick tries again");
+            tracing::warn!(%error, "cannot start a thread to flush the tables; retrying at the next tick");
         }
     }
 

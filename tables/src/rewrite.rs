@@ -57,7 +57,7 @@ type HasRoom<'a> = &'a dyn Fn(u64) -> bool;
 fn check_room(has_room: HasRoom<'_>, bytes: u64) -> Result<(), Error> {
     let lacking = || {
         format!(
-            "the disk has no room for a copy of the tables, which needs {} MiB more",
+            "not enough disk space to copy the tables: the copy needs another {} MiB",
             bytes.div_ceil(1 << 20)
         )
     };

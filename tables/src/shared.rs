@@ -317,9 +317,8 @@ impl Shared {
         mut worker: Box<Worker>,
         work: impl FnOnce(&mut Worker) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let panicked = |panic: Box<_>| {
-            Err(Error::other(format_args!("the database has panicked: {}", panic_text(&*panic))))
-        };
+        let panicked =
+            |panic: Box<_>| Err(Error::other(format_args!("the database panicked: {}", panic_text(&*panic))));
         let done = catch_unwind(AssertUnwindSafe(|| work(&mut worker))).unwrap_or_else(panicked);
         if let Err(error) = &done {
             self.failed(&worker.database().fail(error.clone()));

@@ -26,8 +26,7 @@ impl View {
     /// If the file or `out` fails.
     pub fn export(&self, out: &mut dyn Write) -> Result<(), Error> {
         let mut write = |kind: &[u8], parts: &[&[u8]]| {
-            write_item(out, kind, parts)
-                .map_err(|error| Error::of_io("writing the stream of the tables", &error))
+            write_item(out, kind, parts).map_err(|error| Error::of_io("writing a table snapshot", &error))
         };
         let hash = self.0.hash;
         write(&[&[FORMAT, hash.is_some().into()], &hash.unwrap_or(0).to_le_bytes()[..]].concat(), &[])?;
@@ -86,7 +85,7 @@ impl Writer {
                     self.set(table.get(), &key, Some(&value));
                     last_key = Some(key);
                 }
-                _ => return Err(invalid("it has an item that is unknown or out of place")),
+                _ => return Err(invalid("it contains an unknown or misplaced item")),
             }
         }
         self.set_hash(hash);
@@ -98,7 +97,7 @@ fn next_table(input: &mut dyn Read, last: Option<&OwnedName>) -> Result<OwnedNam
     let text = counted(input)?;
     let name = str::from_utf8(&text).ok().and_then(Name::parse);
     let name = name.filter(|name| name.is_data() && Some(*name) > last.map(OwnedName::get));
-    name.map(Name::owned).ok_or_else(|| invalid("the name of a table is malformed or out of order"))
+    name.map(Name::owned).ok_or_else(|| invalid("a table name is malformed or out of order"))
 }
 
 fn fixed<const BYTES: usize>(input: &mut dyn Read) -> Result<[u8; BYTES], Error> {
@@ -116,9 +115,9 @@ fn counted(input: &mut dyn Read) -> Result<Vec<u8>, Error> {
 }
 
 fn unreadable(cause: io::Error) -> Error {
-    Error::of_io("reading the stream of the tables", &cause)
+    Error::of_io("reading a table snapshot", &cause)
 }
 
 pub(crate) fn invalid(reason: &str) -> Error {
-    Error::other(format_args!("this is no valid stream of tables: {reason}"))
+    Error::other(format_args!("this is not a valid table snapshot: {reason}"))
 }

@@ -58,7 +58,7 @@ impl Table<'static> {
 }
 
 const fn checked(name: &str) -> &str {
-    assert!(is_valid(name), "the name of a table has 1 to 64 bytes");
+    assert!(is_valid(name), "a table name must be 1 to 64 bytes long");
     name
 }
 

@@ -101,7 +101,8 @@ impl View {
     fn refuse_in_batch(&self, call: &str) {
         assert!(
             self.1 == Origin::Store,
-            "{call} differs between replicas, so no command may use it: count in a row of your own"
+            "{call} differs between replicas, so commands must not use it: keep a count in your own row \
+             instead"
         );
     }
 

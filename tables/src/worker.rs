@@ -140,7 +140,7 @@ impl Worker {
             Ok(rewrite) => self.rewrite = Some(rewrite),
             Err(error) => {
                 base.check()?;
-                tracing::warn!(%error, "the tables keep their file, and give no room back");
+                tracing::warn!(%error, "cannot shrink the tables file, so no disk space was freed");
                 self.answer(&Err(error));
             }
         }

@@ -140,7 +140,7 @@ fn a_changed_bit_in_an_older_segment_is_reported_where_it_is_read_and_hides_no_o
     assert_eq!(lost.len(), 3, "{lost:?} were in one record");
     let error = crate::log::read::<T>(&group, lost[0]..lost[0] + 1, u64::MAX).unwrap_err().to_string();
     assert!(
-        error.contains("of group 7") && error.contains(&format!("file {old} is damaged at byte ")),
+        error.contains("of group 7") && error.contains(&format!("file {old} is corrupt at byte ")),
         "{error}"
     );
 }
@@ -213,7 +213,7 @@ fn a_file_that_has_lost_its_end_is_reported() {
             copy.set_len(newest, len);
             let store = open(&copy);
             let said = store.damage()[0].to_string();
-            assert!(said.contains(&format!("file {newest} is damaged at byte {len}")), "{said}");
+            assert!(said.contains(&format!("file {newest} is corrupt at byte {len}")), "{said}");
             // The longer ones end behind the last round.
             assert_eq!(store.is_set_back(), len <= SECTOR, "{len} bytes");
             if !store.is_set_back() {

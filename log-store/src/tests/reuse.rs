@@ -121,7 +121,7 @@ async fn with_room_again_the_log_goes_on_and_has_acknowledged_nothing_before() {
     drop((log, store));
     // The store was closed before there was room.
     let error = told.recv().unwrap().unwrap_err().to_string();
-    assert!(error.contains("making the next file of the log"), "{error}");
+    assert!(error.contains("creating the next log file"), "{error}");
     disk.full_for(0);
     assert_eq!(Model::of(&group(&start(&disk, 2).unwrap(), 1)).entries.len(), 200);
 }

@@ -60,7 +60,7 @@ fn a_file_whose_headers_cannot_be_read_is_left_alone() {
     let (model, [old, _]) = large_entries(&disk);
     [0, 15].into_iter().for_each(|block| disk.spoil(old, block));
     let error = start(&disk.without_evidence(), 2).err().unwrap();
-    assert!(error.contains("cannot read which segment"), "it may be the newest one: {error}");
+    assert!(error.contains("segment header is unreadable"), "it may be the newest one: {error}");
     let writer = start(&disk, 2).unwrap();
     assert_eq!(damaged_entries(&the_group(&writer), &model), Ok(vec![0, 1, 2, 3, 4]));
     assert!(writer.shared.mark() == Mark::None && disk.segment_files().contains_key(&old));

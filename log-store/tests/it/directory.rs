@@ -69,7 +69,7 @@ async fn a_store_that_is_only_read_shows_entries_and_losses_and_changes_nothing(
         store.mark_set_back().await,
     ];
     for error in writes.map(Result::unwrap_err) {
-        assert!(error.to_string().contains("opened for reading only"), "{error}");
+        assert!(error.to_string().contains("opened read-only"), "{error}");
     }
     assert_eq!(log.reader().read(0..2, u64::MAX).await.unwrap().len(), 2);
     drop((log, store));

@@ -79,7 +79,10 @@ impl Database {
 
     /// The barrier: when this returns, everything that sled has flushed survives a power failure.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.barrier.as_ref().ok_or_else(|| io::Error::other("only a copy of it is open"))?.sync_data()
+        self.barrier
+            .as_ref()
+            .ok_or_else(|| io::Error::other("only a copy of the database is open"))?
+            .sync_data()
     }
 }
 
@@ -97,7 +100,7 @@ impl Drop for Database {
         // barrier. Nothing depends on this sync, and the callers already have the error of the barrier.
         let db = self.db.take();
         if catch_unwind(AssertUnwindSafe(|| drop(db))).is_err() {
-            tracing::error!(dir = %self.dir.display(), "sled panicked while it was closed");
+            tracing::error!(dir = %self.dir.display(), "sled panicked while closing");
         }
     }
 }
@@ -108,8 +111,7 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> 
         #[cfg(feature = "testing")]
         let opened = super::simulated::Records::open(place).map(Tree::Simulated);
         #[cfg(not(feature = "testing"))]
-        let opened =
-            Err(io::Error::other("a simulation needs the feature `testing` of openraft-storage-sled"));
+        let opened = Err(io::Error::other("simulations need the `testing` feature of openraft-storage-sled"));
         return opened.map_err(|e| OpenError::io(dir, "opening its database", e));
     }
     let config = sled::Config::new()
@@ -136,8 +138,8 @@ fn open_sled(dir: &Path, place: &Path, sizes: Sizes) -> Result<Tree, OpenError> 
             Ok(Err(sled::Error::Io(e))) if e.kind() != io::ErrorKind::UnexpectedEof => {
                 return Err(OpenError::io(dir, "opening its database", e));
             }
-            Ok(Err(e)) => return Err(OpenError::damaged(dir, format!("its database: {e}"))),
-            Err(_) => return Err(OpenError::damaged(dir, "sled panicked while it opened its database")),
+            Ok(Err(e)) => return Err(OpenError::damaged(dir, format!("cannot read its database: {e}"))),
+            Err(_) => return Err(OpenError::damaged(dir, "sled panicked while opening the database")),
         }
     }
 }
@@ -147,7 +149,10 @@ pub(crate) fn check_present(dir: &Path) -> Result<(), OpenError> {
     match fs::entry(&dir.join(DB)) {
         Ok(Entry::File(1..) | Entry::Dir) => Ok(()),
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(OpenError::io(dir, "finding its database", e)),
-        _ => Err(OpenError::damaged(dir, format!("its identity: the file {DB} is empty or gone"))),
+        _ => Err(OpenError::damaged(
+            dir,
+            format!("cannot read its identity: the file {DB} is empty or missing"),
+        )),
     }
 }
 
@@ -160,8 +165,8 @@ pub(crate) fn check_readable(dir: &Path) -> Result<(), OpenError> {
         _ => Ok(()),
     };
     let forgotten = files::of_store(dir).and_then(|paths| paths.iter().try_for_each(forget));
-    forgotten.map_err(|e| OpenError::io(dir, "writing what an earlier process left", e))?;
+    forgotten.map_err(|e| OpenError::io(dir, "syncing files left by an earlier process", e))?;
     let read = File::open(dir.join(DB)).and_then(|mut db| io::copy(&mut db, &mut io::sink()));
-    let action = "reading its database (if the disk has failed before, mount it again)";
+    let action = "reading its database (remount the disk if it failed earlier)";
     read.map(drop).map_err(|e| OpenError::io(dir, action, e))
 }

@@ -39,11 +39,11 @@ const SNAPSHOT_CHUNK: u8 = 0x31;
 pub(crate) enum Damage {
     #[error("it is shorter than its header")]
     Short,
-    #[error("its format {0} is newer than this version knows")]
+    #[error("its format {0} is newer than this version supports")]
     Newer(u8),
-    #[error("its checksum is {stored:#010x}, its content gives {computed:#010x}")]
+    #[error("its checksum is {stored:#010x}, but its content hashes to {computed:#010x}")]
     Checksum { stored: u32, computed: u32 },
-    #[error("it does not decode: {0}")]
+    #[error("it cannot be decoded: {0}")]
     Decode(String),
     #[error("it is missing")]
     Missing,

@@ -18,8 +18,8 @@ pub(crate) fn submit(shared: &SharedStore, name: &str, value: &[u8]) -> Result<P
     let limit = shared.limits.part_bytes;
     if name.len() > 1024 || value.len() > limit {
         return Err(StorageError::message(
-            format!("leaving the note {name:?}"),
-            format!("it has {} bytes; at most {limit} are possible", value.len()),
+            format!("writing the note {name:?}"),
+            format!("it is {} bytes long; the limit is {limit} bytes, and 1024 for its name", value.len()),
         ));
     }
     let key = format::app(name);

@@ -78,9 +78,9 @@ impl Frozen {
     /// The error for a write to the store in `dir`.
     pub(crate) fn refusal(self, dir: &Path) -> StorageError {
         let reason = match self {
-            Self::ReadOnly => "it was opened only to be read".to_owned(),
+            Self::ReadOnly => "it was opened read-only".to_owned(),
             Self::BeforeUpgrade { needed } => format!(
-                "it was opened without the room for its upgrade: start the node again when {} MiB are free",
+                "there was not enough free space to upgrade it: restart the node once {} MiB are free",
                 needed.div_ceil(1 << 20)
             ),
         };
@@ -122,7 +122,7 @@ impl SharedStore {
         let Some(raised) = self.marker().raised_for(version) else { return Ok(()) };
         let format = raised.format;
         self.change_marker(|marker| *marker = raised)?;
-        tracing::info!(dir = %self.dir.display(), format, "earlier releases cannot open the store any more");
+        tracing::info!(dir = %self.dir.display(), format, "earlier releases can no longer open the store");
         Ok(())
     }
 
@@ -137,7 +137,7 @@ impl SharedStore {
         let mut changed = marker.clone();
         change(&mut changed);
         if changed != *marker {
-            let action = || format!("changing the marker of {}", self.dir.display());
+            let action = || format!("updating the marker file in {}", self.dir.display());
             changed.write(&*self.disk, &self.dir).map_err(|error| StorageError::new(action(), &error))?;
             *marker = changed;
         }
@@ -165,16 +165,20 @@ impl SharedStore {
         let mut told = false;
         while room(&self.dir) < needed {
             if !told {
-                tracing::error!(dir = %self.dir.display(), needed, "the disk has no room left: writing waits for it");
+                tracing::error!(
+                    dir = %self.dir.display(),
+                    needed,
+                    "the disk is full: database writes are paused until you free some space"
+                );
                 told = true;
             }
             if !self.queue.pause(SHORTAGE_PAUSE) {
                 let action = format!("writing to {}", self.file());
-                return Err(StorageError::message(action, "the disk has no room left"));
+                return Err(StorageError::message(action, "the disk is full"));
             }
         }
         if told {
-            tracing::info!(dir = %self.dir.display(), "the disk has room again");
+            tracing::info!(dir = %self.dir.display(), "disk space is available again");
         }
         Ok(())
     }

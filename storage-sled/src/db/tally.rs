@@ -49,12 +49,12 @@ impl Tally {
     pub(crate) fn loss(db: &Tree, batches: u64) -> Option<String> {
         let tally = Self::stored(db);
         if tally.batches < batches {
-            return Some(format!("the file db ends after {} of its {batches} writes", tally.batches));
+            return Some(format!("the file db contains only {} of its {batches} writes", tally.batches));
         }
         match checksums(db).try_fold(0, |sum: u64, next| next.map(|next| sum.wrapping_add(next))) {
             Ok(digest) if digest == tally.digest => None,
-            Ok(_) => Some("the file db does not hold the values that were written to it".to_owned()),
-            Err(error) => Some(format!("a part of the file db cannot be read: {error}")),
+            Ok(_) => Some("the file db does not contain the values that were written to it".to_owned()),
+            Err(error) => Some(format!("part of the file db cannot be read: {error}")),
         }
     }
 

@@ -137,7 +137,7 @@ impl Writer {
         }
         // sled returns an error for most failures of the disk, but panics for some.
         let result = catch_unwind(AssertUnwindSafe(|| step(self))).unwrap_or_else(|panic| {
-            Err(StorageError::message(self.action(), format!("it panicked: {}", panic_text(&*panic))))
+            Err(StorageError::message(self.action(), format!("the writer panicked: {}", panic_text(&*panic))))
         });
         if let Err(cause) = &result {
             fail(&self.shared, cause);
@@ -229,7 +229,7 @@ impl Writer {
         Counters::add(&counters.log_bytes, grown);
         counters.log_bytes_between_barriers_max.fetch_max(grown, std::sync::atomic::Ordering::Relaxed);
         if grown > self.shared.limits.segment_bytes {
-            tracing::warn!(grown, "one batch made sled write more than a segment before a barrier");
+            tracing::warn!(grown, "one batch made sled write more than a segment between syncs");
         }
         self.barrier_at = position;
         Ok(())
@@ -249,13 +249,13 @@ fn evidence_failed(shared: &SharedStore, cause: &std::io::Error) -> StorageError
 }
 
 fn fail(shared: &SharedStore, cause: &StorageError) {
-    tracing::error!(dir = %shared.dir.display(), %cause, "the store has failed and stops writing");
+    tracing::error!(dir = %shared.dir.display(), %cause, "the store has failed and accepts no more writes");
     shared.queue.fail(cause);
 }
 
 fn complete(completion: IoFlushed, result: Result<(), StorageError>) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| completion.done(result))) {
-        tracing::error!(panic = panic_text(&*panic), "the completion of a write panicked");
+        tracing::error!(panic = panic_text(&*panic), "a write's completion callback panicked");
     }
 }
 

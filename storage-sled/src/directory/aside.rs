@@ -82,7 +82,7 @@ pub(crate) fn set_database_aside(disk: &dyn Disk, dir: &Path) -> Result<(), Open
         disk.create_dir(&aside)?;
         move_all(disk, dir, paths, names::DB, &aside)
     });
-    tracing::warn!(dir = %dir.display(), to = %aside.display(), "the lost database is set aside");
+    tracing::warn!(dir = %dir.display(), to = %aside.display(), "setting the lost database aside");
     moved.map_err(|e| failed(dir, e))
 }
 

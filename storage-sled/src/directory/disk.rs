@@ -115,7 +115,10 @@ pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io:
         match open() {
             Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
                 if !std::mem::replace(&mut told, true) {
-                    tracing::error!(%error, "no file descriptor is left: the store waits for one");
+                    tracing::error!(
+                        %error,
+                        "too many open files: the store is waiting for a file descriptor"
+                    );
                 }
                 thread::sleep(SHORTAGE_PAUSE);
             }

@@ -20,14 +20,14 @@ pub enum OpenError {
         reason: String,
     },
     /// There is no store, and the options do not allow to create one.
-    #[error("{} holds no store: give the directory that the node used before", dir.display())]
+    #[error("{} holds no store: use the directory that the node ran on before", dir.display())]
     Missing {
         /// The directory.
         dir: PathBuf,
     },
     /// A call of the operating system failed.
     #[error("{} cannot be used as a data directory ({action}: {source}): check that it is a directory that \
-             this user may read and write, and that its disk has space", dir.display())]
+        this user can read and write, and that its disk has free space", dir.display())]
     Io {
         /// The directory.
         dir: PathBuf,
@@ -37,7 +37,8 @@ pub enum OpenError {
         source: std::io::Error,
     },
     /// Another process, or another node in this process, has the directory open.
-    #[error("{} uses {}: stop it first, or give this node a directory of its own", user(*process, dir), dir.display())]
+    #[error("{} is using {}: stop it first, or give this node its own \
+        directory", user(*process, dir), dir.display())]
     #[doc(alias = "locked")]
     InUse {
         /// The directory.
@@ -47,7 +48,7 @@ pub enum OpenError {
         process: u32,
     },
     /// The directory has files, but they are not those of a store.
-    #[error("{} is not empty and holds no store (found {found:?}): {}", dir.display(), advice(found))]
+    #[error("{} is not empty but holds no store (found {found:?}): {}", dir.display(), advice(found))]
     Foreign {
         /// The directory.
         dir: PathBuf,
@@ -55,8 +56,8 @@ pub enum OpenError {
         found: String,
     },
     /// A newer version of this library wrote the store.
-    #[error("{} was written in format {found}, and this version knows format {known}: run the newer version \
-             that wrote it", dir.display())]
+    #[error("{} was written in format {found}, but this version only supports formats up to {known}: run the \
+        newer version that wrote it", dir.display())]
     Newer {
         /// The directory.
         dir: PathBuf,
@@ -66,8 +67,8 @@ pub enum OpenError {
         known: u32,
     },
     /// A version of this library from before the first release wrote the store.
-    #[error("{} was written in format {found}, and this version knows only format {known}: take the data out with the \
-             version that wrote it", dir.display())]
+    #[error("{} was written in format {found}, but the oldest that this version supports is {known}: export \
+        the data with the version that wrote it", dir.display())]
     Older {
         /// The directory.
         dir: PathBuf,
@@ -77,8 +78,8 @@ pub enum OpenError {
         known: u32,
     },
     /// The directory belongs to another node.
-    #[error("{} belongs to node {found}, and this is node {wanted}: start node {found} on it, or give node {wanted} \
-             its own directory", dir.display())]
+    #[error("{} belongs to node {found}, but this is node {wanted}: start node {found} on it, or give node \
+        {wanted} its own directory", dir.display())]
     OtherNode {
         /// The directory.
         dir: PathBuf,
@@ -88,8 +89,8 @@ pub enum OpenError {
         wanted: String,
     },
     /// The directory belongs to a node of another cluster.
-    #[error("{} belongs to cluster {found}, and this node belongs to cluster {wanted}: give the name it was created with, \
-             or another directory", dir.display())]
+    #[error("{} belongs to cluster {found}, but this node belongs to cluster {wanted}: use the name it was \
+        created with, or another directory", dir.display())]
     OtherCluster {
         /// The directory.
         dir: PathBuf,
@@ -100,14 +101,15 @@ pub enum OpenError {
     },
     /// A recovery was interrupted. It has made only some of the changes that turn the directory into a new
     /// cluster.
-    #[error("a recovery of {} was begun and not finished: run the same recovery command again", dir.display())]
+    #[error("a recovery of {} was interrupted: run the same recovery command again", dir.display())]
     Recovering {
         /// The directory.
         dir: PathBuf,
     },
     /// The store does not have what was written to it.
-    #[error("{} is damaged ({what}): keep the directory, it may hold the last copy of some writes. If the cluster serves \
-             without this node, move the directory aside, run `raftctl member replace ID`, and start the node again", dir.display())]
+    #[error("{} is corrupt ({what}): keep the directory, because it may hold the last copy of some writes. \
+        If the cluster is available without this node, move the directory aside, run `raftctl member replace \
+        ID`, and start the node again", dir.display())]
     #[doc(alias("corrupt", "corruption"))]
     Damaged {
         /// The directory.
@@ -142,12 +144,12 @@ impl OpenError {
 /// What to do with a directory that has the file `found`, and no marker.
 fn advice(found: &str) -> &'static str {
     match found {
-        RESTORE => "a restore was begun and not finished, so run the same restore again",
+        RESTORE => "a restore was interrupted, so run the same restore again",
         _ if is_of_store(found) => {
-            "if a node has used it, it is damaged, because the file openraft-store is gone. Keep it then, and see `raftctl \
-             member replace`; otherwise give an empty or a new directory"
+            "if a node has used it, it is corrupt, because the file openraft-store is missing. In that case, \
+             keep it and see `raftctl member replace`; otherwise use an empty or new directory"
         }
-        _ => "give an empty or a new directory, or one that a node has used",
+        _ => "use an empty or new directory, or a node's existing one",
     }
 }
 
@@ -157,7 +159,7 @@ fn user(process: u32, dir: &Path) -> String {
         0 => {
             format!("another process, perhaps in another container (see {}),", dir.join(LOCK_FILE).display())
         }
-        own if own == openraft_adapters::system::process_id() => "a node in this very process".to_owned(),
+        own if own == openraft_adapters::system::process_id() => "another node in this process".to_owned(),
         other => format!("another process ({other})"),
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn list(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<Vec<P
 
 pub(crate) fn remove(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), OpenError> {
     let removed = list(dir, which).and_then(|found| found.iter().try_for_each(|path| fs::remove_file(path)));
-    removed.map_err(|e| OpenError::io(dir, "clearing leftovers", e))
+    removed.map_err(|e| OpenError::io(dir, "removing leftover files", e))
 }
 
 /// Creates the places for data, because sled would create them with the usual mode. sled takes an empty file
@@ -69,7 +69,8 @@ pub(crate) fn temporary(dir: &Path, bytes: u64) -> Result<Temporary, OpenError> 
     let mut with_room = places.iter().filter(|place| disk::room_for_files(place) >= bytes);
     with_room.find_map(|place| builder.tempdir_in(place).ok().map(Temporary::Real)).ok_or_else(|| {
         let needed = bytes.div_ceil(1 << 20);
-        let cause = format!("{} cannot take {needed} MiB; name another place in TMPDIR", places[0].display());
+        let cause =
+            format!("cannot store {needed} MiB in {}; set TMPDIR to another directory", places[0].display());
         OpenError::io(dir, "making a temporary copy", io::Error::other(cause))
     })
 }

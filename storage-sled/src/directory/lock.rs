@@ -37,7 +37,7 @@ impl Lock {
     pub(crate) fn to_write(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         let opened = File::private(&path, Open::Any);
-        let mut file = opened.map_err(|e| OpenError::io(dir, "opening its lock", e))?;
+        let mut file = opened.map_err(|e| OpenError::io(dir, "opening its lock file", e))?;
         inherit_owner(&path);
         let text = acquire(dir, &file, LockKind::Exclusive)?.text();
         // A full disk may not take the text. It is better to name nobody than the process before.
@@ -50,7 +50,7 @@ impl Lock {
     pub(crate) fn to_read(dir: &Path) -> Result<Self, OpenError> {
         let file = match File::open(dir.join(LOCK_FILE)) {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Self { changed: None, _file: None }),
-            file => file.map_err(|e| OpenError::io(dir, "opening its lock", e))?,
+            file => file.map_err(|e| OpenError::io(dir, "opening its lock file", e))?,
         };
         acquire(dir, &file, LockKind::Shared)?;
         Ok(Self { changed: None, _file: Some(file) })

@@ -157,10 +157,12 @@ impl Marker {
                 .filter_map(|line| line.split_once(": "))
                 .find(|(key, _)| *key == name)
                 .map(|(_, value)| value.to_owned())
-                .ok_or_else(|| damaged(format!("has no line {name:?}")))
+                .ok_or_else(|| damaged(format!("has no {name:?} line")))
         };
         let number = |name: &str| {
-            value(name)?.parse::<u32>().map_err(|_| damaged(format!("has no number in its line {name:?}")))
+            value(name)?
+                .parse::<u32>()
+                .map_err(|_| damaged(format!("has an invalid number in its {name:?} line")))
         };
         let format = number("format")?;
         let whole = is_whole(text);
@@ -179,7 +181,7 @@ impl Marker {
         }
         let id = |name: &str| {
             u128::from_str_radix(&value(name)?, 16)
-                .map_err(|_| damaged(format!("has no id in its line {name:?}")))
+                .map_err(|_| damaged(format!("has an invalid id in its {name:?} line")))
         };
         let stage = match value("state")?.as_str() {
             CREATING => Stage::Creating,

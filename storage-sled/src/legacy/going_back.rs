@@ -77,7 +77,8 @@ pub enum GoBackError {
     Directory(#[from] OpenError),
     /// No earlier release understands its content.
     #[error(
-        "the cluster has version {version}, and release 0.2.0 knows versions up to {}: this node cannot go back to it",
+        "the cluster version is {version}, but release 0.2.0 only supports versions up to {}: this node \
+         cannot go back to it",
         ClusterVersion::SESSIONS
     )]
     Raised {
@@ -89,14 +90,14 @@ pub enum GoBackError {
     Storage(#[from] StorageError),
     /// The store [is set back](SledStore::is_set_back), or has lost votes.
     #[error(
-        "the store has lost writes or votes that it had acknowledged, and an earlier release could vote as if it had \
-         not: stay with this release until the node was replaced, and keep the directory"
+        "the store has lost acknowledged writes or votes, and an earlier release could vote as if it had \
+         not: stay on this release until the node has been replaced, and keep the directory"
     )]
     SetBack,
     /// A leader has contradicted committed entries of a group.
     #[error(
-        "a leader has contradicted committed entries of group {group}, and an earlier release would not remember this: \
-         stay with this release, and keep the directory, which may hold the true log"
+        "a leader has contradicted committed entries of group {group}, and an earlier release would forget \
+         this: stay on this release, and keep the directory, which may hold the correct log"
     )]
     Contradicted {
         /// The group.
@@ -104,7 +105,8 @@ pub enum GoBackError {
     },
     /// The application keeps its state on disk.
     #[error(
-        "the state is on disk, and no earlier release can read it: stay with this release, or replace the node"
+        "the state is on disk, where earlier releases cannot read it: stay on this release, or replace the \
+         node"
     )]
     StateOnDisk,
 }
@@ -154,7 +156,8 @@ impl<C: RaftTypeConfig> SledStore<C> {
             SEGMENTS..=SNAPSHOT_FILES => segments::remove_evidence::<C>(dir)?,
             _ => return Ok(()),
         }
-        Ok(evidence::remove(&System, dir).map_err(|e| OpenError::io(dir, "removing its evidence", e))?)
+        Ok(evidence::remove(&System, dir)
+            .map_err(|e| OpenError::io(dir, "removing its high-water mark", e))?)
     }
 
     /// The oldest release that understands all that the store holds.
@@ -194,7 +197,7 @@ impl<C: RaftTypeConfig> SledStore<C> {
         // What an upgrade or an earlier attempt has left.
         loop {
             let removable = old_data::removable(&shared.db(), &shared.limits);
-            match removable.map_err(|e| shared.read_failed("what an upgrade left", e))? {
+            match removable.map_err(|e| shared.read_failed("data left over from an upgrade", e))? {
                 keys if keys.is_empty() => break,
                 keys => shared.queue.write(keys).await?,
             }

@@ -51,13 +51,13 @@ impl<C: RaftTypeConfig> Head<C> {
 /// Why logs in sled cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OldLogError {
-    #[error("the log's head of group {group}: {damage}")]
+    #[error("the log header of group {group}: {damage}")]
     Head { group: u64, damage: Damage },
     #[error("the log of group {group}: {source}")]
     Record { group: u64, source: RecordError },
     #[error("the log of group {group}: entry {index} is missing")]
     Missing { group: u64, index: u64 },
-    #[error("the database fails: {0}")]
+    #[error("database error: {0}")]
     Sled(#[from] sled::Error),
 }
 

@@ -18,11 +18,11 @@ const HEAD_BYTES: usize = 12;
 /// Why the entries of a record cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordError {
-    #[error("the record of entries from {first} on (part {part}) is damaged: {damage}")]
+    #[error("the record starting at entry {first} (part {part}) is corrupt: {damage}")]
     Damaged { first: u64, part: u64, damage: Damage },
-    #[error("the record of entries from {first} on is not understood: {source}")]
+    #[error("the record starting at entry {first} cannot be decoded: {source}")]
     Entries { first: u64, source: CodecError },
-    #[error("the database fails: {0}")]
+    #[error("database error: {0}")]
     Sled(#[from] sled::Error),
 }
 
@@ -130,7 +130,7 @@ impl Record {
         let entries = batch.entries();
         if entries[0].log_id.index != first || entries.len() as u64 != count {
             let damage = Damage::Decode(format!(
-                "it holds {} entries from {} on instead of {count}",
+                "it contains {} entries starting at {}, instead of {count}",
                 entries.len(),
                 entries[0].log_id.index
             ));

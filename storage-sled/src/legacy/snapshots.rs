@@ -19,7 +19,7 @@ use crate::snapshot::file::{FileWriter, Manifest};
 /// Why a snapshot in sled cannot be read.
 #[derive(Debug, thiserror::Error)]
 enum OldSnapshotError {
-    #[error("the database fails: {0}")]
+    #[error("database error: {0}")]
     Sled(#[from] sled::Error),
     #[error("{0}")]
     Damaged(#[from] Damage),
@@ -49,14 +49,19 @@ pub(crate) fn upgrade<C: RaftTypeConfig>(
         let (number, manifest) = match find::<C>(db, group, &key, &value) {
             Ok(found) => found,
             Err(OldSnapshotError::Damaged(damage)) => {
-                tracing::error!(dir = %dir.display(), group, %damage, "a snapshot is damaged and is not used");
+                tracing::error!(dir = %dir.display(), group, %damage, "ignoring a corrupt snapshot");
                 // An empty file is a snapshot with a damaged description, too.
                 disk.create(&snapshot_dir::path(place, group, 1), None).map_err(io)?;
                 continue;
             }
             Err(error) => return Err(OpenError::damaged(dir, error)),
         };
-        tracing::info!(dir = %dir.display(), group, bytes = manifest.len, "a snapshot is copied from sled into a file");
+        tracing::info!(
+            dir = %dir.display(),
+            group,
+            bytes = manifest.len,
+            "copying a snapshot from sled into a file"
+        );
         let mut file = FileWriter::create(disk.clone(), snapshot_dir::path(place, group, 1)).map_err(io)?;
         copy_content(db, dir, (group, number), manifest.len, manifest.chunk_bytes, &mut file)?;
         file.finish::<C>(manifest.meta).and_then(|file| file.install()).map_err(io)?;

@@ -30,7 +30,12 @@ pub(crate) fn move_logs<C: RaftTypeConfig>(
 ) -> Result<LogStore<C>, OpenError> {
     let heads = logs::heads::<C>(db).map_err(|e| OpenError::damaged(dir, e))?;
     let bytes: u64 = heads.values().map(|head| head.log_bytes).sum();
-    tracing::info!(dir = %dir.display(), groups = heads.len(), bytes, "the logs are copied from sled into segments");
+    tracing::info!(
+        dir = %dir.display(),
+        groups = heads.len(),
+        bytes,
+        "copying the logs from sled into segment files"
+    );
     remove(place)?;
     let store = create(dir, place)?;
     for (group, head) in heads {

@@ -25,7 +25,7 @@ pub(crate) fn of_whole_database(
         Ok(db) => {
             let read = catch_unwind(AssertUnwindSafe(|| read_essentials(&db)));
             Ok(read
-                .unwrap_or_else(|_| Err("sled panicked while it read its database".to_owned()))
+                .unwrap_or_else(|_| Err("sled panicked while reading the database".to_owned()))
                 .map(|()| db))
         }
         Err(OpenError::Damaged { what, .. }) => Ok(Err(what)),
@@ -35,13 +35,13 @@ pub(crate) fn of_whole_database(
 
 /// Nothing is decoded: a value that is whole, but of other types or of a newer release, is not lost.
 fn read_essentials(db: &Tree) -> Result<(), String> {
-    let unreadable = |error: sled::Error| format!("its database: {error}");
+    let unreadable = |error: sled::Error| format!("cannot read its database: {error}");
     let check = |key: &[u8], value: &[u8]| match format::unseal(key, value) {
         Ok(_) | Err(Damage::Newer(_)) => Ok(()),
-        Err(damage) => Err(format!("its identity: {damage}")),
+        Err(damage) => Err(format!("cannot read its identity: {damage}")),
     };
     let identity = db.get(format::IDENTITY).map_err(unreadable)?;
-    check(format::IDENTITY, &identity.ok_or("its identity: it is missing from the database")?)?;
+    check(format::IDENTITY, &identity.ok_or("cannot read its identity: it is missing from the database")?)?;
     for peer in db.scan_prefix(format::peer_prefix()) {
         let (key, value) = peer.map_err(unreadable)?;
         check(&key, &value)?;
@@ -51,10 +51,12 @@ fn read_essentials(db: &Tree) -> Result<(), String> {
 
 /// Compares the database of a directory that has evidence with it. Returns the evidence, or else the loss.
 pub(crate) fn of_database(dir: &Path, db: &Tree) -> Result<Result<Latest, String>, OpenError> {
-    let latest = evidence::read(dir).map_err(|e| OpenError::io(dir, "reading its evidence", e))?;
+    let latest = evidence::read(dir).map_err(|e| OpenError::io(dir, "reading its high-water mark", e))?;
     Ok(match latest {
         Some(latest) => Tally::loss(db, latest.batches).map_or(Ok(latest), Err),
-        None => Err(format!("the file {} is damaged or gone, so db may be an older one", names::EVIDENCE)),
+        None => {
+            Err(format!("the file {} is corrupt or missing, so db may be an older copy", names::EVIDENCE))
+        }
     })
 }
 
@@ -84,5 +86,5 @@ pub(crate) fn of_records<C: RaftTypeConfig>(
         return None;
     }
     let group = logs.groups().into_iter().find(lacks_record)?;
-    Some(format!("group {group} has a log, and the file db has lost its record"))
+    Some(format!("group {group} has a log, but its record is missing from the file db"))
 }

@@ -243,7 +243,7 @@ fn check(options: &SledOptions<String>) -> Result<(), OpenError> {
     let size = options.segment_size_bytes;
     if !size.is_power_of_two() || !(1 << 20..=1 << 24).contains(&size) {
         let reason =
-            format!("the segment size is {size} bytes; it may be a power of two from 1 MiB to 16 MiB");
+            format!("the segment size is {size} bytes, but must be a power of two from 1 MiB to 16 MiB");
         return Err(OpenError::Options { reason });
     }
     if options.cluster_name.len() > 1024 {

@@ -40,7 +40,7 @@ impl<C: RaftTypeConfig> Salvage<C> {
         let refused = |more: String| OpenError::damaged(dir, format!("{cause}, and {more}"));
         let logs = segments::open::<C>(dir, marker.format, Access::ReadOnly)?;
         if logs.is_none() && marker.format < EVIDENCE {
-            return Err(refused(format!("the directory {} is empty or gone", names::LOG)));
+            return Err(refused(format!("the directory {} is empty or missing", names::LOG)));
         }
         let snapshots = snapshot_dir::survey::<C>(disk, dir);
         let snapshots = snapshots.map_err(|e| OpenError::io(dir, "reading its snapshots", e))?.found;
@@ -57,7 +57,7 @@ impl<C: RaftTypeConfig> Salvage<C> {
         let number = number.and_then(|number| C::NodeId::deserialize(number).ok());
         let node_id = members.chain(number).find(|id| id.to_string() == marker.node);
         let node_id =
-            node_id.ok_or_else(|| refused(format!("node {} is no member of a group", marker.node)))?;
+            node_id.ok_or_else(|| refused(format!("node {} is not a member of any group", marker.node)))?;
         let (Ok(store_id), Some(cluster_name)) =
             (u128::from_str_radix(&marker.store, 16), unquote(&marker.cluster))
         else {

@@ -83,7 +83,7 @@ impl Opening {
         let dir = self.dir.clone();
         // sled returns an error for most damage, but panics for some.
         catch_unwind(AssertUnwindSafe(|| self.open(new, move_logs)))
-            .unwrap_or_else(|_| Err(OpenError::damaged(&dir, "sled panicked while it read its database")))
+            .unwrap_or_else(|_| Err(OpenError::damaged(&dir, "sled panicked while reading the database")))
     }
 
     fn open<C: RaftTypeConfig>(
@@ -106,7 +106,11 @@ impl Opening {
             found.extend(losses::of_records(&db, &logs, &snapshots, identity.replica()));
         }
         for loss in &found {
-            tracing::error!(dir = %dir.display(), loss, "the store has lost writes that it had acknowledged, and is set back");
+            tracing::error!(
+                dir = %dir.display(),
+                loss,
+                "the store is rolled back: it has lost acknowledged writes"
+            );
         }
         let is_set_back = !found.is_empty();
         found.append(&mut snapshots.damage);
@@ -196,7 +200,8 @@ impl Opening {
     ) -> Result<(Database, IdentityState<C>), OpenError> {
         let dir = self.dir.as_path();
         if matches!(self.opener, Opener::Node | Opener::GoingBack) {
-            let way_out = "if the node has no peers, `raftctl recover DIR` makes a new cluster from its log and snapshots";
+            let way_out = "if the node has no peers, `raftctl recover DIR` creates a new cluster from its \
+                log and snapshots";
             return Err(OpenError::damaged(dir, format!("{cause}; {way_out}")));
         }
         let salvage = Salvage::<C>::read(&self.disk, dir, &self.marker, cause)?;
@@ -209,7 +214,8 @@ impl Opening {
         };
         salvage.record_removed(dir, &db)?;
         found.push(format!(
-            "the database is lost, with the id of the cluster, the records of the groups and the notes of the application ({cause})"
+            "the database is lost, including the cluster id, the group records and the application's notes \
+             ({cause})"
         ));
         Ok((db, IdentityState::unrecorded(salvage.identity)))
     }
@@ -226,7 +232,7 @@ impl Opening {
                 match Database::open_copy(dir, self.sizes()) {
                     // The little room that the disk has may still be enough.
                     Err(error @ OpenError::Io { .. }) => {
-                        tracing::warn!(%error, "sled is opened on a full disk")
+                        tracing::warn!(%error, "opening sled on a full disk")
                     }
                     opened => return opened,
                 }
@@ -249,7 +255,7 @@ impl Opening {
         } else if self.opener == Opener::Node {
             Ok(Some(Frozen::BeforeUpgrade { needed }))
         } else {
-            let action = format!("finding {} MiB for its upgrade", needed.div_ceil(1 << 20));
+            let action = format!("its upgrade needs {} MiB of free space", needed.div_ceil(1 << 20));
             Err(OpenError::io(&self.dir, action, io::ErrorKind::StorageFull.into()))
         }
     }
@@ -294,14 +300,16 @@ impl Opening {
         if let Some(logs) = segments::open(dir, format, access)? {
             return Ok(logs);
         }
-        let loss = format!("the directory {} is empty or gone, with all entries and votes", names::LOG);
+        let loss =
+            format!("the directory {} is empty or missing, so all entries and votes are lost", names::LOG);
         if format < EVIDENCE || (db.is_copy() && frozen.is_none()) {
             return Err(OpenError::damaged(dir, loss));
         }
         found.push(loss);
         if frozen.is_none() {
             // If a crash comes before the new log is marked, the next start sees the loss by this.
-            evidence::remove(&*self.disk, dir).map_err(|e| OpenError::io(dir, "removing its evidence", e))?;
+            evidence::remove(&*self.disk, dir)
+                .map_err(|e| OpenError::io(dir, "removing its high-water mark", e))?;
         }
         segments::create(dir, self.place::<C>(db, frozen, temporary)?)
     }

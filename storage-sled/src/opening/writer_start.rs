@@ -58,7 +58,7 @@ impl WriterStart {
             .and_then(|()| Database::open(&*shared.disk, &shared.dir, self.sizes))
             .map_err(|error| StorageError::new(action.clone(), &error))?;
         if Tally::anew(&db) != Tally::anew(&shared.db()) {
-            return Err(StorageError::message(action, "it has changed since the node has started"));
+            return Err(StorageError::message(action, "it has changed since the node started"));
         }
         *shared.database.lock() = Arc::new(db);
         self.write()

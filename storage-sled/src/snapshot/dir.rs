@@ -94,7 +94,7 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
         let snapshot = match SnapshotFile::read(disk.clone(), &File::open(&path)?, path.clone()) {
             Ok(snapshot) => snapshot,
             Err(error) => {
-                tracing::error!(path = %path.display(), %error, "a snapshot is damaged and is not used");
+                tracing::error!(path = %path.display(), %error, "ignoring a corrupt snapshot");
                 lost.push((group, path, error));
                 continue;
             }
@@ -114,7 +114,7 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
         if found[&group].current.as_ref().is_some_and(|current| numbers(current.path()) > numbers(&path)) {
             obsolete.push(path);
         } else {
-            damage.push(format!("the snapshot {} of group {group} is damaged: {error}", path.display()));
+            damage.push(format!("the snapshot {} of group {group} is corrupt: {error}", path.display()));
         }
     }
     Ok(FoundSnapshots { found, damage, obsolete })

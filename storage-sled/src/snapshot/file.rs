@@ -43,7 +43,7 @@ impl<C: RaftTypeConfig> Manifest<C> {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Damage> {
         let manifest: Self = format::decode(bytes)?;
         match manifest.chunk_bytes {
-            0 => Err(Damage::Decode("its chunks have no size".to_owned())),
+            0 => Err(Damage::Decode("its chunk size is zero".to_owned())),
             _ => Ok(manifest),
         }
     }
@@ -131,7 +131,7 @@ pub(crate) fn manifest<C: RaftTypeConfig>(len: u64, read: Read<'_>) -> Result<Ma
     let number = |at: usize| u32::from_le_bytes([foot[at], foot[at + 1], foot[at + 2], foot[at + 3]]);
     let (size, stored) = (u64::from(number(0)), number(4));
     if foot[8..] != *LAST_BYTES || size > foot_at {
-        return Err(Damage::Decode("it has another end".to_owned()).into());
+        return Err(Damage::Decode("its footer is invalid".to_owned()).into());
     }
     let mut encoded = vec![0; size as usize];
     read(&mut encoded, foot_at - size)?;
@@ -299,6 +299,6 @@ impl<C: RaftTypeConfig> SnapshotFile<C> {
 /// Removes a file that is not needed. If this fails, the next start removes it.
 fn remove(disk: &dyn Disk, path: &Path) {
     if let Err(error) = disk.remove(path) {
-        tracing::warn!(path = %path.display(), %error, "a snapshot that is not needed could not be removed");
+        tracing::warn!(path = %path.display(), %error, "cannot remove an unused snapshot");
     }
 }

@@ -33,12 +33,14 @@ impl OutputFile {
         let (room, needed) = (shared.room(), shared.limits.room_for_snapshot());
         if room < needed {
             let (left, needed) = (room >> 20, needed >> 20);
-            return Err(io::Error::other(format!("the disk has {left} MiB left, and must have {needed}")));
+            return Err(io::Error::other(format!(
+                "the disk has {left} MiB free, but snapshots need at least {needed} MiB"
+            )));
         }
         match self {
             Self::Missing(path) => create(shared, &path, caller),
             Self::Open(file) => Ok(file),
-            Self::Lost => Err(io::Error::other("an earlier write to it was not completed")),
+            Self::Lost => Err(io::Error::other("an earlier write to it did not complete")),
         }
     }
 }
@@ -50,7 +52,11 @@ fn create(shared: &SharedStore, path: &Path, caller: &Weak<()>) -> io::Result<Fi
         match FileWriter::create(shared.disk.clone(), path.to_owned()) {
             Err(error) if is_shortage(&error) && caller.strong_count() > 0 => {
                 if !mem::replace(&mut told, true) {
-                    tracing::error!(path = %path.display(), %error, "the disk takes no new file: a snapshot waits for it");
+                    tracing::error!(
+                        path = %path.display(),
+                        %error,
+                        "cannot create a snapshot file: waiting for disk space or a file descriptor"
+                    );
                 }
                 thread::sleep(SHORTAGE_PAUSE);
             }
@@ -104,7 +110,7 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
         if offset != self.len {
             return Err(StorageError::message(
                 format!("{what} snapshot {:?}", self.meta.snapshot_id),
-                format!("a chunk for offset {offset} came where {} was next", self.len),
+                format!("got a chunk for offset {offset}, but expected offset {}", self.len),
             ));
         }
         self.write(content).await

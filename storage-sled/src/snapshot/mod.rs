@@ -62,7 +62,7 @@ impl<C: RaftTypeConfig> SnapshotsState<C> {
             return Ok(());
         }
         let action = format!("keeping snapshot {:?}", stored.meta().snapshot_id);
-        Err(StorageError::message(action, "all snapshots of its group were removed after it was begun"))
+        Err(StorageError::message(action, "all of its group's snapshots were removed after it was started"))
     }
 }
 
@@ -203,10 +203,10 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
             };
             match received {
                 None if current => Ok(()),
-                None => refused("it has not been received, or not since the store was opened"),
+                None => refused("it has not been received since the store was opened"),
                 Some(received) => match this.make_current(shared, received, Origin::Received)? {
                     true => Ok(()),
-                    false => refused("the current snapshot covers more"),
+                    false => refused("the current snapshot is newer"),
                 },
             }
         })

@@ -103,7 +103,7 @@ async fn an_older_snapshot_is_installed_only_in_place_of_one_that_could_not_be_r
     let content = Bytes::from(vec![2; 1_000]);
     receive(&snapshots, &meta(3), content.clone()).await;
     let error = snapshots.install(&meta(3)).await.unwrap_err();
-    assert!(error.to_string().contains("the current snapshot covers more"), "{error}");
+    assert!(error.to_string().contains("the current snapshot is newer"), "{error}");
     assert!(snapshots.current().unwrap().source.read_at(0, 200_000).await.is_err());
     receive(&snapshots, &meta(3), content.clone()).await;
     snapshots.install(&meta(3)).await.unwrap();

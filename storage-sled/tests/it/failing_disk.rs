@@ -115,7 +115,7 @@ async fn what_a_failed_disk_did_not_take_is_not_there_after_a_restart() {
     // The node starts again, acknowledges more, and loses its power.
     let store = try_open().unwrap_or_else(|refused| {
         // Some kernels cannot read a block whose write has failed, until the file system is mounted again.
-        assert!(refused.to_string().contains("mount it again"), "{refused}");
+        assert!(refused.to_string().contains("remount the disk"), "{refused}");
         device.unmount();
         device.mount();
         open()

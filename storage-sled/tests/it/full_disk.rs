@@ -89,7 +89,7 @@ async fn on_a_full_disk_nothing_more_is_acknowledged_until_there_is_room() {
     let mut waiting = Box::pin(waiting);
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
     let refused = snapshots.write(meta(3), vec![1; 1 << 20].into()).await.unwrap_err().to_string();
-    assert!(refused.contains("writing a snapshot") && refused.contains("MiB left"), "{refused}");
+    assert!(refused.contains("writing a snapshot") && refused.contains("MiB free"), "{refused}");
     assert_eq!((store.failure(), store.is_set_back()), (None, false));
     disk.mount("remount,size=200m");
     snapshots.write(meta(3), vec![1; 1 << 20].into()).await.unwrap();
@@ -121,7 +121,7 @@ async fn on_a_full_disk_a_store_of_any_format_opens_and_its_writes_wait() {
         match &written {
             Ok(()) => assert!(number >= 6 && store.get_app("b").unwrap().is_some()),
             Err(error) => {
-                assert!(number < 6 && error.to_string().contains("start the node again"), "{error}")
+                assert!(number < 6 && error.to_string().contains("restart the node"), "{error}")
             }
         }
         drop(store);

@@ -30,7 +30,7 @@ async fn a_read_during_a_truncation_never_mixes_two_logs() {
                 }
                 // The log was just truncated, and ends before the requested entries.
                 Err(ReadError::Storage(error)) => {
-                    assert!(error.to_string().contains("the log holds"), "{error}")
+                    assert!(error.to_string().contains("the log only contains"), "{error}")
                 }
                 Err(error) => panic!("{error}"),
             }

@@ -149,7 +149,7 @@ async fn what_never_was_in_a_cluster_is_left_as_it_is() {
     append(&store.log(0), run(1, 0..5, 50)).await;
     let before = store.identity();
     let error = store.found_new_cluster(BasicNode::new("new:1")).await.unwrap_err();
-    assert!(error.to_string().contains("no cluster yet"), "{error}");
+    assert!(error.to_string().contains("does not belong to a cluster yet"), "{error}");
     drop(store);
     assert_eq!(open(dir.path()).identity(), before);
 

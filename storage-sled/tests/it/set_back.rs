@@ -100,7 +100,7 @@ async fn no_changed_bit_and_no_cut_of_db_loses_a_record_unnoticed() {
 async fn an_older_copy_of_db_sets_the_store_back() {
     let (dir, older) = history().await;
     put_back(&older, &dir);
-    check_set_back(dir.path(), "db ends after 3 of its 5 writes").await;
+    check_set_back(dir.path(), "db contains only 3 of its 5 writes").await;
 }
 
 #[tokio::test]
@@ -118,17 +118,17 @@ async fn a_value_that_is_lost_before_later_ones_sets_the_store_back() {
     db.remove(key).unwrap();
     db.flush().unwrap();
     drop(db);
-    check_set_back(dir.path(), "does not hold the values").await;
+    check_set_back(dir.path(), "does not contain the values").await;
 }
 
 #[tokio::test]
 async fn a_store_without_its_evidence_or_its_log_is_set_back() {
     let (dir, _) = history().await;
     fs::remove_file(dir.path().join("db-evidence")).unwrap();
-    check_set_back(dir.path(), "db-evidence is damaged or gone").await;
+    check_set_back(dir.path(), "db-evidence is corrupt or missing").await;
     let (dir, _) = history().await;
     fs::remove_dir_all(dir.path().join("log")).unwrap();
-    check_set_back(dir.path(), "log is empty or gone").await;
+    check_set_back(dir.path(), "log is empty or missing").await;
     let (dir, _) = history().await;
     for name in ["log/evidence-0", "log/evidence-1"] {
         fs::remove_file(dir.path().join(name)).unwrap();

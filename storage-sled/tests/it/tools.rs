@@ -33,7 +33,7 @@ async fn a_reader_finds_everything_in_every_format_and_changes_nothing() {
             store.clear(2).await,
         ];
         for refusal in refusals {
-            assert!(refusal.unwrap_err().to_string().contains("only to be read"));
+            assert!(refusal.unwrap_err().to_string().contains("opened read-only"));
         }
         store.found_new_cluster(BasicNode::new("new:1")).await.unwrap_err();
         drop((store, second));

@@ -23,7 +23,7 @@ pub(super) const DATA_BYTES_ROW: &str = "data_bytes";
 pub(super) const HASH_ROW: &str = "hash";
 
 pub(super) fn of_newer_release() -> Error {
-    Error::other("a newer release of the library has written the tables: run that release")
+    Error::other("the tables were written by a newer release of the library: run that release")
 }
 
 /// All its tables are open, so a read begins no transaction.

@@ -32,7 +32,7 @@ impl Device {
         match file.try_lock(if is_read_only { LockKind::Shared } else { LockKind::Exclusive }) {
             Ok(()) => Ok(Self { file, unwritten: is_read_only.then(Mutex::default) }),
             Err(TryLockError::WouldBlock) => {
-                Err(Error::other(format_args!("{} is open already", path.display())))
+                Err(Error::other(format_args!("{} is already open", path.display())))
             }
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }

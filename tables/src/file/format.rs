@@ -70,7 +70,7 @@ pub(super) struct Header {
 
 impl Header {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let damaged = || Error::damaged("the header of the tables does not match its checksum");
+        let damaged = || Error::damaged("the header of the tables file does not match its checksum");
         let header = bytes.first_chunk::<HEADER_BYTES>().ok_or_else(damaged)?;
         // No checksum covers the bit that selects the commit. If it changes, the file is an older one, or damaged.
         let (commit, sum) = header[64 + 128 * usize::from(header[9] & 1)..][..128].split_at(112);

@@ -77,9 +77,9 @@ impl Database {
     fn on_existing(device: Device, dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
         // After a failed sync, the page cache shows what the device lacks.
         device.drop_cached(0, None);
-        match device.len().map_err(|error| Error::of_io("measuring the file of the tables", &error))? {
+        match device.len().map_err(|error| Error::of_io("measuring the tables file", &error))? {
             // redb would make an empty database in it.
-            0 => Err(Error::damaged("the file of the tables is empty")),
+            0 => Err(Error::damaged("the tables file is empty")),
             _ => Self::on(device, dir, cache_bytes),
         }
     }
@@ -95,7 +95,7 @@ impl Database {
     /// Begins the file that is to replace this one.
     pub(crate) fn begin_successor(&self) -> Result<NewFile, Error> {
         match self.pages.device.is_read_only() {
-            true => Err(Error::other("the tables were opened only for a look")),
+            true => Err(Error::other("the tables were opened read-only")),
             false => NewFile::create(&self.dir, self.cache_bytes),
         }
     }

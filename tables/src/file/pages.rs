@@ -85,7 +85,7 @@ impl Pages {
                 Error::other(format_args!("a row is too large: {error}"))
             }
             // The file has answered every call, so its content is not what redb expects.
-            error => Error::damaged(format_args!("the database of the tables is not consistent: {error}")),
+            error => Error::damaged(format_args!("the tables file is inconsistent: {error}")),
         })
     }
 
@@ -93,15 +93,13 @@ impl Pages {
     pub(super) fn load(&self, bytes: &mut [u8], at: u64) -> Result<(), Error> {
         self.check()?;
         self.device.read(bytes, at).or_else(|_| self.device.read(bytes, at)).map_err(|error| {
-            self.fail(Error::damaged(format_args!(
-                "the file of the tables cannot be read at byte {at}: {error}"
-            )))
+            self.fail(Error::damaged(format_args!("the tables file cannot be read at byte {at}: {error}")))
         })
     }
 
     pub(super) fn mismatch(&self, at: u64) -> Error {
         self.fail(Error::damaged(format_args!(
-            "the page at byte {at} of the tables does not match its checksum"
+            "the page at byte {at} of the tables file does not match its checksum"
         )))
     }
 
@@ -175,7 +173,7 @@ impl Pages {
     }
 
     pub(super) fn failed_in(&self, action: &str, cause: &io::Error) -> Error {
-        self.fail(Error::of_io(format_args!("{action} the file of the tables"), cause))
+        self.fail(Error::of_io(format_args!("{action} the tables file"), cause))
     }
 }
 

@@ -149,7 +149,7 @@ fn keys_and_values_may_have_megabytes() {
 fn a_directory_is_open_once_and_views_of_a_closed_store_fail() {
     let (store, dir) = on_a_real_disk(1 << 20);
     let (open, view) = (|| Store::open(dir.path(), &Pool::default(), 1 << 16), store.view());
-    assert!(open().unwrap_err().to_string().contains("is open already"));
+    assert!(open().unwrap_err().to_string().contains("is already open"));
     drop(store);
     open().unwrap();
     assert_eq!(view.get(DATA, "any").unwrap_err().to_string(), "the tables are closed");
