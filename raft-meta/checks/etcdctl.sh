@@ -101,4 +101,4 @@ etcdctl+=(--cacert "$dir/ca.pem" --cert "$dir/ada.pem" --key "$dir/ada.key")
 within 60 prints 3 values city/1
 now mentions "permission denied" ctl put city/1 Lima
 now mentions "has been compacted" values city/1 --rev 1000
-say "all is as etcdctl expects"
+say "all etcdctl checks passed"

@@ -54,13 +54,13 @@ wait "${pids[writer]}"
 unset 'pids[writer]'
 within 60 diff "$dir/created" "$dir/watched"
 count=$(wc -l <"$dir/created")
-say "the watch has shown all $count objects once and in order; $(wc -l <"$dir/repeated") requests had to be repeated"
+say "the watch delivered all $count objects once and in order; $(wc -l <"$dir/repeated") requests had to be retried"
 
-say "a lease ends, the history is compacted, and all starts again"
+say "a lease expires, the history is compacted, and everything restarts"
 within 90 mentions NotFound k get event leased
 within 90 mentions "too old" k get --raw "/api/v1/namespaces/default/secrets?resourceVersion=$old&resourceVersionMatch=Exact"
 stop KILL watch api 1 2 3
 for id in 1 2 3; do start $id; done
 start_api
 now prints "$count" grep -c . <(k get configmaps --chunk-size 50 -o name)
-say "all is as Kubernetes expects"
+say "all Kubernetes checks passed"

@@ -67,7 +67,7 @@ watch_on
 for name in two three; do now k create configmap $name --from-literal a=1; done
 shows ADDED two ADDED three
 
-say "the move to raft-meta"
+say "migrating to raft-meta"
 leave etcd.db
 meta=$raft_meta
 now "$meta" import "$dir/etcd.db" --data "$dir/1" --id 1 --address "$host:7621"
@@ -85,7 +85,7 @@ within 30 k delete configmap two
 now k create configmap four
 shows DELETED two ADDED four
 
-say "the way back to etcd"
+say "migrating back to etcd"
 leave back.db
 meta=$etcd/etcd
 now env -i "$etcd/etcdutl" snapshot status "$dir/back.db"
@@ -98,4 +98,4 @@ for id in 1 2 3; do start $id; done
 arrive
 now k delete configmap four
 shows DELETED four
-say "all objects were as before both times, and the watch has shown each change once"
+say "all objects survived both migrations, and the watch delivered each change once"

@@ -75,9 +75,9 @@ now sql 2 "insert into cities values ('Bern')"
 within 90 prints "Bern Oslo" sql 1 "select name from cities order by 1"
 within 60 is 1 replica
 
-say "the primary dies, and its lease ends"
+say "the primary dies, and its lease expires"
 stop KILL patroni-2
 end_server 2
 within 90 is 1 primary
 now prints "Bern Oslo" sql 1 "select name from cities order by 1"
-say "all is as Patroni expects"
+say "all Patroni checks passed"

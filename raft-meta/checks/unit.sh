@@ -34,4 +34,4 @@ grep -q T3Nsbw== "$dir/said" || fail "the third member has $(cat "$dir/said")"
 ! grep ETCD_ "$dir/1.log" || fail "a variable is not used"
 [ -d "$dir/1-$(setting raft-meta.service 1 StateDirectory)" ] || fail "the data is not where the unit may write"
 stop TERM 1 2 3
-say "the unit of raft-meta: ok"
+say "raft-meta's systemd unit: ok"

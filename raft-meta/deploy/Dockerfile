@@ -1,4 +1,4 @@
-# An image of raft-meta. In the root of the repository:
+# The raft-meta image. Build it from the repository root:
 #   docker build -f raft-meta/deploy/Dockerfile -t registry.example/raft-meta:0.4.0 .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
@@ -9,7 +9,7 @@ FROM debian:bookworm-slim
 RUN useradd --uid 10001 --user-group --no-create-home raft-meta && install -d -o raft-meta -g raft-meta -m 700 /data
 COPY --from=build /source/target/release/raft-meta /usr/local/bin/raft-meta
 USER 10001:10001
-# Below the root of the volume, so that it can be moved aside for a restore.
+# A subdirectory of the volume, so that it can be moved aside for a restore.
 ENV ETCD_DATA_DIR=/data/raft-meta
 VOLUME /data
 EXPOSE 2379 2380

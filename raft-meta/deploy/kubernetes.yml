@@ -1,12 +1,12 @@
-# Three members of raft-meta, and a backup every night. Give it the image built from the Dockerfile beside this file.
-# It has no TLS: every pod that reaches port 2379 can read and change the data and the members, until `etcdctl auth enable`.
+# A three-member raft-meta cluster with a nightly backup. Use the image built from the Dockerfile in this directory.
+# TLS is off: any pod that can reach port 2379 can read and change the data and the membership until you run `etcdctl auth enable`.
 apiVersion: v1
 kind: Service
 metadata:
   name: raft-meta
 spec:
   clusterIP: None
-  # A member is ready only when it has found the others. So they need their names before they are ready.
+  # A member only becomes ready once it has found the others, so their names must resolve before then.
   publishNotReadyAddresses: true
   selector:
     app: raft-meta
@@ -14,7 +14,7 @@ spec:
     - { name: peers, port: 2380 }
     - { name: metrics, port: 2381 }
 ---
-# For clients: only the members that are ready.
+# The client service, which only routes to ready members.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,7 +25,7 @@ spec:
   ports:
     - { name: clients, port: 2379 }
 ---
-# The port for peers gives all rights, also with users enabled. Only the members and the backup reach it.
+# The peer port grants full access, even with authentication enabled. Only members and the backup job may reach it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -55,7 +55,7 @@ metadata:
 spec:
   serviceName: raft-meta
   replicas: 3
-  # Otherwise the second pod would wait until the first is ready, which waits for the second.
+  # Otherwise the second pod would wait for the first to be ready, and the first needs the second.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -66,7 +66,7 @@ spec:
         app: raft-meta
     spec:
       terminationGracePeriodSeconds: 30
-      # A service with the name etcd would set variables that begin with ETCD_.
+      # A service named etcd would otherwise inject ETCD_* variables.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -103,16 +103,16 @@ spec:
             - --advertise-client-urls=http://$(POD).raft-meta.$(NAMESPACE).svc:2379
             - --listen-peer-urls=http://0.0.0.0:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
-            # Name all members. Forming needs each of them, so pods that have lost their volumes form no second cluster.
+            # List all members. Bootstrap needs every one, so pods that lose their volumes cannot form a second cluster.
             - --initial-cluster=raft-meta-0=http://raft-meta-0.raft-meta:2380,raft-meta-1=http://raft-meta-1.raft-meta:2380,raft-meta-2=http://raft-meta-2.raft-meta:2380
-            # Without this, the history grows until a client compacts it. kube-apiserver does: leave it out there.
+            # Without this, the history grows until a client compacts it. Omit it for kube-apiserver, which does.
             - --auto-compaction-retention=1h
           ports:
             - { name: clients, containerPort: 2379 }
             - { name: peers, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
-          # The probes have a port of their own, so they stay as they are if the members get certificates.
-          # A member answers only when it has opened its database, which it builds first after an import or a restore.
+          # The probes use a separate port, so they keep working if you enable TLS.
+          # A member only responds once its database is open. After an import or restore, it must build that first.
           startupProbe:
             httpGet: { path: /livez, port: 2381 }
             periodSeconds: 2
@@ -164,7 +164,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      # A job that hangs would keep all later ones from starting.
+      # A hung job would block all later ones.
       activeDeadlineSeconds: 3600
       template:
         metadata:
@@ -186,7 +186,7 @@ spec:
               env:
                 - name: RAFT_META_ENDPOINTS
                   value: raft-meta-0.raft-meta:2380,raft-meta-1.raft-meta:2380,raft-meta-2.raft-meta:2380
-              # One file for each day of the week. That of last week is replaced only by one that is whole.
+              # One file per weekday. Last week's file is only replaced by a complete backup.
               command: [sh, -c, "exec raft-meta backup /backups/day-`date +%u`.backup"]
               volumeMounts:
                 - { name: backups, mountPath: /backups }

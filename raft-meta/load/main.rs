@@ -21,10 +21,12 @@ const CONNECTIONS: usize = 10;
 const COMPACTED_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Parser)]
-#[command(about = "Puts load on a server of etcd's API that is there to be thrown away")]
+#[command(
+    about = "Generate load on a server that implements etcd's API. Only use it on a disposable cluster"
+)]
 struct Options {
     load: Load,
-    /// HOST:PORT.
+    /// The server's client address, as HOST:PORT.
     target: String,
     #[arg(long, default_value_t = 64)]
     clients: usize,
@@ -34,33 +36,33 @@ struct Options {
     keys: usize,
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
-    /// For `list`: the keys of a page. 0 is all.
+    /// For `list`: the number of keys per page, or 0 for all.
     #[arg(long, default_value_t = 0)]
     page: i64,
-    /// For `put` and `txn`: one watcher gets all events, with `prev_kv`. The load ends when it has them.
+    /// For `put` and `txn`: add a `prev_kv` watcher, and finish once it has received all events.
     #[arg(long)]
     watched: bool,
-    /// For these too: every half second, the history up to the last such moment is compacted.
+    /// For `put` and `txn`: every half second, compact the history that is older than that.
     #[arg(long, conflicts_with = "watched")]
     compacted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Load {
-    /// Writes each key once, a hundred in a transaction.
+    /// Writes each key once, 100 per transaction.
     Fill,
     Put,
-    /// Changes a key if its revision is the one last seen, as Kubernetes does.
+    /// Updates a key if its revision is unchanged, as Kubernetes does.
     Txn,
     /// Reads a key linearizably.
     Get,
-    /// Reads all keys once. The rate is keys.
+    /// Reads all keys once. The rate counts keys.
     List,
-    /// Each client watches all keys, and eight others write. The rate is the events that arrive.
+    /// Each client watches all keys, and eight others write. The rate counts delivered events.
     Watch,
     /// One client writes while the whole history is compacted.
     Compact,
-    /// Reads a key as soon as the server answers. The time counts from the start of this program.
+    /// Reads a key as soon as the server responds, timed from the start of this program.
     First,
 }
 

@@ -89,7 +89,7 @@ impl Answers {
 
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A, Failure> {
         while self.read.len() < 5 || self.read.len() < 5 + (&self.read[1..]).get_u32() as usize {
-            self.fill().await?.then_some(()).ok_or("the call has ended without an answer")?;
+            self.fill().await?.then_some(()).ok_or("the call ended without a response")?;
         }
         let length = (&self.read.split_to(5)[1..]).get_u32() as usize;
         Ok(A::decode(self.read.split_to(length).freeze())?)

@@ -79,7 +79,7 @@ impl Error {
 
     /// The request cannot be decoded.
     pub fn malformed(cause: impl fmt::Display) -> Self {
-        Self::new(Code::InvalidArgument, format!("the request is not understood: {cause}"))
+        Self::new(Code::InvalidArgument, format!("malformed request: {cause}"))
     }
 
     /// Adds a reason.

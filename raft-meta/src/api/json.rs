@@ -97,7 +97,7 @@ pub(super) struct Fields(Map<String, Value>);
 
 impl Fields {
     pub(super) fn of(value: Value) -> Result<Self, String> {
-        let Value::Object(fields) = value else { return Err("an object is expected".to_owned()) };
+        let Value::Object(fields) = value else { return Err("expected an object".to_owned()) };
         Ok(Self(fields))
     }
 
@@ -109,7 +109,7 @@ impl Fields {
         let given = self.0.remove(name);
         let in_camel_case = if self.0.is_empty() { None } else { self.0.remove(&camel_case(name)) };
         match (given, in_camel_case) {
-            (Some(_), Some(_)) => Err(format!("{name} is given under both of its names")),
+            (Some(_), Some(_)) => Err(format!("{name} is given in both snake_case and camelCase")),
             (Some(value), _) | (_, Some(value)) if !value.is_null() => {
                 read(value).map_err(|wrong| format!("{name}: {wrong}"))
             }
@@ -134,7 +134,7 @@ fn write_list<T>(items: &[T], out: &mut String, write: impl Fn(&T, &mut String))
 }
 
 fn read_list<T>(value: Value, read: impl Fn(Value) -> Result<T, String>) -> Result<Vec<T>, String> {
-    let Value::Array(items) = value else { return Err("a list is expected".to_owned()) };
+    let Value::Array(items) = value else { return Err("expected a list".to_owned()) };
     items.into_iter().map(read).collect()
 }
 
@@ -155,7 +155,7 @@ impl Named for i32 {
     fn from_named(value: Value, names: &[&str]) -> Result<Self, String> {
         let named = names.iter().position(|name| value == *name).map(|number| number as i64);
         let number = named.or_else(|| i64::from_json(value).ok()).and_then(|number| number.try_into().ok());
-        number.ok_or_else(|| format!("one of {} is expected", names.join(", ")))
+        number.ok_or_else(|| format!("expected one of {}", names.join(", ")))
     }
 }
 
@@ -184,7 +184,7 @@ macro_rules! numbers {
                     Value::Number(number) => whole(&number).and_then(|number| number.try_into().ok()),
                     _ => None,
                 };
-                number.ok_or_else(|| format!("a whole number from {} to {} is expected", Self::MIN, Self::MAX))
+                number.ok_or_else(|| format!("expected a whole number from {} to {}", Self::MIN, Self::MAX))
             }
         }
     )*};
@@ -205,7 +205,7 @@ impl Json for u32 {
     }
 
     fn from_json(value: Value) -> Result<Self, String> {
-        u64::from_json(value)?.try_into().map_err(|_| "a number of 32 bits is expected".to_owned())
+        u64::from_json(value)?.try_into().map_err(|_| "expected a 32-bit number".to_owned())
     }
 }
 
@@ -215,7 +215,7 @@ impl Json for bool {
     }
 
     fn from_json(value: Value) -> Result<Self, String> {
-        value.as_bool().ok_or_else(|| "true or false is expected".to_owned())
+        value.as_bool().ok_or_else(|| "expected true or false".to_owned())
     }
 }
 
@@ -225,7 +225,7 @@ impl Json for String {
     }
 
     fn from_json(value: Value) -> Result<Self, String> {
-        let Value::String(text) = value else { return Err("a string is expected".to_owned()) };
+        let Value::String(text) = value else { return Err("expected a string".to_owned()) };
         Ok(text)
     }
 }
@@ -242,7 +242,7 @@ impl Json for Bytes {
         let text = String::from_json(value)?.replace(['\r', '\n'], "");
         let digits = text.trim_end_matches('=');
         let bytes = STANDARD_NO_PAD.decode(digits).or_else(|_| URL_SAFE_NO_PAD.decode(digits));
-        bytes.map(Self::from).map_err(|_| "base64 is expected".to_owned())
+        bytes.map(Self::from).map_err(|_| "expected base64".to_owned())
     }
 }
 

@@ -23,14 +23,14 @@ pub(super) struct Certificates {
 fn refuse_without_https(flags: &Flags, names: &[&str], urls: &str) -> Result<(), String> {
     let given = names.iter().find(|name| flags.text(name).is_some_and(|value| value != "false"));
     given.map_or(Ok(()), |name| {
-        Err(format!("--{name} would protect nothing: let {urls} begin with https, or remove it"))
+        Err(format!("--{name} would protect nothing: use https in {urls}, or remove the flag"))
     })
 }
 
 /// With `is_made`, the flags name none, and the path is filled in when the file is there.
 fn file_for_https(flags: &Flags, name: &str, is_made: bool) -> Result<PathBuf, String> {
     let given = flags.text(name).or(is_made.then_some(""));
-    given.map(PathBuf::from).ok_or_else(|| format!("a URL with https needs --{name}"))
+    given.map(PathBuf::from).ok_or_else(|| format!("an https URL needs --{name}"))
 }
 
 fn of_clients(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<TlsSettings>, String> {
@@ -63,7 +63,7 @@ fn of_peers(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<TlsF
     }
     if is_made && (flags.text(names[2]).is_some() || flags.is_on(names[3])) {
         return Err(
-            "--peer-auto-tls accepts anybody: to check certificates, a member needs --peer-cert-file"
+            "--peer-auto-tls accepts any certificate: to verify peers, a member needs --peer-cert-file"
                 .to_owned(),
         );
     }
@@ -113,7 +113,7 @@ impl Certificates {
             (urls.filter(|url| url.is_tls).map(|url| url.address).collect(), of_clients.clone());
         if let Some((settings, place)) = of_clients.as_mut().zip(clients_in.as_ref()) {
             tracing::warn!(
-                "--auto-tls: no CA has signed the certificate for clients, so they cannot know whom they have reached"
+                "--auto-tls: the certificate is self-signed, so clients cannot verify this member's identity"
             );
             (settings.cert, settings.key) = make(place, &addresses)?;
         }
@@ -122,7 +122,8 @@ impl Certificates {
         let peer_tls = match peers_in {
             Some(place) => {
                 tracing::warn!(
-                    "--peer-auto-tls: members encrypt, but whoever reaches the port for peers can read and change everything"
+                    "--peer-auto-tls: peer traffic is encrypted, but anyone who can reach the peer port can \
+                     read and change everything"
                 );
                 let (cert, key) = make(place, std::slice::from_ref(&options.peer_address))?;
                 Some(Tls::trusting_anyone(cert, key))

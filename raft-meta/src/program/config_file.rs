@@ -13,7 +13,7 @@ const MOST_DEPTH: usize = 8;
 
 pub(super) fn read(file: &str) -> Result<Vec<Setting>, String> {
     let bytes = read_small_file(file.as_ref(), MOST_BYTES)?;
-    let text = String::from_utf8(bytes).map_err(|_| format!("{file} is no text in UTF-8"))?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{file} is not valid UTF-8"))?;
     parse(&text, file).map_err(|wrong| format!("{file}: {wrong}"))
 }
 
@@ -39,12 +39,12 @@ fn check_size(text: &str) -> Result<(), String> {
             _ => {}
         }
     }
-    Err(format!("it has more than {MOST_ALIASES} aliases or {MOST_DEPTH} levels"))
+    Err(format!("it has more than {MOST_ALIASES} aliases or {MOST_DEPTH} levels of nesting"))
 }
 
 /// The flags of these keys begin with `prefix`.
 fn add_section(keys: &Yaml, prefix: &str, file: &str, settings: &mut Vec<Setting>) -> Result<(), String> {
-    for (key, value) in keys.as_hash().ok_or("lines such as `name: first` are expected")? {
+    for (key, value) in keys.as_hash().ok_or("expected lines such as `name: first`")? {
         let key = text_of(key).unwrap_or_default();
         match (&*key, value) {
             (_, Yaml::Null) => {}
@@ -68,7 +68,7 @@ fn add_section(keys: &Yaml, prefix: &str, file: &str, settings: &mut Vec<Setting
                     Yaml::Integer(0) if name != "auto-compaction-retention" => continue,
                     // Only the sections of TLS have a meaning here.
                     Yaml::Hash(_) => "{…}".to_owned(),
-                    _ => text_of(value).ok_or_else(|| format!("{key} has a value that is not understood"))?,
+                    _ => text_of(value).ok_or_else(|| format!("{key} has an unsupported value"))?,
                 };
                 settings.push(Setting { name, source, value });
             }

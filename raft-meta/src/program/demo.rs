@@ -15,10 +15,10 @@ const LOOKS_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub(super) struct DemoOptions {
-    /// Where the members keep their data and their logs. A later demo goes on with it.
+    /// The directory for the members' data and logs. A later demo resumes from it.
     #[arg(long, default_value = "raft-meta-demo")]
     dir: PathBuf,
-    /// The first of six ports on 127.0.0.1. Each member has one for clients, and the next one for peers.
+    /// The first of six ports on 127.0.0.1. Each member uses one for clients and the next for peers.
     #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..=65_530))]
     base_port: u16,
 }
@@ -43,7 +43,7 @@ pub(super) async fn run(DemoOptions { dir, base_port }: DemoOptions) -> Result<(
             ];
             (arguments, dir.join(name + ".log"))
         }))?;
-    say(format!("starting three members in {}, their logs are node-N.log there\n", dir.display()))?;
+    say(format!("starting three members in {}, each logging to node-N.log there\n", dir.display()))?;
     let result = tokio::select! {
         biased;
         () = stop.wanted() => Ok(()),
@@ -72,8 +72,8 @@ async fn show(nodes: &mut DemoNodes, clients: &[String], peers: &[String]) -> Re
         "ready; try, in another terminal:\n  \
          etcdctl --endpoints {all} put hello world\n  \
          etcdctl --endpoints {all} endpoint status -w table\n  \
-         kill -9 PROCESS    (that of the leader: another member takes over)\n\
-         The page is at http://{first}/node/v1/ui. Ctrl-C stops all three.\n"
+         kill -9 PROCESS    (kill the leader, and another member takes over)\n\
+         The status page is at http://{first}/node/v1/ui. Ctrl-C stops all three.\n"
     ))?;
     loop {
         sleep(LOOKS_EVERY).await;

@@ -66,8 +66,9 @@ pub(super) fn prepare(data: &Path) -> Result<(), Failure> {
         return match is_newer_than_etcd(data) {
             Ok(true) => Ok(()),
             Ok(false) => Err(Failure::error(format!(
-                "{shown} has a store, but etcd has written into member/ since, so the store may lack writes. To keep etcd's, save a \
-                 snapshot of etcd, move the other files aside on every member, and repeat `raft-meta import` on one. To keep the store, move member/ away. \
+                "{shown} has a store, but etcd has since written to member/, so the store may be missing \
+                 writes. To keep etcd's data, save an etcd snapshot, move the other files aside on every \
+                 member, and repeat `raft-meta import` on one of them. To keep the store, move member/ away. \
                  Nothing was changed"
             ))),
             Err(error) => {
@@ -88,14 +89,16 @@ pub(super) fn prepare(data: &Path) -> Result<(), Failure> {
     if let Some(name) = listing.find(|name| is_remnant_of_store(name) || !had_store && NOTES.contains(&name))
     {
         return refused(format!(
-            "is not empty: it has remains of a store (found {name:?}), but not its file {MARKER}. Move them aside. Then join a cluster \
-             that runs, or begin one with `raft-meta import` or `raft-meta restore`"
+            "is not empty: it has remains of a store (found {name:?}), but the file {MARKER} is missing. \
+             Move them aside, then join a running cluster or create one with `raft-meta import` or \
+             `raft-meta restore`"
         ));
     }
     if ["member", "proxy"].into_iter().any(|name| data.join(name).is_dir()) {
         return refused(
-            "is a directory of etcd, which raft-meta cannot read. Save a snapshot of etcd, and give it to `raft-meta import`, which \
-             may write into this directory. To join a cluster that runs, move etcd's files aside or give another --data-dir"
+            "is an etcd data directory, which raft-meta cannot read. Save an etcd snapshot and pass it to \
+             `raft-meta import`, which can write into this directory. To join a running cluster, move etcd's \
+             files aside or use another --data-dir"
                 .to_owned(),
         );
     }
@@ -103,8 +106,9 @@ pub(super) fn prepare(data: &Path) -> Result<(), Failure> {
         listing.find(|name| !name.starts_with(SET_ASIDE) && data.join(name).join(MARKER).exists())
     {
         return refused(format!(
-            "has no store, but its subdirectory {name:?} has one. Give that as --data-dir, or move it away to begin empty. \
-             `raft-meta import` and `raft-meta restore` write the store into the directory that they are given"
+            "has no store, but its subdirectory {name:?} has one. Use that as --data-dir, or move it away to \
+             start empty. `raft-meta import` and `raft-meta restore` write the store directly into the \
+             directory that you pass them"
         ));
     }
     share_if_used(data)
@@ -127,8 +131,8 @@ fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
         _ => return Ok(false),
     }
     tracing::warn!(
-        "{} also has the data of etcd, in member/. They are not used and get no writes: move them away once this cluster serves, so \
-         that no etcd starts on them",
+        "{} still contains etcd's data in member/, which is neither used nor updated: move it away once this \
+         cluster is serving, so that etcd cannot start on it",
         data.display()
     );
     Ok(true)
@@ -185,8 +189,8 @@ pub(super) fn check_target(data: &Path) -> Result<(), Failure> {
     match listing.find(|name| name == MARKER).or_else(|| listing.find(is_in_the_way)) {
         None => Ok(()),
         Some(name) => Err(Failure::error(format!(
-            "{} is not empty: it has a store, or remains of one (found {name:?}). Move the old files aside first, or give another \
-             directory",
+            "{} is not empty: it has a store, or remains of one (found {name:?}). Move the old files aside \
+             first, or use another directory",
             data.display()
         ))),
     }

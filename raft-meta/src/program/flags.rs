@@ -9,112 +9,129 @@ const CONFIG_FILE: &str = "config-file";
 /// The flags that are used: name, the name of the value unless it needs none, and the help.
 const USED: &[(&str, &str, &str)] = &[
     ("name", "NAME", "This member's name [default: default]"),
-    ("data-dir", "DIRECTORY", "Where it keeps its data [default: NAME.etcd]"),
-    ("listen-client-urls", "URLS", "Where it listens for clients [default: http://127.0.0.1:2379]"),
-    ("listen-client-http-urls", "URLS", "Further addresses for clients"),
-    ("advertise-client-urls", "URLS", "Where clients reach it [default: where it listens]"),
+    ("data-dir", "DIRECTORY", "The data directory [default: NAME.etcd]"),
+    ("listen-client-urls", "URLS", "URLs to listen on for clients [default: http://127.0.0.1:2379]"),
+    ("listen-client-http-urls", "URLS", "Additional URLs to listen on for clients"),
+    ("advertise-client-urls", "URLS", "Client URLs to advertise [default: --listen-client-urls]"),
     (
         "listen-peer-urls",
         "URLS",
-        "Where it listens for members, raftctl and the page [default: http://127.0.0.1:2380]",
+        "URLs to listen on for peers, raftctl and the status page [default: http://127.0.0.1:2380]",
     ),
     (
         "initial-advertise-peer-urls",
         "URL",
-        "Where members reach it [default: as in --initial-cluster, or where it listens]",
+        "The peer URL to advertise [default: from --initial-cluster, or else --listen-peer-urls]",
     ),
     (
         "listen-metrics-urls",
         "URLS",
-        "Further addresses, only for /health, /livez, /readyz, /version and /metrics",
+        "Additional URLs that only serve /health, /livez, /readyz, /version and /metrics",
     ),
     (
         "initial-cluster",
         "NAME=URL,...",
-        "The members of a new cluster, or of the one to join [default: this one alone]",
+        "The members of the new cluster, or of the one to join [default: only this member]",
     ),
     (
         "initial-cluster-state",
         "STATE",
-        "What an empty directory does: form a `new` cluster, or join an `existing` one [default: new]",
+        "With an empty data directory, whether to bootstrap a `new` cluster or join an `existing` one \
+         [default: new]",
     ),
     (
         "initial-cluster-token",
         "TOKEN",
-        "The cluster's name. Members of different clusters refuse each other [default: etcd-cluster]",
+        "The cluster's name. Members of different clusters reject each other [default: etcd-cluster]",
     ),
     (
         "cert-file",
         "FILE",
-        "The certificate for the URLs of clients that begin with https, in PEM. Changed files are used within ten seconds",
+        "The PEM certificate for https client URLs. Changed files are reloaded within ten seconds",
     ),
-    ("key-file", "FILE", "Its private key"),
-    ("trusted-ca-file", "FILE", "Clients must show a certificate that a CA in this file has signed"),
-    ("client-cert-auth", "", "The common name of such a certificate is the client's user"),
-    ("client-crl-file", "FILE", "The certificates of clients that are revoked"),
+    ("key-file", "FILE", "The private key for --cert-file"),
+    ("trusted-ca-file", "FILE", "Require clients to present a certificate signed by a CA in this file"),
+    ("client-cert-auth", "", "Use the common name of a client's certificate as its user name"),
+    ("client-crl-file", "FILE", "The revocation list for client certificates"),
     (
         "tls-min-version",
         "VERSION",
-        "TLS1.2 or TLS1.3, for clients. Peers always use TLS1.3 [default: TLS1.2]",
+        "The minimum TLS version for clients: TLS1.2 or TLS1.3. Peers always use TLS1.3 [default: TLS1.2]",
     ),
-    ("tls-max-version", "VERSION", "The same [default: TLS1.3]"),
+    ("tls-max-version", "VERSION", "The maximum TLS version for clients [default: TLS1.3]"),
     (
         "peer-cert-file",
         "FILE",
-        "The certificate for a peer URL that begins with https. It must serve for servers and for clients",
+        "The certificate for https peer URLs. It must be valid for both server and client authentication",
     ),
-    ("peer-key-file", "FILE", "Its private key"),
+    ("peer-key-file", "FILE", "The private key for --peer-cert-file"),
     (
         "peer-trusted-ca-file",
         "FILE",
-        "Members and operators must show a certificate that a CA in this file has signed",
+        "Require peers and operators to present a certificate signed by a CA in this file",
     ),
-    ("peer-client-cert-auth", "", "Always so with https"),
-    ("auto-tls", "", "Without --cert-file, make a certificate that no client can verify"),
-    ("peer-auto-tls", "", "Without --peer-cert-file, make a certificate, and accept that of anybody"),
-    ("self-signed-cert-validity", "YEARS", "How long those certificates last [default: 1]"),
+    ("peer-client-cert-auth", "", "Require peer certificates. Always on with https peer URLs"),
+    ("auto-tls", "", "Without --cert-file, generate a self-signed certificate, which clients cannot verify"),
     (
-        "trust-origin",
-        "ORIGINS",
-        "Web pages that may use the port for peers, such as http://meta.example:2380",
+        "peer-auto-tls",
+        "",
+        "Without --peer-cert-file, generate a self-signed certificate and accept any peer's certificate",
     ),
-    ("auth-token-ttl", "SECONDS", "A token ends when it was not used for this long [default: 300]"),
-    ("bcrypt-cost", "COST", "For hashing new passwords, from 4 to 31 [default: 10]"),
-    ("heartbeat-interval", "MILLISECONDS", "The time between two heartbeats [default: 100]"),
+    ("self-signed-cert-validity", "YEARS", "How long self-signed certificates are valid [default: 1]"),
+    ("trust-origin", "ORIGINS", "Web origins that may use the peer port, such as http://meta.example:2380"),
+    ("auth-token-ttl", "SECONDS", "Auth tokens expire after going unused for this long [default: 300]"),
+    ("bcrypt-cost", "COST", "The bcrypt cost for hashing new passwords, from 4 to 31 [default: 10]"),
+    ("heartbeat-interval", "MILLISECONDS", "The time between heartbeats [default: 100]"),
     (
         "election-timeout",
         "MILLISECONDS",
-        "A follower campaigns after once to twice this time without a leader [default: 500]",
+        "A follower starts an election after one to two times this long without a leader [default: five \
+         heartbeats]",
     ),
-    ("max-request-bytes", "BYTES", "The largest write, up to 15 MiB [default: 1572864]"),
-    ("max-answer-bytes", "BYTES", "The largest answer that is not sent in pieces [default: 134217728]"),
-    ("max-txn-ops", "NUMBER", "The most operations in a branch of a transaction [default: 128]"),
+    ("max-request-bytes", "BYTES", "The maximum size of a write request, up to 15 MiB [default: 1572864]"),
+    (
+        "max-answer-bytes",
+        "BYTES",
+        "The maximum size of a response, except for key-ordered ranges, which are streamed [default: \
+         134217728]",
+    ),
+    (
+        "max-txn-ops",
+        "NUMBER",
+        "The maximum number of operations in each branch of a transaction [default: 128]",
+    ),
     (
         "quota-backend-bytes",
         "BYTES",
-        "Refuse puts and grants while the stored versions weigh this much [default: 0, no quota]",
+        "Refuse puts and lease grants once the stored key versions reach this size [default: 0, no quota]",
     ),
     (
         "auto-compaction-mode",
         "MODE",
-        "Whether the retention is `periodic`, a time, or counts each `revision` [default: periodic]",
+        "Whether the retention is a duration (`periodic`) or a number of revisions (`revision`) [default: \
+         periodic]",
     ),
     (
         "auto-compaction-retention",
         "AMOUNT",
-        "The history to keep: hours, a time such as 30m, or revisions [default: 0, all]",
+        "How much history to keep: hours, a duration such as 30m, or revisions [default: 0, keep all]",
     ),
     (
         "watch-progress-notify-interval",
         "TIME",
-        "How often quiet watchers are told the revision, if they ask for that [default: 5s]",
+        "How often to send progress notifications to idle watchers that request them [default: 5s]",
     ),
     (
         "log-level",
         "LEVEL",
-        "debug, info, warn or error. In the file, it changes without a restart [default: info]",
+        "debug, info, warn or error. In the --config file, it can be changed without a restart [default: \
+         info]",
     ),
-    (CONFIG_FILE, "FILE", "etcd's file of settings, in YAML. With it, no other flag and no variable counts"),
+    (
+        CONFIG_FILE,
+        "FILE",
+        "An etcd configuration file in YAML. With it, etcd's other flags and variables are ignored",
+    ),
     // For the demo.
     ("stop-with-stdin", "", ""),
 ];
@@ -137,26 +154,27 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
 const REFUSED: &[(&str, &str)] = &[
     (
         "client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname",
-        "raft-meta would accept these certificates whatever their names are. Give them a CA of their own",
+        "raft-meta cannot restrict these certificates by name. Issue them from a CA of their own instead",
     ),
     (
         "peer-crl-file",
-        "raft-meta reads no list of revoked certificates for peers. Replace their CA, as docs/tls.md shows",
+        "raft-meta does not support revocation lists for peers. Replace their CA instead: see \
+         docs/security.md#change-the-ca",
     ),
     (
         "client-cert-file client-key-file peer-client-cert-file peer-client-key-file",
-        "a member connects with --peer-cert-file: remove this setting",
+        "members use --peer-cert-file for outgoing connections too: remove this setting",
     ),
     (
         "cors=* host-whitelist=*",
-        "raft-meta does not choose among origins or hosts. It refuses all requests of web pages",
+        "raft-meta has no allowlist of origins or hosts. It refuses all requests from web pages",
     ),
     ("wal-dir", "the log is always in --data-dir: remove this setting"),
-    ("!force-new-cluster", "use `raft-meta recover`, which says what may be lost"),
-    ("discovery discovery-proxy discovery-srv discovery-srv-name", "name the members in --initial-cluster"),
+    ("!force-new-cluster", "use `raft-meta recover`, which reports what may be lost"),
+    ("discovery discovery-proxy discovery-srv discovery-srv-name", "list the members in --initial-cluster"),
     (
         "enable-v2v3 proxy=off",
-        "raft-meta does not serve the API v2: remove this setting if no client needs it",
+        "raft-meta does not serve the v2 API: remove this setting if no client needs it",
     ),
     ("!enable-grpc-gateway=true", "the gateway cannot be turned off: remove this setting"),
 ];
@@ -285,7 +303,9 @@ impl Flags {
         }
         let flags = Self::of(settings, warnings)?;
         if flags.values.is_empty() && (has_own_file || file.is_some()) {
-            return Err("the file of settings has none, so this member would begin a new, empty cluster: give it at least data-dir".to_owned());
+            return Err("the configuration file has no settings, so this member would start a new, empty \
+                cluster: set at least data-dir"
+                .to_owned());
         }
         Ok(flags)
     }
@@ -304,7 +324,7 @@ impl Flags {
                 // Kubespray turns it on for every cluster, so it cannot be refused.
                 Kind::Ignored if name == "enable-v2" => flags.warnings.extend(
                     (value == "true")
-                        .then(|| format!("{source} is ignored: clients of the API v2 get the answer 404")),
+                        .then(|| format!("{source} is ignored: v2 API requests get a 404 response")),
                 ),
                 Kind::Ignored => {
                     flags.warnings.push(format!("{source} is ignored: raft-meta has no such setting"))
@@ -314,7 +334,9 @@ impl Flags {
             }
         }
         flags.warnings.extend(
-            settings.into_values().map(|unknown| format!("{} is ignored: it names no flag", unknown.source)),
+            settings
+                .into_values()
+                .map(|unknown| format!("{} is ignored: it does not match any flag", unknown.source)),
         );
         Ok(flags)
     }

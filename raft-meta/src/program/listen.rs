@@ -28,7 +28,9 @@ pub(super) async fn tcp(address: &str, all: &[String]) -> Result<TcpListener, Fa
             let is_taken = bound.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
             if is_taken && one.is_ipv4() {
                 bound = bind(one).inspect(|_| {
-                    tracing::warn!("{address} takes only IPv4: another listener has that port for IPv6")
+                    tracing::warn!(
+                        "{address} accepts only IPv4: another listener is using that port for IPv6"
+                    )
                 });
             }
             // The machine may have no IPv6.

@@ -79,7 +79,7 @@ async fn log_names(node: Node<Store>, shared: Arc<Shared>) {
                     id = member.id,
                     hex = format!("{:x}", member.id),
                     address = member.address,
-                    "a member"
+                    "cluster member"
                 );
             }
         }
@@ -108,11 +108,11 @@ impl Process {
         let options = &self.options;
         let entrances = self.open_entrances().await?;
         let number = getrandom::u64()
-            .map_err(|error| Failure::error(format!("the system has no random numbers: {error}")))?;
+            .map_err(|error| Failure::error(format!("cannot generate random numbers: {error}")))?;
         let shared = Shared::with_answer_limit(options.settings.clone(), number, options.answer_bytes);
         let node = self.start(&shared).await?;
         tracing::info!(
-            "clients: {}; the page: {}/node/v1/ui",
+            "client URLs: {}; status page: {}/node/v1/ui",
             options.settings.client_urls.join(","),
             Url { is_tls: self.peer_tls.is_some(), address: node.address().to_owned() }
         );
@@ -252,7 +252,9 @@ async fn until_back(node: &Node<Store>, shared: &Shared) {
     if node.raft().wait_for_event(|metrics| metrics.removed).await.is_ok() {
         tracing::warn!(
             // The script of Bitnami's chart waits for the first words.
-            "the member has been permanently removed from the cluster, and serves no clients. To come back, it needs `etcdctl member add` and an empty directory, or `raft-meta member replace`"
+            "the member has been permanently removed from the cluster and no longer serves clients. To \
+             readmit it, run `etcdctl member add` and start it on an empty directory, or run `raft-meta \
+             member replace`"
         );
         shared.close();
     }

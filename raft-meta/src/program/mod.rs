@@ -65,14 +65,17 @@ fn command_line() -> clap::Command {
         "add the member with `etcdctl member add`, and start it on an empty directory with --initial-cluster-state existing",
     );
     let command = Tool::augment_subcommands(flags::declare(clap::Command::new(PROGRAM.name)))
-        .about("A metadata server that speaks etcd's v3 API. Without a command, it runs a member.")
+        .about("A metadata server that implements etcd's v3 API. Without a command, it runs a member.")
         .after_help(
-            "Each flag is also read from a variable: --data-dir from ETCD_DATA_DIR. Of etcd's other flags, those that tune are \
-             ignored with a warning, and the rest are refused. The commands ask the members' peer addresses. For the id of a \
-             member, they take its name or etcdctl's hexadecimal id too.",
+            "Each flag can also be set by an environment variable, such as ETCD_DATA_DIR for --data-dir. \
+             etcd's tuning flags are ignored with a warning, and its other flags are refused. Commands \
+             connect to the members' peer addresses. Wherever they take a member id, they also accept a name \
+             or etcdctl's hexadecimal id.",
         )
         .version(env!("CARGO_PKG_VERSION"))
-        .long_version(Box::leak(format!("{}\netcd Version: {ETCD_VERSION}", env!("CARGO_PKG_VERSION")).into_boxed_str()) as &str)
+        .long_version(Box::leak(
+            format!("{}\netcd Version: {ETCD_VERSION}", env!("CARGO_PKG_VERSION")).into_boxed_str(),
+        ) as &str)
         .mut_subcommand("require-token", |command| command.hide(true))
         .args_conflicts_with_subcommands(true);
     PROGRAM.prepare(restore::declare(command))
@@ -102,8 +105,8 @@ async fn run(arguments: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     service.start_logs("warn");
     if matches.subcommand_matches("require-token").is_some_and(|matches| !matches.get_flag("off")) {
         return Err(Failure::error(
-            "the members of raft-meta have no token. To keep strangers out, use TLS for peers: --peer-cert-file, --peer-key-file \
-             and --peer-trusted-ca-file",
+            "raft-meta members do not use a token. To restrict access, use peer TLS: --peer-cert-file, \
+             --peer-key-file and --peer-trusted-ca-file",
         ));
     }
     if let Some((name @ ("restore" | "import"), matches)) = matches.subcommand() {

@@ -93,7 +93,8 @@ impl Options {
             others.iter().flatten().map(|(_, url)| url).chain(&listed).chain(&advertised).chain(&listeners);
         if let Some(other) = of_peers.into_iter().find(|url| url.is_tls != listen_peers.is_tls) {
             return Err(format!(
-                "{other} does not fit --listen-peer-urls {listen_peers}: all members use https for their peers, or none"
+                "{other} does not match --listen-peer-urls {listen_peers}: peer URLs must be all http or all \
+                 https"
             ));
         }
         let joins = flags.parse("initial-cluster-state", |text| one_of(text, &["new", "existing"]))?
@@ -109,20 +110,23 @@ impl Options {
             .is_some_and(|(one, other)| one != other && !is_same_place(&one.address, &other.address));
         let arrival = match (&others, &listed) {
             (Some(_), None) => {
-                Err(format!("--initial-cluster does not have this member, whose --name is {name:?}"))
+                Err(format!("--initial-cluster does not list this member, whose --name is {name:?}"))
             }
             // After `etcdctl member update`, the list is out of date.
-            (_, Some(listed))
-                if let Some(advertised) = advertised.as_ref().filter(|_| differs) =>
-            {
+            (_, Some(listed)) if let Some(advertised) = advertised.as_ref().filter(|_| differs) => {
                 Err(format!(
-                    "--initial-cluster has {name} at {listed}, but --initial-advertise-peer-urls says {advertised}"
+                    "--initial-cluster lists {name} at {listed}, but --initial-advertise-peer-urls is \
+                     {advertised}"
                 ))
             }
             _ if !joins => Ok(Arrival::Forms),
             (Some(others), _) if !others.is_empty() => Ok(Arrival::Joins),
-            _ => Err("to join an existing cluster, --initial-cluster must name a member of it. If this member has been in one, \
-                 check that its volume is mounted: without --initial-cluster-state existing, it could form a second cluster".to_owned()),
+            _ => {
+                Err("to join an existing cluster, --initial-cluster must name another member of it. If this \
+                    member was already in a cluster, check that its volume is mounted: without \
+                    --initial-cluster-state existing, it could form a second cluster"
+                    .to_owned())
+            }
         };
         let others: Vec<_> = others.into_iter().flatten().map(|(name, url)| (name, url.address)).collect();
         // All members must form with the same list, so its spelling counts.
@@ -216,7 +220,7 @@ fn settings(flags: &Flags, name: &str, client_urls: Vec<String>) -> Result<Setti
     })?;
     // etcd takes a negative quota for none.
     let quota = flags.parse("quota-backend-bytes", |text| {
-        text.parse::<i64>().map_err(|_| "give a number of bytes".to_owned())
+        text.parse::<i64>().map_err(|_| "expected a number of bytes".to_owned())
     })?;
     Ok(Settings {
         name: name.to_owned(),
@@ -245,17 +249,17 @@ pub(super) fn one_of(text: &str, words: &[&'static str]) -> Result<&'static str,
         .iter()
         .copied()
         .find(|word| *word == text)
-        .ok_or_else(|| format!("give one of {}", words.join(", ")))
+        .ok_or_else(|| format!("expected one of {}", words.join(", ")))
 }
 
 pub(super) fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
-    let wanted = || format!("give a whole number from {} to {}", range.start(), range.end());
+    let wanted = || format!("expected a whole number from {} to {}", range.start(), range.end());
     text.parse().ok().filter(|number| range.contains(number)).ok_or_else(wanted)
 }
 
 /// A time as Go writes it, such as `1h30m` or `0.5s`. `None` for zero.
 fn duration(text: &str) -> Result<Option<Duration>, String> {
-    let wanted = || "give a time such as 500ms, 5s or 1h30m, of at most ten years".to_owned();
+    let wanted = || "expected a duration such as 500ms, 5s or 1h30m, up to ten years".to_owned();
     let is_digit = |letter: char| letter.is_ascii_digit() || letter == '.';
     let (mut rest, mut seconds) = (if text == "0" { "" } else { text }, 0.0);
     while !rest.is_empty() {
@@ -282,22 +286,21 @@ fn list<T>(text: &str, read: impl FnMut(&str) -> Result<T, String>) -> Result<Ve
         .filter(|item| !item.is_empty())
         .map(read)
         .collect::<Result<Vec<_>, _>>()?;
-    if items.is_empty() { Err("give at least one".to_owned()) } else { Ok(items) }
+    if items.is_empty() { Err("expected at least one value".to_owned()) } else { Ok(items) }
 }
 
 fn url(text: &str) -> Result<Url, String> {
     let only = <[Url; 1]>::try_from(list(text, str::parse)?);
-    only.map(|[url]| url).map_err(|_| "give one URL: a member has one address for its peers".to_owned())
+    only.map(|[url]| url).map_err(|_| "expected one URL: a member has only one peer address".to_owned())
 }
 
 fn members(text: &str) -> Result<Vec<(String, Url)>, String> {
     let mut members: Vec<(String, Url)> = Vec::new();
     for member in list(text, |member| Ok(member.to_owned()))? {
-        let (name, text) =
-            member.split_once('=').ok_or("give NAME=URL for each member, with commas between them")?;
+        let (name, text) = member.split_once('=').ok_or("expected a comma-separated list of NAME=URL")?;
         // `etcdctl member add` lists the members that have not started without names.
         if !name.is_empty() && members.iter().any(|(other, _)| other == name) {
-            return Err(format!("it has {name} twice, and a member has one address for its peers"));
+            return Err(format!("it lists {name} twice, but a member has only one peer address"));
         }
         members.push((name.to_owned(), url(text)?));
     }
@@ -368,7 +371,7 @@ mod tests {
     #[test]
     fn a_file_that_is_empty_or_wrong_is_refused() {
         for (text, words) in [
-            ("# nothing", "has none"),
+            ("# nothing", "has no settings"),
             ("name = 'a'", "lines such as"),
             ("name: a\n  b: c", "line 2"),
             ("name: a\nname: b", "duplicated key"),
@@ -423,7 +426,7 @@ mod tests {
                 "--listen-client-urls https://a:1 --cert-file c --key-file k --client-cert-auth",
                 "need --trusted-ca-file",
             ),
-            ("--initial-cluster default=https://a:1", "or none"),
+            ("--initial-cluster default=https://a:1", "all http or all https"),
             ("--force-new-cluster=1", "raft-meta recover"),
             ("--enable-grpc-gateway=false", "--enable-grpc-gateway is refused"),
             ("--listen-client-urls https://a:1", "needs --cert-file"),
@@ -431,7 +434,7 @@ mod tests {
             ("--listen-client-urls a:1", "--listen-client-urls is \"a:1\""),
             ("--auto-compaction-mode revision --auto-compaction-retention 5m", "whole number"),
             ("--max-request-bytes 99999999", "15728640"),
-            ("--watch-progress-notify-interval 5", "give a time"),
+            ("--watch-progress-notify-interval 5", "expected a duration"),
             ("--no-such-flag", "--no-such-flag"),
         ] {
             let refusal = understand(line, &[]).unwrap_err();

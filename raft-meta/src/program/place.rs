@@ -62,14 +62,18 @@ pub(super) async fn place_to_take(
     let place = expectation(peers, options).await?;
     if place.taken_by.is_some() && place.taken_by != own_store {
         return Err(Failure::error(format!(
-            "the member {:x} at {} has joined with another directory. If that is lost, remove the member with `etcdctl member \
-             remove {0:x}`, add it with `etcdctl member add`, and start this one again",
+            "member {:x} at {} already joined with a different data directory. If that directory is lost, \
+             remove the member with `etcdctl member remove {0:x}`, add it with `etcdctl member add`, and \
+             start this one again",
             place.id, options.peer_address
         )));
     }
     if owner.is_some_and(|owner| owner != place.id) {
         let aside = set_aside(&options.data).map_err(|error| Failure::error(error.to_string()))?;
-        tracing::warn!(to = %aside.display(), "the directory had the id of a member that is removed: its files were moved aside");
+        tracing::warn!(
+            to = %aside.display(),
+            "the data directory belonged to a removed member, so its files were moved aside"
+        );
     }
     Ok(Some(place))
 }
@@ -100,7 +104,8 @@ pub(super) async fn until_awaited(node: &Node<Store>, peers: &Client, options: &
             Err(reason) if !std::mem::replace(&mut has_warned, true) => {
                 tracing::warn!(
                     reason,
-                    "a member of --initial-cluster has a cluster already: this one joins it when it is added there"
+                    "a member in --initial-cluster already belongs to a cluster: this member will join it \
+                     once you add it with `etcdctl member add`"
                 );
             }
             _ => {}
@@ -133,7 +138,11 @@ async fn expectation(peers: &Client, options: &Options) -> Result<Place, Failure
                 Err(failure) => failure,
             };
             if rounds.is_multiple_of(30) {
-                tracing::warn!(peer, failure, "this member waits for one that says whether it is expected");
+                tracing::warn!(
+                    peer,
+                    failure,
+                    "waiting for a peer to confirm that this member has been added to the cluster"
+                );
             }
         }
         rounds += 1;
@@ -148,7 +157,9 @@ async fn ask(peers: &Client, peer: &str, address: &str) -> Result<Result<Place, 
         peers.ask(peer, &Call::new(Method::GET, EXPECTED_PATH)).await.map_err(|error| error.to_string())?;
     let Expected { cluster, members } =
         serde_json::from_slice(&answer.body).map_err(|_| match answer.status {
-            StatusCode::NOT_FOUND => "it has no such route: is it etcd, or does it still start?".to_owned(),
+            StatusCode::NOT_FOUND => {
+                "the peer does not serve this route: it may be etcd, or still starting".to_owned()
+            }
             status => format!("{status}: {}", String::from_utf8_lossy(&answer.body)),
         })?;
     let Some(&(id, _, is_learner)) = members.iter().find(|(_, known, _)| known == address) else {
@@ -163,7 +174,7 @@ async fn ask(peers: &Client, peer: &str, address: &str) -> Result<Result<Place, 
     let taken_by = store_in(after);
     // Otherwise a member that is removed just now would look like one that is expected.
     if taken_by != store_in(before) {
-        return Err("the members are changing".to_owned());
+        return Err("the membership is changing".to_owned());
     }
     Ok(Ok(Place { id, cluster, is_learner, taken_by }))
 }

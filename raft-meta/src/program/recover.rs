@@ -19,10 +19,13 @@ pub(super) async fn run(matches: &ArgMatches, opener: &StateOpener) -> Result<()
     };
     new_cluster(&super::PROGRAM, options, matches.get_flag("combine"), Some(opener), &order).await?;
     let said = match by {
-        Some(by) => format!("Its first start raises the revision by {by}, and marks all earlier ones as compacted.\n"),
-        None => "Revisions may have gone back, because --bump-revision was not given: restart every client that watches or \
-                 keeps a cache. Or, before the member's first start, write a number such as 1000000000 into the file \
-                 `bump-revision` of its directory.\n"
+        Some(by) => format!(
+            "At its first start, the member raises the revision by {by} and marks all earlier revisions as \
+             compacted.\n"
+        ),
+        None => "Revisions may have gone backwards, because --bump-revision was not given: restart every \
+            client that watches or keeps a cache. Alternatively, before the member first starts, write a \
+            number such as 1000000000 to the file `bump-revision` in its directory.\n"
             .to_owned(),
     };
     say_beside(matches, &said)

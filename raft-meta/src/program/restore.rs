@@ -25,25 +25,34 @@ use crate::server::{APP_VERSION, BLOCK_BYTES, sealed_bytes};
 use crate::store::{Amended, Import, Imported, amend};
 
 pub(super) const BUMP: &str = "bump-revision";
-const NOT_OF_ETCD: &str = "it is no file of `etcdctl snapshot save` in etcd's format. Other backups of raft-meta are read by `raft-meta restore`";
-const NO_PIPE: &str = ". To check a file of `etcdctl snapshot save`, give its name instead of a pipe";
-const GONE_BACK: &str = "Revisions have gone back: restart every client that watches or keeps a cache, or restore with --bump-revision.\n";
+const NOT_OF_ETCD: &str = "it is not an etcd-format snapshot from `etcdctl snapshot save`. For other \
+    raft-meta backups, use `raft-meta restore`";
+const NO_PIPE: &str =
+    ". To check a snapshot from `etcdctl snapshot save`, pass its file name instead of a pipe";
+const GONE_BACK: &str = "Revisions have gone backwards: restart every client that watches or keeps a cache, \
+    or restore with --bump-revision.\n";
 
 /// Adds `import`, and the flag that raises the revision.
 pub(super) fn declare(program: Command) -> Command {
     let bump = Arg::new(BUMP).long(BUMP).value_name("REVISIONS").value_parser(clap::value_parser!(i64).range(1..)).help(
-        "Raise the revision by so many, and mark all earlier ones as compacted. Clients that keep a cache then list again. \
-         Give more than the writes that are lost, such as 1000000000",
+        "Raise the revision by this amount and mark all earlier revisions as compacted, which forces caching \
+         clients to relist. Choose more than the number of lost writes, such as 1000000000",
     );
     let import = RestoreOptions::augment_args(Command::new("import"))
-        .about("Make the first member of a new cluster from a snapshot of etcd, with its revisions, leases and users")
+        .about(
+            "Create the first member of a new cluster from an etcd snapshot, keeping its revisions, leases \
+             and users",
+        )
         .long_about(None)
         .mut_arg("file", |file| file.help("The file that `etcdctl snapshot save` wrote"))
-        .mut_arg("name", |name| name.help("The --initial-cluster-token of the new cluster [default: etcd-cluster]"));
+        .mut_arg("name", |name| {
+            name.help("The --initial-cluster-token of the new cluster [default: etcd-cluster]")
+        });
     program.subcommand(import).mut_subcommands(|command| match command.get_name() {
         "restore" | "import" => command.arg(bump.clone()).mut_arg("data", |data| {
             data.alias("data-dir").help(
-                "The directory of the new member. It may have files of an installer or of etcd, but no store",
+                "The new member's data directory. It may contain an installer's or etcd's files, but not a \
+                 store",
             )
         }),
         // Only the first start knows the revision, and must not find the sum too great.
@@ -70,8 +79,8 @@ pub(super) fn how_to_start(node: &Restored) -> String {
     let (data, address) = (node.data.display(), &node.address);
     format!(
         "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address} --initial-cluster-state existing\n\
-         and give it its --name and its URLs for clients too. Add each other member with `etcdctl member add`, and start\n\
-         that on an empty directory with --initial-cluster-state existing.\n"
+         and also pass its --name and client URLs. Add each other member with `etcdctl member add`, then\n\
+         start it on an empty directory with --initial-cluster-state existing.\n"
     )
 }
 
@@ -170,20 +179,20 @@ fn inspect(path: &Path) -> io::Result<Option<(File, bool)>> {
 fn convert(file: File, is_import: bool, data: Option<&Path>) -> Result<Temporary, StateError> {
     let bytes = sealed_bytes(&file)?.ok_or_else(|| {
         StateError::new(
-            "it does not end with its checksum. It is cut short or damaged, or it is the file `db` of a member, which may lack \
-             the last writes: save it again with `etcdctl snapshot save`",
+            "it does not end with a valid checksum. It is truncated or corrupt, or it is a member's `db` \
+             file, which may lack the latest writes: save it again with `etcdctl snapshot save`",
         )
     })?;
     let (mut import, mut key) = (Import::open(file, bytes)?, vec![0; 32]);
     let origin = match is_import {
         // Patroni leaves a member whose term is lower than one that it has seen.
         true => BackupOrigin::elsewhere(USUAL_TOKEN, import.term()?, APP_VERSION),
-        false => {
-            import.origin()?.ok_or_else(|| StateError::new("etcd has written it: use `raft-meta import`"))?
-        }
+        false => import
+            .origin()?
+            .ok_or_else(|| StateError::new("it was written by etcd: use `raft-meta import`"))?,
     };
     getrandom::fill(&mut key)
-        .map_err(|error| StateError::new(format!("the system has no random numbers: {error}")))?;
+        .map_err(|error| StateError::new(format!("cannot generate random numbers: {error}")))?;
     let (mut backup, mut found) = (Temporary::near(data)?, Imported::default());
     Backup::write_state_from(&origin, &mut backup.file, |out| {
         import.write(key.into(), out).map(|it| found = it)
@@ -191,13 +200,14 @@ fn convert(file: File, is_import: bool, data: Option<&Path>) -> Result<Temporary
     let Imported { revision, versions, leases, users, roles, .. } = found;
     let authentication = if found.has_authentication { "on" } else { "off" };
     eprintln!(
-        "revision: {revision}, history from: {}, versions of keys: {versions}, leases: {leases}, users: {users}, roles: {roles}, \
-         authentication: {authentication}",
+        "revision: {revision}, history from: {}, key versions: {versions}, leases: {leases}, users: {users}, \
+         roles: {roles}, authentication: {authentication}",
         found.compacted.max(1)
     );
     if found.is_marked_corrupt {
         eprintln!(
-            "warning: etcd had the alarm CORRUPT, so its members may differ. This file has the data of one of them"
+            "warning: etcd had raised the CORRUPT alarm, so its members may have diverged. This file holds \
+             the data of only one of them"
         );
     }
     Ok(backup)
@@ -226,7 +236,10 @@ fn rewrite(backup: &Backup, out: &mut dyn Write, bump: Option<i64>) -> Result<us
         amend(old, new, bump, |member| member.peer_urls.is_empty()).map(|it| amended = it)
     })?;
     if bump.is_some() {
-        eprintln!("the revision is raised to {}, and all earlier ones are compacted", amended.revision);
+        eprintln!(
+            "raised the revision to {} and marked all earlier revisions as compacted",
+            amended.revision
+        );
     }
     Ok(amended.dropped_members)
 }

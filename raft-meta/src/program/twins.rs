@@ -184,7 +184,10 @@ pub(super) fn mark(data: &Path, reason: String) -> Failure {
 pub(super) fn refuse_marked(data: &Path) -> Result<(), Failure> {
     let mark = data.join(MARK);
     std::fs::read_to_string(&mark).map_or(Ok(()), |reason| {
-        Err(Failure::error(format!("{reason}. If this is the directory to keep, delete {}", mark.display())))
+        Err(Failure::error(format!(
+            "{reason}. If this is the directory you want to keep, delete the file {}",
+            mark.display()
+        )))
     })
 }
 

@@ -21,7 +21,7 @@ use crate::store::{AccountChange, AccountCommand, Action, Caller, User};
 const MOST_PASSWORD_BYTES: usize = 72;
 
 fn draw<const BYTES: usize>() -> Result<[u8; BYTES], Error> {
-    random().map_err(|error| Error::new(Code::Internal, format!("the system has no random numbers: {error}")))
+    random().map_err(|error| Error::new(Code::Internal, format!("cannot generate random numbers: {error}")))
 }
 
 macro_rules! changes {
@@ -85,7 +85,7 @@ impl Server {
             let hash = hash.filter(|hash| hash.parse::<bcrypt::HashParts>().is_ok());
             return hash
                 .map(Bytes::from)
-                .ok_or_else(|| Error::malformed("hashedPassword is no hash of bcrypt in base64"));
+                .ok_or_else(|| Error::malformed("hashedPassword is not a base64-encoded bcrypt hash"));
         }
         if password.len() > MOST_PASSWORD_BYTES {
             return Err(Error::new(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
@@ -105,7 +105,7 @@ impl Server {
         let user = user.filter(User::has_password).ok_or(Error::AUTH_FAILED)?;
         let hash = String::from_utf8_lossy(&user.password).into_owned();
         if !self.with_bcrypt(move || bcrypt::verify(password, &hash).unwrap_or(false)).await? {
-            tracing::info!(user = user.name, "a client has given a wrong password");
+            tracing::info!(user = user.name, "authentication failed: wrong password");
             return Err(Error::AUTH_FAILED);
         }
         // If the password has changed meanwhile, this token is too old already.
@@ -155,7 +155,8 @@ impl Server {
     pub(super) fn warn_of_open_peer_port(&self) {
         if !self.shared.settings.peers_use_tls && self.shared.state().head.auth_enabled_at.is_some() {
             tracing::warn!(
-                "clients must log in, but whoever reaches the port for peers can read and change everything: give it https"
+                "authentication is enabled, but anyone who can reach the peer port can read and change \
+                 everything: use https peer URLs"
             );
         }
     }

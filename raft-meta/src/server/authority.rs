@@ -64,7 +64,7 @@ impl Mender {
         match (self.step(), self.mode) {
             (Some(bytes), _) => Ok(Some(bytes).filter(|bytes| !bytes.is_empty())),
             (None, Mode::Mending) => {
-                Err(io::Error::new(io::ErrorKind::InvalidData, "a request has a head that is not valid"))
+                Err(io::Error::new(io::ErrorKind::InvalidData, "a request has invalid headers"))
             }
             // The server says itself what is wrong, or speaks HTTP/1.
             (None, _) => {

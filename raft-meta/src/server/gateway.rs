@@ -28,7 +28,7 @@ async fn answer(server: Server, method: &'static Method, request: Request) -> Re
     if request.headers().contains_key(ORIGIN) {
         return Err(Error::new(
             Code::PermissionDenied,
-            "requests of web pages are refused: this one has the header Origin",
+            "requests from web pages are refused, and this one has an Origin header",
         ));
     }
     // base64 makes four bytes of three, and each field has its name.
@@ -96,7 +96,7 @@ impl Objects {
                 _ if self.is_escaped => self.is_escaped = false,
                 (b'{', false) => self.depth += 1,
                 _ if self.depth == 0 && !byte.is_ascii_whitespace() => {
-                    return Err(Error::malformed("an object is expected"));
+                    return Err(Error::malformed("expected an object"));
                 }
                 (b'\\', true) => self.is_escaped = true,
                 (b'"', _) => self.is_in_string ^= true,

@@ -62,7 +62,7 @@ async fn unary(
         None | Some(b"identity") => false,
         Some(b"gzip") => true,
         Some(_) => {
-            return Err(Error::new(Code::Unimplemented, "raft-meta knows no other compression than gzip"));
+            return Err(Error::new(Code::Unimplemented, "raft-meta only supports gzip compression"));
         }
     };
     let message = match only_message(server.read_body(request.into_body(), most_bytes + PREFIX_BYTES).await?)?
@@ -75,13 +75,16 @@ async fn unary(
         (true, _) => {
             return Err(Error::new(
                 Code::Internal,
-                "the message is compressed, and grpc-encoding does not say how",
+                "the message is compressed, but grpc-encoding does not say how",
             ));
         }
     };
     let answer = method.ask_until(server, context, deadline, Encoded::Protobuf(message)).await?;
     let length = u32::try_from(answer.protobuf_bytes()).map_err(|_| {
-        Error::new(Code::ResourceExhausted, "gRPC has no message of 4 GiB: read the range in pages")
+        Error::new(
+            Code::ResourceExhausted,
+            "the response exceeds gRPC's 4 GiB message limit: read the range in pages",
+        )
     })?;
     let mut first = Vec::with_capacity(PREFIX_BYTES + RESERVED_BYTES.min(length as usize));
     first.put_u8(0);
@@ -109,7 +112,7 @@ fn only_message(body: Bytes) -> Result<(bool, Bytes), Error> {
         {
             Ok((flag == 1, body.slice(PREFIX_BYTES..)))
         }
-        _ => Err(Error::new(Code::Internal, "the request is not one whole message")),
+        _ => Err(Error::new(Code::Internal, "the request is not exactly one complete message")),
     }
 }
 
@@ -118,7 +121,7 @@ fn inflate(compressed: &[u8], most_bytes: usize) -> Result<Vec<u8>, Error> {
     match MultiGzDecoder::new(compressed).take(most_bytes as u64 + 1).read_to_end(&mut message) {
         Ok(bytes) if bytes > most_bytes => Err(too_large(None, most_bytes)),
         Ok(_) => Ok(message),
-        Err(error) => Err(Error::new(Code::Internal, format!("the message is not in gzip: {error}"))),
+        Err(error) => Err(Error::new(Code::Internal, format!("the message is not valid gzip: {error}"))),
     }
 }
 

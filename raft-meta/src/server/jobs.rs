@@ -58,9 +58,13 @@ async fn retain(shared: &Shared, leader: &Leader<Store>) {
         };
         if let Some(revision) = oldest.filter(|oldest| *oldest > head.compacted.max(1)) {
             match leader.write(Action::Compact(revision).into()).await {
-                Ok(()) => tracing::info!(revision, "the history before this revision is compacted"),
+                Ok(()) => tracing::info!(revision, "compacted the history before this revision"),
                 Err(error) => {
-                    tracing::warn!(revision, %error, "the history was not compacted; the next round tries again")
+                    tracing::warn!(
+                        revision,
+                        %error,
+                        "automatic compaction failed; retrying at the next interval"
+                    )
                 }
             }
         }

@@ -150,7 +150,8 @@ impl Server {
             tokio::select! {
                 biased;
                 () = self.shared.until(|state| state.head.is_swept_to(request.revision)) => {}
-                error = self.interruption(true) => return Err(Error::TIMED_OUT.because(format!("the old versions are not deleted yet: {error}"))),
+                error = self.interruption(true) => return Err(Error::TIMED_OUT.because(format!("the old \
+                    versions have not been deleted yet: {error}"))),
             }
         }
         Ok(HeaderOnly { header: self.header(outcome.revision) })

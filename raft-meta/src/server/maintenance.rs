@@ -132,12 +132,15 @@ impl Server {
         let _ = self.shared.env.timeout(PATIENCE, swept).await;
         let advice = match (self.has_used_up_quota().await, self.node.lacks_room()) {
             (true, _) => QUOTA_ADVICE,
-            (_, true) => "the disk is nearly full: make room, or delete keys and compact",
+            (_, true) => "the disk is nearly full: free some space, or delete keys and compact",
             _ => return Ok(()),
         };
         Err(Error::new(
             tonic::Code::FailedPrecondition,
-            format!("the alarm NOSPACE stays, and ends by itself with its cause: {advice}"),
+            format!(
+                "the NOSPACE alarm cannot be disarmed, but clears automatically once its cause is gone: \
+                 {advice}"
+            ),
         ))
     }
 

@@ -115,10 +115,12 @@ impl Server {
 
     /// The one URL of `urls`, which no member but `id` may have.
     fn free_url(&self, urls: &[String], id: u64, members: &[Listed]) -> Result<Url, Error> {
-        let [url] = urls else { return Err(Error::BAD_URLS.because("a member has one URL for its peers")) };
+        let [url] = urls else {
+            return Err(Error::BAD_URLS.because("a member must have exactly one peer URL"));
+        };
         let url: Url = url.parse().map_err(|wanted| Error::BAD_URLS.because(wanted))?;
         if url.is_tls != self.shared.settings.peers_use_tls {
-            return Err(Error::BAD_URLS.because("all members use https for their peers, or none"));
+            return Err(Error::BAD_URLS.because("peer URLs must be all http or all https"));
         }
         match members.iter().any(|(member, _)| member.id != id && member.peer_urls == [url.to_string()]) {
             true => Err(Error::URL_EXISTS),

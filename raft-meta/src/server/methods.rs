@@ -110,7 +110,7 @@ pub(super) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Error>
             _ => return None,
         })
     };
-    let wrong = || Error::new(Code::Internal, "the header grpc-timeout is malformed");
+    let wrong = || Error::new(Code::Internal, "the grpc-timeout header is malformed");
     let given =
         headers.get("grpc-timeout").map(|text| read(text.as_bytes()).ok_or_else(wrong)).transpose()?;
     Ok(given.filter(|time| *time < LONGEST_TIMEOUT))

@@ -82,52 +82,56 @@ impl Server {
         };
         text.family(
             "etcd_server_id",
-            "1, with this member's id.",
+            "Always 1. The label holds this member's id.",
             [(format!("server_id=\"{:x}\"", self.id()), 1)],
         );
         let version = [(format!("server_version=\"{ETCD_VERSION}\""), 1)];
         text.family(
             "etcd_server_version",
-            "1, with the release of etcd whose answers this member gives.",
+            "Always 1. The label holds the etcd version that this member emulates.",
             version,
         );
         text.one(
             "etcd_server_has_leader",
-            "1 if this member knows a leader.",
+            "1 if this member knows of a leader.",
             u8::from(self.check_leader().is_ok()),
         );
-        text.one("etcd_server_is_leader", "1 if this member leads.", u8::from(status.leader == self.id()));
-        text.one("etcd_server_is_learner", "1 if this member has no vote.", u8::from(status.is_learner));
-        text.one("etcd_server_leader_changes_seen_total", "How often it has learned of a leader.", leaders);
+        text.one(
+            "etcd_server_is_leader",
+            "1 if this member is the leader.",
+            u8::from(status.leader == self.id()),
+        );
+        text.one("etcd_server_is_learner", "1 if this member is a learner.", u8::from(status.is_learner));
+        text.one("etcd_server_leader_changes_seen_total", "Leader changes seen by this member.", leaders);
         text.one(
             "etcd_server_proposals_committed_total",
-            "The last entry that it knows to be committed.",
+            "Index of the last entry known to be committed.",
             status.raft_index,
         );
         text.one(
             "etcd_server_proposals_applied_total",
-            "The last entry that it has applied.",
+            "Index of the last applied entry.",
             status.raft_applied_index,
         );
         text.one(
             "etcd_server_proposals_pending",
-            "Its writes that are under way.",
+            "Writes in progress on this member.",
             shared.pending_proposals(),
         );
-        let help = "Its writes that were not answered in time, or found no leader.";
+        let help = "Writes on this member that timed out or found no leader.";
         text.one("etcd_server_proposals_failed_total", help, shared.failed_proposals.load(Relaxed));
         text.one(
             "etcd_mvcc_db_total_size_in_bytes",
-            "What the file of the state takes of the disk.",
+            "Disk space allocated to the database file.",
             status.db_size,
         );
         text.one(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "The part of that which holds rows.",
+            "Space in the database file that holds data.",
             status.db_size_in_use,
         );
         let of_disk = node.spare_bytes().map(|spare| spare + status.db_size.unsigned_abs());
-        let help = "The quota. Without one, the size at which the file would fill the disk.";
+        let help = "The quota or, without one, the size at which the database file would fill the disk.";
         text.family(
             "etcd_server_quota_backend_bytes",
             help,
@@ -135,26 +139,26 @@ impl Server {
         );
         text.one(
             "raft_meta_quota_used_bytes",
-            "What the stored versions weigh. The quota counts this.",
+            "Size of the stored key versions, which counts against the quota.",
             head.used_bytes,
         );
-        text.one("etcd_debugging_mvcc_current_revision", "The last revision.", head.revision);
+        text.one("etcd_debugging_mvcc_current_revision", "The current revision.", head.revision);
         text.one(
             "etcd_debugging_mvcc_compact_revision",
             "The oldest revision that can be read.",
             head.compacted.max(0),
         );
-        text.one("etcd_debugging_mvcc_watcher_total", "The watchers on this member.", watchers);
+        text.one("etcd_debugging_mvcc_watcher_total", "Watchers on this member.", watchers);
         text.one(
             "etcd_debugging_mvcc_slow_watcher_total",
-            "Those that wait for a scan or for their client.",
+            "Watchers waiting for a history scan or for their client.",
             slow_watchers,
         );
-        text.one("raft_meta_leases", "The leases of the cluster.", leases);
-        let help = "How long the syncs of the log took.";
+        text.one("raft_meta_leases", "Leases in the cluster.", leases);
+        let help = "Duration of log syncs.";
         text.histograms("etcd_disk_wal_fsync_duration_seconds", help, node.sync_times().map(unlabelled));
         let folds = shared.fold_times.get().map(|times| unlabelled(TimeCounts::from(&**times)));
-        let help = "How long it took to move the last writes into the file of the state.";
+        let help = "Duration of flushes of recent writes to the database file.";
         text.histograms("etcd_disk_backend_commit_duration_seconds", help, folds);
     }
 
@@ -173,10 +177,10 @@ impl Server {
         };
         text.family(
             "etcd_network_peer_sent_bytes_total",
-            "The bytes of messages to a member.",
+            "Message bytes sent to each peer.",
             in_all_lanes(|lane| lane.bytes),
         );
-        let help = "Connections to a member that broke, or could not be opened.";
+        let help = "Connections to each peer that broke or could not be opened.";
         text.family(
             "etcd_network_peer_sent_failures_total",
             help,
@@ -184,10 +188,10 @@ impl Server {
         );
         text.one(
             "etcd_network_peer_received_bytes_total",
-            "The bytes of messages from all members.",
+            "Message bytes received from all peers.",
             traffic.received_bytes(),
         );
-        let help = "How long a member took to answer heartbeats, and the questions of elections and reads.";
+        let help = "Round-trip time of heartbeats, vote requests and read requests to each peer.";
         text.histograms(
             "etcd_network_peer_round_trip_time_seconds",
             help,
@@ -207,11 +211,7 @@ impl Server {
             })
         };
         let each = |count: fn(&Counts) -> u64| methods().map(move |(labels, counts)| (labels, count(counts)));
-        text.family(
-            "grpc_server_started_total",
-            "The calls that have begun.",
-            each(|it| it.started.load(Relaxed)),
-        );
+        text.family("grpc_server_started_total", "RPCs started.", each(|it| it.started.load(Relaxed)));
         // A rate misses the first failure unless its counter was there before.
         let handled = methods().flat_map(|(labels, counts)| {
             CODES
@@ -219,31 +219,31 @@ impl Server {
                 .zip(&counts.handled)
                 .map(move |(code, count)| (format!(r#"grpc_code="{code}",{labels}"#), count.load(Relaxed)))
         });
-        text.family("grpc_server_handled_total", "The calls that have ended, by their code.", handled);
+        text.family("grpc_server_handled_total", "RPCs completed, by status code.", handled);
         text.family(
             "grpc_server_msg_received_total",
-            "The messages of clients.",
+            "Messages received from clients.",
             each(|it| it.received.load(Relaxed)),
         );
         text.family(
             "grpc_server_msg_sent_total",
-            "The messages to clients.",
+            "Messages sent to clients.",
             each(|it| it.sent.load(Relaxed)),
         );
         let used = methods().filter(|(_, counts)| counts.started.load(Relaxed) > 0);
         text.histograms(
             "grpc_server_handling_seconds",
-            "How long calls took.",
+            "Duration of RPCs.",
             used.map(|(labels, it)| (labels, (&it.times).into())),
         );
         text.one(
             "etcd_network_client_grpc_received_bytes_total",
-            "The bytes of requests.",
+            "Request bytes received from clients.",
             calls.received_bytes.load(Relaxed),
         );
         text.one(
             "etcd_network_client_grpc_sent_bytes_total",
-            "The bytes of answers in gRPC's form.",
+            "Response bytes sent to gRPC clients.",
             calls.sent_bytes.load(Relaxed),
         );
     }
@@ -276,23 +276,27 @@ fn show_process(text: &mut Text) {
     };
     let sum = |one: Option<f64>, other: Option<f64>| Some(one? + other?);
     for (name, help, value) in [
-        ("process_cpu_seconds_total", "Its time on processors.", sum(seconds(14), seconds(15))),
+        ("process_cpu_seconds_total", "User and system CPU time.", sum(seconds(14), seconds(15))),
         (
             "process_start_time_seconds",
-            "When it began, since 1970.",
+            "Start time of the process, in seconds since the Unix epoch.",
             sum(after(&read("/proc/stat"), "btime"), seconds(22)),
         ),
         (
             "process_resident_memory_bytes",
-            "Its memory that is in RAM.",
+            "Resident memory size.",
             after(&status, "VmRSS:").map(|kib| kib * 1_024.0),
         ),
         (
             "process_open_fds",
-            "Its open files.",
+            "Open file descriptors.",
             std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64),
         ),
-        ("process_max_fds", "The limit on those.", after(&read("/proc/self/limits"), "Max open files")),
+        (
+            "process_max_fds",
+            "Limit on open file descriptors.",
+            after(&read("/proc/self/limits"), "Max open files"),
+        ),
     ] {
         text.family(name, help, value.map(unlabelled));
     }

@@ -135,7 +135,7 @@ impl Server {
     /// for its turn, so that clients leave room in the log's budget for renewals.
     async fn write(&self, action: Action) -> Result<Outcome, Error> {
         let Shared { waiting_room, writing_room, env, .. } = &*self.shared;
-        let busy = || Error::TOO_MANY_REQUESTS.because("too many writes are under way on this member");
+        let busy = || Error::TOO_MANY_REQUESTS.because("too many writes are in progress on this member");
         let bytes = action.encoded_len();
         let weight = u32::try_from(bytes + BYTES_PER_WRITE).map_err(|_| Error::TOO_LARGE)?;
         let _waits = waiting_room.try_acquire_many(weight).map_err(|_| busy())?;
@@ -146,7 +146,7 @@ impl Server {
             && command.is_held_to_quota()
             && self.has_used_up_quota().await
         {
-            return Err(Error::NO_SPACE.because("this member's --quota-backend-bytes is used up"));
+            return Err(Error::NO_SPACE.because("this member has reached its --quota-backend-bytes"));
         }
         self.write_with_others(command, bytes).await
     }
@@ -190,7 +190,7 @@ impl Server {
     /// has caught up once.
     async fn caught_up(&self) -> Result<(), Error> {
         let waited = self.shared.env.timeout(PATIENCE, self.shared.until(|now| now.is_announced)).await;
-        waited.map_err(|_| Error::NO_LEADER.because("this member has not caught up since its start"))
+        waited.map_err(|_| Error::NO_LEADER.because("this member has not caught up since it started"))
     }
 
     /// For calls that must also be answered without a leader. They wait only if the state may lack a change of the accounts.
@@ -232,8 +232,9 @@ impl Server {
     fn check_is_led(&self) -> Result<(), Error> {
         self.check_leader()?;
         match self.shared.state().is_stuck {
-            true => Err(Error::NO_LEADER
-                .because("this member is stuck: it applies nothing of what its cluster commits")),
+            true => {
+                Err(Error::NO_LEADER.because("this member is stuck: it is not applying committed entries"))
+            }
             false => Ok(()),
         }
     }
@@ -244,7 +245,8 @@ impl Server {
         const WRAPPING_BYTES: usize = 20;
         let (bytes, limit) = (request.encoded_len() + WRAPPING_BYTES, self.shared.settings.max_request_bytes);
         if bytes > limit {
-            Err(Error::TOO_LARGE.because(format!("it has {bytes} bytes, and --max-request-bytes is {limit}")))
+            Err(Error::TOO_LARGE
+                .because(format!("it is {bytes} bytes long, but --max-request-bytes is {limit}")))
         } else {
             Ok(())
         }

@@ -119,7 +119,8 @@ async fn not_served(request: Request) -> Response {
     } else if path.ends_with("/maintenance/downgrade") {
         gateway::refusal(error(Code::Unimplemented))
     } else if path.starts_with("/node/") {
-        let message = "this is raft-meta's port for clients: its commands and its page use the port for peers, usually 2380";
+        let message =
+            "this is raft-meta's client port: its commands and status page use the peer port, usually 2380";
         let body = serde_json::json!({"code": "not_found", "message": message}).to_string();
         (StatusCode::NOT_FOUND, [(CONTENT_TYPE, "application/json")], body).into_response()
     } else {
@@ -159,10 +160,10 @@ pub(crate) async fn serve_entrance(
             }
             (accepted, _) => {
                 let reason =
-                    accepted.err().map_or("there are too many".to_owned(), |error| error.to_string());
+                    accepted.err().map_or("too many connections".to_owned(), |error| error.to_string());
                 tracing::warn!(
                     reason,
-                    "a client's connection is refused: raise the limit on open files, or close connections"
+                    "refused a client connection: raise the open file limit, or close some connections"
                 );
                 env.sleep(Duration::from_millis(100)).await;
             }
@@ -191,7 +192,7 @@ async fn serve_connection(
     match env.timeout(SILENT_FOR, tls.accept(Box::new(socket))).await {
         Ok(Ok((stream, common_name))) => serve_http(&server, stream, common_name, routes).await,
         Ok(Err(Some(reason))) => {
-            tracing::warn!(?client, reason, "the handshake of TLS with a client has failed");
+            tracing::warn!(?client, reason, "TLS handshake with a client failed");
         }
         // A probe that only connects is no client.
         _ => {}

@@ -46,7 +46,8 @@ impl Server {
         if origin.app_version() < SAVES_DATABASES {
             drop(held);
             tracing::info!(
-                "this snapshot has the old form, which etcd cannot read, until `raft-meta raise-version --app`"
+                "saving a snapshot in the old format, which etcd cannot read: run `raft-meta raise-version \
+                 --app` to switch to etcd's format"
             );
             return Ok(sealed(self.backup_of_library().await?));
         }
@@ -79,7 +80,10 @@ impl Server {
                     let end = *end.get_or_insert(env.now() + RAISES_FOR);
                     let Err(error) = self.node.raise_app_version(Some(APP_VERSION)).await else { return };
                     if env.now() >= end {
-                        return tracing::info!(%error, "snapshots have the old form until `raft-meta raise-version --app`");
+                        return tracing::info!(
+                            %error,
+                            "snapshots use the old format until you run `raft-meta raise-version --app`"
+                        );
                     }
                 }
                 // There is no leader yet.

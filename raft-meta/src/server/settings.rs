@@ -92,7 +92,7 @@ impl FromStr for Url {
             Some((Some(scheme @ ("http" | "https")), Some(host), Some(port), "/")) if !host.is_empty() => {
                 Ok(Self { is_tls: scheme == "https", address: format!("{host}:{port}") })
             }
-            _ => Err("give a URL such as http://127.0.0.1:2379".to_owned()),
+            _ => Err("expected a URL such as http://127.0.0.1:2379".to_owned()),
         }
     }
 }

@@ -108,9 +108,10 @@ impl Awaited<'_> {
         self.has_failed =
             answer.is_none() && written.as_ref().is_err_and(|error| error.code().effect() != Effect::Refused);
         answer.unwrap_or_else(|| match written {
-            Ok(()) => {
-                Err(Error::TIMED_OUT.because("the write took effect, but this member got it in a snapshot"))
-            }
+            Ok(()) => Err(Error::TIMED_OUT.because(
+                "the write took effect, but its response is unavailable because this member received it in a \
+                 snapshot",
+            )),
             Err(error) => Err(error.into()),
         })
     }

@@ -138,7 +138,7 @@ impl Server {
         let reserved = self.shared.env.timeout(PATIENCE, self.shared.turns.answers.acquire_many(units)).await;
         let busy = || {
             Error::TOO_MANY_REQUESTS
-                .because("too many writes with large answers are under way on this member")
+                .because("too many writes with large responses are in progress on this member")
         };
         reserved.ok().and_then(Result::ok).map(Some).ok_or_else(busy)
     }

@@ -14,8 +14,9 @@ const LOG_STUCK_AFTER: Duration = Duration::from_secs(3);
 /// The same if its log has it all. One large deletion may take long, and on all members at once.
 const STATE_STUCK_AFTER: Duration = Duration::from_secs(20);
 const QUOTA_LOGGED_EVERY: Duration = Duration::from_secs(60);
-pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and grants are refused. Run `etcdctl compact REVISION`, delete keys \
-    before if need be, or raise --quota-backend-bytes on all members";
+pub(super) const QUOTA_ADVICE: &str = "the quota is used up, so puts and lease grants are refused. Run \
+    `etcdctl compact REVISION`, deleting keys first if necessary, or raise --quota-backend-bytes on all \
+    members";
 
 impl Server {
     pub(super) async fn keep_up(&self) {
@@ -65,9 +66,9 @@ impl Server {
                     applied,
                     flushed,
                     committed,
-                    "this member is stuck: it ends the streams that have asked for a leader"
+                    "this member is stuck: closing the streams that require a leader"
                 ),
-                false => tracing::info!("this member applies entries again"),
+                false => tracing::info!("this member is applying entries again"),
             }
         }
     }
@@ -87,7 +88,7 @@ impl Server {
                 *logged = Some(now);
             }
             (false, Some(_)) => {
-                tracing::info!(used_bytes, quota_bytes, "the quota has room again");
+                tracing::info!(used_bytes, quota_bytes, "usage is below the quota again");
                 *logged = None;
             }
             (false, None) => {}

@@ -247,7 +247,7 @@ impl Stream {
         let (compact_revision, cancel_reason) = match gap {
             Gap::Compacted(revision) => (revision, String::new()),
             Gap::TooLarge(revision) => {
-                (revision + 1, format!("the events of revision {revision} take more than --max-answer-bytes"))
+                (revision + 1, format!("the events of revision {revision} exceed --max-answer-bytes"))
             }
         };
         self.send(WatchResponse { canceled: true, compact_revision, cancel_reason, ..self.message(id, 0) });

@@ -37,11 +37,11 @@ pub(super) struct Elements<'a, R> {
 }
 
 fn damaged(what: &str) -> StateError {
-    StateError::new(format!("its database is damaged: {what}"))
+    StateError::new(format!("its database is corrupt: {what}"))
 }
 
 fn field<const BYTES: usize>(bytes: &[u8], at: usize) -> Result<[u8; BYTES], StateError> {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().ok_or_else(|| damaged("a page ends too early"))
+    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().ok_or_else(|| damaged("a page is truncated"))
 }
 
 fn length_at(bytes: &[u8], at: usize) -> Result<usize, StateError> {
@@ -94,14 +94,14 @@ impl<R: Read + Seek> Bolt<R> {
         let Meta { page_bytes, root, pages, .. } =
             if second.transaction > first.transaction { second } else { first };
         if page_bytes < 128 || pages.checked_mul(page_bytes).is_none_or(|needed| needed > bytes) {
-            return Err(damaged("it has fewer pages than it says"));
+            return Err(damaged("it has fewer pages than its header states"));
         }
         Ok(Self { file, page_bytes, pages, root })
     }
 
     /// The page `id` with those that continue it, and how many they are together.
     fn page(&mut self, id: u64) -> Result<(Bytes, u64), StateError> {
-        let outside = || damaged("it names a page that it does not have");
+        let outside = || damaged("it refers to a page that does not exist");
         let (mut page, left) = (vec![0; HEAD_BYTES], self.pages.checked_sub(id).filter(|left| *left > 0));
         let left = left.ok_or_else(outside)?;
         self.file.seek(SeekFrom::Start(id * self.page_bytes))?;
@@ -138,7 +138,7 @@ impl<R: Read + Seek> Elements<'_, R> {
         while let Some((page, number)) = self.path.pop() {
             let (kind, count) = (u16::from_le_bytes(field(&page, 8)?), u16::from_le_bytes(field(&page, 10)?));
             if kind != BRANCH && kind != LEAF || self.path.len() > MOST_DEPTH {
-                return Err(damaged("a page is no part of a tree"));
+                return Err(damaged("a page is not a valid tree node"));
             }
             if number == usize::from(count) {
                 continue;
@@ -147,8 +147,10 @@ impl<R: Read + Seek> Elements<'_, R> {
             let at = HEAD_BYTES + number * ELEMENT_BYTES;
             if kind == BRANCH {
                 let (child, pages) = self.bolt.page(u64::from_le_bytes(field(&page, at + 8)?))?;
-                self.pages_left =
-                    self.pages_left.checked_sub(pages).ok_or_else(|| damaged("its pages form no tree"))?;
+                self.pages_left = self
+                    .pages_left
+                    .checked_sub(pages)
+                    .ok_or_else(|| damaged("its pages do not form a tree"))?;
                 self.path.push((child, 0));
                 continue;
             }
@@ -157,7 +159,7 @@ impl<R: Read + Seek> Elements<'_, R> {
             let value = key + length_at(&page, at + 8)?;
             let end = value + length_at(&page, at + 12)?;
             if end > page.len() {
-                return Err(damaged("a value ends behind its page"));
+                return Err(damaged("a value extends past the end of its page"));
             }
             let (key, value) = (page.slice(key..value), page.slice(value..end));
             if self.last_key.replace(key.clone()).is_some_and(|last| last >= key) {

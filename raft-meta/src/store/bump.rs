@@ -47,7 +47,7 @@ impl Bump {
         let path = self.0.join(FILE);
         let unusable = |cause: String| {
             StateError::new(format!(
-                "{} must say by how much the revision is raised: {cause}",
+                "{} must contain the amount to raise the revision by: {cause}",
                 path.display()
             ))
         };
@@ -56,7 +56,7 @@ impl Bump {
             Err(error) => Err(unusable(error.to_string())),
             Ok(text) => match text.trim().parse() {
                 Ok(by @ 1..) => Ok(Some(by)),
-                _ => Err(unusable("it has no positive number".to_owned())),
+                _ => Err(unusable("its content is not a positive number".to_owned())),
             },
         }
     }

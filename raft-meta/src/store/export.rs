@@ -60,7 +60,7 @@ impl Export {
         let (ended, written) = (self.advance(view)?, self.writer.take());
         match (self.shape, ended) {
             (Some(first), Some(second)) if first != second => {
-                Err(StateError::new("two passes over one view have found different rows"))
+                Err(StateError::new("two passes over the same view found different rows"))
             }
             (Some(_), _) => Ok(written),
             (None, None) => Ok(Vec::new()),

@@ -52,11 +52,11 @@ pub(super) fn copy_database(file: &Path, tables: &mut Tables) -> Result<Vec<(Vec
         _ => Ok(Content::Role(unseal(&[&[kind], name], row)?).into()),
     })?;
     let head = rows::<()>(&view, "head", |(), row| Ok(Content::Head(unseal(&[], row)?).into()))?.next();
-    let head = head.unwrap_or_else(|| Err(StateError::damaged("the row with the revision is gone")));
+    let head = head.unwrap_or_else(|| Err(StateError::damaged("the row that holds the revision is missing")));
     let used_bytes = restore(tables, &mut events.chain(leases).chain(members).chain(accounts).chain([head]))?;
     // redb gives a damaged page a new checksum when it writes to it.
     if used_bytes != Head::read(tables)?.used_bytes {
-        return Err(StateError::damaged("its events do not weigh what it has counted"));
+        return Err(StateError::damaged("the size of its events does not match the recorded total"));
     }
     let records = view.open_table(TableDefinition::<&[u8], &[u8]>::new("records")).map_err(failed)?;
     let records = records.range_owned(..).map_err(failed)?;

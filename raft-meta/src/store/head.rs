@@ -63,7 +63,7 @@ impl Head {
         match self.format {
             FORMAT | FORMAT_WITH_ACCOUNTS => Ok(self),
             format => Err(StateError::new(format!(
-                "a later release of raft-meta has written this state, in format {format}"
+                "this state was written by a later release of raft-meta, in format {format}"
             ))),
         }
     }
@@ -86,7 +86,7 @@ impl Head {
     pub(super) fn raise_revision(&mut self, by: i64) -> Result<(), StateError> {
         let raised = self.revision.saturating_add(by);
         if raised > i64::MAX / 2 {
-            return Err(StateError::new(format!("the revision {} cannot be raised so far", self.revision)));
+            return Err(StateError::new(format!("revision {} cannot be raised that far", self.revision)));
         }
         self.revision = raised;
         self.compact(raised);

@@ -47,7 +47,7 @@ pub struct Imported {
 }
 
 fn wrong(what: &str) -> StateError {
-    StateError::new(format!("it is not as etcd 3 writes it: {what}"))
+    StateError::new(format!("it is not a valid etcd v3 database: {what}"))
 }
 
 fn number(bytes: &[u8]) -> Result<i64, StateError> {
@@ -64,7 +64,7 @@ fn event(name: &[u8], value: Bytes) -> Result<(Place, KeyValue), StateError> {
         [b'_', position @ ..] if position.len() == 8 && kv.mod_revision == revision && kv.version > 0 => {
             (position, kv)
         }
-        _ => return Err(wrong("a version of a key does not fit its revision")),
+        _ => return Err(wrong("a key version does not match its revision")),
     };
     let position = u32::try_from(number(position)?).ok().filter(|position| *position < u32::MAX);
     Ok(((revision, position.ok_or_else(|| wrong("a revision has too many events"))?), kv))

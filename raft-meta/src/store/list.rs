@@ -128,7 +128,9 @@ impl View {
             Ok(bytes < PIECE_BYTES)
         })?;
         let (Some(last), Some(keys)) = (kvs.last(), rest.keys.checked_sub(kvs.len() as u64)) else {
-            return Err(Error::COMPACTED.because("a compaction has overtaken this answer").into());
+            return Err(Error::COMPACTED
+                .because("the revision was compacted while this response was being sent")
+                .into());
         };
         request.key = after(&last.key);
         Ok((kvs, (keys > 0).then(|| Rest { keys, bytes: rest.bytes.saturating_sub(bytes), ..rest })))

@@ -48,7 +48,7 @@ impl From<Content> for Row {
 }
 
 fn later() -> StateError {
-    StateError::new("a later release of raft-meta has written this snapshot")
+    StateError::new("this snapshot was written by a later release of raft-meta")
 }
 
 pub(crate) fn write_rows(

@@ -144,7 +144,7 @@ impl<'a> Keyspace<'a> {
 
     /// An event that must be there.
     fn stored(self, place: Place) -> Result<Stored, StateError> {
-        self.follow(Some(place))?.ok_or_else(|| StateError::new(format!("the event at {place:?} is gone")))
+        self.follow(Some(place))?.ok_or_else(|| StateError::new(format!("the event at {place:?} is missing")))
     }
 
     pub(super) fn load(self, version: &Version) -> Result<KeyValue, StateError> {

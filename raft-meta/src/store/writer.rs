@@ -98,7 +98,7 @@ impl<'a> Writer<'a> {
 
     fn carry_out(&mut self, index: u64, command: &Command, is_awaited: bool) -> Result<Outcome, Fault> {
         let later =
-            || StateError::new("a later release of raft-meta has written this command: upgrade this node");
+            || StateError::new("this command was written by a later release of raft-meta: upgrade this node");
         let (action, mut outcome) = (command.action.as_ref().ok_or_else(later)?, Outcome::default());
         if command.process != 0 {
             self.check_rights(action, command.caller.as_ref())?;
@@ -352,7 +352,7 @@ impl<'a> Writer<'a> {
             let last = self.keys().last(&key)?.filter(|last| last.lease == id);
             self.add_deletion(
                 key,
-                last.ok_or_else(|| StateError::new("a lease has a key that does not name it"))?,
+                last.ok_or_else(|| StateError::new("a lease lists a key that is not attached to it"))?,
             )?;
         }
         self.end_revision();

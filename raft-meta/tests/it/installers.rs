@@ -36,7 +36,7 @@ fn a_member_starts_from_etcds_file_among_an_installers_files_with_a_slow_timing_
     socket.read_to_string(&mut answer).unwrap();
     assert!(answer.contains("etcdserver"), "{answer}");
     let elsewhere = processes.run(&format!("status --endpoints {client}"));
-    assert!(String::from_utf8_lossy(&elsewhere.stderr).contains("port for peers"), "{elsewhere:?}");
+    assert!(String::from_utf8_lossy(&elsewhere.stderr).contains("use the peer port"), "{elsewhere:?}");
 }
 
 #[test]
@@ -74,7 +74,11 @@ fn members_make_their_own_certificates_and_say_what_those_are_worth() {
     }
     (0..2).for_each(|member| processes.wait_for(member));
     let log = processes.nodes.log(0);
-    assert!(log.contains("--auto-tls: no CA") && log.contains("--peer-auto-tls: members encrypt"), "{log}");
+    assert!(
+        log.contains("--auto-tls: the certificate is self-signed")
+            && log.contains("--peer-auto-tls: peer traffic is encrypted"),
+        "{log}"
+    );
     let status = processes.ok("status --tls-cert m0.etcd/fixtures/peer/cert.pem --tls-key m0.etcd/fixtures/peer/key.pem --tls-trust-anyone");
     assert!(status.contains("leader") && status.contains("follower"), "{status}");
 }
@@ -103,7 +107,9 @@ async fn after_an_import_the_other_members_join_with_their_old_flags_once_they_a
     processes.launch(0, &[]);
     processes.launch(1, &[]);
     processes.wait_for(0);
-    eventually("the advice", || processes.nodes.log(1).contains("joins it when it is added").then_some(()));
+    eventually("the advice", || {
+        processes.nodes.log(1).contains("will join it once you add it").then_some(())
+    });
     let root = processes.client(0, Form::Grpc).logged_in("root").await;
     for member in [1, 2] {
         root.ok(

@@ -97,17 +97,17 @@ fn a_cut_damaged_or_foreign_file_is_refused_and_nothing_is_written() {
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
     for (command, bytes, words) in [
-        ("import", whole[..whole.len() - 512].to_vec(), "does not end with its checksum"),
-        ("import", database.to_vec(), "the file `db` of a member"),
-        ("import", flipped, "does not end with its checksum"),
-        ("import", sealed(&database[..16_384]), "fewer pages than it says"),
+        ("import", whole[..whole.len() - 512].to_vec(), "does not end with a valid checksum"),
+        ("import", database.to_vec(), "a member's `db` file"),
+        ("import", flipped, "does not end with a valid checksum"),
+        ("import", sealed(&database[..16_384]), "fewer pages than its header states"),
         (
             "import",
             sealed(&[&database[..8_192], &vec![0; database.len() - 8_192]].concat()),
-            "its database is damaged",
+            "its database is corrupt",
         ),
-        ("import", sealed(&[7; 512]), "no file of `etcdctl snapshot save`"),
-        ("import", Vec::new(), "no file of `etcdctl snapshot save`"),
+        ("import", sealed(&[7; 512]), "not an etcd-format snapshot"),
+        ("import", Vec::new(), "not an etcd-format snapshot"),
         ("restore", whole.clone(), "use `raft-meta import`"),
     ] {
         std::fs::write(dir.join("etcd.db"), bytes).unwrap();
@@ -309,7 +309,7 @@ async fn a_member_begins_and_an_import_writes_among_the_files_of_others() {
     let root = start_from(&mut processes, "import etcd.db").logged_in("root").await;
     assert_eq!(root.get("a").await, "new");
     assert!(are_untouched(&dir.join("new"), &files));
-    assert!(processes.nodes.log(0).contains("also has the data of etcd"));
+    assert!(processes.nodes.log(0).contains("still contains etcd's data"));
     // The file is not even looked for.
     for command in ["import", "restore"] {
         let output = processes.run(&format!("{command} missing --data new --id 1 --address 127.0.0.1:1"));
@@ -329,7 +329,7 @@ fn no_member_serves_an_import_after_etcd_has_run_again() {
         std::fs::write(dir.join("member/snap/db"), "a later commit").unwrap();
         processes.launch(0, &["--data-dir=new"]);
         assert_eq!(processes.nodes.wait_for_end(0).code(), Some(1));
-        assert!(processes.nodes.log(0).contains("etcd has written into member/ since"));
+        assert!(processes.nodes.log(0).contains("etcd has since written to member/"));
         std::fs::remove_dir_all(dir.join("member")).unwrap();
         processes.launch(0, &["--data-dir=new"]);
         processes.wait_for(0);
@@ -392,7 +392,7 @@ async fn a_cluster_whose_members_were_restarted_while_it_formed_saves_a_database
 #[test]
 fn no_member_begins_beside_data_that_it_would_ignore() {
     for (file, words) in [
-        ("member/snap/db", "is a directory of etcd"),
+        ("member/snap/db", "is an etcd data directory"),
         ("log/1", "remains of a store"),
         ("fenced-states", "remains of a store"),
         ("twin", "remains of a store"),

@@ -70,5 +70,5 @@ fn advice_names_only_flags_that_members_have() {
     }
     assert!(!processes.ok("--help").contains("require-token"));
     let said = refusal(&processes, "require-token", 1);
-    assert!(said.contains("no token") && said.contains("--peer-cert-file"), "{said}");
+    assert!(said.contains("do not use a token") && said.contains("--peer-cert-file"), "{said}");
 }

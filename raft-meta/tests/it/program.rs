@@ -67,16 +67,16 @@ fn a_directory_of_etcd_and_a_certificate_without_https_are_refused_and_nothing_i
     let processes = Processes::new(RAFT_META, 1);
     std::fs::create_dir_all(processes.nodes.dir().join("default.etcd/member/wal")).unwrap();
     for (line, code, words) in [
-        ("--name default", 1, "is a directory of etcd"),
+        ("--name default", 1, "is an etcd data directory"),
         (
             "--name b --listen-client-urls http://127.0.0.1:0 --initial-cluster a=http://a:1",
             2,
-            "does not have this member",
+            "does not list this member",
         ),
         (
             "--name b --listen-client-urls http://127.0.0.1:0 --initial-cluster b=http://a:1 --initial-advertise-peer-urls http://b:1",
             2,
-            "says http://b:1",
+            "--initial-advertise-peer-urls is http://b:1",
         ),
         ("--cert-file c", 2, "--cert-file would protect nothing"),
     ] {
@@ -186,7 +186,7 @@ async fn a_member_that_has_lost_its_directory_and_is_removed_comes_back_only_whe
     let joining = ["--data-dir=new", "--initial-cluster-state=existing"];
     processes.launch(2, &joining);
     assert_eq!(processes.nodes.wait_for_end(2).code(), Some(1));
-    assert!(processes.nodes.log(2).contains("has joined with another directory"));
+    assert!(processes.nodes.log(2).contains("already joined with a different data directory"));
     eventually("the removal", || {
         processes.run(&format!("member remove {old}")).status.success().then_some(())
     });

@@ -42,13 +42,13 @@ fn self_signed_at(
         return Ok((cert, key));
     }
     let (new_cert, new_key) = make(hosts, years, now)
-        .map_err(|error| format!("no certificate can be made for {hosts:?}: {error}"))?;
+        .map_err(|error| format!("cannot generate a certificate for {hosts:?}: {error}"))?;
     let stored = fs::create_dir_all(directory, 0o700)
         .and_then(|()| replace(&key, &new_key))
         .and_then(|()| replace(&cert, &new_cert))
         .and_then(|()| fs::sync_dir(directory));
-    stored.map_err(|error| format!("no certificate can be written to {}: {error}", directory.display()))?;
-    tracing::info!(file = %cert.display(), "made a self-signed certificate");
+    stored.map_err(|error| format!("cannot write a certificate to {}: {error}", directory.display()))?;
+    tracing::info!(file = %cert.display(), "generated a self-signed certificate");
     Ok((cert, key))
 }
 
