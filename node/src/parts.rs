@@ -1,6 +1,6 @@
-//! For a node with a log store, a state machine, a network or a clock of your own.
+//! Run a node with a custom log store, state machine, transport or clock.
 //!
-//! [`Node`](crate::Node) is built on [`RaftNode`], which runs a node with any log store, state machine, network and clock:
+//! [`Node`](crate::Node) is built on [`RaftNode`], which works with any implementation of these parts:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -20,7 +20,7 @@
 //!     }
 //! }
 //!
-//! /// `identity` is the author's own: see `IdentityStore`.
+//! /// You provide `identity`; see `IdentityStore`.
 //! async fn run(identity: Arc<dyn IdentityStore<Types>>) -> Result<(), Box<dyn std::error::Error>> {
 //!     let machine = MemStateMachine::<Types, Sum>::new();
 //!     let state = machine.reader();
@@ -35,10 +35,10 @@
 //! }
 //! ```
 //!
-//! [`Node::builder_on`](crate::Node::builder_on) runs an [`App`](crate::App) on other stores. Every builder takes a
-//! [`network`](crate::NodeBuilder::network), an [`env`](crate::NodeBuilder::env) and a [`listener`](crate::NodeBuilder::listener).
-//! Node ids are `u64`, and a node is described by its address ([`NodeTypeConfig`]). For other types, use
-//! `openraft-core`.
+//! To run an [`App`](crate::App) on custom stores, use [`Node::builder_on`](crate::Node::builder_on). Every
+//! builder also accepts a [`network`](crate::NodeBuilder::network), an [`env`](crate::NodeBuilder::env) and a
+//! [`listener`](crate::NodeBuilder::listener). Node ids are always `u64`, and a node is described by its
+//! address (see [`NodeTypeConfig`]). If you need other types, use `openraft-core` directly.
 
 pub use crate::base::requirements::{NodeNetwork, NodeTypeConfig};
 pub use crate::builder::parts::OfParts;

@@ -1,13 +1,15 @@
-//! Backups and disaster recovery. `raftctl` has a command for each case, and `docs/recovery.md` in the repository leads from the
-//! symptom to it.
+//! Backups and disaster recovery.
 //!
-//! | what is corrupt or lost | use |
+//! `raftctl` has a command for each of these cases. To find the right one from a symptom, see
+//! `docs/recovery.md` in the repository.
+//!
+//! | What is corrupt or lost | Use |
 //! |---|---|
-//! | the disk of one node | [`Node::replace_member`](crate::Node::replace_member) |
-//! | the majority of a planned group | [`Node::recover_groups`](crate::Node::recover_groups) |
-//! | the majority of the cluster | [`Survivor`], on the directory of a stopped node |
-//! | all nodes | [`Backup::restore`] |
-//! | not known yet | [`Examination`], which changes nothing |
+//! | One node's disk | [`Node::replace_member`](crate::Node::replace_member) |
+//! | A majority of a planned group | [`Node::recover_groups`](crate::Node::recover_groups) |
+//! | A majority of the cluster | [`Survivor`], on the directory of a stopped node |
+//! | All nodes | [`Backup::restore`] |
+//! | You don't know yet | [`Examination`], which is read-only |
 
 #[cfg(feature = "sled")]
 pub use crate::cluster::discard::Discard;

@@ -1,8 +1,9 @@
-//! What a node tells of itself and of its cluster: status, health, metrics, and the answers of its admin routes.
+//! What a node reports about itself and its cluster: status, health, metrics and admin responses.
 //!
-//! Every node serves routes for monitors and operators under `/node/v1`, in JSON, to whoever reaches its port. With
-//! [`tls`](crate::NodeBuilder::tls), the client needs a certificate, and with a [`token`](crate::NodeBuilder::token) the token.
-//! Both may have a [`Role`](crate::Role). `docs/routes.md` in the repository lists all routes. Every error is an `AdminError`.
+//! Every node serves JSON routes for monitoring and administration under `/node/v1`. By default they are open
+//! to anyone who can reach the port. With [`tls`](crate::NodeBuilder::tls) a client needs a certificate, and
+//! with a [`token`](crate::NodeBuilder::token) it needs the token; either can carry a [`Role`](crate::Role).
+//! Every error response is an `AdminError`. The routes are listed in `docs/routes.md` in the repository.
 
 pub use crate::base::status::{DiskStatus, FoundNode, MemberStatus, NodeStatus, TransferStatus, Verdict};
 pub use crate::cluster::inventory::health::GroupsHealth;

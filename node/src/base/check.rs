@@ -81,8 +81,7 @@ pub(crate) fn unused(
 ) -> Option<String> {
     if !join.is_empty() {
         return Some(
-            "ignoring the join addresses, because the directory already belongs to a cluster"
-                .to_owned(),
+            "ignoring the join addresses, because the directory already belongs to a cluster".to_owned(),
         );
     }
     let differs = |(id, node): (&u64, &BasicNode)| match membership.nodes().get(id) {
@@ -109,12 +108,13 @@ pub(crate) fn ignored(
     is_learner: bool,
 ) -> impl Iterator<Item = String> + use<> {
     let address = advertised.filter(|address| *address != listed.addr).map(|address| {
-        format!("ignoring the advertised address {address}, because the list of nodes has this node at \
-             {listed}. Correct the list, or have the node join instead")
+        format!(
+            "ignoring the advertised address {address}, because the list of nodes has this node at \
+             {listed}. Correct the list, or have the node join instead"
+        )
     });
-    let learner =
-        "ignoring the learner setting, because all listed nodes are voters: remove this node from the list \
-         and have it join instead";
+    let learner = "ignoring the learner setting, because all listed nodes are voters: remove this node \
+                   from the list and have it join instead";
     address.into_iter().chain(is_learner.then(|| learner.to_owned()))
 }
 

@@ -6,39 +6,40 @@ use std::path::PathBuf;
 
 use openraft_core::{Fatal, InvalidConfig};
 
-/// Why a node did not start. Nothing is left running. `Debug` prints the same text as `Display`, because an
-/// error that `main` returns is printed with `Debug`.
+/// The reason a node failed to start. After this error, nothing is left running.
+///
+/// `Debug` prints the same text as `Display`, so the error stays readable when `main` returns it.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     #[error("invalid configuration: {0}")]
     Config(#[from] InvalidConfig),
-    /// A setting of the builder is missing, or contradicts another.
+    /// A builder setting is missing, invalid, or in conflict with another.
     #[error("{0}")]
     Incomplete(String),
-    /// The directory cannot be used.
+    /// The data directory cannot be used.
     #[error("{reason}")]
     Directory {
-        /// Which.
+        /// The path of the directory.
         dir: PathBuf,
-        /// Which it is, why it cannot be used, and what to do.
+        /// A message that names the directory, the problem and what to do.
         reason: String,
     },
-    /// The address cannot be listened on.
+    /// The node cannot listen on an address.
     #[error("cannot listen on {address}: {source}; {}", listen_remedy(source))]
     Listen {
-        /// Which.
+        /// The address that the node tried to listen on.
         address: String,
-        /// The cause.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The node cannot be started with the data in its directory.
+    /// The node cannot start from the data in its directory.
     #[error("node {id} cannot start: {reason}")]
     Node {
-        /// Which.
+        /// The id of the node.
         id: u64,
-        /// Why, and what to do.
+        /// A message that explains the problem and what to do.
         reason: String,
     },
 }
@@ -75,19 +76,19 @@ fn listen_remedy(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// Why a node will never be ready.
+/// The reason a node will never become ready.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadyError {
-    /// The node is in no cluster, and cannot change that by itself: it was removed, its
-    /// [`join`](crate::NodeBuilder::join) was refused, or its directory belongs to another cluster. It keeps
-    /// running. Stop it, remove the cause, and start it again.
+    /// The node is not in a cluster and cannot fix that automatically: it was removed, its
+    /// [`join`](crate::NodeBuilder::join) was refused, or its directory belongs to another cluster. The node
+    /// keeps running. Stop it, fix the cause, and restart it.
     #[error("this node is not a member of its cluster: {reason}")]
     NoMember {
-        /// Why, and what to do.
+        /// A message that explains the problem and what to do.
         reason: String,
     },
-    /// It has stopped.
+    /// The node has stopped.
     #[error(transparent)]
     Stopped(#[from] Fatal),
 }

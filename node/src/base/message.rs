@@ -201,7 +201,9 @@ impl Outcome {
     pub(crate) fn done(answer: &impl Serialize) -> Self {
         match postcard::to_stdvec(answer) {
             Ok(answer) => Self::Done(answer),
-            Err(error) => Self::Unknown(format!("it took effect, but its reply could not be encoded: {error}")),
+            Err(error) => {
+                Self::Unknown(format!("it took effect, but its reply could not be encoded: {error}"))
+            }
         }
     }
 

@@ -42,7 +42,8 @@ impl Write for ChunkWriter {
             return Ok(());
         }
         let chunk = self.held.split().freeze();
-        block_on(self.chunks.send(chunk)).map_err(|_| io::Error::other("the receiver of the snapshot has gone away"))
+        block_on(self.chunks.send(chunk))
+            .map_err(|_| io::Error::other("the receiver of the snapshot has gone away"))
     }
 }
 

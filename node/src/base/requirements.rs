@@ -8,10 +8,12 @@ use serde::de::DeserializeOwned;
 /// The group that every node has.
 pub(crate) const GROUP: u64 = 0;
 
-/// What this crate requires of an application's types, in addition to `RaftTypeConfig`: node ids are `u64`,
-/// the membership has the address of each node, and replies can be serialised, because the leader may have to
-/// send them to the node that was asked. Every type that meets this implements the trait. By default, the
-/// types of [`declare_raft_types!`](openraft_adapters::declare_raft_types) do.
+/// The bounds that this crate adds to `RaftTypeConfig`.
+///
+/// Node ids must be `u64`, and the membership must hold each node's address. Replies must be serializable,
+/// because the leader may have to send them to the node that received the write. The trait is implemented
+/// automatically for every type that meets these bounds, including the default types of
+/// [`declare_raft_types!`](openraft_adapters::declare_raft_types).
 pub trait NodeTypeConfig:
     RaftTypeConfig<NodeId = u64, Node = BasicNode, R: Serialize + DeserializeOwned>
 {
@@ -22,8 +24,8 @@ impl<C> NodeTypeConfig for C where
 {
 }
 
-/// The network of a node: it sends Raft's messages, and those to form and to join a cluster. Every type that
-/// implements these three traits implements this one.
+/// A node's transport, which carries Raft, bootstrap and join messages. It is implemented automatically for
+/// every type that implements the three supertraits.
 pub trait NodeNetwork<C: RaftTypeConfig>:
     RaftNetworkFactory<C> + FormationNetwork<C> + JoinNetwork<C>
 {

@@ -10,94 +10,96 @@ use serde_json::{Map, Value};
 /// What an application adds to its node's status.
 pub(crate) type Details = Arc<dyn Fn() -> Map<String, Value> + Send + Sync>;
 
-/// A node's own view of itself and its cluster. An index is `None` if there is no such entry yet.
+/// A node's own view of itself and its cluster. A log index is `None` if there is no such entry yet.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The node.
+    /// The id of the node.
     pub id: u64,
-    /// Its process.
+    /// The id of the node's process.
     pub pid: u32,
-    /// The library's version.
+    /// The release of this library that the node runs.
     pub version: String,
-    /// The newest version of a cluster that the library knows.
+    /// The highest cluster version that this release supports.
     #[serde(default)]
     pub known_version: Option<u16>,
-    /// The version of the cluster, once there is one: what all members may make use of.
+    /// The cluster version, which determines the features that members may use. `None` until the cluster has
+    /// one.
     #[serde(default)]
     pub cluster_version: Option<u16>,
-    /// Where peers and clients reach the node.
+    /// The address at which peers and clients reach the node.
     pub address: String,
-    /// `starting`, `forming`, `joining`, `learner`, `follower`, `pre-candidate`, `candidate`, `leader`,
-    /// `removed`, `excluded` or `stopped`.
+    /// One of `starting`, `forming`, `joining`, `learner`, `follower`, `pre-candidate`, `candidate`,
+    /// `leader`, `removed`, `excluded` or `stopped`.
     pub role: String,
-    /// The term of the vote in force.
+    /// The term of the node's current vote.
     pub term: u64,
-    /// Who leads, as far as the node knows.
+    /// The id of the leader, if this node knows one.
     pub leader: Option<u64>,
-    /// Where the leader is found.
+    /// The address of the leader.
     pub leader_address: Option<String>,
-    /// The last entry accepted, flushed or not.
+    /// The index of the last entry that this node accepted, which may not be durable yet.
     pub last_log_index: Option<u64>,
-    /// The last entry durable on this node.
+    /// The index of the last entry that is durable on this node.
     pub flushed_index: Option<u64>,
-    /// The last entry known to be committed.
+    /// The index of the last entry that this node knows to be committed.
     pub committed_index: Option<u64>,
-    /// The last entry applied here.
+    /// The index of the last entry that this node applied.
     pub applied_index: Option<u64>,
-    /// The last entry that the snapshot covers.
+    /// The index of the last entry covered by the snapshot.
     pub snapshot_index: Option<u64>,
-    /// The last entry dropped from the log.
+    /// The index of the last entry purged from the log.
     pub purged_index: Option<u64>,
-    /// The snapshots that the node sends to others or receives from them.
+    /// The snapshots that the node is currently sending or receiving.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshot_transfers: Vec<TransferStatus>,
-    /// The members of the cluster, or the listed nodes while it forms.
+    /// The members of the cluster, or the listed nodes during bootstrap.
     pub members: Vec<MemberStatus>,
-    /// The cluster's name.
+    /// The name of the cluster.
     pub cluster: String,
-    /// The cluster's id, once it is formed or joined.
+    /// The id of the cluster, once the node has bootstrapped or joined it.
     pub cluster_id: Option<String>,
-    /// The store that the node runs on.
+    /// The id of the node's store.
     pub store_id: String,
     /// The memory budget, in bytes.
     pub memory_budget_bytes: u64,
-    /// How much of it is held.
+    /// The number of bytes of the memory budget in use.
     pub memory_held_bytes: u64,
-    /// How long the node has run, in seconds.
+    /// The time since the node started, in seconds.
     pub uptime_s: u64,
-    /// How many writes the node has carried out as the leader, since it was started.
+    /// The number of writes that the node has handled as leader since it started.
     #[serde(default)]
     pub writes: u64,
-    /// How long they took together, from the proposal to the answer, in microseconds.
+    /// The total time of those writes from proposal to reply, in microseconds.
     #[serde(default)]
     pub write_time_us: u64,
-    /// Why the node last stopped leading, if it gave up its leadership itself. `docs/troubleshooting.md`
-    /// explains the causes.
+    /// Why the node last stopped leading, if it stepped down voluntarily. The causes are explained in
+    /// `docs/troubleshooting.md`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stepped_down: Option<String>,
-    /// What the node has written to its log files; `None` if its store does not tell.
+    /// Free space and log write statistics, or `None` if the store does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskStatus>,
-    /// What the node waits for, in sentences; empty when it serves.
+    /// Human-readable descriptions of what the node is waiting for. Empty when it is serving normally.
     pub waiting_for: Vec<String>,
-    /// What the application adds, beside the rest.
+    /// Fields added by the application. In JSON, they appear alongside the fields above.
     #[serde(flatten)]
     pub details: Map<String, Value>,
 }
 
-/// The disk of a node, and what the node has written to its log files since it was started.
+/// The free space on a node's disk, and statistics on its log writes since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DiskStatus {
-    /// How often it made the disk write everything (`fdatasync`).
+    /// The number of times the log was synced to disk (`fdatasync`).
     pub syncs: u64,
-    /// How many bytes it wrote.
+    /// The number of bytes written to the log files.
     pub bytes: u64,
-    /// The longest time that a sync took, in microseconds.
+    /// The duration of the slowest sync, in microseconds.
     pub longest_sync_us: u64,
-    /// How many bytes are left on the disk; 0 if it has no inodes left.
+    /// The free space on the disk in bytes, or 0 if the disk is out of inodes.
     pub free_bytes: u64,
-    /// If less is left, the node writes no snapshot, and its log grows.
+    /// The free space in bytes that the node needs to take a snapshot. With less, it takes none and its log
+    /// keeps growing.
     pub needed_bytes: u64,
 }
 
@@ -116,39 +118,39 @@ impl DiskStatus {
     }
 }
 
-/// A node of the cluster, as another one finds it.
+/// The result of asking one node of the cluster for its status.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FoundNode {
     /// The id of the node.
     pub id: u64,
-    /// Where the others reach it.
+    /// The address at which other nodes reach it.
     pub address: String,
-    /// What it says of itself.
+    /// The status that the node reported, if it responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<NodeStatus>,
-    /// Why it has no status.
+    /// The reason its status is unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// A snapshot on its way between two nodes.
+/// A snapshot transfer in progress between two nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferStatus {
-    /// The other node.
+    /// The node at the other end of the transfer.
     pub peer: String,
-    /// Whether this node sends the snapshot; otherwise it receives it.
+    /// `true` if this node is sending the snapshot, `false` if it is receiving it.
     pub sends: bool,
     /// The id of the snapshot.
     pub snapshot: String,
-    /// How many bytes were sent or have arrived.
+    /// The number of bytes sent or received so far.
     pub bytes: u64,
-    /// The length of the snapshot in bytes. 0 if it is made while it is sent.
+    /// The total size of the snapshot in bytes, or 0 if it is being generated as it is sent.
     pub length: u64,
-    /// How often the connection broke.
+    /// The number of times the connection broke.
     pub breaks: u64,
-    /// Whether the connection is broken now, and the transfer waits to continue.
+    /// Whether the connection is currently broken and the transfer is waiting to resume.
     pub broken: bool,
-    /// How many seconds ago the transfer began.
+    /// The time since the transfer started, in seconds.
     pub age_s: u64,
 }
 
@@ -167,47 +169,48 @@ impl From<SnapshotTransfer> for TransferStatus {
     }
 }
 
-/// One member of the cluster, or one listed node while it forms.
+/// A member of the cluster, or a listed node during bootstrap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// The node.
+    /// The id of the node.
     pub id: u64,
-    /// Where it is found.
+    /// The address of the node.
     pub address: String,
-    /// Whether it votes.
+    /// Whether the node is a voter.
     pub voter: bool,
-    /// Whether a node that does not vote becomes a voter by itself once it has caught up.
+    /// For a learner, whether it is promoted to voter automatically once it has caught up.
     #[serde(default)]
     pub promote: bool,
-    /// The store that counts for this node, once the cluster is formed.
+    /// The id of the store that the membership records for this node. `None` until the cluster has
+    /// bootstrapped.
     pub store_id: Option<String>,
-    /// What is known to be durable there; only the leader knows.
+    /// The index of the last entry known to be durable on the member. Only the leader reports this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub matched_index: Option<u64>,
-    /// Whether it answers; only the leader knows.
+    /// Whether the member is responding. Only the leader reports this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reachable: Option<bool>,
-    /// The newest version of a cluster that it has shown to know; only the leader knows.
+    /// The highest cluster version that the member is known to support. Only the leader reports this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known_version: Option<u16>,
-    /// Its median time to answer, in microseconds, rounded up by at most a factor of two. Only nodes that
-    /// send it messages know this.
+    /// The member's median response time in microseconds, rounded up by at most a factor of two. Only nodes
+    /// that send it messages report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer_us: Option<u64>,
 }
 
-/// How a cluster is, in one word.
+/// The overall health status of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 #[doc(alias = "health")]
 pub enum Verdict {
-    /// Every group has a leader and all its replicas, and every member answers.
+    /// Every group has a leader and all its replicas, and every member is reachable.
     Healthy,
-    /// Every group has a leader, but one has too few replicas, a node takes no part in one or takes no more data,
-    /// a member does not answer, or states differ.
+    /// Every group has a leader, but a group is short of replicas, a replica is quarantined, a node refuses
+    /// new data, a member is unreachable, or states have diverged.
     Degraded,
-    /// A group has no leader. The others may serve.
+    /// At least one group has no leader. Other groups may still be serving.
     Down,
 }
 

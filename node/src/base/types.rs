@@ -9,7 +9,8 @@ use openraft_adapters::RaftTypeConfig;
 use openraft_client::Protocol;
 use openraft_engine::BasicNode;
 
-/// The types of a node that runs `A`: proposals are its commands, node ids are `u64`, a node is its address.
+/// The Raft types for a node that runs `A`. Proposals are `A`'s commands, node ids are `u64`, and a node is
+/// described by its address.
 pub struct NodeTypes<A>(PhantomData<fn() -> A>);
 
 impl<A: Protocol> RaftTypeConfig for NodeTypes<A> {

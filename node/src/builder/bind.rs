@@ -28,9 +28,9 @@ impl Settings {
             self.validate()?;
             if self.cluster.is_empty() == self.join.is_empty() {
                 return Err(StartError::Incomplete(
-                "call either cluster() to bootstrap a new cluster, or join() to join an existing one"
-                    .to_owned(),
-            ));
+                    "call either cluster() to bootstrap a new cluster, or join() to join an existing one"
+                        .to_owned(),
+                ));
             }
             let list = check::list(id, mem::take(&mut self.cluster))?;
             if !check::is_exact_in_json(id) {
@@ -54,7 +54,10 @@ impl Settings {
             listeners.extend(self.further_listeners.drain(..).map(|listener| (listener.into(), Role::Node)));
             for (address, highest) in self.listen_also.clone() {
                 let (listener, address) = listen(None, Some(address)).await?;
-                tracing::info!(id, listen = %address, "listening on an additional address, for roles up to {highest}");
+                tracing::info!(
+                    id, listen = %address,
+                    "listening on an additional address, for roles up to {highest}"
+                );
                 listeners.push((listener, highest));
             }
             Ok((Listeners::of(listeners), Addresses { listens_at, advertised, list }))

@@ -48,7 +48,7 @@ use crate::state::{Context, SharedState, StateKind, StateSettings};
 #[cfg(feature = "sled")]
 use crate::tables::{self, TableApp};
 
-/// The state machine is an [`App`], on sled or on an author's own store, or a `DiskApp`.
+/// The `M` parameter of a builder that runs an [`App`], on sled or on custom stores, or a `DiskApp`.
 pub struct OfApp<A: Protocol> {
     kind: Arc<dyn StateKind<A>>,
     /// That of the group 0.
@@ -61,12 +61,15 @@ pub struct OfApp<A: Protocol> {
 
 #[cfg(feature = "sled")]
 impl<A: DiskApp> Node<A> {
-    /// Creates a builder for node `id`, which keeps all its data in `directory`, with a database for each group.
-    /// `open` opens one, on a thread that may block. It can give the database handles and settings of the program.
-    /// A setting that changes what a command does must be a command itself, or the nodes would differ.
+    /// Creates a builder for node `id`, which stores all its data in `directory`, with one database per
+    /// group.
     ///
-    /// The directory may be that of an [`App`] with the same messages, if [`DiskApp::restore`] reads its
-    /// snapshots.
+    /// `open` opens a group's database. It runs on a thread that may block, and can pass your application's
+    /// handles and settings to the database. Any setting that affects what a command does must itself be set
+    /// by a command, or the replicas will diverge.
+    ///
+    /// You can reuse the directory of an [`App`] with the same message types, if [`DiskApp::restore`] can
+    /// read its snapshots.
     pub fn builder_on_disk(
         id: u64,
         directory: impl Into<PathBuf>,
@@ -78,8 +81,8 @@ impl<A: DiskApp> Node<A> {
 
 #[cfg(feature = "sled")]
 impl<A: TableApp> Node<tables::Store<A>> {
-    /// Creates a builder for node `id`, which keeps all its data in `directory`, with [tables] for each group. `create` gets
-    /// the number of a group, and may be called more than once for it.
+    /// Creates a builder for node `id`, which stores all its data in `directory`, with a set of [tables] per
+    /// group. `create` receives the group's id, and may be called more than once for the same group.
     pub fn builder_on_tables(
         id: u64,
         directory: impl Into<PathBuf>,
@@ -91,8 +94,8 @@ impl<A: TableApp> Node<tables::Store<A>> {
 
 #[cfg(feature = "sled")]
 impl<A: DiskApp> NodeBuilder<NodeTypes<A>, OfApp<A>> {
-    /// How many bytes of changes the [tables] of all groups keep in memory, before writers wait for the disk. It is apart from
-    /// `Config::memory_budget_bytes`. Default 64 MiB.
+    /// Sets how many bytes of changes the [tables] of all groups may buffer in memory before writers wait for
+    /// the disk. This is in addition to `Config::memory_budget_bytes`. The default is 64 MiB.
     pub fn table_memory(mut self, bytes: u64) -> Self {
         self.machine.settings.table_memory = Some(bytes);
         self
@@ -100,14 +103,14 @@ impl<A: DiskApp> NodeBuilder<NodeTypes<A>, OfApp<A>> {
 }
 
 impl<A: App> Node<A> {
-    /// Creates a builder for node `id`, which keeps all its data in `directory`.
+    /// Creates a builder for node `id`, which stores all its data in `directory`.
     #[cfg(feature = "sled")]
     pub fn builder(id: u64, directory: impl Into<PathBuf>) -> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         NodeBuilder::in_directory(Arc::new(InMemory), id, directory.into())
     }
 
-    /// Returns a builder for a node that uses the given stores instead of a directory. `identity` has the id
-    /// of the node and the name of its cluster. No other node may use any of these stores.
+    /// Creates a builder for a node that uses the given stores instead of a directory. `identity` holds the
+    /// node's id and the cluster's name. The stores must not be shared with another node.
     pub fn builder_on(
         identity: Arc<dyn IdentityStore<NodeTypes<A>>>,
         log: Arc<dyn RaftLogStorage<NodeTypes<A>>>,
@@ -139,7 +142,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         Self::new(OfApp { kind, state, states, settings: StateSettings::default(), jobs: Vec::new(), place })
     }
 
-    /// Keeps the node's [other groups](Node::groups) in `store`. A node in a directory keeps them there.
+    /// Stores the node's [other groups](Node::groups) in `store`. This has no effect on a node with a data
+    /// directory, which stores its groups there.
     pub fn group_store(mut self, store: Arc<dyn GroupStore<NodeTypes<A>>>) -> Self {
         match &mut self.machine.place {
             Storage::Store(place) => place.groups = Some(store),
@@ -149,16 +153,16 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// The cluster's name. Nodes with different names refuse each other. Default "openraft". With your own
-    /// store, the name in its identity is used.
+    /// Sets the cluster's name. Nodes with different names reject each other. The default is "openraft". With
+    /// custom stores, the name comes from the identity store instead.
     #[cfg(feature = "sled")]
     pub fn name(self, name: impl Into<String>) -> Self {
         let name = name.into();
         self.sled(|options| options.cluster_name = name)
     }
 
-    /// Changes the options of the directory, such as the size of its cache. Has no effect with your own
-    /// store.
+    /// Changes the options of the data directory, such as its cache size. This has no effect with custom
+    /// stores.
     #[cfg(feature = "sled")]
     pub fn sled(mut self, change: impl FnOnce(&mut SledOptions<u64>)) -> Self {
         if let Storage::Directory { options, .. } = &mut self.machine.place {
@@ -167,28 +171,29 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Lets the library create the groups of `plan`, spread their replicas and leaders over the nodes, and make the
-    /// replicas of a dead node again elsewhere. Give all nodes the same plan; the first one that a cluster gets stays.
-    /// `docs/groups.md` explains it.
+    /// Has the library create the groups of `plan`, spread their replicas and leaders across the nodes, and
+    /// rebuild a dead node's replicas elsewhere.
     ///
-    /// Five nodes then vote in the group 0, and the others learn.
+    /// Give all nodes the same plan; a cluster keeps the first one it receives. With a plan, group 0 has up
+    /// to five voters, and all other nodes are learners. See `docs/groups.md`.
     pub fn plan(mut self, plan: GroupPlan) -> Self {
         self.settings.plan.wish = Some(plan);
         self.spread_leaders()
     }
 
-    /// Names what this node may fail together with, such as its rack or its data centre. The [plan](Self::plan)
-    /// spreads each group over as many zones as it can. A node without a zone is one of its own.
+    /// Sets this node's failure domain, such as its rack or data centre. The [plan](Self::plan) spreads each
+    /// group across as many zones as possible. A node without a zone counts as its own zone.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.settings.plan.zone = Some(zone.into());
         self
     }
 
-    /// Runs `job` whenever this node leads a group, once in each term: for work that one node must do, such as
-    /// ending locks whose time is over. It begins when the state has all that earlier leaders committed. Its future
-    /// is dropped when the term ends, before the next one begins. Each call adds a job.
+    /// Runs `job` once per term whenever this node leads a group. Use it for work that only one node should
+    /// do, such as expiring locks. Each call adds another job.
     ///
-    /// If it panics, the node logs that, and hands the group over to another one.
+    /// The job starts once the state includes everything that earlier leaders committed. Its future is
+    /// dropped when the term ends, before the job starts for the next term. If it panics, the node logs the
+    /// panic and transfers the group's leadership.
     ///
     /// ```no_run
     /// # use openraft_node::{App, NodeBuilder, NodeTypes, OfApp};
@@ -210,10 +215,12 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Says that this program knows the versions of your application up to `known`, and which one a command needs.
-    /// Leaders refuse a command that needs more than the cluster has. That is 0, also in a new cluster, until
-    /// [`Node::raise_app_version`] is called. From then on, a program that knows less can neither start nor join.
-    /// Default: 0, for all commands.
+    /// Declares that this build supports application versions up to `known`. `needed_by` returns the version
+    /// that a command requires. By default, both are 0.
+    ///
+    /// Leaders refuse commands that require a higher version than the cluster's. Even in a new cluster, that
+    /// version is 0 until you call [`Node::raise_app_version`]. Once it is raised, a build that does not
+    /// support it can neither start nor join.
     pub fn app_version(mut self, known: u16, needed_by: fn(&A::Command) -> u16) -> Self {
         self.settings.app_version = Arc::new(AppVersion::new(known, needed_by));
         self
@@ -227,46 +234,57 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Refuses commands that add data while the state of their group has `bytes` or more, with
-    /// [`WriteError::Refused`](crate::WriteError::Refused). `adds_data` must be false for those that delete, or the
-    /// state could never shrink. Give all nodes the same limit. Default: none.
+    /// Refuses commands that add data, with [`WriteError::Refused`](crate::WriteError::Refused), while their
+    /// group's state is `bytes` or larger. Use the same limit on all nodes. By default there is no limit.
     ///
-    /// The leader judges a command before it appends it, by `DiskApp::size` or [`state_size`](Self::state_size).
-    /// Writes that are under way then can take the state beyond the limit. This includes
-    /// [`adds_data`](Self::adds_data).
+    /// `adds_data` must return false for commands that delete data, or the state could never shrink. It is
+    /// also passed to [`adds_data`](Self::adds_data).
+    ///
+    /// The leader checks each command before appending it, using `DiskApp::size` or
+    /// [`state_size`](Self::state_size). Writes already in flight can therefore take the state over the
+    /// limit.
     pub fn state_limit(mut self, bytes: u64, adds_data: fn(&A::Command) -> bool) -> Self {
         self.machine.settings.limit = Some(bytes);
         self.adds_data(adds_data)
     }
 
-    /// Says which commands add data. A leader refuses these with [`WriteError::Refused`](crate::WriteError::Refused)
-    /// unless a quorum of the voters that answer has room on its disks. So the rest of the room is left to commands
-    /// that delete. Default: no command is refused, and all wait once the disks are full. A write through the bare
-    /// [`Node::raft`](crate::Node::raft) is not refused for lack of room.
+    /// Tells the node which commands add data, so that it can refuse them when disks are nearly full.
     ///
-    /// The repetition of a write in a session gets the reply of its first attempt, also while new writes are refused.
+    /// The leader refuses these commands with [`WriteError::Refused`](crate::WriteError::Refused) unless a
+    /// quorum of reachable voters has enough free space. This keeps the remaining space for commands that
+    /// delete data. By default nothing is refused, and all commands wait once the disks are full. Writes made
+    /// directly through [`Node::raft`](crate::Node::raft) are never refused for lack of space.
+    ///
+    /// A retried write in a session still gets the reply of its first attempt while new writes are being
+    /// refused.
     pub fn adds_data(mut self, adds_data: fn(&A::Command) -> bool) -> Self {
         self.machine.settings.adds_data = Some(adds_data);
         self
     }
 
-    /// Fences a replica whose state [differs](Self::compare_states_every) from that of a majority of the voters, also if it
-    /// leads, and also over restarts. It votes and stores entries, but does not lead, answer reads or send snapshots. It
-    /// fetches the state from one of the majority, and moves its own into a subdirectory `set-aside-state-…`. If it
-    /// differs again, it stays fenced until an operator acts. Default: the replica is only named, and serves on.
+    /// Fences a replica whose state has [diverged](Self::compare_states_every) from that of a majority of the
+    /// voters. By default, such a replica is only reported and continues to serve.
     ///
-    /// This needs a hash, from `DiskApp::hash` or [`state_hash`](Self::state_hash), a directory, and the library's own
-    /// network. [`Node::peek`] cannot refuse, so call [`confirm_read`](crate::RaftNode::confirm_read) before it.
+    /// Fencing applies to leaders too, and survives restarts. A fenced replica still votes and stores
+    /// entries, but does not lead, serve reads or send snapshots. It fetches the state from a member of the
+    /// majority, and moves its own state into a `set-aside-state-…` subdirectory. If it diverges again, it
+    /// stays fenced until an operator intervenes.
+    ///
+    /// This requires a hash (from `DiskApp::hash` or [`state_hash`](Self::state_hash)), a data directory and
+    /// the built-in transport. [`Node::peek`] cannot fail on a fenced state, so call
+    /// [`confirm_read`](crate::RaftNode::confirm_read) first.
     pub fn fence_differing_states(mut self) -> Self {
         self.settings.fences = true;
         self
     }
 
-    /// Admits a node only if `is_expected` says so for its id. Let it read the state with
-    /// [`Consistency::Linearizable`](crate::Consistency::Linearizable). It is asked before the admission and again after it,
-    /// so a node stays out if you first strike it from the state and then [remove](Node::remove_member) it, however far it
-    /// has come. After `false` the node gives up, and after an error it asks again. A learner that tells a new address is
-    /// checked too, and is removed unless it is expected. Give all nodes the same function.
+    /// Admits a node only if `is_expected` returns `true` for its id. Use the same function on all nodes, and
+    /// have it read the state with [`Consistency::Linearizable`](crate::Consistency::Linearizable).
+    ///
+    /// The function is called both before and after admission. So if you first delete a node from your state
+    /// and then [remove](Node::remove_member) it, it stays out no matter how far its join has progressed. On
+    /// `false` the joining node gives up, and on an error it retries. A learner that reports a new address is
+    /// checked too, and is removed if it is not expected.
     pub fn admit_expected<F>(
         mut self,
         is_expected: impl Fn(Node<A>, u64) -> F + Send + Sync + 'static,
@@ -281,19 +299,23 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self
     }
 
-    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it
-    /// alive, so you must call [`Node::shutdown`] to end it. Paths that begin with `/raft/` and `/node/` are
-    /// reserved. A route that waits long should end when the node is [closing](RaftNode::closing). They need
-    /// the role [`Role::Client`]; `routes_for` adds routes that need another one.
+    /// Serves your application's HTTP routes on the node's port. They require [`Role::Client`]; use
+    /// `routes_for` for routes that need another role.
+    ///
+    /// The routes hold a handle that keeps the node alive, so you must call [`Node::shutdown`] to stop it.
+    /// Paths under `/raft/` and `/node/` are reserved. A long-running route should finish when the node is
+    /// [closing](RaftNode::closing).
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(Node<A>) -> Router + Send + 'static) -> Self {
         self.settings.routes.application = Some(self.make(routes));
         self
     }
 
-    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web
-    /// pages of [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged.
-    /// A method of a path may be in only one call, and only one may have a fallback.
+    /// Adds routes that require `role` or a higher one.
+    ///
+    /// Like the admin routes, they refuse changes from web pages of [other origins](Self::trust_origin), and
+    /// requests to [`Role::Operator`] routes are logged. Across all calls, each combination of method and
+    /// path may appear only once, and only one router may have a fallback.
     ///
     /// ```no_run
     /// # use openraft_node::axum::{Router, routing::post};
@@ -315,9 +337,9 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         Box::new(move |node| routes(Node::of(RaftNode::of(node.clone()), state, states)))
     }
 
-    /// Lets every [`Client`](crate::Client) that reaches the node's port write commands and read from the
-    /// application, unless the node requires [certificates](Self::tls) or a [token](Self::token). Call it on
-    /// all nodes.
+    /// Lets a [`Client`](crate::Client) send commands and queries to this node. Call it on all nodes. Anyone
+    /// who can reach the port gets this access, unless the node requires [certificates](Self::tls) or a
+    /// [token](Self::token).
     #[cfg(feature = "routes")]
     pub fn serve_clients(mut self) -> Self
     where
@@ -344,11 +366,13 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         settings.wish.map_or(Ok(None), |_| Err(StartError::Incomplete(reason.to_owned())))
     }
 
-    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a
-    /// leader when the other nodes have started. Writes and reads wait for that, and so does [`Node::ready`].
+    /// Starts the node. When this returns, the node is accepting requests from peers and clients.
+    ///
+    /// The cluster bootstraps and elects a leader once the other nodes have started. Writes, reads and
+    /// [`Node::ready`] wait for that.
     ///
     /// # Errors
-    /// See [`StartError`]. Nothing is left running.
+    /// See [`StartError`]. After an error, nothing is left running.
     pub async fn start(mut self) -> Result<Node<A>, StartError> {
         let OfApp { kind, states, settings, .. } = &self.machine;
         if settings.limit.is_some() && settings.size.is_none() && !kind.measures_itself() {
@@ -425,33 +449,39 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
 }
 
 impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
-    /// Passes handles and settings of the program to each state, with the number of its group: to a new one, and
-    /// to one that was restored, before any command or query. Mark their fields with `#[serde(skip)]`. A setting
-    /// that changes what a command does must be a command itself, or the nodes would differ.
+    /// Passes your application's handles and settings to each state, along with its group's id. `attach` is
+    /// called on every new or restored state, before any command or query.
+    ///
+    /// Mark the fields that it sets with `#[serde(skip)]`. Any setting that affects what a command does must
+    /// itself be set by a command, or the replicas will diverge.
     pub fn attach(mut self, attach: impl Fn(&mut A, u64) + Send + Sync + 'static) -> Self {
         self.machine.settings.attach = Some(Box::new(attach));
         self
     }
 
-    /// Tells the node the size of a state in bytes, for its metrics and for the [limit](Self::state_limit). It is
-    /// called after each batch of commands, so keep the number in the state.
+    /// Tells the node how to get a state's size in bytes, for metrics and the [limit](Self::state_limit).
+    /// `size` is called after every batch of commands, so keep a running total in the state.
     pub fn state_size(mut self, size: fn(&A) -> u64) -> Self {
         self.machine.settings.size = Some(size);
         self
     }
 
-    /// Tells the node how to hash a state, so that it can [compare](Self::compare_states_every) the replicas.
-    /// [`hash_of`](crate::hash_of) serves for most states. `hash` gets a clone of the state, on a thread that may block.
-    /// The same commands must give the same hash on every node, also after a snapshot was restored.
+    /// Tells the node how to hash a state, so that it can [compare](Self::compare_states_every) replicas.
+    /// [`hash_of`](crate::hash_of) works for most states.
+    ///
+    /// `hash` receives a clone of the state, on a thread that may block. The same commands must produce the
+    /// same hash on every node, even after restoring a snapshot.
     pub fn state_hash(mut self, hash: fn(&A) -> u64) -> Self {
         self.machine.settings.hash = Some(hash);
         self
     }
 
-    /// Admits a node to the cluster only if `condition` allows it. It gets this node's applied state, and the
-    /// id and address of the node that asks. If it returns an error, that node is told the reason, and asks
-    /// again later. By default, every node is admitted. Give all nodes the same condition. No command is
-    /// applied while it runs.
+    /// Admits a node to the cluster only if `condition` allows it. Use the same condition on all nodes. By
+    /// default, every node is admitted.
+    ///
+    /// The condition receives this node's applied state and the joining node's id and address. If it returns
+    /// an error, the joining node is told the reason and retries later. No commands are applied while it
+    /// runs.
     pub fn admit_if(
         self,
         condition: impl Fn(&A, u64, &str) -> Result<(), String> + Send + Sync + 'static,
@@ -463,9 +493,10 @@ impl<A: App> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         })
     }
 
-    /// Adds the application's own fields to [`NodeStatus`](crate::NodeStatus). No command is applied while
-    /// the function runs, and it must not block. While a slow command is applied, the status has the fields
-    /// of the call before.
+    /// Adds your application's fields to [`NodeStatus`](crate::NodeStatus).
+    ///
+    /// `details` must not block, because no commands are applied while it runs. While a slow command is being
+    /// applied, the status shows the fields from the previous call.
     pub fn status_details(
         mut self,
         details: impl Fn(&A) -> Map<String, Value> + Send + Sync + 'static,

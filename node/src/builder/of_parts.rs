@@ -18,8 +18,8 @@ use crate::base::requirements::NodeTypeConfig;
 use crate::handle::raft_node::RaftNode;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Returns a builder for a node with the given log store and state machine. `identity` has the id of the
-    /// node and the name of its cluster. No other node may use any of the three.
+    /// Creates a builder for a node with the given log store and state machine. `identity` holds the node's
+    /// id and the cluster's name. None of the three may be shared with another node.
     pub fn builder(
         identity: Arc<dyn IdentityStore<C>>,
         log: Arc<dyn RaftLogStorage<C>>,
@@ -46,16 +46,20 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         })
     }
 
-    /// Lets the node have [other groups](RaftNode::groups), which it keeps in `store`. `state_machines` makes
-    /// the state machine of each. Such a node gives a [backup](RaftNode::backup) only while all members answer, because
-    /// it keeps no record of who has groups.
+    /// Enables [other groups](RaftNode::groups), stored in `store`. `state_machines` creates each group's
+    /// state machine.
+    ///
+    /// Such a node keeps no record of which members have groups, so it can take a [backup](RaftNode::backup)
+    /// only while all members are reachable.
     pub fn with_groups(mut self, store: Arc<dyn GroupStore<C>>, state_machines: StateMachines<C>) -> Self {
         self.machine.groups = Some(GroupParts { store, state_machines });
         self
     }
 
-    /// Admits a node to the cluster only if `condition` allows it. It gets the id and the address of the node
-    /// that asks. If it returns an error, that node is told the reason, and asks again later. Must not block.
+    /// Admits a node to the cluster only if `condition` allows it.
+    ///
+    /// The condition receives the joining node's id and address, and must not block. If it returns an error,
+    /// the joining node is told the reason and retries later.
     pub fn admit_if(
         self,
         condition: impl Fn(u64, &str) -> Result<(), String> + Send + Sync + 'static,
@@ -63,19 +67,23 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self.condition(condition)
     }
 
-    /// Serves the application's own HTTP routes on the node's port. They get a handle of the node and keep it
-    /// alive, so you must call [`RaftNode::shutdown`] to end it. Paths that begin with `/raft/` and `/node/`
-    /// are reserved. A route that waits long should end when the node is [closing](RaftNode::closing). They
-    /// need the role [`Role::Client`]; `routes_for` adds routes that need another one.
+    /// Serves your application's HTTP routes on the node's port. They require [`Role::Client`]; use
+    /// `routes_for` for routes that need another role.
+    ///
+    /// The routes hold a handle that keeps the node alive, so you must call [`RaftNode::shutdown`] to stop
+    /// it. Paths under `/raft/` and `/node/` are reserved. A long-running route should finish when the node
+    /// is [closing](RaftNode::closing).
     #[cfg(feature = "routes")]
     pub fn routes(mut self, routes: impl FnOnce(RaftNode<C>) -> Router + Send + 'static) -> Self {
         self.settings.routes.application = Some(Box::new(|node| routes(RaftNode::of(node.clone()))));
         self
     }
 
-    /// Adds routes that need `role`, or a higher one. Like the admin routes, they refuse changes from web
-    /// pages of [other origins](Self::trust_origin), and requests to those for [`Role::Operator`] are logged.
-    /// A method of a path may be in only one call, and only one may have a fallback.
+    /// Adds routes that require `role` or a higher one.
+    ///
+    /// Like the admin routes, they refuse changes from web pages of [other origins](Self::trust_origin), and
+    /// requests to [`Role::Operator`] routes are logged. Across all calls, each combination of method and
+    /// path may appear only once, and only one router may have a fallback.
     #[cfg(feature = "routes")]
     pub fn routes_for(
         mut self,
@@ -86,7 +94,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self
     }
 
-    /// What the application adds to [`NodeStatus`](crate::NodeStatus), as field and value. Must not block.
+    /// Adds your application's fields to [`NodeStatus`](crate::NodeStatus). `details` must not block.
     pub fn status_details(
         mut self,
         details: impl Fn() -> Map<String, Value> + Send + Sync + 'static,
@@ -95,12 +103,13 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
         self
     }
 
-    /// Starts the node. When this returns, it answers peers and clients. The cluster forms and elects a
-    /// leader when the other nodes have started. Writes and reads wait for that, and so does
-    /// [`RaftNode::ready`].
+    /// Starts the node. When this returns, the node is accepting requests from peers and clients.
+    ///
+    /// The cluster bootstraps and elects a leader once the other nodes have started. Writes, reads and
+    /// [`RaftNode::ready`] wait for that.
     ///
     /// # Errors
-    /// See [`StartError`]. Nothing is left running.
+    /// See [`StartError`]. After an error, nothing is left running.
     pub async fn start(self) -> Result<RaftNode<C>, StartError> {
         let id = self.machine.identity.identity().replica.node_id;
         start(self.settings, self.network, id, self.machine, async |parts| Ok(parts)).await

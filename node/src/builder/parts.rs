@@ -9,7 +9,7 @@ use openraft_multi::{OnStart, StateMachines};
 use crate::base::disk_probe::AnyDisk;
 use crate::base::requirements::NodeTypeConfig;
 
-/// The state machine is an author's own, as are log store and identity.
+/// The `M` parameter of a builder that uses your own state machine, log store and identity store.
 pub struct OfParts<C: NodeTypeConfig> {
     pub(super) identity: Arc<dyn IdentityStore<C>>,
     pub(super) log: Arc<dyn RaftLogStorage<C>>,

@@ -330,8 +330,11 @@ impl Starting {
             listens_for: self.settings.listens_for,
         };
         let (report, standing) = watch::channel(context.standing());
-        let arriving =
-            or_end(raft.clone(), "the task that bootstraps or joins the cluster", context.arrive(arrival, report));
+        let arriving = or_end(
+            raft.clone(),
+            "the task that bootstraps or joins the cluster",
+            context.arrive(arrival, report),
+        );
         Arriving { task: self.env.spawn("arrival", arriving), standing, waiting }
     }
 
@@ -369,7 +372,10 @@ impl Starting {
         if let Some(open) = node.host.open().as_mut() {
             open.server = Some(ServerTask { task, ended: ended.shared() });
         }
-        tracing::info!(id, listen = %addresses.listens_at, address = %addresses.advertised, "the node is accepting connections");
+        tracing::info!(
+            id, listen = %addresses.listens_at, address = %addresses.advertised,
+            "the node is accepting connections"
+        );
         tracing::info!(id, "{}", open_to(settings.tls.as_ref(), settings.token.is_some()));
     }
 }

@@ -173,7 +173,10 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
         let keep: openraft_multi::KeepCut<C> = Box::new(move |log, since| {
             Box::pin(async move {
                 let place = copy.of_cut(log, since).await?;
-                tracing::warn!(group, to = %place.display(), "copied the entries that follow the corrupt part of the log");
+                tracing::warn!(
+                    group, to = %place.display(),
+                    "copied the entries that follow the corrupt part of the log"
+                );
                 Ok(())
             })
         });

@@ -17,11 +17,14 @@ use crate::state::disk::records::Stored;
 use crate::offline::backup::origin::BackupOrigin;
 
 impl<A: DiskApp<View: Send + Sync>> Node<A> {
-    /// Like [`hold_view`](Self::hold_view) without a total time, for a backup of the group 0 in a format of your own. The view
-    /// has every write that was acknowledged before the call. Client sessions and a plan of groups are not part of such a backup.
+    /// Opens a view for backing up group 0 in your own format. This is like [`hold_view`](Self::hold_view)
+    /// with no total time limit.
+    ///
+    /// The view includes every write that was acknowledged before the call. Such a backup does not include
+    /// client sessions or the group plan.
     ///
     /// # Errors
-    /// Like [`hold_view`](Self::hold_view).
+    /// The same as for [`hold_view`](Self::hold_view).
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -48,8 +51,8 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
         Ok((held, BackupOrigin(head)))
     }
 
-    /// Says that a backup from [`hold_backup`](Self::hold_backup) was sent whole. This sets the metric
-    /// `raft_backup_timestamp_seconds`.
+    /// Records that a backup from [`hold_backup`](Self::hold_backup) was sent completely, which updates the
+    /// metric `raft_backup_timestamp_seconds`.
     pub fn note_backup_sent(&self, origin: &BackupOrigin) {
         let host = &self.raft_node().replica.host;
         if let Some(taken_at) = origin.0.taken_at {

@@ -16,8 +16,8 @@ use crate::state::keyed::write_in;
 use crate::state::memory::shared;
 use crate::state::watching::await_applied;
 
-/// This node's replica of a group. The handle is cheap to clone. It does not keep the replica from being
-/// removed.
+/// A handle to this node's replica of a group. It is cheap to clone, and does not prevent the replica from
+/// being removed.
 #[doc(alias = "shard", alias = "partition", alias = "region")]
 pub struct Group<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
@@ -50,16 +50,16 @@ impl<A: Protocol> Group<A> {
         &self.state
     }
 
-    /// The number of the group.
+    /// Returns the group's id.
     pub fn id(&self) -> u64 {
         self.node.replica.group().unwrap_or(0)
     }
 
-    /// Writes a command, like [`Node::write`](crate::Node::write): every member accepts it and sends it to
-    /// the leader. A command whose [key](Protocol::keys) belongs to another group is refused.
+    /// Writes a command. As with [`Node::write`](crate::Node::write), any member accepts it and forwards it
+    /// to the leader. A command whose [key](Protocol::keys) belongs to another group is refused.
     ///
     /// # Errors
-    /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
+    /// The [`WriteError`] tells you whether nothing was written or the outcome is unknown.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
@@ -67,12 +67,12 @@ impl<A: Protocol> Group<A> {
         self.submit(None, command).await.map(|written| written.reply)
     }
 
-    /// Like [`write`](Self::write), and also waits until this replica has applied the command. So a read with
-    /// [`Consistency::Stale`] sees it here.
+    /// Like [`write`](Self::write), but also waits until this replica has applied the command, so that even a
+    /// local [`Consistency::Stale`] read sees it.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). If the command has taken effect and this replica does not catch up in the time
-    /// of a read, it is [`WriteError::OutcomeUnknown`].
+    /// The same as for [`write`](Self::write). Returns [`WriteError::OutcomeUnknown`] if the command took
+    /// effect but this replica did not catch up within the read timeout.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
@@ -80,13 +80,14 @@ impl<A: Protocol> Group<A> {
         self.applied_here(self.submit(None, command).await?).await
     }
 
-    /// [`write_and_apply`](Self::write_and_apply) in a client session; see [`RaftNode::write_in_session`].
+    /// Like [`write_and_apply`](Self::write_and_apply), but in a client session. See
+    /// [`RaftNode::write_in_session`].
     ///
     /// # Errors
-    /// Those of both.
+    /// Returns the errors of both of those methods.
     ///
     /// # Cancellation
-    /// If the future is dropped, the write may still take effect until the next one of the session does.
+    /// If the future is dropped, the write may still take effect, but not after the session's next write.
     pub async fn write_and_apply_in_session(
         &self,
         session: ClientSession,
@@ -109,16 +110,18 @@ impl<A: Protocol> Group<A> {
             _ = self.state.gauges().reaches(written.log_id.index) => {}
             // A leader tells a follower that reads at once what is committed.
             confirmed = self.confirm(Consistency::Linearizable) => confirmed.map_err(|error| {
-                WriteError::OutcomeUnknown { reason: format!("the write took effect, but this node has not applied it yet: {error}") }
+                WriteError::OutcomeUnknown {
+                    reason: format!("the write took effect, but this node has not applied it yet: {error}"),
+                }
             })?,
         }
         Ok(written.reply)
     }
 
-    /// Answers a query from this replica's state, as soon as it is as new as `consistency` requires.
+    /// Waits until this replica's state satisfies `consistency`, then answers a query from it.
     ///
     /// # Errors
-    /// Like [`Node::read`](crate::Node::read).
+    /// The same as for [`Node::read`](crate::Node::read).
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -133,15 +136,16 @@ impl<A: Protocol> Group<A> {
         A::keys().map_or(Ok(()), |_| self.state.gauges().check_slot(None))
     }
 
-    /// Waits until this replica has applied an entry after `index`, and returns the index of the last one. Every
-    /// later read here sees it, also one with [`Consistency::Stale`].
+    /// Waits until this replica has applied an entry after `index`, and returns the last applied index. Every
+    /// later read on this replica sees that entry, even with [`Consistency::Stale`].
     ///
-    /// For a watch, keep the events in the state, and read the new ones after each call. The log cannot serve for
-    /// that: it is purged, and has commands that were repeated or refused.
+    /// To implement a watch, keep the events in your state and read the new ones after each call. The log is
+    /// not suitable for this: it gets purged, and it contains duplicate and refused commands.
     ///
     /// # Errors
-    /// If the node shuts down, or finds no leader in the time of a read. Send the watcher to another node then.
-    /// It is [`ReadError::HistoryCut`] if a restore or a recovery has lost the entry at `index`.
+    /// Fails if the node is shutting down or finds no leader within the read timeout; send the watcher to
+    /// another node in that case. Returns [`ReadError::HistoryCut`] if the entry at `index` was lost in a
+    /// restore or a recovery.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -150,25 +154,26 @@ impl<A: Protocol> Group<A> {
         await_applied(&self.node.replica, self.state.gauges(), index.saturating_add(1)).await
     }
 
-    /// Where restores and recoveries have cut the history of this group, the oldest first, as far as this replica has
-    /// applied it. Empty in a cluster whose version is too old for client sessions.
+    /// Returns the points where restores and recoveries have cut this group's history, oldest first, as far
+    /// as this replica has applied it. The list is empty if the cluster version is too old for client
+    /// sessions.
     pub fn history_cuts(&self) -> Vec<HistoryCut> {
         self.state.gauges().cuts()
     }
 
-    /// Opens a client session of this group; see [`RaftNode::open_session`]. A group has sessions if its
-    /// cluster has.
+    /// Opens a client session in this group. See [`RaftNode::open_session`]. A group supports sessions if its
+    /// cluster does.
     ///
     /// # Errors
-    /// Like [`RaftNode::open_session`].
+    /// The same as for [`RaftNode::open_session`].
     pub async fn open_session(&self) -> Result<ClientSession, WriteError> {
         self.node.open_session().await
     }
 
-    /// Writes a command in a client session of this group; see [`RaftNode::write_in_session`].
+    /// Writes a command in a client session of this group. See [`RaftNode::write_in_session`].
     ///
     /// # Errors
-    /// Like [`RaftNode::write_in_session`].
+    /// The same as for [`RaftNode::write_in_session`].
     pub async fn write_in_session(
         &self,
         session: ClientSession,
@@ -180,7 +185,7 @@ impl<A: Protocol> Group<A> {
     /// Waits until this replica is a member and knows a leader.
     ///
     /// # Errors
-    /// If this can no longer happen.
+    /// Fails if the replica can never become ready.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -188,26 +193,26 @@ impl<A: Protocol> Group<A> {
         self.node.ready().await
     }
 
-    /// Waits until this replica has stopped, and returns the reason, for example that the application
-    /// panicked. It is [`Fatal::Stopped`] if the replica was removed, or the node was shut down.
+    /// Waits until this replica has stopped and returns the reason, such as a panic in the application.
+    /// Returns [`Fatal::Stopped`] if the replica was removed or the node was shut down.
     pub async fn stopped(&self) -> Fatal {
         self.node.stopped().await
     }
 
-    /// Waits until the node of this replica begins to shut down; see [`RaftNode::closing`].
+    /// Waits until this replica's node starts to shut down. See [`RaftNode::closing`].
     pub async fn closing(&self) {
         self.node.closing().await;
     }
 
-    /// The state of this replica, and of its group as far as it knows.
+    /// Returns this replica's view of itself and its group.
     pub fn status(&self) -> NodeStatus {
         self.node.status()
     }
 
-    /// Removes the replica of the node `id` from the group. That node then removes its data.
+    /// Removes the replica on node `id` from the group. That node then deletes the replica's data.
     ///
     /// # Errors
-    /// Like [`RaftNode::remove_member`].
+    /// The same as for [`RaftNode::remove_member`].
     ///
     /// # Cancellation
     /// If the future is dropped, the member may still be removed.
@@ -215,11 +220,11 @@ impl<A: Protocol> Group<A> {
         self.node.remove_member(id).await
     }
 
-    /// Removes the replica of the node `id`, even if the remaining voters do not answer; see
+    /// Removes the replica on node `id` even if the remaining voters are unreachable. See
     /// [`RaftNode::force_remove_member`].
     ///
     /// # Errors
-    /// Like [`RaftNode::force_remove_member`].
+    /// The same as for [`RaftNode::force_remove_member`].
     ///
     /// # Cancellation
     /// If the future is dropped, the member may still be removed.
@@ -227,10 +232,10 @@ impl<A: Protocol> Group<A> {
         self.node.force_remove_member(id).await
     }
 
-    /// Asks the leader of the group to hand over to the voter `to`; see [`RaftNode::transfer_leader`].
+    /// Asks the group's leader to transfer leadership to voter `to`. See [`RaftNode::transfer_leader`].
     ///
     /// # Errors
-    /// Like [`RaftNode::transfer_leader`].
+    /// The same as for [`RaftNode::transfer_leader`].
     ///
     /// # Cancellation
     /// If the future is dropped, the transfer may still take place.
@@ -238,15 +243,15 @@ impl<A: Protocol> Group<A> {
         self.node.transfer_leader(to).await
     }
 
-    /// The handle to Raft itself, for example for metrics.
+    /// Returns the underlying Raft handle, for example for metrics.
     pub fn raft(&self) -> &Raft<NodeTypes<A>> {
         self.node.raft()
     }
 }
 
 impl<A: App> Group<A> {
-    /// Calls `look` with the present state of this replica. The state may be old. Like
-    /// [`Node::peek`](crate::Node::peek), this blocks the thread while commands are applied.
+    /// Calls `look` with this replica's current state, which may be stale. Like
+    /// [`Node::peek`](crate::Node::peek), this blocks the thread while commands are being applied.
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
         look(&shared::read(&self.state))
     }

@@ -16,10 +16,11 @@ use crate::plan::guards::{check_may_create, check_not_planned};
 use crate::plan::own_groups::record_own_groups;
 use crate::state::groups::GroupStates;
 
-/// The groups of a node, besides the one that every node has. A group has the same application, with a state
-/// of its own: a partition of the data, for example. It has its own log and leader, and only the nodes that
-/// joined it are members. All groups share the node's port, its connections and its directory. After a
-/// restart, they come back by themselves.
+/// Manages a node's groups other than group 0, which every node belongs to.
+///
+/// Each group runs the same application with its own state, such as one partition of the data. It has its own
+/// log and leader, and its members are only the nodes that joined it. All groups share the node's port,
+/// connections and directory, and they resume automatically after a restart.
 ///
 /// ```no_run
 /// # use openraft_node::{App, Consistency, Node};
@@ -34,13 +35,13 @@ use crate::state::groups::GroupStates;
 /// # }
 /// ```
 ///
-/// A node must have formed or joined its cluster before other nodes can join its groups, and they admit only members
-/// of the cluster. With a [plan](crate::NodeBuilder::plan), the library creates and moves the groups, and these calls
-/// refuse their numbers.
+/// A node must have bootstrapped or joined its cluster before other nodes can join its groups, and groups
+/// admit only members of the cluster. With a [plan](crate::NodeBuilder::plan), the library creates and moves
+/// the groups, and these methods refuse the ids of planned groups.
 ///
-/// A node records in the group 0 that it has groups, and from then on no backup succeeds without them while it is silent. After
-/// each start, the first `lead` or `join` waits for the record, for two seconds at most. If it is not made by then, the node warns
-/// in its log, and makes it as soon as it can.
+/// A node records in group 0 that it has groups, so that a backup fails rather than omits them while the node
+/// is unreachable. After each start, the first `lead` or `join` waits up to two seconds for this record. If
+/// it has not been written by then, the node logs a warning and writes it as soon as it can.
 pub struct Groups<A: Protocol> {
     node: RaftNode<NodeTypes<A>>,
     states: GroupStates<A>,
@@ -70,17 +71,18 @@ impl<A: Protocol> Groups<A> {
         self.found(group)
     }
 
-    /// Creates a group with this node as its only member. If this node has a replica of the group already,
-    /// returns that one. So a program may call this at every start. If the replica has lost its snapshot,
-    /// this waits until another member sends one.
+    /// Creates a group with this node as its only member.
     ///
-    /// The node first asks the other members of the cluster whether they have a group with this number. It
-    /// waits at most a second for those that do not answer. If only they have the group, this creates a duplicate:
-    /// see [`MultiRaft::lead`].
+    /// If this node already has a replica of the group, that replica is returned, so you can call this on
+    /// every start. If the replica has lost its snapshot, this waits until another member sends one.
+    ///
+    /// The node first asks the other members of the cluster whether they have a group with this id, waiting
+    /// up to one second for them. If only unreachable members have the group, this creates a split-brain
+    /// duplicate; see [`MultiRaft::lead`].
     ///
     /// # Errors
-    /// [`GroupError::Exists`] if another member has the group, or this node has left it: [`join`](Self::join)
-    /// it then. For the others, see [`GroupError`].
+    /// Returns [`GroupError::Exists`] if another member has the group or this node has left it; use
+    /// [`join`](Self::join) instead. See [`GroupError`] for other errors.
     ///
     /// # Cancellation
     /// If the future is dropped, the group is created anyway.
@@ -90,17 +92,20 @@ impl<A: Protocol> Groups<A> {
         self.obtained(group).await
     }
 
-    /// Joins a group. `members` are addresses of nodes, `"host:port"`, of which one that has a replica is
-    /// enough; if there are none, all nodes of the cluster are asked. The replica becomes a voter by itself
-    /// as soon as it has caught up. This may take any time, for example while no member runs: use a timeout
-    /// of your own. If this node has a replica of the group already, returns that one.
+    /// Joins a group, or returns this node's replica if it already has one.
+    ///
+    /// `members` are `"host:port"` addresses of nodes, of which only one needs to have a replica. If it is
+    /// empty, all nodes of the cluster are asked. The new replica is promoted to voter automatically once it
+    /// has caught up.
+    ///
+    /// This can wait indefinitely, for example while no member is running, so apply your own timeout.
     ///
     /// # Errors
     /// See [`GroupError`].
     ///
     /// # Cancellation
-    /// If the future is dropped, the replica continues to ask, also after a restart. [`leave`](Self::leave)
-    /// ends this.
+    /// If the future is dropped, the replica keeps trying to join, even after a restart. Call
+    /// [`leave`](Self::leave) to stop it.
     pub async fn join<S: Into<String>>(
         &self,
         group: u64,
@@ -122,8 +127,8 @@ impl<A: Protocol> Groups<A> {
         self.obtained(group).await
     }
 
-    /// Removes this node from a group, with all data of its replica. It may join again. The last voter cannot
-    /// leave: [`destroy`](Self::destroy) the group instead.
+    /// Removes this node from a group and deletes all of its replica's data. The node can join again later.
+    /// The last voter cannot leave; [`destroy`](Self::destroy) the group instead.
     ///
     /// # Errors
     /// See [`GroupError`].
@@ -135,7 +140,7 @@ impl<A: Protocol> Groups<A> {
         self.multi()?.leave(group).await
     }
 
-    /// Ends a group and removes its data on all nodes. Its number is refused from then on.
+    /// Destroys a group and deletes its data on all nodes. Its id cannot be used again.
     ///
     /// # Errors
     /// See [`GroupError`].
@@ -147,7 +152,8 @@ impl<A: Protocol> Groups<A> {
         self.multi()?.destroy(group).await
     }
 
-    /// This node's replica of a group. That of a planned group is returned once it may take data.
+    /// Returns this node's replica of a group. A replica of a planned group is returned only once it is
+    /// allowed to accept data.
     pub fn get(&self, group: u64) -> Option<Group<A>> {
         let node = self.node.of_group(group)?;
         Some(Group::of(node, self.states.get(group)?))
@@ -160,12 +166,12 @@ impl<A: Protocol> Groups<A> {
         self.get(group).ok_or(GroupError::NoReplica { group })
     }
 
-    /// All groups of which this node has a replica.
+    /// Lists all groups that have a replica on this node.
     pub fn list(&self) -> Vec<GroupInfo> {
         self.node.group_list()
     }
 
-    /// A number that changes when the groups of this node, their leaders or their members do: see
+    /// Returns a number that changes whenever this node's groups, their leaders or their members change. See
     /// [`MultiRaft::revision`].
     pub fn revision(&self) -> u64 {
         self.node.groups().map_or(0, |groups| groups.revision())

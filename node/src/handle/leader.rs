@@ -20,9 +20,11 @@ use crate::safeguards::app_version::AppVersion;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
 
-/// What a [job](crate::NodeBuilder::while_leader) gets: its group, for the one term in which this node leads it.
-/// The handle is cheap to clone. Do not keep it beyond the job: it keeps the replica from ending when the node's
-/// handles are dropped.
+/// The handle passed to a [leader job](crate::NodeBuilder::while_leader). It gives access to the group for
+/// one term in which this node leads it.
+///
+/// The handle is cheap to clone. Do not keep it after the job ends, or the replica keeps running when the
+/// node's handles are dropped.
 pub struct Leader<A: Protocol> {
     raft: Raft<NodeTypes<A>>,
     state: SharedState<A>,
@@ -51,34 +53,37 @@ impl<A: Protocol> fmt::Debug for Leader<A> {
 }
 
 impl<A: Protocol> Leader<A> {
-    /// The number of the group.
+    /// Returns the group's id.
     pub fn group(&self) -> u64 {
         self.group
     }
 
-    /// The fencing token: the term. No other job of this group has it, and each later one has a greater one.
+    /// Returns the fencing token, which is the term. Each leadership of this group has a unique token,
+    /// greater than all earlier ones.
     ///
-    /// A leader that is cut off or paused does not know yet that another one leads. So send the token with each
-    /// request to another system, and let that refuse one that is smaller than one it has seen.
+    /// A partitioned or paused leader may not know yet that it has been replaced. So send the token with
+    /// every request to an external system, and have that system reject tokens lower than the highest it has
+    /// seen.
     ///
-    /// After a restore or a recovery, the term goes on from the wall clock in microseconds, or from the data if that
-    /// is further. So it rises then too, unless that clock is behind the one of an earlier restore or recovery. It
-    /// needs 53 bits.
+    /// After a restore or a recovery, the term continues from the wall clock in microseconds, or from the
+    /// term in the data if that is higher. Tokens therefore keep increasing, unless the clock is behind the
+    /// one used in an earlier restore or recovery. Storing a token takes 53 bits.
     ///
-    /// Tokens of different groups cannot be compared. So the token for a key may fall when its slot moves to another group.
+    /// Tokens from different groups are not comparable, so the token for a key may decrease when its slot
+    /// moves to another group.
     pub fn token(&self) -> u64 {
         self.term
     }
 
-    /// Writes a command in this term, or never. It is not passed on to a later leader, and the
-    /// [limit](crate::NodeBuilder::state_limit) on the state does not hold for it.
+    /// Writes a command in this term or not at all. The command is never forwarded to a later leader, and the
+    /// state's [size limit](crate::NodeBuilder::state_limit) does not apply to it.
     ///
     /// # Errors
-    /// See [`WriteError`]. It is `NotWritten` if the term is over. A command whose [key](Protocol::keys) belongs to another group is
-    /// refused.
+    /// See [`WriteError`]. Returns `NotWritten` if the term has ended. A command whose [key](Protocol::keys)
+    /// belongs to another group is refused.
     ///
     /// # Cancellation
-    /// If the future is dropped, the write may still take effect, but not after a write of a later term.
+    /// If the future is dropped, the write may still take effect, but not after any write from a later term.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         let failed = |outcome: Outcome| outcome.into_result().expect_err("a failure has no reply");
         if let Some((planning, key)) =
@@ -93,10 +98,11 @@ impl<A: Protocol> Leader<A> {
         written.map(|written| written.reply).map_err(|error| failed(not_written(error)))
     }
 
-    /// Answers a query, after a quorum has confirmed that this node leads. That wakes a quiescent group.
+    /// Answers a query after a quorum has confirmed that this node is still the leader. This wakes a
+    /// quiescent group.
     ///
     /// # Errors
-    /// If the term is over, or the state cannot be read.
+    /// Fails if the term has ended or the state cannot be read.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -110,8 +116,8 @@ impl<A: Protocol> Leader<A> {
         }
     }
 
-    /// Waits until an entry after `index` is applied, and returns the index of the last one that is. This sends
-    /// no message, so an idle group can quiesce while its job waits here.
+    /// Waits until an entry after `index` has been applied, and returns the last applied index. This sends no
+    /// messages, so an idle group can quiesce while its job waits here.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.

@@ -19,10 +19,10 @@ use crate::state::SharedState;
 use crate::state::groups::GroupStates;
 use crate::state::keyed::{read_by_key, write_by_key};
 
-/// A handle to a running node. It is cheap to clone. When the last handle is dropped, the node stops, and
-/// does not wait for unfinished requests; [`shutdown`](Node::shutdown) does.
+/// A handle to a running node, which combines a [`RaftNode`] with the application's state.
 ///
-/// It consists of a [`RaftNode`] and the application's state.
+/// The handle is cheap to clone. Dropping the last one stops the node without waiting for requests in
+/// progress; call [`shutdown`](Node::shutdown) to stop it gracefully.
 pub struct Node<A: Protocol> {
     /// The group 0.
     own: Group<A>,
@@ -42,11 +42,11 @@ impl<A: Protocol> std::fmt::Debug for Node<A> {
 }
 
 impl<A: App> Node<A> {
-    /// Calls `look` with the present state of this node, and returns its result. No commands are applied
-    /// meanwhile. The state may be old: call [`confirm_read`](Self::confirm_read) before, if that matters.
+    /// Calls `look` with this node's current state and returns its result. No commands are applied meanwhile.
+    /// The state may be stale; if that matters, call [`confirm_read`](Self::confirm_read) first.
     ///
-    /// This blocks the calling thread while commands are applied. If `apply` or `look` can be slow, use
-    /// [`read`](Self::read), or call this in `spawn_blocking`.
+    /// This blocks the calling thread while commands are being applied. If `apply` or `look` can be slow, use
+    /// [`read`](Self::read) or call this inside `spawn_blocking`.
     pub fn peek<T>(&self, look: impl FnOnce(&A) -> T) -> T {
         self.own.peek(look)
     }
@@ -62,47 +62,49 @@ impl<A: Protocol> Node<A> {
         &self.own
     }
 
-    /// This node's replica of a group, if it runs. Unlike [`Groups::get`], it also returns the group 0, so
-    /// that the same code can serve all groups.
+    /// Returns this node's replica of a group, if it is running. Unlike [`Groups::get`], this also returns
+    /// group 0, so the same code can handle all groups.
     pub fn group(&self, group: u64) -> Option<Group<A>> {
         if group == 0 { Some(self.own.clone()) } else { self.groups().get(group) }
     }
 
-    /// The other groups of this node: partitions with a state, a leader and members of their own.
+    /// Returns a handle to this node's other groups: shards with their own state, leader and members.
     pub fn groups(&self) -> Groups<A> {
         Groups::of(self.raft_node().clone(), self.states.clone())
     }
 
-    /// The part of the node that does not depend on the application. It has a few rare calls that `Node` lacks. Its writes
-    /// go to the group 0. So with a plan, it refuses a command that has a [key](Protocol::keys).
+    /// Returns the application-independent part of the node, which has a few rarely needed methods that
+    /// `Node` lacks. Its writes go to group 0, so with a plan it refuses commands that have a
+    /// [key](Protocol::keys).
     pub fn raft_node(&self) -> &RaftNode<NodeTypes<A>> {
         self.own.raft_node()
     }
 
-    /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and
-    /// snapshots. What you write through it goes into the log of the group 0. So with a plan, it refuses a command that has a
+    /// Returns the underlying Raft handle, for example for metrics, membership changes, leader transfers and
+    /// snapshots. Its writes go to group 0, so with a plan it refuses commands that have a
     /// [key](Protocol::keys).
     pub fn raft(&self) -> &Raft<NodeTypes<A>> {
         self.own.raft()
     }
 
-    /// The address at which the other nodes reach this one, as `host:port`.
+    /// Returns the `host:port` address at which other nodes reach this one.
     pub fn address(&self) -> &str {
         self.raft_node().address()
     }
 
-    /// Writes a command. When this returns, the command is durable on a quorum, and the leader has applied
+    /// Writes a command. When this succeeds, the command is durable on a quorum and the leader has applied
     /// it.
     ///
-    /// Every node accepts writes and sends them to the leader. If there is no leader, it waits for one. The
-    /// time limit is `write_timeout_ms`. Until then, the node tries again if the command was certainly not
-    /// proposed, but never if it may have been.
+    /// Any node accepts writes and forwards them to the leader, waiting for one to be elected if necessary.
+    /// Until `write_timeout_ms` expires, the node retries a command that was definitely not proposed, but
+    /// never one that may have been.
     ///
-    /// With [keys](Protocol::keys) and a plan, the command goes to the group of its key, wherever that is. One without a key is
-    /// refused: give it to a [`group`](Self::group).
+    /// With [keys](Protocol::keys) and a plan, the command is routed to the group that owns its key, on
+    /// whichever node that is. A command without a key is refused; write it to a specific
+    /// [`group`](Self::group) instead.
     ///
     /// # Errors
-    /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
+    /// The [`WriteError`] tells you whether nothing was written or the outcome is unknown.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
@@ -120,24 +122,25 @@ impl<A: Protocol> Node<A> {
 
     /// The group 0, for a call that only this one takes.
     fn unless_by_key(&self) -> Result<&Group<A>, WriteError> {
-        let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, or use a \
-             `Client`";
+        let reason = "with keys and a plan, call this method on the replica that `Node::group` returns, \
+                      or use a `Client`";
         self.by_key().map_or(Ok(&self.own), |_| Err(WriteError::Refused { reason: reason.to_owned() }))
     }
 
-    /// Like [`write`](Self::write), and also waits until this node has applied the command; see
+    /// Like [`write`](Self::write), but also waits until this node has applied the command. See
     /// [`Group::write_and_apply`].
     ///
     /// # Errors
-    /// Like [`Group::write_and_apply`].
+    /// The same as for [`Group::write_and_apply`].
     pub async fn write_and_apply(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         self.unless_by_key()?.write_and_apply(command).await
     }
 
-    /// [`write_and_apply`](Self::write_and_apply) in a client session; see [`Group::write_and_apply_in_session`].
+    /// Like [`write_and_apply`](Self::write_and_apply), but in a client session. See
+    /// [`Group::write_and_apply_in_session`].
     ///
     /// # Errors
-    /// Like [`Group::write_and_apply_in_session`].
+    /// The same as for [`Group::write_and_apply_in_session`].
     pub async fn write_and_apply_in_session(
         &self,
         session: ClientSession,
@@ -146,12 +149,12 @@ impl<A: Protocol> Node<A> {
         self.unless_by_key()?.write_and_apply_in_session(session, command).await
     }
 
-    /// Answers a query from the state of this node, as soon as the state is as new as `consistency` requires.
-    /// Every node can do this. With [keys](Protocol::keys) and a plan, a replica of the key's group answers.
+    /// Waits until this node's state satisfies `consistency`, then answers a query from it. You can call this
+    /// on any node. With [keys](Protocol::keys) and a plan, a replica of the key's group answers the query.
     ///
     /// # Errors
-    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
-    /// off.
+    /// Fails if no leader confirms the read within `read_timeout_ms`, or if `consistency` asks for a lease
+    /// read and leases are disabled.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -164,11 +167,12 @@ impl<A: Protocol> Node<A> {
         }
     }
 
-    /// One page of the rows of any slotted table, over all groups; see [`Client::list`](crate::Client::list). The pages are
-    /// [no single instant](Page).
+    /// Returns one page of the rows of a slotted table, across all groups. See
+    /// [`Client::list`](crate::Client::list). The pages are [not a point-in-time snapshot](Page).
     ///
     /// # Errors
-    /// Like [`read`](Self::read). It is refused without keys, a plan or tables.
+    /// The same as for [`read`](Self::read). The request is refused unless the application has keys, a plan
+    /// and tables.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -176,33 +180,33 @@ impl<A: Protocol> Node<A> {
         calls::list(&self.raft_node().replica, listing.clone()).await
     }
 
-    /// Waits until this node has applied an entry after `index`; see [`Group::applied_beyond`].
+    /// Waits until this node has applied an entry after `index`. See [`Group::applied_beyond`].
     ///
     /// # Errors
-    /// Like [`Group::applied_beyond`].
+    /// The same as for [`Group::applied_beyond`].
     #[doc(alias = "watch")]
     pub async fn applied_beyond(&self, index: u64) -> Result<u64, ReadError> {
         self.own.applied_beyond(index).await
     }
 
-    /// Where restores and recoveries have cut the history; see [`Group::history_cuts`].
+    /// Returns the points where restores and recoveries have cut the history. See [`Group::history_cuts`].
     pub fn history_cuts(&self) -> Vec<crate::HistoryCut> {
         self.own.history_cuts()
     }
 
-    /// Opens a client session, in which a write takes effect once even if it is repeated; see
+    /// Opens a client session, in which a write takes effect only once even if it is retried. See
     /// [`RaftNode::open_session`].
     ///
     /// # Errors
-    /// Like [`RaftNode::open_session`].
+    /// The same as for [`RaftNode::open_session`].
     pub async fn open_session(&self) -> Result<ClientSession, WriteError> {
         self.own.open_session().await
     }
 
-    /// Writes a command in a client session; see [`RaftNode::write_in_session`].
+    /// Writes a command in a client session. See [`RaftNode::write_in_session`].
     ///
     /// # Errors
-    /// Like [`RaftNode::write_in_session`].
+    /// The same as for [`RaftNode::write_in_session`].
     pub async fn write_in_session(
         &self,
         session: ClientSession,
@@ -211,27 +215,26 @@ impl<A: Protocol> Node<A> {
         self.unless_by_key()?.write_in_session(session, command).await
     }
 
-    /// Removes the node `id` from the cluster; see [`RaftNode::remove_member`].
+    /// Removes node `id` from the cluster. See [`RaftNode::remove_member`].
     ///
     /// # Errors
-    /// Like [`RaftNode::remove_member`].
+    /// The same as for [`RaftNode::remove_member`].
     pub async fn remove_member(&self, id: u64) -> Result<(), WriteError> {
         self.own.remove_member(id).await
     }
 
-    /// Removes the node `id`, even if the remaining voters do not answer; see
-    /// [`RaftNode::force_remove_member`].
+    /// Removes node `id` even if the remaining voters are unreachable. See [`RaftNode::force_remove_member`].
     ///
     /// # Errors
-    /// Like [`RaftNode::force_remove_member`].
+    /// The same as for [`RaftNode::force_remove_member`].
     pub async fn force_remove_member(&self, id: u64) -> Result<(), WriteError> {
         self.own.force_remove_member(id).await
     }
 
-    /// Asks the leader to hand over to the voter `to`; see [`RaftNode::transfer_leader`].
+    /// Asks the leader to transfer leadership to voter `to`. See [`RaftNode::transfer_leader`].
     ///
     /// # Errors
-    /// Like [`RaftNode::transfer_leader`].
+    /// The same as for [`RaftNode::transfer_leader`].
     ///
     /// # Cancellation
     /// If the future is dropped, the transfer may still take place.
@@ -240,13 +243,16 @@ impl<A: Protocol> Node<A> {
         self.own.transfer_leader(to).await
     }
 
-    /// Raises the [version of the application](crate::NodeBuilder::app_version) to `to`, or with `None` to the one
-    /// that the leader's program knows. Returns the version that the cluster has then: it never falls. Every node
-    /// accepts this. The leaders of other groups follow as soon as their nodes learn of it.
+    /// Raises the [application version](crate::NodeBuilder::app_version) to `to`, or with `None` to the
+    /// highest version that the leader supports. Returns the resulting version, which never decreases.
+    ///
+    /// You can call this on any node. The leaders of other groups follow as soon as their nodes learn of the
+    /// change.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). It is refused unless every member answers and knows the version, also the
-    /// learners, and the cluster has [`ClusterVersion::APP_VERSION`](crate::ClusterVersion::APP_VERSION).
+    /// The same as for [`write`](Self::write). The request is refused unless every member, including
+    /// learners, is reachable and supports the version, and the cluster has reached
+    /// [`ClusterVersion::APP_VERSION`](crate::ClusterVersion::APP_VERSION).
     ///
     /// # Cancellation
     /// If the future is dropped, the version may still be raised.
@@ -254,16 +260,17 @@ impl<A: Protocol> Node<A> {
         submit::request(&self.raft_node().replica, LeaderRequest::RaiseAppVersion(to)).await
     }
 
-    /// The state of this node, and of its cluster as far as this node knows.
+    /// Returns this node's view of itself and its cluster.
     pub fn status(&self) -> NodeStatus {
         self.own.status()
     }
 
-    /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time,
-    /// for example if other nodes are never started: use a timeout of your own.
+    /// Waits until this node has bootstrapped or joined its cluster and knows a leader. This can wait
+    /// indefinitely, for example if the other nodes never start, so apply your own timeout.
     ///
     /// # Errors
-    /// If this can no longer happen: the node has stopped, was removed, or was permanently refused.
+    /// Fails if the node can never become ready because it has stopped, was removed, or was permanently
+    /// refused.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -271,26 +278,27 @@ impl<A: Protocol> Node<A> {
         self.own.ready().await
     }
 
-    /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that
-    /// the application panicked. After [`Fatal::Replaced`], shut it down and start it again.
+    /// Waits until the node has stopped and returns the reason, such as a storage failure or a panic in the
+    /// application. After [`Fatal::Replaced`], shut the node down and start it again.
     pub async fn stopped(&self) -> Fatal {
         self.own.stopped().await
     }
 
-    /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose should wait
-    /// for this too; see [`RaftNode::closing`].
+    /// Waits until [`shutdown`](Self::shutdown) is called. Routes that deliberately delay their response
+    /// should also wait for this. See [`RaftNode::closing`].
     pub async fn closing(&self) {
         self.own.closing().await;
     }
 
-    /// Stops the node: it hands over every group that it leads, then accepts no new connections, and finishes
-    /// the present requests. When this returns, the directory may be opened again.
+    /// Shuts the node down gracefully. It transfers the leadership of every group it leads, stops accepting
+    /// connections, and finishes the requests in progress. When this returns, the directory can be opened
+    /// again.
     ///
     /// # Errors
-    /// If the node had already stopped for another reason.
+    /// Fails if the node had already stopped for another reason.
     ///
     /// # Cancellation
-    /// If the future is dropped, the node may be stopped only in part. Call this again, or drop all handles.
+    /// If the future is dropped, the node may be only partly stopped. Call this again, or drop all handles.
     pub async fn shutdown(&self) -> Result<(), Fatal> {
         self.raft_node().shutdown().await
     }

@@ -23,11 +23,11 @@ impl<A: DiskApp> Group<A> {
         downcast(self.state().clone())
     }
 
-    /// Like [`read`](Self::read), with a function in the place of a query: for reads that only this program makes.
-    /// `look` runs on a thread that may block. Other reads may use the same view before and after it.
+    /// Like [`read`](Self::read), but takes a function instead of a query, for reads that only this process
+    /// makes. `look` runs on a thread that may block. Other reads may use the same view before and after it.
     ///
     /// # Errors
-    /// Like [`read`](Self::read).
+    /// The same as for [`read`](Self::read).
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -40,15 +40,18 @@ impl<A: DiskApp> Group<A> {
         self.reader().look(look).await
     }
 
-    /// Streams what `write` writes from a view of this replica's state, as soon as that is as new as
-    /// `consistency` requires. `write` runs on a thread of its own, and blocks while the stream is not read. In
-    /// a route, give the stream to `axum::body::Body::from_stream`.
+    /// Waits until this replica's state satisfies `consistency`, then streams whatever `write` produces from
+    /// a view of it.
     ///
-    /// The stream ends with an error if `write` fails, if it is not read for 30 seconds, or for 10 on a full disk, and after
-    /// ten minutes.
+    /// `write` runs on its own thread, and blocks while the stream is not being read. In a route, pass the
+    /// stream to `axum::body::Body::from_stream`.
+    ///
+    /// The stream ends with an error if `write` fails, if it goes unread for 30 seconds (10 seconds on a full
+    /// disk), or after ten minutes in total.
     ///
     /// # Errors
-    /// Like [`read`](Self::read). Also if 16 streams of this group are open, or if old views keep too much memory.
+    /// The same as for [`read`](Self::read). Also fails if this group already has 16 open streams, or if old
+    /// views are holding too much memory.
     ///
     /// # Cancellation
     /// The future and the stream may be dropped at any time.
@@ -61,29 +64,35 @@ impl<A: DiskApp> Group<A> {
         self.reader().stream(write).await
     }
 
-    /// Gives the unused room of this replica's files back to the file system, while commands and reads go on. [Tables](crate::tables)
-    /// copy their rows into a new file for this.
+    /// Returns the unused space in this replica's files to the file system, while commands and reads
+    /// continue. [Tables](crate::tables) do this by copying their rows into a new file.
     ///
     /// # Errors
-    /// If the disk has no room for that, if the state cannot be used, and if its database has no [`DiskApp::shrink`].
+    /// Fails if the disk lacks the free space for this, if the state is unavailable, or if the database does
+    /// not implement [`DiskApp::shrink`].
     ///
     /// # Cancellation
-    /// If the future is dropped, the work goes on.
+    /// If the future is dropped, the work continues.
     pub async fn shrink_state(&self) -> Result<(), StorageError> {
         self.reader().shrink().await
     }
 }
 
 impl<A: DiskApp<View: Send + Sync>> Group<A> {
-    /// Opens a view of this replica's state, as soon as that is as new as `consistency` requires, and keeps it for
-    /// [`HeldView::look`]. Unlike a [stream](Self::stream), it has no thread.
+    /// Waits until this replica's state satisfies `consistency`, then opens a view of it and keeps it open
+    /// for [`HeldView::look`]. Unlike a [stream](Self::stream), a held view does not occupy a thread.
     ///
-    /// A view keeps the database from reusing memory and pages. So it ends when it is dropped, when it is not used for
-    /// `idle` (above five seconds, rounded up to a multiple of five) or for 10 seconds on a full disk, after `total`, and when
-    /// the replica closes its database.
+    /// An open view stops the database from reusing memory and pages, so it is closed when:
+    ///
+    /// - you drop it;
+    /// - it goes unused for `idle` (rounded up to a multiple of five seconds if it is longer than five), or
+    ///   for 10 seconds on a full disk;
+    /// - `total` has elapsed; or
+    /// - the replica closes its database.
     ///
     /// # Errors
-    /// Like [`read`](Self::read). Also if 1,024 views of this group are held, or if old views keep too much memory.
+    /// The same as for [`read`](Self::read). Also fails if this group already has 1,024 held views, or if old
+    /// views are holding too much memory.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -99,10 +108,10 @@ impl<A: DiskApp<View: Send + Sync>> Group<A> {
 }
 
 impl<A: DiskApp> Node<A> {
-    /// Calls `look` with a view of the state of the group 0; see [`Group::read_with`].
+    /// Calls `look` with a view of group 0's state. See [`Group::read_with`].
     ///
     /// # Errors
-    /// Like [`read`](Self::read).
+    /// The same as for [`read`](Self::read).
     pub async fn read_with<T: Send + 'static>(
         &self,
         consistency: Consistency,
@@ -111,10 +120,10 @@ impl<A: DiskApp> Node<A> {
         self.own().read_with(consistency, look).await
     }
 
-    /// Streams a large answer from the state of the group 0; see [`Group::stream`].
+    /// Streams a large result from group 0's state. See [`Group::stream`].
     ///
     /// # Errors
-    /// Like [`Group::stream`].
+    /// The same as for [`Group::stream`].
     pub async fn stream(
         &self,
         consistency: Consistency,
@@ -123,20 +132,20 @@ impl<A: DiskApp> Node<A> {
         self.own().stream(consistency, write).await
     }
 
-    /// Shrinks the files of this node's state of the group 0; see [`Group::shrink_state`].
+    /// Shrinks this node's state files for group 0. See [`Group::shrink_state`].
     ///
     /// # Errors
-    /// Like [`Group::shrink_state`].
+    /// The same as for [`Group::shrink_state`].
     pub async fn shrink_state(&self) -> Result<(), StorageError> {
         self.own().shrink_state().await
     }
 }
 
 impl<A: DiskApp<View: Send + Sync>> Node<A> {
-    /// Keeps a view of the state of the group 0; see [`Group::hold_view`].
+    /// Opens a view of group 0's state and keeps it open. See [`Group::hold_view`].
     ///
     /// # Errors
-    /// Like [`Group::hold_view`].
+    /// The same as for [`Group::hold_view`].
     pub async fn hold_view(
         &self,
         consistency: Consistency,

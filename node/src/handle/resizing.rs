@@ -7,14 +7,18 @@ use crate::plan::pins::{self, GroupMove};
 use crate::plan::slots::orders::{Resize, ResizeOrder, resize};
 
 impl<A: Protocol> Node<A> {
-    /// Lets the plan move slots until the groups 1 to `groups` have equally many, and no other has any. It adds groups, and
-    /// removes empty ones. All of them serve meanwhile. This returns at once, and replaces an earlier order.
+    /// Starts moving slots until they are spread evenly over groups 1 to `groups`, and no other group has
+    /// any.
     ///
-    /// The application must have [keys](Protocol::keys), and all its rows must be in slotted tables.
+    /// The plan adds groups and removes empty ones as needed, and all groups keep serving meanwhile. This
+    /// returns without waiting for the moves, and supersedes any earlier resize.
+    ///
+    /// The application must define [keys](Protocol::keys) and keep all its rows in slotted tables.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). It is refused, with the reason, for any other application, and until the cluster has the
-    /// [version](crate::ClusterVersion::SLOTS).
+    /// The same as for [`write`](Self::write). The request is refused, with the reason, if the application
+    /// does not meet these requirements or the cluster has not reached the
+    /// [required version](crate::ClusterVersion::SLOTS).
     ///
     /// # Cancellation
     /// If the future is dropped, the slots may still move.
@@ -23,21 +27,22 @@ impl<A: Protocol> Node<A> {
         resize(&self.raft_node().replica, ResizeOrder::To(groups)).await
     }
 
-    /// Takes back what is left of a [`resize`](Self::resize). The move under way is finished.
+    /// Cancels the rest of a [`resize`](Self::resize). The move in progress still completes.
     ///
     /// # Errors
-    /// Like [`write`](Self::write).
+    /// The same as for [`write`](Self::write).
     ///
     /// # Cancellation
-    /// If the future is dropped, it may still take effect.
+    /// If the future is dropped, the resize may still be stopped.
     pub async fn stop_resize(&self) -> Result<Resize, WriteError> {
         resize(&self.raft_node().replica, ResizeOrder::Stop).await
     }
 
-    /// How far a [`resize`](Self::resize) or a [split](crate::GroupPlan::split_above) is. Any node can tell.
+    /// Returns the progress of a [`resize`](Self::resize) or an automatic
+    /// [split](crate::GroupPlan::split_above). You can call this on any node.
     ///
     /// # Errors
-    /// If the group 0 has no leader, or the cluster no plan.
+    /// Fails if group 0 has no leader or the cluster has no plan.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -45,15 +50,18 @@ impl<A: Protocol> Node<A> {
         resize(&self.raft_node().replica, ResizeOrder::Look).await
     }
 
-    /// Moves a replica or the leadership of one group of the plan. The group is then pinned: only a repair or a drain moves it,
-    /// until it is [released](GroupMove::Release). A replica moves after this has returned: [`plan`](Self::plan) shows it.
+    /// Moves a replica or the leadership of a planned group.
+    ///
+    /// This pins the group: only repairs and drains move it until you [release](GroupMove::Release) it. A
+    /// replica moves in the background after this returns; use [`plan`](Self::plan) to follow its progress.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). It is refused if the node does not answer or takes no replicas, while the replicas of the
-    /// group move, and until the cluster has the [version](crate::ClusterVersion::SLOTS).
+    /// The same as for [`write`](Self::write). The request is refused if the target node is unreachable or
+    /// does not accept replicas, if the group's replicas are already moving, or if the cluster has not
+    /// reached the [required version](crate::ClusterVersion::SLOTS).
     ///
     /// # Cancellation
-    /// If the future is dropped, it may still take effect.
+    /// If the future is dropped, the move may still happen.
     pub async fn move_group(&self, group: u64, order: GroupMove) -> Result<(), WriteError> {
         pins::move_group(&self.raft_node().replica, group, order).await
     }

@@ -10,17 +10,19 @@ use openraft_tables::{View, Writer};
 use super::Migration;
 use crate::state::disk::error::StateError;
 
-/// A replicated application whose state is in tables on disk. Each replica has one value of this type, for handles and
-/// settings of the program. All that commands change must be in the tables.
+/// A replicated application that keeps its state in tables on disk.
 ///
-/// All calls run on threads that may block. If a read meets damage, the call fails whatever it does with the error, and the
-/// replica fetches its state from another member.
+/// Each replica has one value of this type, which can hold your application's handles and settings.
+/// Everything that commands change must be in the tables.
+///
+/// All methods run on threads that may block. If a read finds corruption, the call fails even if you ignore
+/// the error, and the replica fetches its state from another member.
 pub trait TableApp: Protocol + Sized {
-    /// Carries out a command, which has this id in the log. It must be deterministic, like [`App::apply`](crate::App::apply).
-    /// If the application refuses the command, return this as the reply.
+    /// Applies the command with the given log id. Like [`App::apply`](crate::App::apply), this must be
+    /// deterministic. To reject a command, say so in the reply rather than returning an error.
     ///
     /// # Errors
-    /// If a read fails. Any other error stops the replica.
+    /// Return an error if a read fails. Any other error stops the replica.
     fn apply(
         &self,
         tables: &mut Writer,
@@ -28,67 +30,76 @@ pub trait TableApp: Protocol + Sized {
         command: &Self::Command,
     ) -> Result<Self::Reply, StateError>;
 
-    /// Answers a query. For large answers, see [`Group::stream`](crate::Group::stream).
+    /// Answers a query. For large results, see [`Group::stream`](crate::Group::stream).
     ///
     /// # Errors
-    /// If a read fails. Any other error goes only to the caller.
+    /// Return an error if a read fails. Any other error is only passed to the caller.
     fn query(tables: &View, query: Self::Query) -> Result<Self::Answer, StateError>;
 
-    /// A restore or a recovery has cut the history here; see [`Batch::history_cut`](crate::Batch::history_cut).
+    /// Called at the point where a restore or a recovery cut the history. See
+    /// [`Batch::history_cut`](crate::Batch::history_cut).
     ///
     /// # Errors
-    /// Like [`apply`](Self::apply).
+    /// The same as for [`apply`](Self::apply).
     fn pass_cut(&self, tables: &mut Writer, cut: HistoryCut) -> Result<(), StateError> {
         let _ = (tables, cut);
         Ok(())
     }
 
-    /// Is called when these tables have become the state of their replica, and after each batch from then on. Unlike `apply`, it may tell
-    /// the rest of your program what has changed. No read sees a change before this call has returned, so it should be quick.
+    /// Called when these tables become the replica's state, and after every batch from then on.
+    ///
+    /// Unlike `apply`, this may notify the rest of your application of changes. Keep it fast, because reads
+    /// do not see a change until it returns.
     ///
     /// # Errors
-    /// If a read fails. Any other error stops the replica. Return the error of a read, or call [`View::check`], before you tell
-    /// anybody: the replica fetches its state in any case, but cannot take back what you have told.
+    /// Return an error if a read fails. Any other error stops the replica. Propagate read errors or call
+    /// [`View::check`] before you notify anyone: the replica refetches its state either way, but it cannot
+    /// take back your notifications.
     fn published(&self, tables: &View) -> Result<(), StateError> {
         let _ = tables;
         Ok(())
     }
 
-    /// Writes the state for a peer or a backup; see [`DiskApp::snapshot`](crate::DiskApp::snapshot). Replace this only to
-    /// keep a format that you have already, and then replace [`restore`](Self::restore) and [`hash`](Self::hash) too.
+    /// Writes the state for a peer or a backup. See [`DiskApp::snapshot`](crate::DiskApp::snapshot).
+    ///
+    /// Override this only to keep an existing format, and then override [`restore`](Self::restore) and
+    /// [`hash`](Self::hash) too.
     ///
     /// # Errors
-    /// If a read or `out` fails.
+    /// Fails if a read fails or `out` returns an error.
     fn snapshot(tables: &View, out: &mut dyn Write) -> Result<(), StateError> {
         Ok(tables.export(out)?)
     }
 
-    /// Reads what [`snapshot`](Self::snapshot) wrote, to its end, into empty tables. They need not fit into memory.
+    /// Loads the output of [`snapshot`](Self::snapshot) into empty tables, reading `input` to the end. The
+    /// tables do not have to fit in memory.
     ///
     /// # Errors
-    /// If a read or `input` fails, or the content is not valid.
+    /// Fails if a read fails, `input` returns an error, or the content is invalid.
     fn restore(&self, tables: &mut Writer, input: &mut dyn Read) -> Result<(), StateError> {
         Ok(tables.import(input)?)
     }
 
-    /// See [`DiskApp::hash`](crate::DiskApp::hash). Default: [that of all writes](View::hash_of_writes), which reads nothing.
+    /// Returns a hash of the state. See [`DiskApp::hash`](crate::DiskApp::hash). The default is the
+    /// [hash of all writes](View::hash_of_writes), which needs no reads.
     ///
     /// # Errors
-    /// If a read fails.
+    /// Return an error if a read fails.
     fn hash(tables: &View) -> Result<Option<u64>, StateError> {
         Ok(tables.hash_of_writes())
     }
 
-    /// The size of the state in bytes, for the metrics and the [limit](crate::NodeBuilder::state_limit). Default: that of
-    /// all keys and values.
+    /// Returns the size of the state in bytes, for metrics and the [limit](crate::NodeBuilder::state_limit).
+    /// The default is the total size of all keys and values.
     ///
     /// # Errors
-    /// If a read fails.
+    /// Return an error if a read fails.
     fn size(tables: &View) -> Result<u64, StateError> {
         Ok(tables.sizes().data)
     }
 
-    /// For an application that was a [`DiskApp`](crate::DiskApp): how its directories are opened. Default: none.
+    /// Returns how to migrate existing data, if the application used to be a [`DiskApp`](crate::DiskApp). The
+    /// default is `None`.
     fn migration(&self) -> Option<Migration> {
         None
     }

@@ -21,7 +21,7 @@ const CACHE_BYTES: usize = 4 << 20;
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
 type Copy = fn(&Path, &mut Writer) -> Result<Records, StateError>;
 
-/// How the database of a former [`DiskApp`](crate::DiskApp) becomes tables, when its node starts.
+/// Converts the database of a former [`DiskApp`](crate::DiskApp) into tables when its node starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Migration {
     file: &'static str,
@@ -29,12 +29,16 @@ pub struct Migration {
 }
 
 impl Migration {
-    /// If a state has no tables, and has `file` in its directory, the node calls `copy` with the path of that. `copy` puts
-    /// all rows into the tables, and returns what [`DiskApp::records`](crate::DiskApp::records) did. It must verify the file
-    /// first, or old damage would get new checksums.
+    /// Creates a migration that calls `copy` with the path of `file`, if a state's directory contains that
+    /// file and no tables.
     ///
-    /// The node waits until the disk has room for the file once more, and begins again after a crash. Afterwards the file has
-    /// `.migrated` behind its name, and may be deleted.
+    /// `copy` must put all rows into the tables, and return what
+    /// [`DiskApp::records`](crate::DiskApp::records) used to return. It must verify the file first, or
+    /// existing corruption would be stored under valid checksums.
+    ///
+    /// The node waits until the disk has enough free space for a second copy of the file, and starts over
+    /// after a crash. When it is done, it appends `.migrated` to the file's name, and you can delete the
+    /// file.
     pub fn new(file: &'static str, copy: Copy) -> Self {
         Self { file, copy }
     }
@@ -87,7 +91,10 @@ impl Migration {
         self.fill(&former, &unfinished, reporter.pool()).inspect_err(|_| drop(remove(&unfinished)))?;
         let kept = self.kept_in(directory);
         fs::rename(&former, &kept)?;
-        tracing::info!(group, file = %kept.display(), "migrated the state into tables; you can delete this file once the node is serving");
+        tracing::info!(
+            group, file = %kept.display(),
+            "migrated the state into tables; you can delete this file once the node is serving"
+        );
         Ok(())
     }
 
@@ -107,7 +114,9 @@ impl Migration {
 /// Damage of the new file says nothing about the state.
 fn of_new_file(error: Error) -> StateError {
     match error.kind() {
-        TableErrorKind::Damaged => StateError::new(format!("migrating the state into tables failed: {error}")),
+        TableErrorKind::Damaged => {
+            StateError::new(format!("migrating the state into tables failed: {error}"))
+        }
         _ => error.into(),
     }
 }

@@ -1,7 +1,9 @@
-//! The library's own store: implement [`TableApp`], and run it with [`Node::builder_on_tables`](crate::Node::builder_on_tables).
+//! The built-in on-disk store. Implement [`TableApp`] and run it with
+//! [`Node::builder_on_tables`](crate::Node::builder_on_tables).
 //!
-//! Its state is ordered tables of bytes on disk. The library keeps them durable, verifies every byte that it reads, waits
-//! on a full disk, and makes snapshots and a hash. `docs/tables.md` builds a service on it.
+//! The state is a set of ordered tables of bytes. The library keeps them durable, verifies every byte it
+//! reads, waits for free space if the disk fills up, and provides snapshots and a hash. For a tutorial, see
+//! `docs/tables.md`.
 //!
 //! ```
 //! use openraft_node::tables::{Table, TableApp, View, Writer};

@@ -25,7 +25,8 @@ use crate::state::disk::slots::holdings_in;
 const CACHE_BYTES: [usize; 2] = [32 << 20, 512 << 10];
 const KEPT_FOR_FOLDS_BYTES: u64 = 16 << 20;
 
-/// The state of one replica of `A`. It is the type of the node: `Node<Store<A>>`, `Leader<Store<A>>`.
+/// The state of one replica of `A`. Use it as the node's type parameter, as in `Node<Store<A>>` or
+/// `Leader<Store<A>>`.
 pub struct Store<A> {
     app: A,
     tables: openraft_tables::Store,
@@ -51,19 +52,21 @@ impl<A> fmt::Debug for Store<A> {
 }
 
 impl<A: TableApp> Store<A> {
-    /// Opens the tables, or creates them. [`Node::builder_on_tables`](crate::Node::builder_on_tables) calls this; you need
-    /// it for a [`StateOpener`](crate::StateOpener). The group 0 gets a cache of 32 MiB, and each other one of 512 KiB.
+    /// Opens or creates the tables, with a cache of 32 MiB for group 0 and 512 KiB for any other group.
+    ///
+    /// [`Node::builder_on_tables`](crate::Node::builder_on_tables) calls this for you. Call it yourself to
+    /// build a [`StateOpener`](crate::StateOpener).
     ///
     /// # Errors
-    /// If they are damaged, or the disk fails.
+    /// Fails if the tables are corrupt or the disk returns an error.
     pub fn of(app: A, opening: &Opening) -> Result<Self, StateError> {
         Self::with_cache(app, opening, CACHE_BYTES[usize::from(opening.group != 0)])
     }
 
-    /// Like [`of`](Self::of), with a cache of `cache_bytes`.
+    /// Like [`of`](Self::of), but with a cache of `cache_bytes` bytes.
     ///
     /// # Errors
-    /// Like [`of`](Self::of).
+    /// The same as for [`of`](Self::of).
     pub fn with_cache(app: A, opening: &Opening, cache_bytes: usize) -> Result<Self, StateError> {
         app.migration().map_or(Ok(()), |migration| migration.run_if_due(opening))?;
         check_nothing_is_left(&opening.directory)?;
@@ -76,10 +79,11 @@ impl<A: TableApp> Store<A> {
         Self { app, tables, reporter: opening.reporter(), is_in_service, shown }
     }
 
-    /// Like [`with_cache`](Self::with_cache), for an application without settings.
+    /// Like [`with_cache`](Self::with_cache), but uses the default value of `A`, for an application without
+    /// settings.
     ///
     /// # Errors
-    /// Like [`of`](Self::of).
+    /// The same as for [`of`](Self::of).
     pub fn open(opening: &Opening, cache_bytes: usize) -> Result<Self, StateError>
     where
         A: Default,
@@ -87,12 +91,13 @@ impl<A: TableApp> Store<A> {
         Self::with_cache(A::default(), opening, cache_bytes)
     }
 
-    /// How long each fold of the node's tables has taken, for a program's own metrics. The node goes on counting in it.
+    /// Returns the durations of the flushes of this node's tables, for your own metrics. The node keeps
+    /// updating the returned value.
     pub fn fold_times(&self) -> std::sync::Arc<openraft_adapters::Durations> {
         self.reporter.pool().fold_times()
     }
 
-    /// The application.
+    /// Returns the application.
     pub fn app(&self) -> &A {
         &self.app
     }

@@ -25,12 +25,12 @@ const PATIENCE: Duration = Duration::from_secs(300);
 type Builder<A> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
 type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 
-/// A cluster of your [`App`] or [`DiskApp`] for tests: real [`Node`]s and [`Client`]s on simulated machines. Needs the feature
-/// `testing`.
+/// A test cluster for your [`App`] or [`DiskApp`], with real [`Node`]s and [`Client`]s on simulated machines.
+/// Requires the `testing` feature.
 ///
-/// The nodes run the code that a server runs, with its log store, snapshot files and HTTP/2. But disks and
-/// lines are in memory, time is virtual, and the seed decides everything that is random. So a minute of a
-/// cluster passes in a moment, and a failure can be repeated. The test must pause tokio's clock.
+/// The nodes run production code, including the log store, snapshot files and HTTP/2. But disks and network
+/// links are in memory, time is virtual, and the seed determines all randomness. A minute of cluster time
+/// therefore passes almost instantly, and failures are reproducible. The test must pause tokio's clock.
 ///
 /// ```
 /// # use openraft_node::{App, Consistency, LogId, TestCluster};
@@ -58,22 +58,23 @@ type Build<A> = Arc<dyn Fn(u64, Builder<A>) -> Builder<A> + Send + Sync>;
 /// # }
 /// ```
 ///
-/// The handle is cheap to clone. An id that it has not seen gets a new machine. Its limits:
+/// The handle is cheap to clone. Using a new node id creates a new machine. The simulation has these limits:
 ///
-/// - What your own code does with files, sockets, threads or `tokio::spawn` is not simulated, and outlives a
-///   crash. The database of a [`DiskApp`] is an exception: it runs in a temporary directory, and is copied to the
-///   simulated disk after each `sync`. So it must be small, and must write no files between two calls.
-/// - Only one thread runs at a time. If `apply` or `query` blocks until the test does something, the test
-///   hangs.
-/// - The test itself belongs to no machine. Take clients from [`client`](Self::client), and give them
-///   certificates only in [`as_client`](Self::as_client): any other one dials the real network. Run tools
-///   such as `Examination::read` in a program of a [`machine`](Self::machine), or they use the real disk.
-/// - Files with tokens and certificates are read from the real disk.
-/// - `h2` reads the real clock. If a real second passes between the reset of a stream and its last frame, the
-///   run may differ from an earlier one with the same seed.
+/// - Files, sockets, threads and `tokio::spawn` tasks in your own code are not simulated, and survive a
+///   crash. The exception is the database of a [`DiskApp`], which runs in a temporary directory and is copied
+///   to the simulated disk after each `sync`. It must therefore be small, and must not write files between
+///   calls.
+/// - Only one thread runs at a time. If `apply` or `query` blocks waiting for the test, the test hangs.
+/// - The test itself does not run on a simulated machine. Get clients from [`client`](Self::client), and give
+///   them certificates only inside [`as_client`](Self::as_client); any other client connects to the real
+///   network. Run tools such as `Examination::read` in a program on a [`machine`](Self::machine), or they use
+///   the real disk.
+/// - Token and certificate files are read from the real disk.
+/// - `h2` reads the real clock. If a real second passes between a stream's reset and its last frame, the run
+///   may differ from an earlier one with the same seed.
 ///
 /// # Panics
-/// When the last handle is dropped, if a task of a node has panicked.
+/// Panics when the last handle is dropped if any task of a node has panicked.
 pub struct TestCluster<A: Protocol>(Arc<Machines<A>>);
 
 struct Machines<A: Protocol> {
@@ -104,14 +105,15 @@ struct Life<A: Protocol> {
     terminate: Notify,
 }
 
-/// A node does not run.
+/// The error returned when a node is not running.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("node {id} is not running{}", .cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
 #[non_exhaustive]
 pub struct NodeDown {
-    /// The node.
+    /// The id of the node.
     pub id: u64,
-    /// Why it could not start, or has stopped by itself. `None` if the test has stopped it, or it is starting.
+    /// Why the node failed to start or stopped on its own. `None` if the test stopped it, or if it is still
+    /// starting.
     pub cause: Option<String>,
 }
 
@@ -128,10 +130,10 @@ impl<A: Protocol> fmt::Debug for TestCluster<A> {
 }
 
 impl<A: App> TestCluster<A> {
-    /// Starts the nodes 1 to `nodes`, which serve clients, and waits until all are ready.
+    /// Starts nodes 1 to `nodes` with client access enabled, and waits until all are ready.
     ///
     /// # Panics
-    /// If tokio's clock is not paused, or a node cannot start.
+    /// Panics if tokio's clock is not paused, or if a node cannot start.
     pub async fn start(nodes: u64, seed: u64) -> Self
     where
         A::Query: DeserializeOwned,
@@ -140,11 +142,11 @@ impl<A: App> TestCluster<A> {
         Self::start_with(nodes, seed, |_, builder| builder.serve_clients()).await
     }
 
-    /// Like [`start`](Self::start). At each start of a node, `build` gets its id and its builder, which has the
-    /// directory and the addresses already.
+    /// Like [`start`](Self::start), but lets you configure the nodes. Each time a node starts, `build`
+    /// receives its id and a builder with the directory and addresses already set.
     ///
     /// # Panics
-    /// Like [`start`](Self::start).
+    /// The same as for [`start`](Self::start).
     pub async fn start_with(
         nodes: u64,
         seed: u64,
@@ -153,8 +155,8 @@ impl<A: App> TestCluster<A> {
         Self::new(World::new(seed, Conditions::default()), 1..=nodes, build).launched().await
     }
 
-    /// Machines in `world` for the nodes that will form a cluster. Nothing runs yet. For tests that set their
-    /// own [`Conditions`], prepare disks, or have several clusters.
+    /// Creates machines in `world` for the nodes that will bootstrap a cluster, without starting them. Use
+    /// this to set your own [`Conditions`], prepare disks, or run several clusters.
     pub fn new(
         world: World,
         founders: impl IntoIterator<Item = u64>,
@@ -165,11 +167,11 @@ impl<A: App> TestCluster<A> {
 }
 
 impl<A: DiskApp> TestCluster<A> {
-    /// Like [`start_with`](Self::start_with), for a state on disk. `open` is what [`Node::builder_on_disk`] gets.
-    /// For a [`client`](Self::client), `build` must call `serve_clients`.
+    /// Like [`start_with`](Self::start_with), but for a state on disk. `open` is passed to
+    /// [`Node::builder_on_disk`]. To use a [`client`](Self::client), call `serve_clients` in `build`.
     ///
     /// # Panics
-    /// Like [`start`](Self::start).
+    /// The same as for [`start`](Self::start).
     pub async fn start_on_disk(
         nodes: u64,
         seed: u64,
@@ -182,11 +184,11 @@ impl<A: DiskApp> TestCluster<A> {
 }
 
 impl<A: Protocol> TestCluster<A> {
-    /// The directory of each node, on the disk of its machine.
+    /// The path of each node's data directory on its machine's simulated disk.
     pub const DIRECTORY: &str = "/simulated/node";
 
-    /// Like [`new`](Self::new), for either kind of state. At each start of a node, `create` makes its builder, for
-    /// the [`DIRECTORY`](Self::DIRECTORY).
+    /// Like [`new`](Self::new), but for any kind of state. Each time a node starts, `create` must return its
+    /// builder, using [`DIRECTORY`](Self::DIRECTORY).
     pub fn of_builders(
         world: World,
         founders: impl IntoIterator<Item = u64>,
@@ -209,32 +211,35 @@ impl<A: Protocol> TestCluster<A> {
         self
     }
 
-    /// A new client that knows the addresses of all nodes. It runs on a machine that no partition affects.
+    /// Creates a client that knows the addresses of all nodes. It runs on a machine that partitions do not
+    /// affect.
     pub fn client(&self) -> Client<A> {
         self.client_of(self.ids())
     }
 
-    /// A new client that knows the addresses of these nodes.
+    /// Creates a client that knows only the addresses of the given nodes.
     pub fn client_of(&self, ids: impl IntoIterator<Item = u64>) -> Client<A> {
         let addresses: Vec<_> = ids.into_iter().map(|id| self.address(id).to_string()).collect();
         self.as_client(|| Client::connect(addresses))
     }
 
-    /// Calls `work` on the machine of the clients. Give a client its certificates here. Also drop it here, if
-    /// the test goes on: elsewhere its connections close in a random order.
+    /// Calls `work` on the clients' machine. Use this to give a client its certificates. If the test
+    /// continues after dropping a client, drop it here too; otherwise its connections close in a random
+    /// order.
     pub fn as_client<T>(&self, work: impl FnOnce() -> T) -> T {
         self.0.clients.program().unwrap_or_else(|| self.0.clients.start()).call(work)
     }
 
-    /// The address of the machine of the clients: cut or slow down its lines.
+    /// Returns the address of the clients' machine, so that you can cut or slow down its links.
     pub fn address_of_clients(&self) -> IpAddr {
         self.0.clients.address()
     }
 
-    /// Runs `work` in the program of a node, and returns its result. Do not keep the handle that it gets.
+    /// Runs `work` in a node's simulated process and returns its result. Do not keep the handle that `work`
+    /// receives.
     ///
     /// # Errors
-    /// If the node does not run or ends first, and if `work` panics.
+    /// Fails if the node is not running, if it stops before `work` finishes, or if `work` panics.
     pub async fn on<T, F>(&self, id: u64, work: impl FnOnce(Node<A>) -> F) -> Result<T, NodeDown>
     where
         T: Send + 'static,
@@ -244,19 +249,19 @@ impl<A: Protocol> TestCluster<A> {
         program.run(program.call(|| work(node))).await.ok_or_else(|| self.down(id))
     }
 
-    /// Calls `look` with a node at once, even if that is paused.
+    /// Calls `look` with the node immediately, even if the node is paused.
     ///
     /// # Errors
-    /// If the node does not run.
+    /// Fails if the node is not running.
     pub fn look<T>(&self, id: u64, look: impl FnOnce(&Node<A>) -> T) -> Result<T, NodeDown> {
         let (program, node) = self.running(id)?;
         Ok(program.call(move || look(&node)))
     }
 
-    /// Waits until a node leads, and no running node is in a later term. Returns its id.
+    /// Waits until there is a leader and no running node is in a later term, and returns the leader's id.
     ///
     /// # Panics
-    /// If none does within five minutes.
+    /// Panics if that takes more than five minutes of simulated time.
     pub async fn leader(&self) -> u64 {
         let standing = |node: &Node<A>| {
             let metrics = node.raft().metrics().borrow().clone();
@@ -269,49 +274,49 @@ impl<A: Protocol> TestCluster<A> {
         self.until("led", leader).await
     }
 
-    /// Cuts the power of a node. Its disk keeps any part of what was not synced.
+    /// Cuts a node's power. Any part of its unsynced data may survive on its disk.
     pub fn crash(&self, id: u64) {
         self.machine(id).cut_power();
     }
 
-    /// Stops a node in order, and waits until it has ended.
+    /// Shuts a node down gracefully and waits until it has stopped.
     ///
     /// # Panics
-    /// If it does not end within five minutes.
+    /// Panics if that takes more than five minutes of simulated time.
     pub async fn shutdown(&self, id: u64) {
         self.with_place(id, |place| place.life.terminate.notify_one());
         let program = self.machine(id).program();
         self.until("shut down", || program.as_ref().is_none_or(Program::has_ended).then_some(())).await;
     }
 
-    /// Starts a node again on its disk, and waits until it answers. If it runs, it is killed first.
+    /// Restarts a node from its disk and waits until it accepts requests. If the node is running, it is
+    /// killed first.
     ///
     /// # Errors
-    /// If it cannot start.
+    /// Fails if the node cannot start.
     ///
     /// # Panics
-    /// If the start does not end within five minutes.
+    /// Panics if startup takes more than five minutes of simulated time.
     pub async fn restart(&self, id: u64) -> Result<(), NodeDown> {
         self.launch(id);
         self.started(id).await
     }
 
-    /// Starts a node that asks the others to let it join. Any id that the cluster has not had gets a new machine.
+    /// Starts a node that asks to join the cluster. A new id gets a new machine.
     ///
     /// # Errors
-    /// Like [`restart`](Self::restart).
+    /// The same as for [`restart`](Self::restart).
     pub async fn join(&self, id: u64) -> Result<(), NodeDown> {
         self.set_joins(id, true);
         self.restart(id).await
     }
 
-    /// Sets whether a node is started with [`join`](NodeBuilder::join) from now on, or with the list of the
-    /// founders.
+    /// Sets whether future starts of a node use [`join`](NodeBuilder::join) or the initial list of nodes.
     pub fn set_joins(&self, id: u64, joins: bool) {
         self.with_place(id, |place| place.joins = joins);
     }
 
-    /// Cuts the lines between these nodes and all others.
+    /// Cuts the links between the given nodes and all other nodes.
     pub fn partition(&self, side: &[u64]) {
         for other in self.ids().into_iter().filter(|id| !side.contains(id)) {
             for id in side {
@@ -320,27 +325,27 @@ impl<A: Protocol> TestCluster<A> {
         }
     }
 
-    /// Repairs all lines.
+    /// Restores all links.
     pub fn heal(&self) {
         self.0.world.lines().heal();
     }
 
-    /// The ids of all nodes that have a machine.
+    /// Returns the ids of all nodes that have a machine.
     pub fn ids(&self) -> Vec<u64> {
         self.0.nodes.lock().keys().copied().collect()
     }
 
-    /// The address of a node.
+    /// Returns a node's address.
     pub fn address(&self, id: u64) -> SocketAddr {
         self.with_place(id, |place| place.address())
     }
 
-    /// The machine of a node: kill or pause its program, or damage its disk.
+    /// Returns a node's machine, which lets you kill or pause its process or corrupt its disk.
     pub fn machine(&self, id: u64) -> Machine {
         self.with_place(id, |place| place.machine.clone())
     }
 
-    /// The lines between all machines, and a digest of what has happened.
+    /// Returns the simulated world, with the links between all machines and a digest of the run so far.
     pub fn world(&self) -> &World {
         &self.0.world
     }

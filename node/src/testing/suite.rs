@@ -28,12 +28,13 @@ const SYNC_EVERY: u64 = 4;
 /// Only an implementation that waits for itself takes so long.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// The conformance suite for a [`DiskApp`]. Needs the feature `testing`.
+/// A conformance test suite for a [`DiskApp`]. Requires the `testing` feature.
 ///
-/// It applies commands in batches and sessions, and opens views before, during and after each. It copies the
-/// directory in the middle of a batch, after a commit, after a sync and after a restore, as `kill -9` would leave it.
-/// Each copy must open with whole batches, with all that was synced, and must reach the same state when it goes on.
-/// It also lets batches, snapshots and restores fail halfway.
+/// The suite applies commands in batches and sessions, and opens views before, during and after each batch.
+/// To simulate `kill -9`, it copies the directory in the middle of a batch, after a commit, after a sync and
+/// after a restore. Each copy must open with only whole batches, contain everything that was synced, and
+/// reach the same state when the remaining batches are applied. The suite also makes batches, snapshots and
+/// restores fail halfway.
 ///
 /// ```no_run
 /// # use openraft_node::{DiskApp, DiskSuite, Opening, StateError};
@@ -43,8 +44,8 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// # }
 /// ```
 ///
-/// It cannot cut the power: if `sync` leaves data in the page cache of the system, it does not notice that. And the
-/// database must write no files between two calls, because these are copied.
+/// It cannot simulate a power failure, so it won't notice if `sync` leaves data in the page cache. Because it
+/// copies the files between calls, the database must not write to them at those times.
 #[allow(clippy::type_complexity)]
 pub struct DiskSuite<A: DiskApp> {
     opener: StateOpener,
@@ -52,7 +53,7 @@ pub struct DiskSuite<A: DiskApp> {
     queries: Box<dyn Fn() -> Vec<A::Query> + Send + Sync>,
 }
 
-/// The promise that an implementation has broken.
+/// Describes how an implementation violated the trait's contract.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BrokenPromise(String);
@@ -108,8 +109,11 @@ impl<A: DiskApp> Debug for DiskSuite<A> {
 }
 
 impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
-    /// `open` is what [`Node::builder_on_disk`](crate::Node::builder_on_disk) gets. `command` makes the command with
-    /// a number, the same one each time. The answers to `queries` stand for the state: together they should show all
+    /// Creates a suite for the database that `open` opens, as in
+    /// [`Node::builder_on_disk`](crate::Node::builder_on_disk).
+    ///
+    /// `command` builds a command from a number, and must always return the same command for the same number.
+    /// The suite compares states by their answers to `queries`, so together these should cover everything
     /// that the commands change.
     pub fn new(
         open: impl Fn(&Opening) -> Result<A, StateError> + Send + Sync + 'static,
@@ -119,10 +123,10 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         Self { opener: StateOpener::new(open), command: Box::new(command), queries: Box::new(queries) }
     }
 
-    /// Runs all checks, in temporary directories. This blocks.
+    /// Runs all checks in temporary directories, blocking until they finish.
     ///
     /// # Errors
-    /// The first promise that is broken.
+    /// Returns the first violation found.
     #[allow(clippy::disallowed_methods)] // A database runs on real threads.
     pub fn run(self) -> Result<(), BrokenPromise> {
         let (tell, told) = mpsc::channel();
@@ -192,9 +196,8 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         unpack(files, dir.path())?;
         let database = self.opener.open(OWNER.group, dir.path())?;
         let stored = database.view()?.records()?;
-        let stored = stored.ok_or(BrokenPromise(
-            "synced records are missing from a copy of the directory".to_owned(),
-        ))?;
+        let stored = stored
+            .ok_or(BrokenPromise("synced records are missing from a copy of the directory".to_owned()))?;
         Ok(Trial {
             ledger: Ledger { sessions: stored.sessions()?, position: stored.position },
             database: database.into(),

@@ -35,44 +35,46 @@ pub(crate) const FREE_BYTES: usize = 16 << 10;
 /// closes may never see the answer.
 const MAX_DISCARDED_BYTES: u64 = 64 << 20;
 
-/// Why the body of a request was not read. As the answer of a route, it has the form of all errors of a node.
+/// The reason a request body could not be read. Returned from a route, it becomes a response in the node's
+/// standard error format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BodyError {
-    /// It is larger than the route allows.
+    /// The body is larger than the route allows.
     #[error("the request body is larger than {limit} bytes")]
     TooLarge {
-        /// Its size; `None` if it was not read to its end.
+        /// The size of the body in bytes, or `None` if it was not read to the end.
         size: Option<u64>,
-        /// The most that is allowed.
+        /// The maximum size in bytes.
         limit: u64,
     },
-    /// It has fallen behind the least rate for too long, or while another body needed its memory.
+    /// The body fell too far behind the minimum transfer rate, or was behind when another request needed its
+    /// memory.
     #[error(
         "the request body arrived at less than {} KiB per second and fell {} behind; nothing was done",
         LEAST_RATE >> 10,
         HumanTime(*behind)
     )]
     TooSlow {
-        /// By how much.
+        /// How far the body had fallen behind.
         behind: Duration,
     },
-    /// The node has no memory for it now.
+    /// The node has no memory available for the body right now.
     #[error("{reason}")]
     Overloaded {
-        /// Which limit was reached.
+        /// A message that names the limit that was reached.
         reason: String,
     },
-    /// The connection broke, or the client has given up.
+    /// The connection broke, or the client gave up.
     #[error("the request body is incomplete: {cause}")]
     Incomplete {
-        /// What happened.
+        /// A description of what happened.
         cause: String,
     },
 }
 
 impl BodyError {
-    /// The code with which a node answers this error.
+    /// Returns the error code that a node responds with for this error.
     pub fn code(&self) -> Code {
         match self {
             Self::TooLarge { .. } => Code::Refused,
@@ -81,7 +83,7 @@ impl BodyError {
         }
     }
 
-    /// The status of that answer.
+    /// Returns the HTTP status that a node responds with for this error.
     pub fn status(&self) -> StatusCode {
         match self {
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,

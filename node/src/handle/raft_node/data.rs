@@ -15,16 +15,16 @@ use crate::request::submit;
 use crate::state::check_fence;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Writes a proposal. When this returns, the proposal is durable on a quorum, and the leader has applied
+    /// Writes a proposal. When this succeeds, the proposal is durable on a quorum and the leader has applied
     /// it.
     ///
-    /// Every node accepts writes and sends them to the leader. If there is no leader, it waits for one. The
-    /// time limit is `write_timeout_ms`. Until then, the node tries again if the proposal was certainly not
-    /// accepted, but never if it may have been. It begins no further attempt in the last second, or the last
-    /// quarter of a shorter time: if that attempt timed out, the outcome would be unknown.
+    /// Any node accepts writes and forwards them to the leader, waiting for one to be elected if necessary.
+    /// Until `write_timeout_ms` expires, the node retries a proposal that was definitely not accepted, but
+    /// never one that may have been. It starts no retry in the last second (or the last quarter, for a short
+    /// timeout), because an attempt that timed out would leave the outcome unknown.
     ///
     /// # Errors
-    /// See [`WriteError`]: it says whether nothing was written, or the outcome is unknown.
+    /// The [`WriteError`] tells you whether nothing was written or the outcome is unknown.
     ///
     /// # Cancellation
     /// If the future is dropped, the write may still take effect.
@@ -39,10 +39,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         submit::write(&self.replica, session, data).await
     }
 
-    /// Opens a client session, in which a write takes effect once even if it is repeated. Every node can do
-    /// this. The session that this returns has the number 0: before each write, add 1.
+    /// Opens a client session, in which a write takes effect only once even if it is retried. You can call
+    /// this on any node.
     ///
-    /// A session is for one write at a time. It expires an hour after its last write.
+    /// The returned session has sequence number 0; increment it before each new write. A session supports one
+    /// write at a time, and expires an hour after its last write.
     ///
     /// ```no_run
     /// # use openraft_node::{NodeTypeConfig, RaftNode, WriteError};
@@ -57,8 +58,8 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// ```
     ///
     /// # Errors
-    /// Like [`write`](Self::write), and [`WriteError::NoSessions`] if the cluster has a version without
-    /// sessions.
+    /// The same as for [`write`](Self::write). Returns [`WriteError::NoSessions`] if the cluster version does
+    /// not support sessions.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -66,17 +67,19 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         submit::open_session(&self.replica).await
     }
 
-    /// Like [`write`](Self::write), in a client session. If the outcome of an attempt is unknown, the node
-    /// repeats the write until `write_timeout_ms` is over, because in a session it takes effect only once. If
-    /// the outcome is unknown even then, call this again with the same session, number and proposal, on any
-    /// node.
+    /// Like [`write`](Self::write), but in a client session, where a write takes effect only once.
+    ///
+    /// The node therefore also retries attempts whose outcome is unknown, until `write_timeout_ms` expires.
+    /// If the outcome is still unknown, call this again on any node with the same session, sequence number
+    /// and proposal.
     ///
     /// # Errors
-    /// Like [`write`](Self::write), [`WriteError::SessionOver`] and [`WriteError::ReplyDropped`]. An error that
-    /// says that nothing was written speaks only of this call, not of an earlier one with the same number.
+    /// The same as for [`write`](Self::write), plus [`WriteError::SessionOver`] and
+    /// [`WriteError::ReplyDropped`]. An error saying that nothing was written applies only to this call, not
+    /// to an earlier one with the same sequence number.
     ///
     /// # Cancellation
-    /// If the future is dropped, the write may still take effect until the next one of the session does.
+    /// If the future is dropped, the write may still take effect, but not after the session's next write.
     pub async fn write_in_session(
         &self,
         session: ClientSession,
@@ -85,13 +88,14 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.submit(Some(session), data).await
     }
 
-    /// Makes sure that a read of this node's state is as new as `consistency` requires. When this returns,
-    /// this node has applied everything that was committed when the call was made, except with
-    /// [`Consistency::Stale`]. Every node can do this.
+    /// Waits until this node's state satisfies `consistency`. You can call this on any node.
+    ///
+    /// Except with [`Consistency::Stale`], success means that this node has applied everything that was
+    /// committed when you made the call.
     ///
     /// # Errors
-    /// If no leader confirms the read within `read_timeout_ms`, or if `consistency` is a lease and leases are
-    /// off. Also while the state is [fenced](crate::NodeBuilder::fence_differing_states).
+    /// Fails if no leader confirms the read within `read_timeout_ms`, if `consistency` asks for a lease read
+    /// and leases are disabled, or while the state is [fenced](crate::NodeBuilder::fence_differing_states).
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -102,19 +106,19 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         check_fence(fence.as_ref())
     }
 
-    /// The state of the application as a backup, in pieces. By default it has every write that was
-    /// acknowledged before the call; with [`Consistency::Stale`], what this node has. The node takes a
-    /// snapshot for it if the one that it has is older.
+    /// Streams a backup of the application's state. Write the bytes to a file, which
+    /// [`Backup`](crate::Backup) can then read and restore.
     ///
-    /// It has all groups of the cluster, each from a node that has it, and each from a moment of its own. It is
-    /// refused if a group has had no leader for ten seconds. With groups outside a plan, all members must answer,
-    /// unless the backup is stale.
+    /// By default, the backup includes every write that was acknowledged before the call. With
+    /// [`Consistency::Stale`], it includes whatever this node has. The node takes a new snapshot if its
+    /// current one is too old.
     ///
-    /// [`Backup`](crate::Backup) reads and restores what these bytes are when they are written to a file.
+    /// The backup covers all groups in the cluster. Each comes from a node that has a replica of it, and each
+    /// is captured at a different moment. The backup is refused if a group has had no leader for ten seconds.
+    /// If there are groups outside a plan, all members must be reachable, unless you ask for a stale backup.
     ///
     /// # Errors
-    /// See [`BackupError`]. If the stream returns an error, the backup is incomplete, and a restore refuses
-    /// it.
+    /// See [`BackupError`]. If the stream returns an error, the backup is incomplete and cannot be restored.
     pub async fn backup(
         &self,
         consistency: Consistency,

@@ -20,15 +20,17 @@ use crate::request::submit;
 use crate::safeguards::token::requirement;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// Changes the members of the cluster. Returns the index of the committed entry with the new membership,
-    /// or `None` if the node to remove is not a member. Every node accepts changes. If another change is
-    /// under way, this waits for it. The change must be one that may be repeated, because the node may send
-    /// it more than once.
+    /// Changes the cluster's membership. Returns the index of the committed entry with the new membership, or
+    /// `None` if the node to remove is not a member.
+    ///
+    /// You can call this on any node. If another change is in progress, this waits for it. The change must be
+    /// idempotent, because the node may send it more than once.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). If the outcome is unknown, it is safe to ask again. A change is refused
-    /// if too few of the present voters, or of the new ones, answer, because the cluster would stop. It is
-    /// also refused if it removes a node that a group needs; see [`remove_member`](Self::remove_member).
+    /// The same as for [`write`](Self::write). If the outcome is unknown, you can safely retry. A change is
+    /// refused if too few of the current or the new voters are reachable, because the cluster would become
+    /// unavailable. It is also refused if it removes a node that a group needs; see
+    /// [`remove_member`](Self::remove_member).
     ///
     /// # Cancellation
     /// If the future is dropped, the change may still take effect.
@@ -39,13 +41,13 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         change_unless_needed(&self.replica, change, VoterCheck::Ask).await
     }
 
-    /// Like [`change_members`](Self::change_members), but the voters are not asked for an answer before the
-    /// change begins. If no majority of the new voters runs, **the cluster accepts no writes and no further
+    /// Like [`change_members`](Self::change_members), but does not check first that the voters are reachable.
+    /// Unless a majority of the new voters is running, **the cluster accepts no writes and no further
     /// changes** until enough of them are started.
     ///
     /// # Errors
-    /// Like [`change_members`](Self::change_members), but a change is not refused because voters do not
-    /// answer.
+    /// The same as for [`change_members`](Self::change_members), except that unreachable voters do not cause
+    /// a refusal.
     ///
     /// # Cancellation
     /// If the future is dropped, the change may still take effect.
@@ -56,14 +58,17 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         change_unless_needed(&self.replica, change, VoterCheck::Skip).await
     }
 
-    /// Removes the node `id` from the cluster, whether it is a voter or not. It may also be this node or the
-    /// leader. If it is not a member, this returns `Ok`. The removed node learns of it
-    /// ([`RaftMetrics::removed`](openraft_core::RaftMetrics::removed)), and may then be stopped.
+    /// Removes node `id` from the cluster. It can be a voter or a learner, including this node or the leader.
+    /// Returns `Ok` if it is not a member.
+    ///
+    /// The removed node is notified ([`RaftMetrics::removed`](openraft_core::RaftMetrics::removed)), and can
+    /// then be stopped.
     ///
     /// # Errors
-    /// Like [`change_members`](Self::change_members). The last voter cannot be removed. Nor can a node that
-    /// has the only copy of a group, or votes in one whose other voters are no majority; only voters that
-    /// answer and are in the cluster count. [`remove`](Self::remove) can skip that check.
+    /// The same as for [`change_members`](Self::change_members). You cannot remove the last voter. You also
+    /// cannot remove a node that has the only copy of a group, or that votes in a group whose other voters
+    /// are not a majority, counting only reachable members of the cluster. [`remove`](Self::remove) can skip
+    /// this check on groups.
     ///
     /// # Cancellation
     /// If the future is dropped, the node may still be removed.
@@ -71,11 +76,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.change_members(removal(id)).await.map(|_| ())
     }
 
-    /// Like [`remove_member`](Self::remove_member), but the other voters are not asked for an answer before
-    /// the removal begins; see [`force_change_members`](Self::force_change_members).
+    /// Like [`remove_member`](Self::remove_member), but does not check first that the other voters are
+    /// reachable. See [`force_change_members`](Self::force_change_members).
     ///
     /// # Errors
-    /// Like [`force_change_members`](Self::force_change_members).
+    /// The same as for [`force_change_members`](Self::force_change_members).
     ///
     /// # Cancellation
     /// If the future is dropped, the node may still be removed.
@@ -83,11 +88,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.force_change_members(removal(id)).await.map(|_| ())
     }
 
-    /// Like [`remove_member`](Self::remove_member), without the checks that `how` skips. Returns the index of
-    /// the committed entry with the new membership, or `None` if the node is not a member.
+    /// Like [`remove_member`](Self::remove_member), but skips the checks that `how` disables. Returns the
+    /// index of the committed entry with the new membership, or `None` if the node is not a member.
     ///
     /// # Errors
-    /// Like [`change_members`](Self::change_members).
+    /// The same as for [`change_members`](Self::change_members).
     ///
     /// # Cancellation
     /// If the future is dropped, the node may still be removed.
@@ -95,39 +100,41 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         removal::remove(&self.replica, how).await
     }
 
-    /// Lets another node come back with a new store, after its directory was rolled back, damaged or lost. The
-    /// cluster and all groups remove the old store. If the node answers, it confirms its removal with the
-    /// leader and joins again; if it still has the old store, it first stops with
-    /// [`Fatal::Replaced`](openraft_core::Fatal::Replaced), and its next start moves the old files aside. A
-    /// sound member is left as it is, so this may be repeated. That answer comes only when no change of the
-    /// members is under way.
+    /// Lets another node rejoin with a new store after its directory was rolled back, corrupted or lost.
     ///
-    /// `address` says where the node is if it is no member any more. A member is asked at the address that
-    /// the cluster knows.
+    /// The old store is removed from the cluster and from all groups. If the node is reachable, it confirms
+    /// its removal with the leader and rejoins. If it still has the old store, it first stops with
+    /// [`Fatal::Replaced`](openraft_core::Fatal::Replaced), and moves the old files aside on its next start.
+    ///
+    /// A healthy member is left unchanged, so you can safely retry this call. It reports a member as healthy
+    /// only when no membership change is in progress.
+    ///
+    /// `address` tells the cluster where to find a node that is no longer a member. A current member is
+    /// contacted at its registered address.
     ///
     /// # Errors
-    /// [`WriteError::Refused`], and nothing was changed: if the cluster or a group has no majority without
-    /// the node, if the node has the only copy of a group, or if a leader has contradicted its committed
-    /// entries. After [`WriteError::OutcomeUnknown`], call this again.
+    /// Returns [`WriteError::Refused`] without changing anything if the cluster or a group has no majority
+    /// without the node, if the node has the only copy of a group, or if a leader has contradicted its
+    /// committed entries. After [`WriteError::OutcomeUnknown`], call this again.
     ///
     /// # Cancellation
-    /// If the future is dropped, a removal that has begun takes effect. If the leader had confirmed it, the other
-    /// steps follow too. Otherwise call this again.
+    /// If the future is dropped, a removal that has started still takes effect. If the leader had already
+    /// confirmed it, the remaining steps also complete. Otherwise, call this again.
     pub async fn replace_member(&self, id: u64, address: Option<&str>) -> Result<Replacement, WriteError> {
         replacement::replace_member(&self.replica, id, address).await
     }
 
-    /// Drops this node's replica of a group in whatever state it is, without the consent of the group; see
-    /// [`MultiRaft::discard`](crate::multi::MultiRaft::discard). Use it if
-    /// [`Groups::leave`](crate::Groups::leave) cannot succeed.
+    /// Drops this node's replica of a group, whatever its state and without the group's agreement. Use this
+    /// if [`Groups::leave`](crate::Groups::leave) cannot succeed. See
+    /// [`MultiRaft::discard`](crate::multi::MultiRaft::discard).
     ///
-    /// Returns the subdirectory of the node's directory that has the data from then on. A node with this id
-    /// and program can be started on it. It is alone in a cluster of its own, and its state is that of the
-    /// replica after its last entry, committed or not.
+    /// Returns the subdirectory of the node's directory that now holds the replica's data. You can start a
+    /// node with the same id and application on it. That node is the only member of a separate cluster, and
+    /// has the replica's state as of its last entry, whether or not that entry was committed.
     ///
     /// # Errors
-    /// [`GroupError::Refused`] if the data cannot be copied, or the node has stores of its own. Then the
-    /// replica stays. For the others, see [`GroupError`].
+    /// Returns [`GroupError::Refused`] and keeps the replica if the data cannot be copied or the node uses
+    /// custom stores. See [`GroupError`] for other errors.
     ///
     /// # Cancellation
     /// If the future is dropped, the replica is dropped anyway.
@@ -136,11 +143,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         discard::drop_replica(&self.replica, how).await
     }
 
-    /// Asks the leader to hand its leadership to the voter `to`. With `None`, the target is the reachable
-    /// voter that has most of the log. Returns the id of the previous leader. Every node accepts this.
+    /// Asks the leader to transfer leadership to voter `to`, or with `None` to the reachable voter with the
+    /// most complete log. Returns the id of the previous leader. You can call this on any node.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). If the transfer was refused or failed, the leader continues to lead.
+    /// The same as for [`write`](Self::write). If the transfer is refused or fails, the current leader stays
+    /// in place.
     ///
     /// # Cancellation
     /// If the future is dropped, the transfer may still take place.
@@ -148,13 +156,15 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         submit::request(&self.replica, LeaderRequest::Transfer(to)).await
     }
 
-    /// Raises the version of the cluster, as the last step of an upgrade. With `None`, raises it to the
-    /// newest version that all members know. Returns the version that the cluster then has. From then on, no
-    /// node can go back to a release that does not know this version. Every node accepts this.
+    /// Raises the cluster version to `to`, or with `None` to the highest version that all members support.
+    /// Returns the resulting version. You can call this on any node.
+    ///
+    /// This is the last step of an upgrade. Afterwards, no node can be downgraded to a release that does not
+    /// support the new version.
     ///
     /// # Errors
-    /// Like [`change_members`](Self::change_members). It is also refused if a member does not answer or does
-    /// not know the version.
+    /// The same as for [`change_members`](Self::change_members). The request is also refused if a member is
+    /// unreachable or does not support the version.
     ///
     /// # Cancellation
     /// If the future is dropped, the version may still be raised.
@@ -162,13 +172,16 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         submit::request(&self.replica, LeaderRequest::RaiseVersion(to)).await
     }
 
-    /// Sets whether nodes demand the [token](crate::NodeBuilder::token) from each other. While they do, a
-    /// node without it can neither join nor start as a member. Each node follows as soon as it learns that
-    /// the entry is committed. Every node accepts this.
+    /// Sets whether nodes require the [token](crate::NodeBuilder::token) from each other. While they do, a
+    /// node without it can neither join nor start as a member.
+    ///
+    /// You can call this on any node. Each node adopts the setting as soon as it learns that the entry is
+    /// committed.
     ///
     /// # Errors
-    /// Like [`change_members`](Self::change_members). To require the token is also refused unless every
-    /// member answers and sends the same token as the leader, and the cluster has [`ClusterVersion::TOKEN`].
+    /// The same as for [`change_members`](Self::change_members). Requiring the token is also refused unless
+    /// every member is reachable and sends the same token as the leader, and the cluster has reached
+    /// [`ClusterVersion::TOKEN`].
     ///
     /// # Cancellation
     /// If the future is dropped, the setting may still change.
@@ -176,7 +189,7 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         token::set_token_required(&self.replica, required).await
     }
 
-    /// Whether this node demands the token from other nodes.
+    /// Returns whether this node requires the token from other nodes.
     pub fn requires_token(&self) -> bool {
         requirement::requires_token(&self.replica)
     }

@@ -32,12 +32,13 @@ use crate::observe::readiness;
 use crate::plan::guards::serving_replica;
 use crate::safeguards::shutdown;
 
-/// A handle to a running node with any log store, state machine, network and clock. In addition to
-/// [`Raft`](openraft_core::Raft), such a node forms or joins its cluster, has a server, and sends writes to
-/// the leader.
+/// A handle to a running node with any log store, state machine, transport and clock.
 ///
-/// The handle is cheap to clone. When the last one is dropped, the node stops, and does not wait for
-/// unfinished requests; [`shutdown`](RaftNode::shutdown) does.
+/// On top of what [`Raft`](openraft_core::Raft) does, the node bootstraps or joins its cluster, runs a
+/// server, and forwards writes to the leader.
+///
+/// The handle is cheap to clone. Dropping the last one stops the node without waiting for requests in
+/// progress; call [`shutdown`](RaftNode::shutdown) to stop it gracefully.
 pub struct RaftNode<C: NodeTypeConfig> {
     pub(crate) replica: Arc<Replica>,
     types: PhantomData<fn(C) -> C>,
@@ -66,14 +67,14 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.host.open().as_ref().map(|open| get(typed(&*open.bootstrap as &dyn Any)))
     }
 
-    /// The handle to Raft itself, for example for metrics, membership changes, leader transfers and
-    /// snapshots. It implements `RaftServer`, which a network of your own needs.
+    /// Returns the underlying Raft handle, for example for metrics, membership changes, leader transfers and
+    /// snapshots. It implements `RaftServer`, which a custom transport needs.
     pub fn raft(&self) -> &Raft<C> {
         typed(&*self.replica.raft as &dyn Any)
     }
 
-    /// The groups of this node, besides its own. `None` if the node was shut down, or cannot have any: it
-    /// needs a store for groups and the network over HTTP/2.
+    /// Returns this node's groups other than group 0. Returns `None` after shutdown, or if the node cannot
+    /// have groups, which require a group store and the HTTP/2 transport.
     pub fn groups(&self) -> Option<MultiRaft<C>> {
         let groups: Arc<dyn Any> = self.replica.host.groups()?;
         Some(typed::<MultiRaft<C>>(&*groups).clone())
@@ -84,39 +85,40 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         Some(Self::of(Arc::new(serving_replica(&self.replica.host, group)?)))
     }
 
-    /// The configuration with which the node was started.
+    /// Returns the configuration that the node was started with.
     pub fn config(&self) -> &Config {
         &self.replica.host.config
     }
 
-    /// The id of this node, and the id of its store.
+    /// Returns this node's id and store id.
     pub fn replica(&self) -> ReplicaOf<C> {
         self.raft().replica()
     }
 
-    /// The address at which the other nodes reach this one, as `host:port`.
+    /// Returns the `host:port` address at which other nodes reach this one.
     pub fn address(&self) -> &str {
         &self.replica.host.address
     }
 
-    /// Answers nodes that ask to form a cluster. A network of your own needs it. `None` after the node was
-    /// shut down.
+    /// Returns the handler for bootstrap requests from other nodes, which a custom transport needs. Returns
+    /// `None` after shutdown.
     pub fn formation_server(&self) -> Option<Arc<dyn FormationServer<C>>> {
         self.with_bootstrap(|bootstrap| bootstrap.formation.clone() as _)
     }
 
-    /// Answers nodes that ask to join the cluster. A network of your own needs it. `None` after the node was
-    /// shut down.
+    /// Returns the handler for join requests from other nodes, which a custom transport needs. Returns `None`
+    /// after shutdown.
     pub fn join_server(&self) -> Option<Arc<dyn JoinServer<C>>> {
         self.with_bootstrap(|bootstrap| bootstrap.admission.clone() as _)
     }
 
-    /// Reads the body of a request into memory, if it has at most `limit` bytes. Use this in your routes:
-    /// axum's extractors, such as `Bytes` and `Json`, wait for a silent client for ever, and know nothing of
-    /// the memory budget.
+    /// Reads a request body of at most `limit` bytes into memory.
     ///
-    /// The body must arrive at 8 KiB a second, and takes memory of the budget while it does. `docs/limits.md`
-    /// has the rules.
+    /// Use this in your routes instead of axum's extractors such as `Bytes` and `Json`, which wait forever
+    /// for a stalled client and ignore the memory budget.
+    ///
+    /// The body must arrive at 8 KiB per second or faster, and counts against the memory budget while it is
+    /// arriving. See `docs/limits.md` for the details.
     ///
     /// ```no_run
     /// # use openraft_node::{BodyError, NodeTypeConfig, RaftNode};
@@ -142,11 +144,12 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.read_body(body, limit).await
     }
 
-    /// Waits until this node has formed or joined its cluster, and knows a leader. This may take any time,
-    /// for example if other nodes are never started: use a timeout of your own.
+    /// Waits until this node has bootstrapped or joined its cluster and knows a leader. This can wait
+    /// indefinitely, for example if the other nodes never start, so apply your own timeout.
     ///
     /// # Errors
-    /// If this can no longer happen: the node has stopped, was removed, or was permanently refused.
+    /// Fails if the node can never become ready because it has stopped, was removed, or was permanently
+    /// refused.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -154,15 +157,17 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         readiness::ready(&self.replica).await
     }
 
-    /// Waits until the node has stopped, and returns the reason, for example that its storage failed or that
-    /// the application panicked. After [`Fatal::Replaced`], shut it down and start it again.
+    /// Waits until the node has stopped and returns the reason, such as a storage failure or a panic in the
+    /// application. After [`Fatal::Replaced`], shut the node down and start it again.
     pub async fn stopped(&self) -> Fatal {
         readiness::stopped(&self.replica).await
     }
 
-    /// Waits until [`shutdown`](Self::shutdown) was called. A route that answers late on purpose, such as a
-    /// long poll or a stream of events, should wait for this too, and then send its client to another node.
-    /// Otherwise it delays the shutdown by `drain_timeout`, and is cut off.
+    /// Waits until [`shutdown`](Self::shutdown) is called.
+    ///
+    /// A route that deliberately delays its response, such as a long poll or an event stream, should also
+    /// wait for this and then send its client to another node. Otherwise it delays the shutdown by
+    /// `drain_timeout` and is then cut off.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.
@@ -170,24 +175,28 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         self.replica.closing().await
     }
 
-    /// Stops the node. First [`closing`](Self::closing) returns, and the node hands over every group that it
-    /// leads. Then it accepts no new connections, and finishes the present requests within `drain_timeout`.
-    /// A follower then gives up a read after half a second, because its leader may no longer
-    /// reach it. When this returns, the store may be opened again.
+    /// Shuts the node down gracefully. When this returns, the store can be opened again.
+    ///
+    /// First, [`closing`](Self::closing) returns and the node transfers the leadership of every group it
+    /// leads. Then it stops accepting connections, and gives requests in progress up to `drain_timeout` to
+    /// finish. During that time, a follower abandons a read after half a second, because the leader may no
+    /// longer be able to reach it.
     ///
     /// # Errors
-    /// If the node had already stopped for another reason.
+    /// Fails if the node had already stopped for another reason.
     ///
     /// # Cancellation
-    /// If the future is dropped, the node may be stopped only in part. Call this again, or drop all handles.
+    /// If the future is dropped, the node may be only partly stopped. Call this again, or drop all handles.
     pub async fn shutdown(&self) -> Result<(), Fatal> {
         shutdown::run(&self.replica).await
     }
 
-    /// The admin routes: `/status`, `/members` and so on, as in `docs/routes.md`. The
-    /// node serves them under `/node/v1`. Use this to serve them under another path too: with `routes_for`
-    /// and [`Role::Monitor`](crate::Role::Monitor), since each checks the role that it needs itself. On a
-    /// server of your own, they check no credentials. They have no fallbacks, and do not keep the node alive.
+    /// Returns the admin routes (`/status`, `/members` and the others in `docs/routes.md`), so that you can
+    /// serve them under another path in addition to `/node/v1`.
+    ///
+    /// Pass them to `routes_for` with [`Role::Monitor`](crate::Role::Monitor); each route checks for the role
+    /// that it needs. If you mount them on your own server, they do not check credentials. They have no
+    /// fallbacks and do not keep the node alive.
     #[cfg(feature = "routes")]
     pub fn admin_routes(&self) -> Router {
         admin::admin_routes(&self.replica)

@@ -15,102 +15,107 @@ use crate::safeguards::dials::report;
 use crate::safeguards::room::shortages;
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The node's view of itself and its cluster.
+    /// Returns this node's view of itself and its cluster.
     pub fn status(&self) -> NodeStatus {
         status::of(&self.replica)
     }
 
-    /// What this node and each member of its cluster say of themselves. This node asks the members all at
-    /// once, and waits for a second at most. While it is no member itself, it comes last.
+    /// Returns the status of this node and of every member of its cluster. The members are queried in
+    /// parallel, with a timeout of one second. If this node is not a member, it is listed last.
     pub async fn cluster_status(&self) -> Vec<FoundNode> {
         status::cluster_status(&self.replica).await
     }
 
-    /// The status of each of this node's groups.
+    /// Returns the status of each of this node's groups.
     pub fn group_list(&self) -> Vec<GroupInfo> {
         self.replica.group_list()
     }
 
-    /// Asks all members for their groups at once, and waits `within` for them at most.
+    /// Returns the health status of the cluster and all its groups. The members are queried in parallel, with
+    /// a timeout of `within`.
     pub async fn groups_health(&self, within: Duration) -> GroupsHealth {
         health::groups_health(&self.replica, within).await
     }
 
-    /// The metrics of this node in the text form of Prometheus, whose name is
-    /// [`PROMETHEUS`](crate::PROMETHEUS). `GET /node/v1/metrics` answers with them.
+    /// Returns this node's metrics in the Prometheus text format, as served at `GET /node/v1/metrics`. The
+    /// content type is [`PROMETHEUS`](crate::PROMETHEUS).
     pub fn prometheus(&self) -> String {
         metrics::prometheus(&self.replica)
     }
 
-    /// Why the node should be sent no requests, if it should not.
+    /// Explains why this node should not receive requests, or returns `None` if it is ready.
     pub fn why_not_ready(&self) -> Option<String> {
         readiness::why_not_ready(&self.replica)
     }
 
-    /// As [`why_not_ready`](Self::why_not_ready), but asks the leader: a node is ready if it has, within a
-    /// second, everything that was committed when this was called.
+    /// Like [`why_not_ready`](Self::why_not_ready), but checks with the leader. The node is ready if, within
+    /// one second, it has everything that was committed when you made the call.
     ///
     /// # Errors
-    /// Why it is not, in words for an operator.
+    /// Returns a message for operators that explains why the node is not ready.
     pub async fn check_ready(&self) -> Result<(), String> {
         readiness::check_ready(&self.replica).await
     }
 
-    /// If the node is no member and cannot become one by itself: the reason. Then it can neither serve nor
-    /// forward requests.
+    /// Explains why this node is not a member, if it cannot become one automatically. Such a node can neither
+    /// serve nor forward requests.
     pub fn why_no_member(&self) -> Option<String> {
         self.replica.why_no_member()
     }
 
-    /// Whether this node's disk is too full for new data, or one of its states waits for room.
+    /// Returns whether this node's disk is too full for new data, or one of its states is waiting for free
+    /// space.
     pub fn lacks_room(&self) -> bool {
         shortages::spare_bytes(&self.replica.host) == Some(0)
     }
 
-    /// How many bytes this node's disk has left for new data. `None` if its store does not tell.
+    /// Returns the disk space available for new data in bytes, or `None` if the store does not report it.
     pub fn spare_bytes(&self) -> Option<u64> {
         shortages::spare_bytes(&self.replica.host)
     }
 
-    /// How long the syncs of this node's log have taken. `None` if its store does not tell.
+    /// Returns the durations of this node's log syncs, or `None` if the store does not report them.
     pub fn sync_times(&self) -> Option<openraft_core::TimeCounts> {
         self.replica.host.disk.sync_times()
     }
 
-    /// Why this node knows no leader.
+    /// Explains why this node does not know of a leader.
     pub fn why_no_leader(&self) -> String {
         self.replica.why_no_leader()
     }
 
-    /// What a quorum is, and who is missing, as far as this node knows.
+    /// Explains which nodes are needed for a quorum and which are missing, as far as this node knows.
     pub fn why_no_quorum(&self) -> String {
         self.replica.why_no_quorum()
     }
 
-    /// Where the leader is found, if it is known and is another node. `None` in a route that answers a
-    /// request at the [address for clients](crate::NodeBuilder::listen_clients): that client may be unable to
-    /// reach the leader there.
+    /// Returns the leader's address, if the leader is known and is another node.
+    ///
+    /// Returns `None` in a route that is handling a request on the
+    /// [client address](crate::NodeBuilder::listen_clients), because that client may be unable to reach the
+    /// leader's address.
     pub fn leader_elsewhere(&self) -> Option<String> {
         status::leader_elsewhere(&self.replica)
     }
 
-    /// The nodes to which this node or another voter has failed to connect, and has not connected since. A
-    /// program that moves leaders should give them no group: writes might not reach them, and they would hand
-    /// it over again.
+    /// Returns the nodes that this node or another voter failed to connect to and has not reached since.
     ///
-    /// Only leaders are dialled regularly, so a node that is down may be missing. With a
-    /// [network of its own](crate::NodeBuilder::network), a node dials nobody, and this is empty.
+    /// If your application moves leaders, avoid these nodes: writes might not reach them, and they would
+    /// transfer leadership away again.
+    ///
+    /// Only leaders are dialled regularly, so a node that is down may not be listed. With a
+    /// [custom transport](crate::NodeBuilder::network), the node makes no such checks and the set is empty.
     pub fn undialled_nodes(&self) -> BTreeSet<u64> {
         report::undialled_nodes(&self.replica)
     }
 
-    /// The counters of what this node sends to each of its peers. A node with a [network of its
-    /// own](crate::NodeBuilder::network) counts nothing.
+    /// Returns counters of what this node sends to each peer. With a
+    /// [custom transport](crate::NodeBuilder::network), nothing is counted.
     pub fn traffic(&self) -> &Traffic<u64> {
         &self.replica.host.traffic
     }
 
-    /// The snapshots that this node sends to others and receives from them.
+    /// Returns the snapshot transfers to and from this node.
     pub fn snapshot_transfers(&self) -> &SnapshotTransfers {
         &self.replica.host.transfers
     }

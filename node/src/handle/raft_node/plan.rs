@@ -11,76 +11,90 @@ use crate::plan::recovery::order::{self, GroupRecovery, LostGroup};
 use crate::plan::status::{PlanStatus, plan_status};
 
 impl<C: NodeTypeConfig> RaftNode<C> {
-    /// The [plan of groups](crate::NodeBuilder::plan), as far as this node has applied it. `None` if there is none.
+    /// Returns the [group plan](crate::NodeBuilder::plan) as far as this node has applied it, or `None` if
+    /// there is no plan.
     pub fn plan(&self) -> Option<PlanStatus> {
         plan_status(&self.replica)
     }
 
-    /// Begins a [deferred](crate::GroupPlan::deferred) plan with these numbers, as [`GroupPlan::new`](crate::GroupPlan::new)
-    /// explains them. Does nothing if the cluster has a plan. The status shows why the last call has failed.
+    /// Starts a [deferred](crate::GroupPlan::deferred) plan. `groups` and `replicas` mean the same as in
+    /// [`GroupPlan::new`](crate::GroupPlan::new). Does nothing if the cluster already has a plan. If the last
+    /// call failed, the node's status shows why.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). It is refused until the cluster has the [version](crate::ClusterVersion::PLAN) and all
-    /// members answer, and if a group has one of the numbers.
+    /// The same as for [`write`](Self::write). The request is refused if the cluster has not reached the
+    /// [required version](crate::ClusterVersion::PLAN), if a member is unreachable, or if an existing group
+    /// uses one of the plan's ids.
     ///
     /// # Cancellation
-    /// If the future is dropped, the plan may still begin.
+    /// If the future is dropped, the plan may still start.
     pub async fn begin_plan(&self, groups: u16, replicas: u8) -> Result<(), WriteError> {
         beginning::begin_plan(&self.replica, Size { groups, replicas }, Existing::Refused).await
     }
 
-    /// Like [`begin_plan`](Self::begin_plan), for a program that has created the groups 1 to `groups` itself. The plan
-    /// takes them over where they are, with their data. The program must no longer join or leave them on any node.
-    /// A group that no member has stays down, until an operator [lets it begin empty](Self::recover_groups).
+    /// Like [`begin_plan`](Self::begin_plan), but for an application that has created groups 1 to `groups`
+    /// itself.
+    ///
+    /// The plan adopts them in place, with their data. From then on, the application must not join or leave
+    /// them on any node. A group that no member has stays down until an operator
+    /// [restarts it empty](Self::recover_groups).
     ///
     /// # Errors
-    /// Like [`write`](Self::write). It is refused until the cluster has the version and all members answer, and while a
-    /// group has a duplicate or a failed replica.
+    /// The same as for [`write`](Self::write). The request is refused if the cluster has not reached the
+    /// required version, if a member is unreachable, or if a group has a split-brain duplicate or a failed
+    /// replica.
     ///
     /// # Cancellation
-    /// If the future is dropped, the plan may still begin.
+    /// If the future is dropped, the plan may still start.
     pub async fn adopt_groups(&self, groups: u16, replicas: u8) -> Result<(), WriteError> {
         beginning::begin_plan(&self.replica, Size { groups, replicas }, Existing::Adopted).await
     }
 
-    /// Lets the plan move all replicas of the node `id` to other nodes, and its vote in the group 0. Returns at
-    /// once. Call it again to see the progress, on any node. Only a drained node, or one that does not answer, can be
-    /// [removed](Self::remove_member) from a cluster with a plan.
+    /// Starts moving all of node `id`'s replicas, and its vote in group 0, to other nodes.
+    ///
+    /// This returns without waiting for the moves. Call it again on any node to check the progress. In a
+    /// cluster with a plan, a node can be [removed](Self::remove_member) only if it is drained or
+    /// unreachable.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). It is refused if there is no plan, if too few other nodes answer, and if the node
-    /// is in groups outside the plan.
+    /// The same as for [`write`](Self::write). The request is refused if there is no plan, if too few other
+    /// nodes are reachable, or if the node belongs to groups outside the plan.
     ///
     /// # Cancellation
-    /// If the future is dropped, the drain may still begin.
+    /// If the future is dropped, the drain may still start.
     pub async fn drain(&self, id: u64) -> Result<Drain, WriteError> {
         set_draining(&self.replica, id, Some(true)).await
     }
 
-    /// Takes a [`drain`](Self::drain) back, also one that has ended. The node gets its share again.
+    /// Cancels a [`drain`](Self::drain), even one that has finished. The node gets its share of replicas
+    /// again.
     ///
     /// # Errors
-    /// Like [`write`](Self::write).
+    /// The same as for [`write`](Self::write).
     ///
     /// # Cancellation
-    /// If the future is dropped, it may still take effect.
+    /// If the future is dropped, the drain may still be cancelled.
     pub async fn cancel_drain(&self, id: u64) -> Result<Drain, WriteError> {
         set_draining(&self.replica, id, Some(false)).await
     }
 
-    /// Looks at groups of the plan that have lost their majority, and recovers them if the `order` accepts the loss.
-    /// Each goes on from the best replica that is left, under a new id. **Acknowledged writes that only the lost
-    /// members had are gone.** The lost members must be switched off, and removed from the cluster.
+    /// Inspects planned groups that have lost their majority, and recovers them if `order` accepts the data
+    /// loss.
     ///
-    /// The survivors read their replicas first. This returns after that, or after some seconds, with the state of each group.
-    /// The nodes finish the recovery by themselves: look again to see the progress, on any node. If less turns out to be
-    /// left than the result names, they stop, and only another order accepts that loss.
+    /// Each group continues from its best surviving replica, under a new id. **Acknowledged writes that only
+    /// the lost members had are gone.** The lost members must be switched off and removed from the cluster.
+    ///
+    /// The surviving nodes first read their replicas. This returns the state of each group once they are
+    /// done, or after a few seconds. The nodes then finish the recovery automatically; inspect the groups
+    /// again on any node to check the progress. If less data turns out to have survived than the result
+    /// reported, they stop until another request accepts the larger loss.
     ///
     /// # Errors
-    /// Like [`write`](Self::write). It is refused if there is no plan. The refusal for a group is a part of the result.
+    /// The same as for [`write`](Self::write). The request is refused if there is no plan. A refusal for an
+    /// individual group is reported in the result.
     ///
     /// # Cancellation
-    /// If the future is dropped, the recovery may still begin.
+    /// If the future is dropped, the recovery may still start.
     pub async fn recover_groups(&self, order: GroupRecovery) -> Result<Vec<LostGroup>, WriteError> {
         order::recover_groups(&self.replica, order).await
     }
