@@ -83,8 +83,8 @@ finish 7
 
 begin death "node 7 dies, and nobody does anything"
 stop KILL 7
-within 60 has_verdict 8 'degraded.*too few replicas in the groups 0, '
-within 300 has_verdict 8 'degraded: it bears the failure of 1 more node; too few replicas in the group 0; no answer'
+within 60 has_verdict 8 'degraded.*too few replicas in groups 0, '
+within 300 has_verdict 8 'degraded: it can tolerate 1 node failure; too few replicas in group 0; no response'
 say "  all partitions are whole again; node 1 takes its place"
 rm -r "${dir:?}/1"
 order member remove 7
@@ -104,7 +104,7 @@ stop KILL 12 13
 begin loss "the nodes 8 and 9 are lost at once"
 sleep 2
 stop KILL 8 9
-within 60 has_verdict 10 'down: no node leads'
+within 60 has_verdict 10 'down: no leader in'
 ! "$raftctl" recover-groups --accept-loss --endpoints "$nodes" >/dev/null 2>&1 || fail "groups were recovered while their members are in the cluster"
 order member remove 8
 order member remove 9

@@ -72,21 +72,21 @@ places="{group: 7, $place, bytes: 3145728, writes_per_s: 0}, {group: 8, $place, 
 draw="seen.map = {...seen.map, groups: [$places]}, pointAt(7)"
 soon "a group has its size" holds "($draw, byId('place').textContent.includes('3 MiB; 0 writes'))"
 soon "the largest and the busiest group are named" \
-    holds "($draw, /^Largest: group 7 .3 MiB.Busiest: group 8 .40 requests a second.$/.test(byId('loads').textContent))"
+    holds "($draw, /^Largest: group 7 .3 MiB.Busiest: group 8 .40 requests per second.$/.test(byId('loads').textContent))"
 
 disown -a
 kill -9 "${started[1]}"
 soon "node 2 is silent on the page" shows 2 silent
-soon "the cluster bears no further failure" is degraded "Bears no further failure"
+soon "the cluster bears no further failure" is degraded "Cannot tolerate a failure"
 soon "the page says what to do" says advice "Start node 2"
 open_page
-soon "the events survive a reload" says events "no answer comes from the node 2"
+soon "the events survive a reload" says events "no response from node 2"
 
 kill -9 "${started[2]}"
 soon "the cluster is down" is down Down
 soon "the curve shows the outage" holds "[...document.querySelectorAll('#rates .outage')].some(it => it.width.baseVal.value > 2)"
 kill -9 "${started[0]}"
-soon "the page gives up its verdict" is unknown "does not answer"
+soon "the page gives up its verdict" is unknown "is not responding"
 ask "/session/$session/url" '{"url": "about:blank"}' >/dev/null
 curl -s -X DELETE "$driver/session/$session" >/dev/null
 echo "page: ok"

@@ -29,7 +29,7 @@ say "a reload changes the level, and the node goes on"
 ! grep '"level":"TRACE"' "$dir/1.log" || fail "the level is not info"
 sed -i 's/^log-level = .*/log-level = "info,openraft_core::writes=trace"/; $a heartbeat-ms = 50' "$dir/1.toml"
 MAINPID=${pids[1]} sh -c "$(setting raft-kv.service 1 ExecReload | sed 's#^/bin/##')"
-within 30 grep 'the file of settings was read again' "$dir/1.log"
+within 30 grep 'reloaded the config file' "$dir/1.log"
 within 0 grep 'takes effect at the next start.*heartbeat-ms' "$dir/1.log"
 within 0 "${client[@]}" put city Bern
 within 30 grep '"level":"TRACE"' "$dir/1.log"

@@ -250,7 +250,7 @@ def serves(cluster: Cluster) -> None:
         assert cluster.gets_ready(90), f"the pods {indexes} do not come back"
     assert cluster.job("raft-kv", "get", "city") == "Oslo\n"
     cluster.job()
-    assert "The file is intact" in cluster.job("sh", "-c", "raft-kv restore /backups/*.backup")
+    assert "The backup is intact" in cluster.job("sh", "-c", "raft-kv restore /backups/*.backup")
     has_tls = ("ConfigMap", "raft-kv-access") in cluster.manifest
     assert has_tls == ("only holders of a certificate" in (cluster.root / "raft-kv-1.log").read_text())
 
@@ -271,7 +271,7 @@ def serves_as_etcd(cluster: Cluster) -> None:
     assert cluster.gets_ready(90), "the pod that was replaced does not come back"
     assert cluster.pods[0].call("kv/range", key="city")["count"] == "1"
     cluster.job()
-    assert "The file is intact" in cluster.job("sh", "-c", "raft-meta restore /backups/*.backup")
+    assert "The backup is intact" in cluster.job("sh", "-c", "raft-meta restore /backups/*.backup")
     cluster.lose_volumes(1, 2)
 
 

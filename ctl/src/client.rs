@@ -419,7 +419,7 @@ mod tests {
         let client =
             Client::new(addresses.map(|address| address.to_string()).to_vec(), Duration::from_secs(1));
         let error = client.call_anyone(&Call::new(Method::GET, "/")).await.unwrap_err();
-        assert!(error.to_string().contains("nobody listens"), "{error}");
+        assert!(error.to_string().contains("nothing is listening"), "{error}");
     }
 
     #[tokio::test]

@@ -302,7 +302,7 @@ mod tests {
         assert_eq!(checked(&[(7, 0..9), (8, 5..60)]).await, Ok(()));
         assert_eq!(
             checked(&[(7, 0..11), (8, 0..3), (9, 5..60)]).await,
-            Err("no node leads the group 7".to_owned())
+            Err("no leader in group 7".to_owned())
         );
     }
 }

@@ -201,14 +201,14 @@ async fn a_group_that_needs_a_node_is_named_by_health_and_keeps_it_in_the_cluste
 
     nodes.pop().unwrap().shutdown().await.unwrap();
     nodes[0].write(1).await.unwrap();
-    comes_to_say(&two, &["health", "--cluster"], 1, "no node leads the group 7").await;
+    comes_to_say(&two, &["health", "--cluster"], 1, "no leader in group 7").await;
     comes_to_say(&two, &["health"], 0, "").await;
     comes_to_say(&two, &["status", "--json"], 0, r#""verdict": "down""#).await;
     let groups = raftctl(nodes[0].address(), &["groups"]).await;
     assert!(groups.status.success() && text(&groups.stdout).contains("\n7 "), "{groups:?}");
     assert!(text(&groups.stderr).contains("node 3 is unreachable"), "{groups:?}");
     for command in ["remove", "replace"] {
-        assert!(failed(&two, &["member", command, "3"]).await.contains("the group 7"), "{command}");
+        assert!(failed(&two, &["member", command, "3"]).await.contains("group 7"), "{command}");
     }
     assert!(done(&two, &["member", "remove", "3", "--despite-groups"]).await.contains("was removed"));
     for node in nodes {
@@ -221,10 +221,9 @@ async fn a_replica_is_discarded_on_the_node_that_is_named_and_on_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, endpoints) = cluster(dir.path()).await;
     nodes[1].groups().lead(7).await.unwrap();
-    for (endpoints, node, words) in [
-        (&*endpoints, "1", "no replica of the group 7"),
-        (nodes[1].address(), "3", "not among the endpoints"),
-    ] {
+    for (endpoints, node, words) in
+        [(&*endpoints, "1", "no replica of group 7"), (nodes[1].address(), "3", "not among the endpoints")]
+    {
         let said = failed(endpoints, &["discard", "7", "--node", node]).await;
         assert!(said.contains(words) && nodes[1].groups().list().len() == 1, "{said}");
     }
@@ -334,9 +333,9 @@ async fn a_directory_without_snapshots_is_recovered_whole_unless_the_program_has
     }
     let recover = ["recover", data.to_str().unwrap(), "--new-cluster"];
     let refused = failed("", &[&recover[..], &["--own-snapshots=false"]].concat()).await;
-    assert!(refused.contains("its snapshot is damaged or missing"), "{refused}");
+    assert!(refused.contains("its snapshot is corrupt or missing"), "{refused}");
     let said = done("", &recover).await;
-    assert!(said.contains("is assumed to keep its own") && !said.contains("given up"), "{said}");
+    assert!(said.contains("is assumed to keep its own") && !said.contains("abandoned"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -356,24 +355,23 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
         client.group(group).write(group).await.unwrap();
     }
     assert!(failed(&endpoints, &["member", "remove", "3"]).await.contains("`raftctl drain` first"));
-    assert!(failed(&endpoints, &["drain", "9"]).await.contains("node 9 is no member"));
+    assert!(failed(&endpoints, &["drain", "9"]).await.contains("node 9 is not a member"));
     let saved = done(&endpoints, &["backup", &dir.path().join("state").display().to_string()]).await;
     assert!(saved.contains("group 0: 6") && saved.contains("not a single point in time"), "{saved}");
-    comes_to_say(&endpoints, &["status"], 0, "the cluster is healthy: it bears no further failure").await;
+    comes_to_say(&endpoints, &["status"], 0, "the cluster is healthy: it cannot tolerate a node failure")
+        .await;
     assert_eq!(
         done(&endpoints, &["recover-groups"]).await,
         "No group needs recovery. Nothing was changed.\n"
     );
     assert!(
-        failed(&endpoints, &["recover-groups", "7", "--accept-loss"])
-            .await
-            .contains("the plan does not have it")
+        failed(&endpoints, &["recover-groups", "7", "--accept-loss"]).await.contains("it is not in the plan")
     );
     assert_eq!(
         done(&endpoints, &["drain", "3"]).await,
         "ok, node 3 is drained: you can remove it and switch it off\n"
     );
-    assert!(failed(&endpoints, &["drain", "2"]).await.contains("there is no place"));
+    assert!(failed(&endpoints, &["drain", "2"]).await.contains("there is nowhere to move"));
 
     // The key has the slot 14,630.
     assert_eq!(post("write?key=12345%36789", "10").await, (200, Some("6".to_owned()), "16".to_owned()));
@@ -389,7 +387,7 @@ async fn a_node_is_drained_and_removed_and_keys_reach_their_groups_through_it() 
         assert!(found == status && body.contains(code), "{call}: {found} {body}");
     }
     assert!(done(&endpoints, &["member", "remove", "3"]).await.contains("was removed"));
-    assert!(failed(&endpoints, &["drain", "3", "--cancel"]).await.contains("no member"));
+    assert!(failed(&endpoints, &["drain", "3", "--cancel"]).await.contains("not a member"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -408,13 +406,13 @@ async fn a_report_has_the_last_backup_and_the_events_and_no_data() {
     for words in [
         &format!("raft_backup_timestamp_seconds {taken_at}"),
         &format!("raft_backup_stored_timestamp_seconds {taken_at}"),
-        "this node has sent a backup",
-        "leads, in term",
+        "this node sent a backup",
+        "is the leader in term",
         &data,
     ] {
         assert!(report.contains(words), "{words} is not in {report}");
     }
-    assert!(!report.contains("987654321987") && report.matches("has sent a backup").count() == 1);
+    assert!(!report.contains("987654321987") && report.matches("sent a backup").count() == 1);
     let report: serde_json::Value = serde_json::from_str(&report).unwrap();
     assert!(report["nodes"]["127.0.0.1:1"]["status"]["error"].is_string());
 }
@@ -584,9 +582,7 @@ async fn the_group_of_an_application_without_keys_is_moved_but_not_split() {
     let (nodes, endpoints) = cluster_with(dir.path(), |node| node.plan(GroupPlan::new(1, 2))).await;
     // It changes nothing, and is refused until the cluster has its plan and its version.
     comes_to_say(&endpoints, &["groups", "move", "1", "--release"], 0, "the plan places group 1 again").await;
-    assert!(
-        failed(&endpoints, &["groups", "resize", "2"]).await.contains("does not tell the library its keys")
-    );
+    assert!(failed(&endpoints, &["groups", "resize", "2"]).await.contains("does not define keys"));
 
     until(async || nodes[0].plan().is_some_and(|plan| plan.nodes.len() == 3 && plan.groups[0].is_settled))
         .await;
@@ -594,7 +590,7 @@ async fn the_group_of_an_application_without_keys_is_moved_but_not_split() {
     let before = planned().wanted;
     let free = (1..=3).find(|id| !before.contains(id)).unwrap();
     let (from, to) = (before[0].to_string(), free.to_string());
-    assert!(failed(&endpoints, &["groups", "move", "1", "--leader", &to]).await.contains("is no voter"));
+    assert!(failed(&endpoints, &["groups", "move", "1", "--leader", &to]).await.contains("is not a voter"));
     done(&endpoints, &["groups", "move", "1", "--from", &from, "--to", &to]).await;
     let moved = planned();
     assert!(

@@ -149,7 +149,7 @@ async fn a_log_opens_for_a_program_that_knows_other_proposals() {
     let log = LogStore::<Other>::open(dir.path(), LogOptions::default()).unwrap().log(1);
     assert_eq!(format!("{:?}", log.log_state().await.unwrap()), format!("{before:?}"));
     let error = log.reader().read(0..1, 0).await.unwrap_err().to_string();
-    assert!(error.contains("does not decode as"), "{error}");
+    assert!(error.contains("cannot be decoded as"), "{error}");
     // As after an application has changed its commands, once a snapshot covers the old ones.
     flushed(|io| log.purge(LogId::new(1, 1, 9), io)).await.unwrap();
 }

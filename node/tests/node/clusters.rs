@@ -88,7 +88,7 @@ async fn where_leases_are_off_a_read_by_lease_is_an_error_that_says_what_turns_t
     let node = start::<Words>(dir.path(), 1, &addresses(1)).await.unwrap();
     let Err(error) = node.read(0, Consistency::Lease).await else { panic!("read without a lease") };
     assert_eq!(error, ReadError::LeasesOff);
-    assert!(error.to_string().contains("set lease_reads in the config() of every node"), "{error}");
+    assert!(error.to_string().contains("set lease_reads in every node's config()"), "{error}");
     end(vec![node]).await;
 }
 
@@ -131,7 +131,7 @@ async fn a_node_alone_of_three_says_what_it_waits_for_and_reads_only_what_is_sta
     let Err(WriteError::NotWritten { reason }) = node.write("alone".to_owned()).await else {
         panic!("written by one of three")
     };
-    assert!(reason.contains("every listed node must run"), "{reason}");
+    assert!(reason.contains("all listed nodes must be running"), "{reason}");
     let read = node.read(0, Consistency::Linearizable).await;
     assert!(matches!(&read, Err(ReadError::NotConfirmed { .. })), "{read:?}");
     assert_eq!(node.read(0, Consistency::Stale).await.unwrap(), None);
@@ -174,7 +174,7 @@ async fn an_address_in_use_and_a_list_without_the_node_are_refused_in_words() {
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     let cluster = vec![(1, held.local_addr().unwrap().to_string())];
     let Err(error) = start::<Words>(dir.path(), 1, &cluster).await else { panic!("it started") };
-    assert!(error.to_string().contains("stop what listens there"), "{error}");
+    assert!(error.to_string().contains("stop the process that is using the port"), "{error}");
     let Err(error) = start::<Words>(dir.path(), 2, &cluster).await else { panic!("it started") };
     assert!(error.to_string().contains("node 2 is not in the list"), "{error}");
 }

@@ -47,7 +47,7 @@ async fn a_node_that_is_full_of_clients_is_not_removed_with_the_only_replica_of_
     let held = fill(&nodes[1]).await;
     let removed = nodes[0].remove_member(2).await;
     assert!(
-        matches!(&removed, Err(WriteError::Refused { reason }) if reason.contains("the group 8")),
+        matches!(&removed, Err(WriteError::Refused { reason }) if reason.contains("group 8")),
         "{removed:?}"
     );
     drop(held);

@@ -45,7 +45,7 @@ async fn an_operator_discards_a_replica_that_has_failed_and_it_stays_away() {
     assert_eq!((answer.status, &answer.json()["kept_in"]), (200, &serde_json::json!(kept_in)));
     assert!(kept_in.is_dir() && node.groups().list().is_empty());
     let again = request(node.address(), "POST", "/node/v1/groups/7/discard", &[]).await;
-    assert!(again.json()["message"].as_str().unwrap().contains("no replica of the group 7"), "{again:?}");
+    assert!(again.json()["message"].as_str().unwrap().contains("no replica of group 7"), "{again:?}");
     end([node]).await;
 
     let node = start::<Words>(dir.path(), 1, &cluster).await.unwrap();

@@ -253,7 +253,7 @@ async fn an_order_for_another_node_or_another_cluster_is_not_carried_out() {
         assert_eq!((answer.status, answer.body[0]), (200, kind), "to {to} of {cluster_id}: {words}");
         assert_eq!(node.peek(|words| words.0.len()), written);
     }
-    for (group, why) in [("9", "no replica of the group 9"), ("all", "\"all\" is not a group number")] {
+    for (group, why) in [("9", "no replica of group 9"), ("all", "\"all\" is not a group number")] {
         let path = format!("/node/v1/order?group={group}");
         let answer = request(node.address(), "POST", &path, &[]).await;
         assert!(String::from_utf8_lossy(&answer.body).contains(why), "{answer:?}");

@@ -47,7 +47,7 @@ fn proxy(listener: TcpListener) -> Next {
 
 fn assert_unknown(written: Result<usize, WriteError>, status: u16) {
     let Err(WriteError::OutcomeUnknown { reason }) = &written else { panic!("after {status}: {written:?}") };
-    assert!(reason.contains(&status.to_string()) && !reason.contains("and then"), "{reason}");
+    assert!(reason.contains(&status.to_string()) && !reason.contains("; then: "), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -44,7 +44,7 @@ async fn a_node_whose_join_is_refused_for_good_fails_its_callers_with_the_reason
         .join([nodes[0].address()])
         .config(patient);
     let joiner = joiner.listener(tokio_listener(listener)).start().await.unwrap();
-    is_excluded(&joiner, "the cluster refuses this node: this is the cluster \"openraft\"").await;
+    is_excluded(&joiner, "the cluster refuses this node: this is cluster \"openraft\"").await;
     joiner.shutdown().await.unwrap();
 
     // A second process with the id of a follower, on its own directory.
@@ -53,7 +53,7 @@ async fn a_node_whose_join_is_refused_for_good_fails_its_callers_with_the_reason
     let (_, _, listener) = listeners(1).remove(0);
     let twin = Node::<Words>::builder(id, dir.path().join("twin")).join([asked]).config(patient);
     let twin = twin.listener(tokio_listener(listener)).start().await.unwrap();
-    is_excluded(&twin, &format!("node {id} is a member on the store")).await;
+    is_excluded(&twin, &format!("node {id} is already a member with store")).await;
     twin.shutdown().await.unwrap();
     end(nodes).await;
 }
@@ -71,7 +71,7 @@ async fn a_node_whose_directory_was_forming_another_cluster_fails_its_callers_wi
     drop(store);
     let cluster: Vec<_> = listeners(2).into_iter().map(|(id, address, _)| (id, address)).collect();
     let node = Node::<Words>::builder(1, dir.path()).cluster(cluster).config(patient).start().await.unwrap();
-    is_excluded(&node, "this directory belongs to the cluster").await;
+    is_excluded(&node, "this directory belongs to cluster").await;
     node.shutdown().await.unwrap();
 }
 

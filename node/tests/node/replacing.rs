@@ -94,7 +94,7 @@ async fn a_node_that_was_set_back_moves_its_files_aside_and_joins_with_a_new_sto
         nodes[0].address()
     );
     let refused = request(old.address(), "POST", "/node/v1/rejoin", order.as_bytes()).await.json();
-    assert_eq!(refused["Err"], "the leader still has it as a member");
+    assert_eq!(refused["Err"], "the leader still lists it as a member");
 
     // As if an earlier call had been interrupted after its first step. The last call finds nothing left to
     // do.
@@ -161,11 +161,11 @@ async fn a_removal_that_would_take_the_majority_of_a_group_is_refused_unless_the
             "{removed:?}"
         );
     };
-    needs(nodes[0].remove_member(2).await, "the group 8");
+    needs(nodes[0].remove_member(2).await, "group 8");
     nodes[0].remove_member(3).await.unwrap();
     soon(nodes[0].raft().metrics().wait_for(have_voters(2))).await.unwrap();
     // Node 3 still runs and votes in the group 7, but may be switched off at any time.
-    needs(nodes[0].force_remove_member(2).await, "the groups 7, 8");
+    needs(nodes[0].force_remove_member(2).await, "groups 7, 8");
     let refused = request(nodes[0].address(), "DELETE", "/node/v1/members/2?force=true", b"").await;
     assert_eq!((refused.status, &refused.json()["code"]), (409, &"change_refused".into()));
     let removed = request(nodes[0].address(), "DELETE", "/node/v1/members/2?despite_groups=true", b"").await;
@@ -180,7 +180,7 @@ async fn of_two_removals_at_once_the_second_sees_the_first() {
         let dir = tempfile::tempdir().unwrap();
         let (_, nodes) = with_a_group(dir.path()).await;
         let removed = tokio::join!(nodes[0].remove_member(2), nodes[asked].remove_member(3));
-        let needs = |reason: &str| reason.contains("the group 7");
+        let needs = |reason: &str| reason.contains("group 7");
         assert!(
             matches!(
                 &removed,

@@ -261,7 +261,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
         if let Some(StateHashMismatch { index, own, leaders, leader }) = mismatch {
             tracing::error!(
                 id = %self.me.node_id, %leader, index, own, leaders, group = self.group,
-                "the state machines have diverged although they applied the same entries: one is corrupt, or \
+                "the state machines have diverged although they applied the same entries: one has bad data, or \
                  `apply` is not deterministic"
             );
         }

@@ -128,7 +128,7 @@ async fn a_saved_snapshot_is_restored_above_every_revision_that_clients_know() {
     root.put("a", "saved").await;
     for (form, file) in [(Form::Grpc, "saved"), (Form::Json, "other")] {
         save(&Client { form, ..root.clone() }, &processes.nodes.dir().join(file)).await;
-        assert!(processes.ok(&format!("restore {file}")).contains("The file is intact"));
+        assert!(processes.ok(&format!("restore {file}")).contains("The backup is intact"));
     }
     let lost = root.put("a", "lost").await;
     processes.nodes.stop(0, "TERM");
@@ -228,8 +228,7 @@ async fn a_saved_database_is_restored_and_imported_with_history_leases_and_users
     };
     let (wanted, old_term) = (content(&root).await, term(&root).await);
     processes.nodes.stop(0, "TERM");
-    for (command, replaces) in [("restore", "It replaces the cluster"), ("import", "It replaces no cluster")]
-    {
+    for (command, replaces) in [("restore", "It replaces cluster"), ("import", "It replaces no cluster")] {
         let said = processes
             .ok(&format!("{command} saved --data {command} --id 1 --address {}", processes.addresses[0][1]));
         assert!(said.contains(replaces), "{said}");

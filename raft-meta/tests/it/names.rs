@@ -62,7 +62,7 @@ fn advice_names_only_flags_that_members_have() {
     let processes = Processes::start(RAFT_META, 1, &[]);
     let unknown = eventually("an answer about the id", || {
         let said = String::from_utf8(processes.run("member replace 7").stderr).unwrap();
-        said.contains("node 7 is no member").then_some(said)
+        said.contains("node 7 is not a member").then_some(said)
     });
     for said in [processes.ok("member replace --help"), unknown] {
         let said = said.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -144,7 +144,7 @@ async fn a_member_is_stopped_replaced_repaired_and_at_last_recovered_alone() {
     processes.nodes.stop(1, "TERM");
     damage(&processes, |bytes, at| bytes[at] ^= 1);
     assert!(
-        String::from_utf8_lossy(&processes.run("doctor m1.etcd").stdout).contains("the state is damaged")
+        String::from_utf8_lossy(&processes.run("doctor m1.etcd").stdout).contains("the state is corrupt")
     );
     processes.launch(1, &[]);
     wait_for_repair(&processes);
@@ -234,11 +234,11 @@ async fn a_member_that_is_removed_while_it_joins_is_refused() {
         (format!("--initial-cluster=m0={first},m1={own}"), format!("--listen-peer-urls={elsewhere}"));
     processes.launch(1, &["--initial-cluster-state=existing", &members, &listen]);
     eventually("its request", || {
-        processes.nodes.log(1).contains("the leader cannot reach you").then_some(())
+        processes.nodes.log(1).contains("the leader cannot reach the joining node").then_some(())
     });
     processes.client(0, Form::Grpc).ok("cluster/member/remove", json!({"ID": id})).await;
     assert_eq!(processes.nodes.wait_for_end(1).code(), Some(1));
-    assert!(processes.nodes.log(1).contains("it was removed while it joined"));
+    assert!(processes.nodes.log(1).contains("was removed while joining"));
 }
 
 #[tokio::test]

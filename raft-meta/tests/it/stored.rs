@@ -92,12 +92,12 @@ fn damage_in_the_former_file_is_not_migrated() {
     let file =
         states.map(|state| state.unwrap().path().join("meta.redb")).find(|file| file.exists()).unwrap();
     let mut bytes = std::fs::read(&file).unwrap();
-    assert!(processes.ok("doctor member").contains("Every checksum is right"));
+    assert!(processes.ok("doctor member").contains("All checksums are valid"));
     // The name of this table is in no row, and the copy does not need it.
     let found: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"lease_keys")).collect();
     found.into_iter().for_each(|at| bytes[at + 9] ^= 1);
     std::fs::write(&file, bytes).unwrap();
-    assert!(String::from_utf8_lossy(&processes.run("doctor member").stdout).contains("the state is damaged"));
+    assert!(String::from_utf8_lossy(&processes.run("doctor member").stdout).contains("the state is corrupt"));
 }
 
 /// `tests/golden/make.sh` says what they have.

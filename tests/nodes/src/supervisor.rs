@@ -13,23 +13,23 @@ use crate::scene::{SECOND, Scene};
 
 /// A node may stop only for a fault that the simulation has done to its disk. It must also name that, in one of these words.
 const FAILURE: &[&str] = &["Input/output error"];
-const NO_ROOM: &[&str] = &["No space left", "no storage space", "MiB left"];
+const NO_ROOM: &[&str] = &["No space left", "no storage space", "snapshots need at least", "MiB left"];
 const DAMAGE: &[&str] = &[
-    "damaged",
+    "corrupt",
     "checksum",
     "Input/output error",
     "cannot be read",
-    "set back",
+    "rolled back",
     "cannot restore its own",
     // It has lost its state, and only the snapshot had its members.
-    "Its log names no member",
+    "Its log lists no member",
     "holds no store",
     // The older copy of a state may be from before the node left its group and joined again.
     "belongs to another replica",
     // So may a log that has lost its newest segment.
-    "runs on another store",
+    "records a different store",
 ];
-const NEW_STORE: &[&str] = &["holds no store", "being replaced", "runs on another store"];
+const NEW_STORE: &[&str] = &["holds no store", "being replaced", "records a different store"];
 
 /// A damaged entry is no reason to stop in this way: the state machine waits until it is repaired.
 const WHILE_APPLYING: &str = "to apply them failed";
@@ -155,7 +155,7 @@ fn excuse_halt(
     GroupInfo { group, waiting_for, .. }: &GroupInfo,
 ) -> bool {
     let is_ordered = scene.book().recovered.contains(group);
-    let is_halted = is_ordered && waiting_for.contains("stopped for the recovery of its group");
+    let is_halted = is_ordered && waiting_for.contains("stopped for group recovery");
     if is_halted && unit.halted.insert(*group) {
         let what = format_args!("node {id} halts its replica of the group {group}");
         scene.excuse_if(Some("the recovery of that was ordered"), Case::Life, what);

@@ -31,7 +31,7 @@ pub(super) const NO_SPACE: &str = "No space left on device";
 
 /// The error of a replica with a damaged snapshot, if no member sends one at the first attempt.
 pub(super) const WAITS_FOR_SNAPSHOT: &str =
-    "it waits for the snapshot of another member, because it cannot restore its own";
+    "it is waiting for a snapshot from another member, because it cannot restore its own";
 
 /// A cluster of processes. All of them end when it is dropped.
 pub struct Cluster {
@@ -292,7 +292,7 @@ impl Cluster {
         node.may_end = true;
         node.expected_words.push(NO_SPACE);
         // A replica that comes or goes is written to sled, which has words of its own for a full disk.
-        node.expected_words.extend(self.groups().map(|_| "the disk has no room left"));
+        node.expected_words.extend(self.groups().map(|_| "the disk is full"));
         if let Err(error) = node.disk.fill() {
             drop(node);
             self.defect(format!("the disk of node {id} cannot be filled: {error}"));
@@ -305,7 +305,7 @@ impl Cluster {
     /// If the files cannot be read and written.
     pub(super) fn damage_disk(&self, id: u64, files: DataFiles, place: usize) -> Result<(), String> {
         let mut node = self.node(id);
-        node.expected_words.extend(["damaged", WAITS_FOR_SNAPSHOT]);
+        node.expected_words.extend(["corrupt", WAITS_FOR_SNAPSHOT]);
         let changed = node.disk.damage(files, place);
         let changed = changed.map_err(|e| format!("the files of node {id} cannot be damaged: {e}"))?;
         eprintln!("chaos: node {id} is damaged in {changed}");
@@ -412,7 +412,7 @@ impl Cluster {
         let (log, node) = (self.log(id), self.node(id));
         let mut lines = verdict::log_defects(&log, &node.expected_words);
         // No fault that a node survives with its files explains this.
-        lines.extend(verdict::errors_with(&log, &["a log of the group and no record of it"]));
+        lines.extend(verdict::errors_with(&log, &["a log for the group but no record of the group"]));
         lines.retain(|line| !node.excused_lines.contains(line));
         lines
     }

@@ -430,6 +430,6 @@ impl<'a> Inflictor<'a> {
         let arguments: &[&str] = if draw.variant { &["--to", &to] } else { &[] };
         let said = self.cluster.order(&["transfer-leader"], arguments)?;
         // It may have become the leader since it was chosen.
-        if said.contains("leads already") { Err(said.trim().to_owned()) } else { Ok(()) }
+        if said.contains("is already the leader") { Err(said.trim().to_owned()) } else { Ok(()) }
     }
 }

@@ -25,14 +25,11 @@ const REPLACE_IT: &str = "raftctl member replace";
 /// Parts of the errors about damaged files. A node that keeps its files may log them at any later time: it
 /// finds damage when it reads, and again at every start.
 const ABOUT_FILES: [&str; 4] =
-    ["damaged", WAITS_FOR_SNAPSHOT, "a file of the log has lost its end", "entries of the log are missing"];
+    ["corrupt", WAITS_FOR_SNAPSHOT, "a log file is truncated", "log entries are missing"];
 
 /// Parts of the errors about what follows from a loss. They are expected only until the node is back.
-const ABOUT_THE_NODE: [&str; 3] = [
-    "a part of the log is lost",
-    "the store has lost writes that it had acknowledged",
-    "takes no part in its cluster: replace this member",
-];
+const ABOUT_THE_NODE: [&str; 3] =
+    ["part of the log is lost", "it has lost acknowledged writes", "is quarantined: replace this member"];
 
 /// What `doctor` says of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,7 +148,10 @@ impl Operator<'_> {
     fn replace(&self, remedy: Remedy) -> Result<(), String> {
         let said = match self.cluster.order(&["member", "replace", "--json"], &[&self.id.to_string()]) {
             // An earlier call, whose answer was lost, has done it all.
-            Err(said) if remedy == Remedy::NewDirectory && said.contains("no group names it") => {
+            Err(said)
+                if remedy == Remedy::NewDirectory
+                    && said.contains("is not a member of the cluster or of any group") =>
+            {
                 return Ok(());
             }
             said => said?,

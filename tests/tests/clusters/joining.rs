@@ -181,12 +181,12 @@ async fn whoever_may_not_join_is_told_why_and_what_to_do() {
     let reason = refusal(wiped, |_| {}).await;
     assert!(reason.contains("remove the node"), "{reason}");
     let reason = refusal(replica(4), |me| me.cluster_name = "bank".to_owned()).await;
-    assert!(reason.contains("this is the cluster \"shop\", not \"bank\""), "{reason}");
+    assert!(reason.contains("this is cluster \"shop\", not \"bank\""), "{reason}");
     let reason = refusal(replica(4), |me| me.cluster_id = Some(ClusterId(78))).await;
-    assert!(reason.contains("your directory belongs to the cluster"), "{reason}");
+    assert!(reason.contains("your directory belongs to cluster"), "{reason}");
     let directory = directory(replica(4), None);
     let same_address = Joining::new(directory, address(2), vec![address(1)], true);
     let refused = same_address.join(&members, &Env::tokio()).await.unwrap_err().to_string();
-    assert!(refused.contains("node 2 of this cluster has the address"), "{refused}");
+    assert!(refused.contains("node 2 of this cluster already has the address"), "{refused}");
     assert_eq!(cluster.raft(1).metrics().borrow().membership.membership.nodes().len(), 3);
 }

@@ -54,7 +54,7 @@ async fn a_node_without_groups_names_none_and_says_that_it_stops() {
     let (lines, _subscribers) = Lines::capture();
     Cluster::start(1, Config::default()).await.stop(1).await;
     let lines = lines.text();
-    for line in [": leads id=1 vote=", ": shutting down id=1\n", ": stopped id=1\n"] {
+    for line in [": became leader id=1 vote=", ": shutting down id=1\n", ": stopped id=1\n"] {
         assert!(lines.contains(line), "{line}: {lines}");
     }
     assert!(!lines.contains("group="), "{lines}");
@@ -72,7 +72,7 @@ async fn a_follower_that_answers_heartbeats_but_no_appends_is_logged_once() {
         let lines = lines.text().split_off(before);
         // A change of the faults breaks the stream to the other follower too.
         let lines = || lines.lines().filter(|line| line.contains(&format!("target={draining}@")));
-        ["the follower does not answer", "the follower answers again"]
+        ["the follower is not responding", "the follower is responding again"]
             .map(|words| lines().filter(|line| line.contains(words)).count())
     };
 

@@ -80,7 +80,7 @@ async fn a_cluster_of_an_earlier_version_has_no_sessions_and_says_what_to_do() {
     let leader = cluster.raft(cluster.leader().await);
     let error = leader.open_client_session(7, WITHIN).await.unwrap_err();
     assert!(
-        matches!(&error, WriteError::NoSessions { reason } if reason.contains("raise the version")),
+        matches!(&error, WriteError::NoSessions { reason } if reason.contains("raise the cluster version")),
         "{error}"
     );
     let error = write(&cluster, 7, 1, "ada").await.unwrap_err();

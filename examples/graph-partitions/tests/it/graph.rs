@@ -306,9 +306,11 @@ fn quoted_names_are_read_as_they_were_written_and_no_text_panics() {
 
 #[test]
 fn a_line_that_is_no_edge_is_named() {
-    for (text, words) in
-        [("a b\nc", "line 2, \"c\""), ("a\t\tx", "has no name"), ("a b c d", "perhaps a label")]
-    {
+    for (text, words) in [
+        ("a b\nc", "line 2, \"c\""),
+        ("a\t\tx", "source or target is empty"),
+        ("a b c d", "optionally a label"),
+    ] {
         let error = parse(text).unwrap_err();
         assert!(error.contains(words), "{error}");
     }

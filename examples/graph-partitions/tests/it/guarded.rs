@@ -66,5 +66,5 @@ async fn nodes_reach_each_others_partitions_and_clients_need_certificate_and_tok
     within(PATIENCE, async { while !names_all_leaders().await {} }).await;
     nodes[1].kill().await.unwrap();
     let listed = run("partitions", &options).await;
-    assert!(String::from_utf8_lossy(&listed.stderr).contains("node 2 does not answer"), "{listed:?}");
+    assert!(String::from_utf8_lossy(&listed.stderr).contains("node 2 is unreachable"), "{listed:?}");
 }

@@ -132,7 +132,7 @@ async fn a_fold_waits_under_a_quota_while_reads_go_on_and_the_node_can_shut_down
     machine.disk().set_full(true);
     let is_named = async || {
         let health = cluster.on(id, async |node| node.groups_health(Duration::from_secs(2)).await).await;
-        health.unwrap().faults().concat().contains("room")
+        health.unwrap().faults().concat().contains("free some disk space")
     };
     for name in 1..=40 {
         set(&cluster, name, 3_000).await.unwrap();
@@ -189,7 +189,7 @@ async fn full_disks_take_new_data_again_after_deletions_although_no_file_has_shr
     }
     leave_room(&cluster, 4).await;
     let is_refused = async |bytes| match set(&cluster, 99, bytes).await {
-        Err(WriteError::Refused { reason }) => reason.contains("room"),
+        Err(WriteError::Refused { reason }) => reason.contains("free some disk space"),
         other => other.map(|_| false).unwrap(),
     };
     // A simulated file counts with all its length, so a part of it is unused already.
@@ -259,7 +259,7 @@ async fn no_stream_is_opened_while_old_views_keep_half_of_the_memory() {
             .unwrap();
         sleep(Duration::from_secs(6)).await;
         let refusal = open().await.err().unwrap().to_string();
-        assert!(refusal.contains("half of the memory"), "{refusal}");
+        assert!(refusal.contains("half of the table memory"), "{refusal}");
         drop(unread);
         sleep(Duration::from_secs(1)).await;
         assert!(open().await.is_ok());

@@ -178,20 +178,20 @@ fn check(mistake: Mistake) -> Result<(), String> {
 fn the_suite_finds_each_planted_mistake_and_says_which() {
     check(Mistake::None).unwrap();
     for (mistake, words) in [
-        (Mistake::NoSync, "after a crash after a sync: batches are lost"),
+        (Mistake::NoSync, "after a crash after a sync: synced batches were lost"),
         (Mistake::NoRecords, "does not return the records"),
         (Mistake::NoDeletion, "must store and delete"),
-        (Mistake::CommitsEachCommand, "a part of a batch"),
-        (Mistake::CommitsRecordsLater, "of different batches"),
-        (Mistake::CommitsAfterError, "leaves a part of itself"),
+        (Mistake::CommitsEachCommand, "part of an uncommitted batch"),
+        (Mistake::CommitsRecordsLater, "from different batches"),
+        (Mistake::CommitsAfterError, "was partly applied"),
         (Mistake::SwallowsError, "does not return the error of Batch::run"),
-        (Mistake::DataReachesDiskFirst, "not the one that its records describe"),
+        (Mistake::DataReachesDiskFirst, "does not match its records"),
         (Mistake::LiveView, "a view has changed"),
         (Mistake::LiveSnapshot, "two snapshots of one view differ"),
         (Mistake::IncompleteSnapshot, "after a restore"),
         (Mistake::IgnoresOutputError, "error of its output"),
         (Mistake::ShortRead, "unread"),
-        (Mistake::CountsInMemory, "other replies"),
+        (Mistake::CountsInMemory, "different replies"),
     ] {
         let found = check(mistake).expect_err(&format!("{mistake:?} is not found"));
         assert!(found.contains(words), "{mistake:?}: {found}");

@@ -107,9 +107,9 @@ fn a_cluster_survives_kills_and_damage_and_is_backed_up_restored_and_recovered()
     found.into_iter().for_each(|at| bytes[at] ^= 1);
     std::fs::write(service.database("2"), &bytes).unwrap();
     let doctor = service.run("doctor 2");
-    assert!(String::from_utf8_lossy(&doctor.stdout).contains("the state is damaged"), "{doctor:?}");
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("the state is corrupt"), "{doctor:?}");
     assert_eq!(std::fs::read(service.database("2")).unwrap(), bytes, "it has only looked");
-    assert!(service.ok("doctor 1").contains("Every checksum is right"));
+    assert!(service.ok("doctor 1").contains("All checksums are valid"));
 
     (1..=3).for_each(|id| service.serve(id, &id.to_string(), &[1, 2, 3]));
     (1..=3).for_each(|id| assert_eq!(service.value_on(id), VALUE));
@@ -166,7 +166,7 @@ fn on_a_full_disk_a_migration_says_what_it_lacks_and_begins_when_there_is_room()
     let addresses = vec![(1, "127.0.0.1:17393".to_owned())];
     let mut service = Service { nodes: NodeProcesses::default(), addresses };
     service.serve(1, data.to_str().unwrap(), &[1]);
-    let has_said = || service.nodes.log(1).contains("moving locks.redb into tables needs up to 1 MiB");
+    let has_said = || service.nodes.log(1).contains("migrating locks.redb into tables needs up to 1 MiB");
     eventually("the reason", || has_said().then_some(()));
     assert_eq!(std::fs::read(&former).unwrap(), before);
     std::fs::remove_file(filler).unwrap();

@@ -76,8 +76,8 @@ fn every_role_does_its_work_at_the_addresses_for_clients_and_orders_are_logged_w
     (1..=3).for_each(|id| cluster.stop(id));
     let logs: String = (1..=3).map(|id| fs::read_to_string(cluster.log(id)).unwrap()).collect();
     let has_line = |words: [&str; 3]| logs.lines().any(|line| words.iter().all(|word| line.contains(word)));
-    assert!(has_line(["an operator gives an order", "POST /transfer-leader?to=3", "our-operator"]), "{logs}");
-    assert!(has_line(["order was refused", "DELETE /members/3", "our-client"]), "{logs}");
-    assert!(has_line(["another node passes an order on", "RaiseVersion", "our-node"]), "{logs}");
+    assert!(has_line(["admin request received", "POST /transfer-leader?to=3", "our-operator"]), "{logs}");
+    assert!(has_line(["admin request refused", "DELETE /members/3", "our-client"]), "{logs}");
+    assert!(has_line(["admin request was forwarded", "RaiseVersion", "our-node"]), "{logs}");
     assert!(!logs.contains("the-secret"), "{logs}");
 }

@@ -51,7 +51,7 @@ fn a_node_that_comes_back_elsewhere_is_found_and_a_copy_of_its_directory_is_not_
     stdout_of(&cluster.client("put", &["k", "w"]));
     cluster.wait_for_leader();
     let spare = cluster.address(4).to_owned();
-    let still = format!("still answers at {}, and you say that it is at {spare}", cluster.address(moves));
+    let still = format!("still answers at {}, but you claim that it is at {spare}", cluster.address(moves));
     refused(&cluster, (moves, started.leader), &old, &spare, &still);
     stdout_of(&cluster.client("put", &["k", "x"]));
 

@@ -14,7 +14,7 @@ fn a_backup_becomes_a_new_cluster_to_which_others_join() {
     let backup = cluster.file("backup", b"yesterday's");
     let backup = backup.to_str().unwrap();
     let said = stdout_of(&cluster.client("backup", &[backup]));
-    assert!(said.contains("the cluster \"raft-kv\" up to log index"), "{said}");
+    assert!(said.contains(": cluster \"raft-kv\" up to log index"), "{said}");
     let version = stdout_of(&cluster.client("get", &["--with-version", "k123"]));
 
     // Node 4 and 5 are no members of the old cluster, which runs on.
@@ -23,7 +23,7 @@ fn a_backup_becomes_a_new_cluster_to_which_others_join() {
     let whole = fs::read(backup).unwrap();
     let part = cluster.file("part", &whole[..whole.len() - 1]);
     let refused = run(&[&["restore", part.to_str().unwrap()], &new[..]].concat());
-    assert_refused(&refused, 1, &["only a part of a backup"]);
+    assert_refused(&refused, 1, &["only part of a backup"]);
     assert!(!data.exists());
     stdout_of(&run(&[&["restore", backup], &new[..]].concat()));
     assert_refused(&run(&[&["restore", backup], &new[..]].concat()), 1, &["is not empty"]);

@@ -151,8 +151,8 @@ fn read_whole_lines(path: &Path) -> Vec<Value> {
 #[test]
 fn arguments_that_make_no_sense_are_refused_with_the_reason() {
     let bench = |arguments: &[&str]| run(&[&["bench"], arguments].concat());
-    assert_refused(&bench(&["--mix", "put=50,get=45"]), 2, &["add up to 95, not to 100"]);
-    assert_refused(&bench(&["--mix", "put=50,scan=50"]), 2, &["no operation `scan`"]);
+    assert_refused(&bench(&["--mix", "put=50,get=45"]), 2, &["add up to 95, not 100"]);
+    assert_refused(&bench(&["--mix", "put=50,scan=50"]), 2, &["unknown operation `scan`"]);
     assert_refused(&bench(&["--clients", "0"]), 2, &["--clients"]);
     assert_refused(&bench(&["--seconds", "0"]), 2, &["--seconds"]);
     assert_refused(&bench(&["--value-size", "1048577"]), 2, &["--value-size"]);
@@ -167,6 +167,6 @@ fn arguments_that_make_no_sense_are_refused_with_the_reason() {
 fn a_run_does_not_begin_where_nobody_answers() {
     let cluster = Cluster::prepare(&[]);
     let output = cluster.client("bench", &["--seconds", "1", "--timeout-ms", "2000"]);
-    assert_refused(&output, 1, &["no endpoint answers", cluster.address(1), "are the nodes running"]);
+    assert_refused(&output, 1, &["no endpoint responded", cluster.address(1), "are the nodes running"]);
     assert!(output.stdout.is_empty());
 }

@@ -104,5 +104,5 @@ fn a_directory_that_holds_something_else_is_no_demo() {
     std::fs::write(dir.path().join("thesis.txt"), b"precious").unwrap();
     let output =
         run(&arguments(dir.path(), Some(free_base_port())).iter().map(String::as_str).collect::<Vec<_>>());
-    assert_refused(&output, 1, &["is not empty and holds no demo", "give a new or empty --dir"]);
+    assert_refused(&output, 1, &["is not empty and holds no demo", "use a new or empty --dir"]);
 }

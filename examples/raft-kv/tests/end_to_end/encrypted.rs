@@ -90,9 +90,9 @@ fn with_a_token_every_node_takes_what_clients_send_and_without_it_none_does() {
         }
     }
     let refused = cluster.client("put", &["city", "Antwerp", "--timeout-ms", "1000"]);
-    assert_refused(&refused, 1, &["this node requires its token", "--token-file"]);
+    assert_refused(&refused, 1, &["this node requires a token", "--token-file"]);
     let status = cluster.client("status", &[]);
-    assert_refused(&status, 1, &["no endpoint answers"]);
+    assert_refused(&status, 1, &["no endpoint returned its status"]);
     assert_eq!(stdout_of(&cluster.client("get", &["--token-file", &file, "city"])), "Bruges\n");
     (1..=3).for_each(|id| cluster.stop(id));
 }

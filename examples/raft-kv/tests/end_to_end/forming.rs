@@ -1,4 +1,4 @@
-//! A cluster that is not formed yet: nodes that say for whom they wait.
+//! A cluster that is not bootstrapped yet: nodes that say for whom they wait.
 
 use openraft_test_support::wait::eventually;
 
@@ -18,7 +18,7 @@ fn a_node_without_its_peers_lives_is_not_ready_and_says_for_whom_it_waits() {
     let message = cluster.http(1, "GET", "/readyz", b"").error(503, "not_ready");
     assert!(message.contains("node 2") && message.contains("node 3"), "{message}");
     let message = cluster.http(1, "PUT", "/v1/kv/k", b"v").error(504, "not_proposed");
-    assert!(message.contains("not formed yet"), "{message}");
+    assert!(message.contains("not bootstrapped yet"), "{message}");
     cluster.http(1, "GET", "/v1/kv/k", b"").error(504, "read_timed_out");
     cluster.stop(1);
 }

@@ -52,9 +52,9 @@ fn an_import_that_is_interrupted_says_what_is_written_and_ends_by_the_signal() {
     let held = cluster.export(1);
     let written = held.lines().count();
     assert!(lines.starts_with(&held) && written < 200_000);
-    let next = format!("{} are not: \"key-{written:06}\" and all that sort after it", 200_000 - written);
+    let next = format!("{} were not: \"key-{written:06}\" and all that sort after it", 200_000 - written);
     let told = String::from_utf8(output.stderr).unwrap();
-    for words in [&format!("interrupted: {written} of 200000 keys are written"), &next] {
+    for words in [&format!("interrupted: {written} of 200000 keys were written"), &next] {
         assert!(told.contains(words), "{words:?} is missing from: {told}");
     }
 }

@@ -55,8 +55,8 @@ fn a_learner_that_was_killed_while_it_joined_continues_and_votes_only_when_it_is
     becomes(&cluster, &cluster.endpoints(), 4, "voter");
 
     // A removed node keeps running, and can be added again with its data.
-    assert!(stdout_of(&cluster.client("member remove", &["4"])).starts_with("ok, node 4 is removed"));
-    assert_eq!(stdout_of(&cluster.client("member remove", &["4"])), "ok, node 4 is no member\n");
+    assert!(stdout_of(&cluster.client("member remove", &["4"])).starts_with("ok, node 4 was removed"));
+    assert_eq!(stdout_of(&cluster.client("member remove", &["4"])), "ok, node 4 is not a member\n");
     let output = cluster.client("member promote", &["4"]);
     assert_refused(&output, 1, &["node 4 is not a member"]);
     let added = cluster.client("member add", &[cluster.address(4)]);
@@ -76,7 +76,7 @@ fn whoever_may_not_join_is_told_why_and_ends() {
     std::fs::remove_dir_all(cluster.data(wiped)).unwrap();
     cluster.join_by(wiped, started.leader, &[]);
     let output = cluster.serve_to_its_end(wiped);
-    let refusal = format!("node {wiped} is a member on the store");
+    let refusal = format!("node {wiped} is already a member with store");
     assert_refused(&output, 1, &[&refusal, "remove the node first"]);
     let output = cluster.client("member add", &[cluster.address(5)]);
     assert_refused(&output, 1, &[cluster.address(5), "cannot be reached"]);

@@ -123,7 +123,7 @@ pub(crate) fn move_a_cluster(start: fn(&[&str]) -> (Cluster, Started)) -> Vec<(&
             leader(&cluster, &rest);
         });
         let refused = cluster.http(first, "PUT", "/v1/kv/late", b"late").error(503, "not_ready");
-        assert!(refused.contains("was removed from its cluster; ask one of"), "{refused}");
+        assert!(refused.contains("was removed from its cluster; try one of"), "{refused}");
         assert_eq!(cluster.status(first).unwrap()["role"], "removed");
         cluster.stop(first);
         writer.step("leadership is transferred to a node that joined", || {

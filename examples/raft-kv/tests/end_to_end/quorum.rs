@@ -14,7 +14,7 @@ fn a_write_that_the_leader_cannot_commit_is_of_unknown_outcome() {
     let others: Vec<usize> = (1..=3).filter(|id| *id != started.leader).collect();
     cluster.kill_at_once(&others);
     let message = cluster.http(started.leader, "PUT", "/v1/kv/k", b"v").error(504, "outcome_unknown");
-    assert!(message.contains("may or may not have happened"), "{message}");
+    assert!(message.contains("may have taken effect, or may still do so"), "{message}");
     let put = cluster.client_of(cluster.address(started.leader), "put", &["k2", "v"]);
     assert_refused(&put, 3, &["raft-kv: outcome unknown"]);
 }
@@ -28,7 +28,7 @@ fn removing_the_live_follower_while_the_other_is_dead_is_refused_unless_forced()
     cluster.kill_at_once(&[dead]);
     let running = format!("{},{}", cluster.address(leader), cluster.address(others[0]));
     let refused = cluster.client_of(&running, "member remove", &[&live]);
-    assert_refused(&refused, 1, &[&format!("the voters {{{dead}}} do not answer"), "force"]);
+    assert_refused(&refused, 1, &[&format!("voters {{{dead}}} are not responding"), "force"]);
     stdout_of(&cluster.client_of(&running, "put", &["k", "v"]));
 
     // With the flag the change begins, and the service waits for the dead node.
@@ -62,7 +62,7 @@ fn a_write_that_nobody_took_is_certainly_not_done() {
     });
     let last = started.leader;
     let message = cluster.http(last, "PUT", "/v1/kv/k", b"w").error(504, "not_proposed");
-    assert!(message.contains("safe to try again") && message.contains("2 of the nodes 1, 2, 3"), "{message}");
+    assert!(message.contains("safe to try again") && message.contains("2 of nodes 1, 2, 3"), "{message}");
     cluster.http(last, "DELETE", "/v1/kv/k", b"").error(504, "not_proposed");
     let message = cluster.http(last, "GET", "/v1/kv/k", b"").error(504, "read_timed_out");
     assert!(message.contains("consistency stale"), "{message}");
@@ -73,7 +73,7 @@ fn a_write_that_nobody_took_is_certainly_not_done() {
     );
 
     let put = cluster.client("put", &["--timeout-ms", "1000", "k", "w"]);
-    assert_refused(&put, 1, &["no node took the request"]);
+    assert_refused(&put, 1, &["no node accepted the request"]);
 
     // With a quorum again, the cluster serves and nothing of it was written.
     others.iter().for_each(|id| cluster.start_node(*id));

@@ -21,9 +21,13 @@ fn the_last_node_becomes_a_new_cluster_with_everything_that_it_holds() {
     // While another member runs, nothing is changed.
     cluster.kill_at_once(&[2, 3]);
     let shown = stdout_of(&run(&["recover", last]));
-    assert!(shown.contains("node 1 runs at") && shown.contains("Nothing was changed"), "{shown}");
+    assert!(shown.contains("node 1 is running at") && shown.contains("Nothing was changed"), "{shown}");
     let marker = fs::read(cluster.data(3).join("openraft-store")).unwrap();
-    assert_refused(&run(&["recover", last, "--new-cluster"]), 1, &["node 1 runs at", "there would be two"]);
+    assert_refused(
+        &run(&["recover", last, "--new-cluster"]),
+        1,
+        &["node 1 is running at", "there would be two"],
+    );
     assert_eq!(fs::read(cluster.data(3).join("openraft-store")).unwrap(), marker);
 
     // Nodes 1 and 2 are gone; only a forgotten copy of node 2 comes back later.
@@ -94,13 +98,13 @@ fn a_damaged_directory_is_named_and_filled_from_the_shorter_one() {
     let said = String::from_utf8_lossy(&examined.stdout);
     assert!(examined.status.code() == Some(1) && said.contains("Keep this directory"), "{examined:?}");
     let alone = stdout_of(&run(&["recover", longer]));
-    assert!(alone.contains("Damaged: ") && alone.contains("the log is cut off"), "{alone}");
+    assert!(alone.contains("Corrupt: ") && alone.contains("the log is truncated"), "{alone}");
     let both = stdout_of(&run(&["recover", shorter, longer]));
     let advised = format!("recover {longer} --new-cluster --fill-from {shorter}\n");
     assert!(both.contains(&advised) && both.contains("Move their directories aside"), "{both}");
 
     let made = stdout_of(&run(&["recover", longer, "--new-cluster", "--fill-from", shorter]));
-    assert!(made.contains("is filled from") && made.contains("set-aside-before-recovery-1"), "{made}");
+    assert!(made.contains("is repaired from") && made.contains("set-aside-before-recovery-1"), "{made}");
     cluster.start_node(3);
     eventually("node 3 to lead", || (cluster.status(3)?["role"] == "leader").then_some(()));
     assert_eq!(cluster.export(3), "early\tto damage, or to damage\nlate\tonly here\n");

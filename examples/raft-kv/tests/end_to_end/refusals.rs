@@ -11,7 +11,7 @@ fn a_port_in_use_is_named() {
     assert_refused(
         &cluster.serve_to_its_end(1),
         1,
-        &["raft-kv: cannot listen on", cluster.address(1), "another process listens there"],
+        &["raft-kv: cannot listen on", cluster.address(1), "another process is listening there"],
     );
 }
 
@@ -34,7 +34,7 @@ fn a_directory_that_holds_something_else_is_refused_and_left_alone() {
     let cluster = Cluster::prepare(&[]);
     std::fs::create_dir(cluster.data(1)).unwrap();
     std::fs::write(cluster.data(1).join("thesis.txt"), b"precious").unwrap();
-    assert_refused(&cluster.serve_to_its_end(1), 1, &["holds no store", "give an empty or a new directory"]);
+    assert_refused(&cluster.serve_to_its_end(1), 1, &["holds no store", "use an empty or new directory"]);
     assert_eq!(std::fs::read_dir(cluster.data(1)).unwrap().count(), 1);
 }
 
@@ -57,7 +57,7 @@ fn the_directory_of_another_cluster_is_refused() {
     let list = format!("1={address}");
     let arguments = ["serve", "--id", "1", "--data", data, "--listen", address, "--cluster", &list];
     let output = run(&[&arguments[..], &["--name", "other"]].concat());
-    assert_refused(&output, 1, &["belongs to cluster", "\"raft-kv\"", "\"other\"", "give the name"]);
+    assert_refused(&output, 1, &["belongs to cluster", "\"raft-kv\"", "\"other\"", "use the name"]);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_directory_in_use_is_refused() {
     let (address, data) = (cluster.address(2), data.to_str().unwrap());
     let list = format!("1={address}");
     let output = run(&["serve", "--id", "1", "--data", data, "--listen", address, "--cluster", &list]);
-    assert_refused(&output, 1, &["another process", "uses", data, "stop it first"]);
+    assert_refused(&output, 1, &["another process", "is using", data, "stop it first"]);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_malformed_command_line_is_wrong_usage_and_says_what_is_wrong() {
     }
     let election = ["--listen", "127.0.0.1:1", "--cluster", "1=127.0.0.1:1", "--election-max-ms", "1"];
     let output = run(&[&["serve", "--id", "1", "--data", "/nonexistent/data"], &election[..]].concat());
-    assert_refused(&output, 2, &["these options do not fit together"]);
+    assert_refused(&output, 2, &["these options conflict"]);
 }
 
 #[test]
@@ -100,14 +100,14 @@ fn what_a_request_gets_wrong_is_said_in_json() {
     for (method, path, body, status, code, word) in [
         ("GET", "/v1/nothing", &b""[..], 404, "unknown_route", "/v1/kv/KEY"),
         ("GET", "/", b"", 404, "unknown_route", "/v1/status"),
-        ("POST", "/v1/kv/k", b"v", 405, "method_not_allowed", "GET, PUT and DELETE"),
+        ("POST", "/v1/kv/k", b"v", 405, "method_not_allowed", "GET, PUT or DELETE"),
         ("PUT", "/v1/kv/", b"v", 400, "bad_key", "the key is empty"),
         ("PUT", "/v1/kv", b"v", 400, "bad_key", "the key is empty"),
         ("GET", "/v1/kv", b"", 400, "bad_key", "the key is empty"),
         ("GET", "/v1/kv?prefix=a", b"", 400, "bad_key", "the key is empty"),
         ("GET", "/v1/keys?prefix=%ff", b"", 400, "bad_query", "prefix=PREFIX"),
         ("PUT", "/v1/kv/%ff", b"v", 400, "bad_key", "not UTF-8"),
-        ("PUT", &long_key, b"v", 400, "bad_key", "1025 bytes and 1024 are allowed"),
+        ("PUT", &long_key, b"v", 400, "bad_key", "1025 bytes, but the limit is 1024"),
         ("PUT", "/v1/kv/k?x=1", b"v", 400, "bad_query", "x=1"),
         ("GET", "/v1/kv/k?consistency=maybe", b"", 400, "bad_query", "consistency=stale"),
         ("PUT", "/v1/kv/k?if_version=new", b"v", 400, "bad_query", "if_version=VERSION"),
@@ -130,9 +130,9 @@ fn a_value_beyond_the_limit_is_refused_and_one_at_the_limit_is_stored() {
     assert!(cluster.http(3, "GET", "/v1/kv/large", b"").body == largest);
     let message =
         cluster.http(1, "PUT", "/v1/kv/large", &vec![b'x'; (1 << 20) + 1]).error(413, "value_too_large");
-    assert!(message.contains("1048577 bytes and 1048576 are allowed"), "{message}");
+    assert!(message.contains("1048577 bytes, but the limit is 1048576"), "{message}");
     let put = cluster.client_with("put", &["large", "-"], &vec![b'x'; (1 << 20) + 1]);
-    assert_refused(&put, 1, &["1048576 are allowed"]);
+    assert_refused(&put, 1, &["the limit is 1048576"]);
     let put = cluster.client("put", &[&"k".repeat(1025), "v"]);
     assert_refused(&put, 1, &["the key has 1025 bytes"]);
 }

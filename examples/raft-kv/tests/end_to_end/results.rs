@@ -60,5 +60,5 @@ fn health_is_an_exit_code_and_a_node_that_waits_for_others_is_alive_but_not_read
     let output = eventually("the last node to notice", not_ready);
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(said.starts_with(&format!("{left} is not ready: ")), "{said}");
-    assert_eq!(stdout_of(&cluster.client_of(&left, "health", &["--live"])), format!("{left} runs\n"));
+    assert_eq!(stdout_of(&cluster.client_of(&left, "health", &["--live"])), format!("{left} is running\n"));
 }

@@ -74,7 +74,7 @@ fn leadership_is_handed_over_by_request_to_whichever_node_it_goes() {
     let target = started.leader % 3 + 1;
     let other = target % 3 + 1;
     let output = cluster.client_of(cluster.address(other), "transfer-leader", &["--to", &target.to_string()]);
-    assert_eq!(stdout_of(&output), format!("ok, node {} leads no more\n", started.leader));
+    assert_eq!(stdout_of(&output), format!("ok, node {} is no longer the leader\n", started.leader));
     eventually("the target to lead", || {
         cluster.status(target).filter(|status| status["role"] == "leader").map(|_| ())
     });
@@ -155,7 +155,7 @@ fn a_snapshot_is_taken_by_request_and_not_twice_of_the_same() {
     stdout_of(&cluster.client("put", &["k", "v"]));
     (1..=3).for_each(|id| drop(cluster.export(id)));
     let said = stdout_of(&cluster.client("snapshot", &[]));
-    assert_eq!(said.matches("a snapshot is being made").count(), 3, "{said}");
+    assert_eq!(said.matches("a snapshot is being built").count(), 3, "{said}");
     for id in 1..=3 {
         eventually("the snapshot to cover all that is applied", || {
             let status = cluster.status(id)?;
@@ -164,7 +164,7 @@ fn a_snapshot_is_taken_by_request_and_not_twice_of_the_same() {
         });
     }
     let said = stdout_of(&cluster.client("snapshot", &[]));
-    assert_eq!(said.matches("nothing was applied since the snapshot").count(), 3, "{said}");
+    assert_eq!(said.matches("nothing has been applied since the snapshot").count(), 3, "{said}");
 }
 
 #[test]

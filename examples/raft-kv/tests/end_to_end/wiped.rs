@@ -27,7 +27,7 @@ fn two_wiped_nodes_of_three_form_no_second_cluster_and_everyone_says_what_it_wai
         assert_eq!(status["role"], "forming", "{status}");
         assert_eq!(status["cluster_id"], serde_json::Value::Null, "{status}");
     }
-    let status = waits(1, "2 of the nodes 1, 2, 3 must run");
+    let status = waits(1, "2 of nodes 1, 2, 3 must be running");
     assert_ne!(status["role"], "leader", "{status}");
 
     // Nobody takes a write, and everybody says so.
@@ -77,13 +77,13 @@ fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so_until_it_is
 
     eventually("the node to say what is wrong and what to do", || {
         let status = cluster.status(id)?["waiting_for"].to_string();
-        (status.contains("set back to an older copy") && status.contains("member replace")).then_some(())
+        (status.contains("rolled back to an older copy") && status.contains("member replace")).then_some(())
     });
     let why = cluster.http(id, "GET", "/readyz", b"").error(503, "not_ready");
-    assert!(why.contains("set back to an older copy"), "{why}");
+    assert!(why.contains("rolled back to an older copy"), "{why}");
     eventually("the leader to name the node", || {
         let status = cluster.status(started.leader)?["waiting_for"].to_string();
-        status.contains(&format!("for node {id}: it does not follow its leader")).then_some(())
+        status.contains(&format!("for node {id}: it is not following its leader")).then_some(())
     });
 
     // The same process goes on with a new store.
@@ -94,5 +94,5 @@ fn a_directory_that_was_set_back_takes_no_part_and_both_sides_say_so_until_it_is
     });
     assert_eq!(new["pid"], old["pid"]);
     assert_eq!(cluster.http(id, "GET", "/v1/kv/k", b"").body, b"new");
-    assert!(stdout_of(&cluster.client("member replace", &[&id.to_string()])).contains("stays as it is"));
+    assert!(stdout_of(&cluster.client("member replace", &[&id.to_string()])).contains("was left unchanged"));
 }

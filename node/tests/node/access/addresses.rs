@@ -34,7 +34,8 @@ async fn a_node_that_joins_by_the_address_for_clients_is_told_so() {
     let member = builder(dir.path(), 1, &list[..1]).listen_clients(&list[1].1).start().await.unwrap();
     let joiner = openraft_node::Node::<Words>::builder(2, dir.path().join("2")).name("shop");
     let joiner = joiner.join([&list[1].1]).listen(&list[2].1).start().await.unwrap();
-    let is_told = || joiner.raft_node().status().waiting_for.concat().contains("its address for clients");
+    let is_told =
+        || joiner.raft_node().status().waiting_for.concat().contains("its client or metrics address");
     let told = async {
         while !is_told() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;

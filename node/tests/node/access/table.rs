@@ -111,8 +111,8 @@ fn filled(route: &str) -> String {
 fn is_refused(route: &str, answer: &Answer) -> bool {
     let refusals = [
         "only TLS",
-        "not that of a node",
-        "address for clients",
+        "not a node certificate",
+        "client or metrics address",
         "from a web page",
         "your token",
         "requires a token",

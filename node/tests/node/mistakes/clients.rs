@@ -236,7 +236,10 @@ async fn a_session_is_kept_over_a_restart_of_all_nodes_from_their_snapshots() {
     );
     let unknown = ClientSession { client_id: 5, sequence: 1 };
     let error = write(&nodes[1], unknown, "three").await.unwrap_err();
-    assert!(matches!(&error, WriteError::SessionOver { reason } if reason.contains("not known")), "{error}");
+    assert!(
+        matches!(&error, WriteError::SessionOver { reason } if reason.contains("unknown session")),
+        "{error}"
+    );
     assert_eq!(nodes[0].read(1, Consistency::Linearizable).await, Ok(Some("two".to_owned())));
     end(nodes).await;
 }

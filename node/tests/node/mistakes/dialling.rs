@@ -131,15 +131,20 @@ async fn a_leader_that_nobody_can_dial_stays_while_no_node_is_better_and_then_ha
     let dir = tempfile::tempdir().unwrap();
     let (nodes, lines) = three(dir.path(), |_, node| node).await;
     lines.set(&[TO_FIRST, BETWEEN_OTHERS].concat(), Line::Cut);
-    let row = "… cannot dial this node. It still leads, because …";
-    says(&nodes[0], row, "can dial no other voter either").await;
+    let row = "… cannot connect to this node. It is still the leader, because …";
+    says(&nodes[0], row, "can connect to another voter either").await;
     for follower in &nodes[1..] {
-        says(follower, "node … leads, and cannot be dialled: …", "").await;
-        assert!(follower.raft_node().check_ready().await.unwrap_err().contains("cannot be dialled"));
+        says(follower, "cannot connect to the leader, node …: …", "").await;
+        assert!(
+            follower.raft_node().check_ready().await.unwrap_err().contains("cannot connect to the leader")
+        );
         assert!(shows(follower, "raft_leaders_undialled 1") && shows(follower, "raft_serves 0"));
     }
     let faults = nodes[0].raft_node().groups_health(Duration::from_secs(60)).await.faults();
-    assert!(faults.iter().any(|fault| fault.starts_with("node 3 says: node 1 leads")), "{faults:?}");
+    assert!(
+        faults.iter().any(|fault| fault.starts_with("node 3 reports: cannot connect to the leader, node 1")),
+        "{faults:?}"
+    );
     assert_eq!(nodes[0].write("through the leader".to_owned()).await, Ok(2));
 
     lines.set(BETWEEN_OTHERS, Line::Open);

@@ -78,7 +78,7 @@ async fn a_cluster_with_certificates_bound_to_its_nodes_forms_grows_and_takes_wr
 async fn a_node_in_plain_text_is_told_that_the_others_require_tls() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
     let (address, member) = alone(dir.path(), |host| Some(open(ca.sign("one", &[host])))).await;
-    let row = "it accepts only TLS connections: connect with a certificate that its CA has signed";
+    let row = "it accepts only TLS connections: connect with a certificate signed by its CA";
     joiner_says(dir.path(), &address, None, row).await;
     let accepts = open(ca.sign("two", &[host(&address)])).mode(TlsMode::Accept);
     joiner_says(dir.path(), &address, Some(accepts), row).await;
@@ -99,7 +99,7 @@ async fn a_cluster_in_which_one_node_requires_tls_too_early_says_why_the_others_
     end([second, first]).await;
     let (first, second) = (start(1, TlsMode::Require).await, start(2, TlsMode::Accept).await);
     soon(first.ready()).await.unwrap();
-    let row = "the leader … accepts only TLS connections, and this node connects in plain text";
+    let row = "the leader … accepts only TLS connections, but this node connects in plain text";
     why_not_written(&second, word, row).await;
     end([second, first]).await;
 }
@@ -117,7 +117,7 @@ async fn a_node_that_requires_tls_says_that_another_does_not_speak_it() {
 async fn a_certificate_without_the_address_of_its_node_is_refused_with_the_names_that_it_has() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
     let (address, member) = alone(dir.path(), |_| Some(open(ca.sign("one", &["elsewhere.example"])))).await;
-    let row = "its certificate is not for …: it has …";
+    let row = "its certificate is not valid for …: it has …";
     joiner_says(dir.path(), &address, Some(open(ca.sign("two", &[host(&address)]))), row).await;
     end([member]).await;
 }
@@ -127,13 +127,13 @@ async fn certificates_of_another_ca_are_refused_whichever_side_has_them() {
     let (dir, ca, other) = (tempfile::tempdir().unwrap(), Ca::new(), Ca::named("another"));
     let (address, member) = alone(dir.path(), |host| Some(open(ca.sign("one", &[host])))).await;
     let foreign = other.sign("two", &[host(&address)]);
-    let row = "its certificate was not signed by the CA: it signed itself, or another CA did";
+    let row = "its certificate was not signed by the CA: it is self-signed, another CA signed it";
     joiner_says(dir.path(), &address, Some(open(foreign.clone())), row).await;
 
     let both = dir.path().join("both.pem");
     let pem = |file| std::fs::read_to_string(file).unwrap();
     std::fs::write(&both, pem(ca.file()) + &pem(other.file())).unwrap();
-    let row = "it refuses the certificate of this side: it does not trust the CA that signed it";
+    let row = "it rejected this side's certificate: it does not trust the CA that signed it";
     joiner_says(dir.path(), &address, Some(open(Files { ca: both, ..foreign })), row).await;
     end([member]).await;
 }
@@ -143,7 +143,7 @@ async fn the_certificate_of_another_node_is_refused_where_nodes_are_bound_to_the
     let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
     let bound = |host: &str| open(ca.sign("one", &[host, "node-1.openraft"])).node_names();
     let (address, member) = alone(dir.path(), |host| Some(bound(host))).await;
-    let row = "your certificate is not that of node …: it lacks the DNS name …";
+    let row = "your certificate does not belong to node …: it lacks the DNS name …";
     // It is permanently refused.
     let builder =
         node::<Words>(dir.path(), 2).join([address.clone()]).listen(format!("{}:0", host(&address)));
@@ -169,7 +169,7 @@ async fn a_node_passes_writes_on_with_its_token_and_says_if_the_leader_has_anoth
     let second = start(2, "another-one-by-mistake").await;
     soon(second.ready()).await.unwrap();
     lead(&first, &second).await;
-    let row = "the leader … refuses the requests of this node: both need the same token";
+    let row = "the leader … refuses this node's requests: both need the same token";
     why_not_written(&second, word, row).await;
     end([second]).await;
 
@@ -198,7 +198,7 @@ async fn a_cluster_whose_name_is_no_dns_name_cannot_bind_certificates_to_nodes()
     let builder = node::<Words>(dir.path(), 1).name("our shop").cluster(addresses(1)).tls(tls);
     refusal(
         builder,
-        "certificates cannot be bound to nodes of the cluster …: its name is not valid in a DNS name",
+        "certificates cannot be bound to nodes of cluster …: its name is not valid in a DNS name",
     )
     .await;
 }
@@ -213,5 +213,8 @@ fn files_that_the_others_would_refuse_are_refused_before_the_node_starts() {
     };
     refused(ca.sign_expired("old", &["127.0.0.1"]), "the certificate in … expired … ago");
     refused(Files { ca: other.file(), ..good.clone() }, "the certificate in … was not signed by the CA");
-    refused(Files { key: other.sign("two", &[]).key, ..good }, "… is not the key of the certificate in …");
+    refused(
+        Files { key: other.sign("two", &[]).key, ..good },
+        "… is not the private key for the certificate in …",
+    );
 }

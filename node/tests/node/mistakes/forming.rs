@@ -28,7 +28,7 @@ async fn an_address_that_nobody_listens_on_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let nowhere = addresses(2).remove(1).1;
     let node = first_of(&dir, &nowhere).await;
-    let row = "the cluster is not formed yet: … nobody listens at …. Start the nodes that do not answer, or correct the list";
+    let row = "the cluster is not bootstrapped yet: … nothing is listening at …. Start the nodes that are not responding, or correct the list";
     let words = why_not_written(&node, word, row).await;
     assert!(words.contains(&format!("node 2 at {nowhere} is unreachable")), "{words}");
     let read = node.read(0, Consistency::Linearizable).await.unwrap_err().to_string();
@@ -44,7 +44,7 @@ async fn a_host_that_does_not_resolve_is_named() {
     let table = BTreeMap::<String, SocketAddr>::new();
     let node = node::<Words>(dir.path(), 1).cluster(cluster).resolver(table).start().await.unwrap();
     let words =
-        why_not_written(&node, word, "the name in … cannot be resolved (…): check its spelling").await;
+        why_not_written(&node, word, "the host name in … cannot be resolved (…): check its spelling").await;
     assert!(words.contains("no-such-host.invalid:7000"), "{words}");
     end([node]).await;
 }
@@ -56,7 +56,7 @@ async fn another_http_server_at_the_address_is_told_apart() {
     let address = listener.local_addr().unwrap().to_string();
     let server = tokio::spawn(async { openraft_node::axum::serve(listener, Router::<()>::new()).await });
     let node = first_of(&dir, &address).await;
-    why_not_written(&node, word, "another HTTP server listens there, not a node: it answered …").await;
+    why_not_written(&node, word, "another HTTP server is listening there, not a node: it answered …").await;
     server.abort();
     end([node]).await;
 }
@@ -73,7 +73,7 @@ async fn a_server_of_another_kind_at_the_address_is_told_apart() {
         }
     });
     let node = first_of(&dir, &address).await;
-    let row = "a connection was made, but nothing answers as a node does (…): does a node listen there?";
+    let row = "connected, but the response did not come from a node (…): is a node listening there?";
     why_not_written(&node, word, row).await;
     end([node]).await;
 }
@@ -84,7 +84,7 @@ async fn a_server_that_says_nothing_at_the_address_is_told_apart() {
     // The system takes connections for it.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = first_of(&dir, &silent.local_addr().unwrap().to_string()).await;
-    let row = "a connection was made, but no answer came within …: does a node listen there?";
+    let row = "connected, but got no response within …: is a node listening there?";
     why_not_written(&node, word, row).await;
     end([node]).await;
 }
@@ -95,7 +95,7 @@ async fn nodes_of_different_cluster_names_are_told_so() {
     let list = addresses(2);
     let first = node::<Words>(dir.path(), 1).name("shop").cluster(list.clone()).start().await.unwrap();
     let second = node::<Words>(dir.path(), 2).name("bank").cluster(list).start().await.unwrap();
-    let row = "this is the cluster …, not …: give every node of a cluster the same name";
+    let row = "this is cluster …, not …: use the same cluster name on every node";
     why_not_written(&first, word, row).await;
     why_not_written(&second, word, row).await;
     end([first, second]).await;
@@ -135,7 +135,7 @@ async fn two_nodes_with_one_id_are_told_so() {
     // Another one that says it is node 1, as after copying a command line; it listens elsewhere.
     let double = Node::<Words>::builder(1, dir.path().join("double")).cluster(list).listen("127.0.0.1:0");
     let double = double.config(|config| config.write_timeout_ms = 2_000).start().await.unwrap();
-    let row = "or two nodes run with the id …. Give each node its own id";
+    let row = "or two nodes are running with id …. Give each node its own id";
     why_not_written(&double, word, row).await;
     end([first, second, double]).await;
 }
@@ -159,7 +159,7 @@ async fn a_new_node_that_would_form_a_cluster_which_is_there_already_is_told_to_
     list.push((2, addresses(1).remove(0).1));
     let late = node::<Words>(dir.path(), 2).cluster(list).start().await.unwrap();
     let row =
-        "this node is in a cluster already … a node that comes later must join it instead of forming one";
+        "this node is already in a cluster … a new node must join the cluster instead of bootstrapping it";
     why_not_written(&late, word, row).await;
     end(nodes.into_iter().chain([late])).await;
 }
@@ -171,9 +171,6 @@ async fn a_node_with_another_version_of_the_library_is_told_so() {
     let address = node.address().to_owned();
     let answer =
         request_with(&address, "POST", "/raft/form", &["x-raft-wire-version: 999"], b"").await.text();
-    explained(
-        &answer,
-        "it speaks version … of the wire format, and you version …: run programs with one version",
-    );
+    explained(&answer, "it speaks wire format version …, but you speak version …: run the same version");
     end([node]).await;
 }

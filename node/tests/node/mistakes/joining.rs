@@ -16,7 +16,7 @@ async fn members_that_cannot_be_reached_are_all_named() {
     let nowhere: Vec<String> = addresses(2).into_iter().map(|(_, address)| address).collect();
     let joiner =
         node::<Words>(dir.path(), 1).join(nowhere.clone()).listen("127.0.0.1:0").start().await.unwrap();
-    let row = "the node has not joined its cluster yet: … nobody listens at …. One of the members that it is to join must run";
+    let row = "the node has not joined its cluster yet: … nothing is listening at …. At least one of the members that it joins through must be running";
     let said = async {
         loop {
             let words = why_not_written(&joiner, word, row).await;
@@ -36,7 +36,7 @@ async fn a_member_that_is_in_no_cluster_itself_says_so() {
     let (own, nowhere) = (free.next().unwrap(), free.next().unwrap());
     let other = node::<Words>(dir.path(), 1).join([nowhere]).listen(own.clone()).start().await.unwrap();
     let joiner = node::<Words>(dir.path(), 2).join([own]).listen("127.0.0.1:0").start().await.unwrap();
-    let row = "it is not in a cluster itself yet; form a cluster first, then let further nodes join";
+    let row = "it is not in a cluster yet; bootstrap a cluster first, then have more nodes join";
     why_not_written(&joiner, word, row).await;
     end([other, joiner]).await;
 }
@@ -47,7 +47,7 @@ async fn a_joiner_that_finds_itself_behind_another_name_is_told_so() {
     let own = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let by_name = own.replace("127.0.0.1", "localhost");
     let joiner = node::<Words>(dir.path(), 1).join([by_name]).listen(own).start().await.unwrap();
-    let row = "node … asked itself: give it the address of a node that is a member already";
+    let row = "node … tried to join through itself: give it the address of an existing member";
     why_not_written(&joiner, word, row).await;
     end([joiner]).await;
 }
@@ -57,7 +57,7 @@ async fn a_joiner_with_the_id_of_a_member_is_refused_by_that_one_and_by_others()
     let dir = tempfile::tempdir().unwrap();
     let (list, nodes) = cluster::<Words>(dir.path(), 2).await;
     lead(&nodes[1], &nodes[0]).await;
-    let row = "node … is a member on the store";
+    let row = "node … is already a member with store";
     for (asked, row) in [(0, "this is node … itself: give the new node another id"), (1, row)] {
         let data = dir.path().join(format!("double-{asked}"));
         let double = Node::<Words>::builder(1, data).join([list[asked].1.clone()]).listen("127.0.0.1:0");
@@ -74,7 +74,7 @@ async fn a_joiner_with_the_address_of_a_member_is_refused() {
     let (list, nodes) = cluster::<Words>(dir.path(), 2).await;
     let joiner = node::<Words>(dir.path(), 3).join([list[0].1.clone()]).listen("127.0.0.1:0");
     let joiner = joiner.advertise(list[1].1.clone()).start().await.unwrap();
-    why_not_written(&joiner, word, "of this cluster has the address that you give as yours").await;
+    why_not_written(&joiner, word, "of this cluster already has the address that you advertise").await;
     end(nodes.into_iter().chain([joiner])).await;
 }
 
@@ -87,7 +87,7 @@ async fn a_node_that_was_removed_and_is_started_again_says_so() {
     let removed = node::<Words>(dir.path(), 3).cluster(list).start().await.unwrap();
     // Until the others tell it of its removal, it acts as a member and forwards writes.
     soon(removed.raft().metrics().wait_for(|metrics| metrics.removed)).await.unwrap();
-    let row = "was removed from its cluster; ask one of …. To use it again, run … with its address among the endpoints";
+    let row = "was removed from its cluster; try one of …. To bring it back, run … with its address among the endpoints";
     why_not_written(&removed, word, row).await;
     end(nodes.into_iter().chain([removed])).await;
 }

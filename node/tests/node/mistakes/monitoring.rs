@@ -114,7 +114,7 @@ async fn snapshots_that_fail_again_and_again_show_in_status_and_metrics_until_on
     assert!(node.status().waiting_for.is_empty() && shows("raft_snapshots_failing 0"));
     fail(seven.raft(), 2).await;
     for said in [node.status().waiting_for.concat(), seven.status().waiting_for.concat()] {
-        assert!(said.contains("a snapshot of the group 7") && said.contains("a bad last word"), "{said}");
+        assert!(said.contains("a snapshot of group 7") && said.contains("a bad last word"), "{said}");
     }
     node.write(BAD_LAST_WORD.to_owned()).await.unwrap();
     fail(node.raft(), 1).await;

@@ -25,7 +25,7 @@ async fn voters_that_went_are_named_with_their_addresses() {
     }
     soon(async { while nodes[0].write(word()).await.is_err() {} }).await;
     end(nodes.drain(1..)).await;
-    let row = "no leader is known; … must run, on the directories they were formed with, and reach one another; … nobody listens at …. Start those nodes";
+    let row = "no leader is known; … must be running on their original directories and able to reach each other; … nothing is listening at …. Start those nodes";
     let said = async {
         loop {
             let words = why_not_written(&nodes[0], word, row).await;
@@ -36,7 +36,7 @@ async fn voters_that_went_are_named_with_their_addresses() {
     };
     soon(said).await;
     let read = nodes[0].read(0, Consistency::Linearizable).await.unwrap_err().to_string();
-    assert!(read.contains("nobody listens at"), "{read}");
+    assert!(read.contains("nothing is listening at"), "{read}");
     end(nodes).await;
 }
 
@@ -47,7 +47,8 @@ async fn the_removal_of_a_live_node_while_another_is_dead_is_refused_and_the_dea
     end(nodes.pop()).await;
     soon(nodes[0].write(word())).await.unwrap();
     let refused = soon(nodes[0].remove_member(2)).await.unwrap_err().to_string();
-    let row = "the voters … do not answer, and after this change the service would stop without them";
+    let row =
+        "voters … are not responding, and after this change the cluster would have no quorum without them";
     explained(&refused, row);
     soon(nodes[0].remove_member(3)).await.unwrap();
     soon(nodes[0].write(word())).await.unwrap();
@@ -65,7 +66,7 @@ async fn a_command_beyond_the_limit_is_refused_at_once_on_every_node() {
         };
         explained(
             &error.to_string(),
-            "the proposal has … bytes, the limit is …: split it, or raise max_proposal_bytes",
+            "the proposal is … bytes, but the limit is …: split it, or raise max_proposal_bytes",
         );
     }
     end(nodes).await;
@@ -81,7 +82,7 @@ async fn an_apply_that_panics_stops_the_node_and_names_the_command() {
     let why = soon(first.stopped()).await.to_string();
     explained(
         &why,
-        "App::apply panicked at entry …, on the command …: … run a program whose apply answers this command",
+        "App::apply panicked at entry …, on the command …: … deploy a build whose apply handles this command",
     );
     assert!(why.contains(command) && why.contains(cause), "{why}");
     assert!(first.shutdown().await.is_err());
@@ -107,7 +108,7 @@ async fn a_command_type_that_postcard_cannot_read_back_is_told_so() {
     let dir = tempfile::tempdir().unwrap();
     let (_, nodes) = cluster::<Loose>(dir.path(), 2).await;
     for node in &nodes {
-        let row = "a value of type … does not decode from what it was encoded to (…). It is sent and stored in postcard";
+        let row = "a value of type … cannot be decoded from its own encoding (…). Values are sent and stored with postcard";
         let words = why_not_written(node, || LooseCommand::Vague(Vague::Add(1)), row).await;
         assert!(words.contains("LooseCommand") && words.contains("#[serde(untagged)]"), "{words}");
     }

@@ -19,7 +19,7 @@ fn any() -> (tempfile::TempDir, Builder<Words>) {
 #[tokio::test]
 async fn neither_a_list_nor_a_member_to_join_is_an_error_that_names_both() {
     let (_dir, builder) = any();
-    refusal(builder, "give either cluster(), to form a new one, or join()").await;
+    refusal(builder, "call either cluster() to bootstrap a new cluster, or join()").await;
 }
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn one_id_twice_in_a_list_is_refused() {
 async fn one_address_twice_in_a_list_is_refused() {
     let (_dir, builder) = any();
     let list = [(1, "127.0.0.1:1"), (2, "127.0.0.1:1")];
-    refusal(builder.cluster(list), "nodes … and … have one address").await;
+    refusal(builder.cluster(list), "nodes … and … have the same address").await;
 }
 
 #[tokio::test]
@@ -60,7 +60,7 @@ async fn addresses_in_another_form_are_refused() {
 
 #[tokio::test]
 async fn an_address_that_means_every_interface_is_none_to_be_found_at() {
-    let row = "nobody can connect to …: give the address at which the others find the node";
+    let row = "other nodes cannot connect to …: specify an address that they can reach";
     let (_dir, builder) = any();
     refusal(builder.cluster([(1, "0.0.0.0:7000")]), row).await;
     let (_dir, builder) = any();
@@ -73,13 +73,14 @@ async fn an_address_that_means_every_interface_is_none_to_be_found_at() {
 #[tokio::test]
 async fn port_0_in_a_list_is_refused() {
     let (_dir, builder) = any();
-    refusal(builder.cluster([(1, "127.0.0.1:0")]), "nobody can connect to port 0").await;
+    refusal(builder.cluster([(1, "127.0.0.1:0")]), "other nodes cannot connect to port 0").await;
 }
 
 #[tokio::test]
 async fn a_joiner_that_is_not_told_where_to_listen_is_refused() {
     let (_dir, builder) = any();
-    refusal(builder.join(["127.0.0.1:1"]), "a node that joins must be told by listen()").await;
+    refusal(builder.join(["127.0.0.1:1"]), "a joining node needs an address that other nodes can reach")
+        .await;
 }
 
 #[tokio::test]
@@ -88,7 +89,7 @@ async fn a_joiner_that_names_itself_is_refused() {
     let (_dir, builder) = any();
     refusal(
         builder.listen(own.clone()).join([own]),
-        "… is this node itself: to join a cluster, name nodes that are members",
+        "… is this node's own address: to join a cluster, specify existing members",
     )
     .await;
 }
@@ -98,7 +99,7 @@ async fn a_port_that_is_taken_and_an_address_of_another_machine_are_refused() {
     let held = TcpListener::bind("127.0.0.1:0").unwrap();
     let (_dir, builder) = any();
     let list = [(1, held.local_addr().unwrap().to_string())];
-    refusal(builder.cluster(list), "cannot listen on …; stop what listens there").await;
+    refusal(builder.cluster(list), "cannot listen on …; stop the process that is using the port").await;
     let (_dir, builder) = any();
     let elsewhere = builder.cluster([(1, "192.0.2.1:7000")]);
     refusal(elsewhere, "cannot listen on …; that is not an address of this machine").await;
@@ -108,7 +109,7 @@ async fn a_port_that_is_taken_and_an_address_of_another_machine_are_refused() {
 async fn timeouts_that_cannot_work_are_refused() {
     let (_dir, builder) = any();
     let builder = builder.cluster([(1, "127.0.0.1:1")]).config(|config| config.heartbeat_interval_ms = 400);
-    refusal(builder, "the configuration cannot work: …; make it a third or less").await;
+    refusal(builder, "invalid configuration: …; make it a third or less").await;
 }
 
 #[test]

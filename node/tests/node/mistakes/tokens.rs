@@ -27,7 +27,8 @@ const NO_TOKEN: &str = "the cluster requires a token, and this node has none";
 const YOU_HAVE_NONE: &str = "it requires a token, and you have none";
 const NOT_ACCEPTED: &str = "it does not accept your token: give all nodes the same";
 const IT_HAS_NONE: &str = "it has no token: start it with the token of the cluster";
-const ANOTHER: &str = "it sends another token: the first line of the file must be the same on all nodes";
+const ANOTHER: &str =
+    "it sends a different token: the first line of the token file must be the same on all nodes";
 
 fn word() -> String {
     "word".to_owned()
@@ -111,7 +112,7 @@ async fn decided<T>(order: impl AsyncFn() -> Result<T, WriteError>) -> Result<T,
         loop {
             match order().await {
                 Err(WriteError::NotWritten { .. } | WriteError::OutcomeUnknown { .. }) => {}
-                Err(error) if error.to_string().contains("has not answered within") => {}
+                Err(error) if error.to_string().contains("did not respond within") => {}
                 answer => return answer,
             }
         }
@@ -186,7 +187,7 @@ async fn a_first_token_is_required_once_all_have_shown_it_and_that_can_be_taken_
     ] {
         let nodes = site.two(tokens).await;
         let refused = require(&nodes[0], true).await.unwrap_err().to_string();
-        explained(&refused, "not every member has shown the token: …");
+        explained(&refused, "not every member has presented the token: …");
         explained(&refused, row);
         assert!(nodes.iter().all(|node| !node.raft_node().requires_token()));
         end(nodes).await;
@@ -299,7 +300,7 @@ async fn a_recovery_that_cuts_off_the_entry_which_requires_the_token_still_requi
     std::fs::write(&segment, bytes).unwrap();
 
     let recovery = Survivor::open(data).await.unwrap().prepare(None, Vec::new()).await.unwrap();
-    assert!(recovery.changes.concat().contains("cut off"), "{:?}", recovery.changes);
+    assert!(recovery.changes.concat().contains("truncated"), "{:?}", recovery.changes);
     recovery.carry_out().await.unwrap();
     refusal(site.builder(1, None), NO_TOKEN).await;
     let node = site.start(1, Some(OLD)).await;
@@ -311,7 +312,7 @@ async fn a_recovery_that_cuts_off_the_entry_which_requires_the_token_still_requi
 
 #[tokio::test]
 async fn a_node_does_not_start_with_the_token_of_a_client() {
-    let row = "a node sends the first token of its file to its peers, and this one has the role …";
+    let row = "a node sends the first token in its token file to its peers, but that token has the role …";
     refusal(Directories::new(1).builder(1, Some(&format!("{OLD} client"))), row).await;
 }
 
@@ -332,7 +333,7 @@ async fn a_node_without_a_token_tells_a_page_under_a_strangers_name_why_it_refus
     let (_, nodes) = super::nodes::cluster::<Words>(dir.path(), 1).await;
     let headers = ["origin: http://desk.example", "sec-fetch-site: same-origin"];
     let answer = request_with(nodes[0].address(), "POST", "/node/v1/snapshot", &headers, b"").await;
-    explained(&answer.text(), "a browser has sent this in plain text to …");
+    explained(&answer.text(), "a browser sent this request in plain text to …");
     end(nodes).await;
 }
 

@@ -159,7 +159,7 @@ async fn a_log_that_does_not_decode_stops_the_node_and_the_program_that_wrote_it
     end([rich]).await;
     let plain = alone::<Plain>(dir.path(), &list).await;
     let why = soon(plain.stopped()).await.to_string();
-    let row = "the proposal in entry … does not decode as …: it was written by a program with a different proposal type. Nothing is lost";
+    let row = "the proposal in entry … cannot be decoded as …: it was written by a program with a different proposal type. Nothing is lost";
     explained(&why, row);
     assert!(why.contains("PlainCommand") && why.contains("add variants only at the end"), "{why}");
     let written = plain.write(PlainCommand::Add(1)).await.unwrap_err().to_string();
@@ -181,7 +181,7 @@ async fn a_snapshot_of_another_type_is_refused_also_where_its_beginning_would_de
     rich.raft().trigger().snapshot().await.unwrap();
     soon(rich.raft().metrics().wait_for(|m| m.snapshot.is_some())).await.unwrap();
     end([rich]).await;
-    let row = "restoring snapshot …: App::restore must read what App::snapshot wrote, … run that version, or fix restore";
+    let row = "restoring snapshot … (App::restore must read what App::snapshot wrote, … run that version, or fix restore)";
     let words = refusal(node::<Plain>(dir.path(), 1).cluster(list.clone()), row).await;
     assert!(words.contains("Plain") && words.contains("bytes are left over"), "{words}");
     let rich = alone::<Rich>(dir.path(), &list).await;
@@ -225,7 +225,7 @@ async fn leader_and_follower<L: App, F: App>(dir: &Path) -> (Vec<(u64, String)>,
 async fn a_command_that_the_leaders_program_does_not_know_is_refused_by_it() {
     let dir = tempfile::tempdir().unwrap();
     let (_, leader, follower) = leader_and_follower::<Plain, Rich>(dir.path()).await;
-    let row = "the leader does not understand the command as …: its program has a different version. Upgrade all nodes";
+    let row = "the leader cannot decode the command as …: it runs a different version of the application. Upgrade all nodes";
     why_not_written(&follower, named, row).await;
     assert_eq!(follower.write(RichCommand::Add(1)).await.unwrap(), 1);
     end([leader]).await;
@@ -236,7 +236,8 @@ async fn a_command_that_the_leaders_program_does_not_know_is_refused_by_it() {
 async fn a_reply_that_does_not_decode_says_that_the_write_took_effect() {
     let dir = tempfile::tempdir().unwrap();
     let (_, leader, follower) = leader_and_follower::<Loose, Plain>(dir.path()).await;
-    let row = "the write took effect, but its reply does not decode as …: the leader's program has a different version";
+    let row =
+        "the write took effect, but its reply cannot be decoded as …: the leader runs a different version";
     why_not_written(&follower, || PlainCommand::Add(1), row).await;
     assert_eq!(soon(leader.read((), Consistency::Linearizable)).await.unwrap(), 1);
     end([leader]).await;
@@ -250,7 +251,7 @@ async fn an_entry_that_a_followers_program_does_not_know_is_refused_by_it_and_ta
     let words = leader.write(named()).await.unwrap_err().to_string();
     explained(
         &words,
-        "the proposal in entry … does not decode as …: it was written by a program with a different proposal type. Nothing is lost",
+        "the proposal in entry … cannot be decoded as …: it was written by a program with a different proposal type. Nothing is lost",
     );
     assert!(words.contains(&format!("node 2 at {} refuses", list[1].1)), "{words}");
     end([follower]).await;

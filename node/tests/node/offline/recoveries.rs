@@ -110,7 +110,7 @@ async fn the_only_voter_goes_on_with_the_entries_before_a_damaged_one() {
         let _ = lchown(path, Some(61234), Some(61234));
     }
     let (said, kept) = recover(dir, &[]).await;
-    assert!(said.contains("cut off"), "{said}");
+    assert!(said.contains("truncated"), "{said}");
     for path in contents(dir).keys() {
         assert_eq!(path.metadata().unwrap().uid(), dir.metadata().unwrap().uid(), "{path:?}");
     }
@@ -126,7 +126,7 @@ async fn the_only_voter_goes_on_with_a_log_that_became_shorter() {
     damage(&dir.join("log"), "word 12", |bytes, at| bytes[at / 4096 * 4096..].fill(0));
     assert!(Examination::read(dir).await.unwrap().is_damaged());
     let (said, _) = recover(dir, &[]).await;
-    assert!(said.contains("a part of the store is lost"), "{said}");
+    assert!(said.contains("part of the store is lost"), "{said}");
     assert!((8..=12).contains(&words_served(dir).await));
 }
 
@@ -212,7 +212,7 @@ async fn fail_beside_a_contradiction_in(marked: &str) {
     let sources = vec![Survivor::open(&source).await.unwrap()];
     let recovery = Survivor::open(&dir).await.unwrap().prepare(None, sources).await.unwrap();
     let said = recovery.changes.join("\n");
-    assert!(said.contains("the snapshot is taken from") && said.contains("cut off"), "{said}");
+    assert!(said.contains("the snapshot is taken from") && said.contains("truncated"), "{said}");
     flip(&source.join("snapshots"), "word 03");
     recovery.carry_out().await.unwrap_err();
     let after = Examination::read(&dir).await.unwrap().groups.remove(0);
@@ -249,7 +249,7 @@ async fn the_only_voter_goes_on_without_its_database() {
     let found = Examination::read(dir).await.unwrap();
     assert!(found.cluster_id.is_none() && found.damage[0].contains("the database is lost"), "{found:?}");
     let (said, _) = recover(dir, &[]).await;
-    assert!(said.contains("group 7: it is given up, because this node has left it"), "{said}");
+    assert!(said.contains("group 7: it is abandoned, because this node has left it"), "{said}");
     assert_eq!(Examination::read(dir).await.unwrap().groups.len(), 1);
     assert_eq!(words_served(dir).await, 20);
 }
@@ -300,7 +300,7 @@ async fn damage_in_one_group_costs_no_other_group_anything() {
 
     let (said, _) = recover(dir, &[]).await;
     assert!(
-        said.contains("group 8: the log is cut off") && said.contains("group 9: it is given up"),
+        said.contains("group 8: the log is truncated") && said.contains("group 9: it is abandoned"),
         "{said}"
     );
     let node = alone(dir).await;

@@ -77,7 +77,7 @@ async fn a_group_that_nobody_has_is_not_made_empty_and_a_twin_prevents_the_adopt
     cluster.on(4, async |node| node.groups().lead(1).await.map(drop)).await.unwrap().unwrap();
     cluster.heal();
     sleep(5 * SECOND).await;
-    assert!(refusal(adopt(&cluster, 2).await).contains("two groups with the number 1"));
+    assert!(refusal(adopt(&cluster, 2).await).contains("two groups have the number 1"));
     cluster.on(4, async |node| node.groups().destroy(1).await).await.unwrap().unwrap();
     adopt(&cluster, 2).await.unwrap();
     sleep(60 * SECOND).await;
@@ -105,5 +105,5 @@ async fn a_member_with_an_empty_directory_prevents_the_adoption() {
     cluster.machine(4).disk().remove(Cluster::DIRECTORY.as_ref());
     cluster.launch(4);
     sleep(5 * SECOND).await;
-    assert!(refusal(adopt(&cluster, 2).await).contains("the node 4 must answer"));
+    assert!(refusal(adopt(&cluster, 2).await).contains("node 4 must respond"));
 }

@@ -67,7 +67,7 @@ fn kept(cluster: &Cluster, id: u64, group: u64) -> usize {
 async fn is_fenced_in(cluster: &Cluster, id: u64, dir: &str) -> bool {
     cluster.shutdown(id).await;
     let examination = try_tool(cluster, id, Examination::read(file(dir))).await.unwrap().unwrap();
-    examination.groups[0].damage.concat().contains("differs from that of a majority")
+    examination.groups[0].damage.concat().contains("differs from the majority")
 }
 
 async fn replace(cluster: &Cluster, by: u64, id: u64) {
@@ -137,7 +137,7 @@ async fn without_a_majority_nobody_is_named_and_nobody_stops() {
         sleep(5 * SECOND).await;
         let health = health(&cluster, leader).await;
         let [fault] = &health.faults()[..] else { panic!("{health:?}") };
-        assert!(fault.contains("keep all directories") && !fault.contains("of node"), "{fault}");
+        assert!(fault.contains("keep all data directories") && !fault.contains("of node"), "{fault}");
         for (id, flaws) in [(leader, None), (second, Some(1))] {
             assert_eq!(read(&cluster, id, 0, FLAWS).await.unwrap(), flaws);
             assert_eq!(
@@ -162,17 +162,13 @@ async fn a_state_that_differs_again_stays_fenced_over_a_restart_and_its_node_sti
         sleep(10 * SECOND).await;
         let watcher = cluster.on(fenced, async |node| node.applied_beyond(1_000).await);
         let (watched, ()) = futures::join!(watcher, spoil(&cluster, fenced, 2));
-        assert!(watched.unwrap().unwrap_err().to_string().contains("replaced once already"));
+        assert!(watched.unwrap().unwrap_err().to_string().contains("already replaced once"));
         sleep(SECOND).await;
 
         cluster.crash(fenced);
         cluster.restart(fenced).await.unwrap();
         assert!(
-            read(&cluster, fenced, 0, 0)
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("differs from that of a majority")
+            read(&cluster, fenced, 0, 0).await.unwrap_err().to_string().contains("differs from the majority")
         );
         assert_eq!(
             cluster.on(fenced, async |node| node.raft().current_snapshot().await.is_err()).await,
@@ -381,11 +377,11 @@ async fn recover_takes_the_log_of_a_fenced_replica_and_the_state_of_another() {
         let examination =
             try_tool(&cluster, fenced, Examination::read(Cluster::DIRECTORY)).await.unwrap().unwrap();
         assert!(
-            examination.groups[0].damage.concat().contains("differs from that of a majority"),
+            examination.groups[0].damage.concat().contains("differs from the majority"),
             "{examination:?}"
         );
         let back = try_tool(&cluster, fenced, openraft_node::go_back(Cluster::DIRECTORY)).await.unwrap();
-        assert!(back.unwrap_err().to_string().contains("fences no state"));
+        assert!(back.unwrap_err().to_string().contains("cannot fence a state"));
         try_tool(&cluster, fenced, recover(&[])).await.unwrap().unwrap_err();
         try_tool(&cluster, fenced, recover(&[OTHER])).await.unwrap().unwrap();
         cluster.restart(fenced).await.unwrap();

@@ -50,7 +50,7 @@ async fn new_data_is_refused_unless_a_quorum_of_the_voters_that_answer_has_room(
     sleep(5 * SECOND).await;
     let refused = client.write(Write::filling(52, 1, 10)).await.unwrap_err();
     assert!(
-        matches!(&refused, WriteError::Refused { reason } if reason.contains(&format!("disk of the node {full}"))),
+        matches!(&refused, WriteError::Refused { reason } if reason.contains(&format!("disk of node {full}"))),
         "{refused}"
     );
     client.write(Write::filling(53, 1, 0)).await.unwrap();
@@ -122,7 +122,7 @@ async fn a_state_waits_for_room_and_serves_what_it_has_also_after_a_restart() {
             (Some(30), None)
         );
         let waits = cluster.look(id, Node::status).unwrap().waiting_for.concat();
-        assert!(waits.contains("to apply the entries of the group 0"), "{waits}");
+        assert!(waits.contains("to apply entries in group 0"), "{waits}");
         cluster.shutdown(id).await;
         cluster.restart(id).await.unwrap();
     }
@@ -225,7 +225,12 @@ async fn a_drain_is_refused_if_only_a_node_without_room_could_take_the_replicas(
     sleep(30 * SECOND).await;
     use_up_spare_room(&cluster, 3);
     let refusal = cluster.on(1, async |node| node.raft_node().drain(4).await).await.unwrap().unwrap_err();
-    assert!(refusal.to_string().contains("only 2 answer, take replicas and have room"), "{refusal}");
+    assert!(
+        refusal
+            .to_string()
+            .contains("only 2 of the other nodes are reachable, accept replicas and have free space"),
+        "{refusal}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -77,7 +77,7 @@ async fn a_group_without_a_majority_is_only_in_a_stale_backup() {
     [4, 5].into_iter().for_each(|id| cluster.crash(id));
     let refused = backup(&cluster, 1, Consistency::Linearizable).await;
     assert!(
-        matches!(&refused, Err(BackupError::HasGroups { reason }) if reason.contains("would lack")),
+        matches!(&refused, Err(BackupError::HasGroups { reason }) if reason.contains("would be missing")),
         "{refused:?}"
     );
     restore(&cluster, &backup(&cluster, 1, Consistency::Stale).await.unwrap()).await.unwrap();
@@ -96,7 +96,7 @@ async fn the_groups_of_a_program_are_in_the_backup_of_a_node_that_has_none() {
     let bytes = backup(&cluster, 1, Consistency::Linearizable).await.unwrap();
     cluster.crash(3);
     let refused = backup(&cluster, 1, Consistency::Linearizable).await.unwrap_err().to_string();
-    assert!(refused.contains("only on the node 3"), "{refused}");
+    assert!(refused.contains("only on node 3"), "{refused}");
     restore(&cluster, &bytes).await.unwrap();
     check(&cluster.client_of([1]), [2, 3]).await;
 }
@@ -110,7 +110,7 @@ async fn a_backup_fails_if_a_group_is_lost_on_the_way_and_no_part_of_a_file_is_r
     let pieces = cluster.on(1, begin).await.unwrap().unwrap();
     cluster.crash(3);
     let rest = cluster.on(1, async |_| pieces.try_collect::<Vec<_>>().await).await.unwrap();
-    assert!(rest.unwrap_err().to_string().contains("taking the backup of the group"));
+    assert!(rest.unwrap_err().to_string().contains("backing up group"));
 
     let starts: Vec<usize> =
         (1..whole.len()).filter(|at| whole[*at..].starts_with(b"openraft backup")).collect();
@@ -134,7 +134,7 @@ async fn a_backup_that_waits_for_a_group_is_refused_when_the_last_node_of_that_f
     };
     let (taken, ()) = tokio::join!(biased; backup(&cluster, 1, Consistency::Linearizable), second_crash);
     let refusal = taken.map(|bytes| bytes.len()).unwrap_err().to_string();
-    assert!(refusal.contains("only on the nodes 4, 5"), "{refusal}");
+    assert!(refusal.contains("only on nodes 4, 5"), "{refusal}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -149,7 +149,7 @@ async fn a_backup_is_refused_while_the_only_node_with_a_group_is_down_but_not_af
     sleep(5 * SECOND).await;
     let taken = backup(&cluster, 1, Consistency::Linearizable).await;
     let refusal = taken.map(|bytes| bytes.len()).unwrap_err().to_string();
-    assert!(refusal.contains("only on the node 3"), "{refusal}");
+    assert!(refusal.contains("only on node 3"), "{refusal}");
 
     cluster.restart(3).await.unwrap();
     sleep(5 * SECOND).await;
@@ -181,5 +181,5 @@ async fn a_group_is_created_while_the_cluster_has_no_majority_and_is_recorded_wh
     sleep(5 * SECOND).await;
     let taken = backup(&cluster, 1, Consistency::Linearizable).await;
     let refusal = taken.map(|bytes| bytes.len()).unwrap_err().to_string();
-    assert!(refusal.contains("only on the node 3"), "{refusal}");
+    assert!(refusal.contains("only on node 3"), "{refusal}");
 }

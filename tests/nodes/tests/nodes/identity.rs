@@ -109,7 +109,7 @@ async fn a_cluster_that_forms_again_has_another_id_and_serves_no_client_of_the_f
         sleep(10 * SECOND).await;
         assert_eq!(read(&cluster.client()).await, Ok(None));
         assert_ne!(status(&cluster, 1).cluster_id, first);
-        assert!(read(&client).await.unwrap_err().contains("which has other data"));
+        assert!(read(&client).await.unwrap_err().contains("which has different data"));
         let refused = client.write(Write::named(8)).await;
         assert!(matches!(refused, Err(WriteError::NotWritten { .. })), "{refused:?}");
     }
@@ -328,7 +328,11 @@ async fn a_new_node_waits_while_its_addresses_are_in_different_clusters() {
     form_twin(&cluster).await;
     cluster.join(3).await.unwrap();
     sleep(10 * SECOND).await;
-    assert!(says(&cluster, 3, "give only addresses of the cluster to join"), "{:?}", status(&cluster, 3));
+    assert!(
+        says(&cluster, 3, "list only addresses of the cluster that you want to join"),
+        "{:?}",
+        status(&cluster, 3)
+    );
     assert_eq!(status(&cluster, 1).members.len(), 1);
 }
 
@@ -343,7 +347,7 @@ async fn a_new_node_waits_if_one_of_two_clusters_is_too_slow_to_name_itself_and_
     let assert_waits = || {
         let waiting = status(&cluster, 4);
         assert_eq!((&*waiting.role, &waiting.cluster_id), ("joining", &None), "{waiting:?}");
-        assert!(says(&cluster, 4, "give only addresses of the cluster to join"), "{waiting:?}");
+        assert!(says(&cluster, 4, "list only addresses of the cluster that you want to join"), "{waiting:?}");
     };
     sleep(20 * SECOND).await;
     assert_waits();
@@ -443,7 +447,7 @@ async fn a_new_node_takes_only_the_word_of_its_own_cluster_that_no_token_is_requ
         let joiner = Cluster::new(world, [], move |_, node| node.join(members.clone()).token(token.clone()));
         joiner.join(3).await.unwrap();
         sleep(5 * SECOND).await;
-        assert!(says(&joiner, 3, "give only addresses of the cluster to join"));
+        assert!(says(&joiner, 3, "list only addresses of the cluster that you want to join"));
         assert!(demands_token(&joiner, 3).await);
 
         stranger.crash(2);
@@ -489,7 +493,7 @@ async fn a_twin_serves_nobody_while_it_waits_for_its_disk_to_stop() {
         cluster.heal();
         sleep(8 * SECOND).await;
         for group in [0, 5] {
-            assert_refuses(&cluster, 1, group, "has formed a second cluster").await;
+            assert_refuses(&cluster, 1, group, "bootstrapped a second cluster").await;
         }
     });
     assert!(!matches!(written, Ok(Ok(_))), "it has acknowledged a write after its decision");
@@ -527,7 +531,7 @@ async fn a_second_restore_of_one_backup_replaces_the_first_only_if_that_is_named
 
     restore(&cluster, 1, backup.clone()).await;
     sleep(30 * SECOND).await;
-    assert!(read(&of_first).await.unwrap_err().contains("which has other data"));
+    assert!(read(&of_first).await.unwrap_err().contains("which has different data"));
     assert!(cluster.look(2, |_| ()).is_ok());
 
     restore_replacing(&cluster, 1, backup, vec![first]).await;
@@ -574,7 +578,7 @@ async fn a_member_passes_no_write_on_to_a_twin_that_has_the_id_of_its_cluster() 
     assert_eq!(form().await, first);
     let refused = write(8).await;
     assert!(
-        matches!(&refused, Err(WriteError::NotWritten { reason }) if reason.contains("on another store")),
+        matches!(&refused, Err(WriteError::NotWritten { reason }) if reason.contains("with a different store")),
         "{refused:?}"
     );
     assert_eq!(value_on(&cluster, 1).await, None);

@@ -138,7 +138,7 @@ async fn a_survivor_that_has_stopped_does_not_run_again_before_the_others_have()
     order(&cluster, other, 1, true, false).await;
     sleep(5 * SECOND).await;
     let found = look(&cluster, other, 1).await;
-    assert!(found.detail.contains(&format!("waits for the node {second}")), "{found:?}");
+    assert!(found.detail.contains(&format!("is waiting for node {second}")), "{found:?}");
     // With the lost nodes it would be a majority, and nobody tells them of the recovery.
     cluster.crash(first);
     cluster.partition(&[first, lost, gone]);
@@ -460,7 +460,7 @@ async fn a_log_is_cut_at_damage_that_nobody_can_repair_and_the_look_says_so() {
     sleep(5 * SECOND).await;
     let found = look(&cluster, other, 1).await;
     let cut = whole.index - found.survivors[&survivor].index;
-    assert!((1..9).contains(&cut) && found.detail.contains("is damaged"), "{found:?}");
+    assert!((1..9).contains(&cut) && found.detail.contains("is corrupt"), "{found:?}");
     order(&cluster, other, 1, true, false).await;
     until_recovered(&cluster, other, 1).await;
     assert_eq!(value(&cluster, other).await, Some(9 - cut));
@@ -504,7 +504,7 @@ async fn a_survivor_whose_state_on_disk_is_damaged_is_neither_stopped_nor_taken_
     purge(&cluster, survivor).await;
     damage_the_state(&cluster, survivor, true);
     let found = order(&cluster, other, 1, true, true).await;
-    assert!(found.state == LostState::Refused && found.detail.contains("is damaged"), "{found:?}");
+    assert!(found.state == LostState::Refused && found.detail.contains("is corrupt"), "{found:?}");
     sleep(10 * SECOND).await;
     assert!(cluster.look(survivor, |node| node.group(1).is_some()).unwrap());
 }
@@ -544,7 +544,7 @@ async fn an_order_is_not_noted_if_less_is_left_than_its_look_has_shown() {
     cluster.crash(best);
     remove(&cluster, other, best, true).await;
     let found = cluster.on(other, async |node| node.raft_node().recover_groups(order).await).await;
-    assert!(found.unwrap().unwrap()[0].detail.contains("is not recovered with less"));
+    assert!(found.unwrap().unwrap()[0].detail.contains("will not be recovered with less"));
     sleep(10 * SECOND).await;
     assert_ne!(role(&cluster, behind, 1).as_deref(), Some("failed"));
     assert_eq!(look(&cluster, other, 1).await.state, LostState::Recoverable);

@@ -88,7 +88,7 @@ async fn a_node_that_cannot_start_says_why() {
     cluster.shutdown(1).await;
     cluster.machine(1).disk().cut(&file("db"), 0);
     let down = cluster.restart(1).await.unwrap_err();
-    assert!(down.to_string().contains("the file db is empty or gone"), "{down}");
+    assert!(down.to_string().contains("the file db is empty or missing"), "{down}");
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn leadership_moves_to_a_node_that_the_leader_has_not_tried_again_since_it
         sleep(5 * SECOND).await;
         let transfer = async move |node: Node<Ledger>| node.transfer_leader(Some(follower)).await;
         let refusal = cluster.on(leader, transfer).await.unwrap().unwrap_err();
-        assert!(refusal.to_string().contains("does not answer the leader"), "{refusal}");
+        assert!(refusal.to_string().contains("is not responding to the leader"), "{refusal}");
         cluster.restart(follower).await.unwrap();
         assert_eq!(cluster.on(leader, transfer).await, Ok(Ok(leader)));
     }
@@ -180,7 +180,7 @@ async fn a_directory_that_has_lost_its_marker_is_called_damaged() {
     cluster.shutdown(1).await;
     cluster.machine(1).disk().remove(&file("openraft-store"));
     let down = cluster.restart(1).await.unwrap_err();
-    assert!(down.to_string().contains("it is damaged, because the file openraft-store is gone"), "{down}");
+    assert!(down.to_string().contains("it is corrupt, because the file openraft-store is missing"), "{down}");
 }
 
 #[tokio::test(start_paused = true)]

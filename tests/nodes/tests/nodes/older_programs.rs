@@ -71,7 +71,7 @@ async fn an_older_program_that_is_refused_at_its_start_applies_nothing() {
     disk.put(&path, &earlier);
     assert!(applied_on_disk(&cluster, late).await < Some(index));
     old.lock().push(late);
-    assert!(cluster.restart(late).await.unwrap_err().to_string().contains("run the newer program"));
+    assert!(cluster.restart(late).await.unwrap_err().to_string().contains("run the newer binary"));
     let applied = applied_on_disk(&cluster, late).await;
     assert!(
         applied < Some(index),
@@ -92,7 +92,7 @@ async fn an_older_program_that_learns_the_version_late_applies_nothing() {
     old.lock().push(late);
     drop(cluster.restart(late).await);
     sleep(20 * SECOND).await;
-    assert!(cluster.look(late, |_| ()).unwrap_err().to_string().contains("run the newer program"));
+    assert!(cluster.look(late, |_| ()).unwrap_err().to_string().contains("run the newer binary"));
     let applied = applied_on_disk(&cluster, late).await;
     assert!(
         applied < Some(index),

@@ -150,7 +150,7 @@ async fn a_node_without_its_state_votes_and_serves_no_read_until_it_has_fetched_
     assert!(matches!(stale, Err(ReadError::Unavailable { .. })), "{stale:?}");
     let status = cluster.look(1, Node::status).unwrap();
     assert!(
-        status.role == "follower" && status.waiting_for.concat().contains("state of another member"),
+        status.role == "follower" && status.waiting_for.concat().contains("another member's state"),
         "{status:?}"
     );
     assert!(cluster.look(1, |node| node.raft_node().prometheus()).unwrap().contains("raft_states_lost 1"));
@@ -197,7 +197,7 @@ async fn the_only_node_does_not_start_without_its_state() {
     cluster.shutdown(1).await;
     cluster.machine(1).disk().remove(&file("app-states"));
     let down = cluster.restart(1).await.unwrap_err().to_string();
-    assert!(down.contains("it is gone") && down.contains("restore a backup"), "{down}");
+    assert!(down.contains("it is missing") && down.contains("restore a backup"), "{down}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -260,10 +260,7 @@ async fn a_client_names_a_group_whose_files_go_when_it_is_left_and_come_back_wit
     }
     assert_eq!(client.group(0).read(0, Consistency::Linearizable).await, Ok(None));
     let error = client.group(8).write(Write::named(80)).await.unwrap_err().to_string();
-    assert!(
-        error.starts_with("nothing was written") && error.contains("no replica of the group 8"),
-        "{error}"
-    );
+    assert!(error.starts_with("nothing was written") && error.contains("no replica of group 8"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -297,7 +294,7 @@ async fn a_backup_is_streamed_and_restored() {
         let address = cluster.address(1).to_string();
         tool(&cluster, 1, async move {
             File::create("/backup").unwrap().write_at(&backup[..backup.len() / 2], 0).unwrap();
-            assert!(Backup::open("/backup").await.unwrap_err().to_string().contains("only a part"));
+            assert!(Backup::open("/backup").await.unwrap_err().to_string().contains("only part"));
             File::create("/backup").unwrap().write_at(&backup, 0).unwrap();
             Backup::open("/backup")
                 .await
@@ -359,7 +356,7 @@ async fn only_the_application_recovers_a_state_that_is_ahead_of_its_damaged_log(
         let refused =
             Survivor::open(Cluster::DIRECTORY).await.unwrap().prepare(None, Vec::new()).await.err().unwrap();
         assert!(
-            matches!(&refused, RecoveryError::Damaged { reason, .. } if reason.contains("own command line")),
+            matches!(&refused, RecoveryError::Damaged { reason, .. } if reason.contains("own `recover` command")),
             "{refused}"
         );
         let survivor =

@@ -121,7 +121,7 @@ async fn the_program_keeps_its_own_groups_and_cannot_touch_those_of_the_plan() {
         );
     }
     let drain = cluster.on(2, async |node| node.raft_node().drain(1).await).await.unwrap();
-    assert!(refusal(drain).contains("the group 5, outside the plan"));
+    assert!(refusal(drain).contains("group 5, outside the plan"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,7 +142,7 @@ async fn a_plan_waits_for_the_version_and_takes_over_no_group_and_says_so() {
     fill(&cluster.client(), [3]).await;
     has_plan.store(true, std::sync::atomic::Ordering::Relaxed);
     cluster.restart(1).await.unwrap();
-    for words in ["raise-version", "the program has created the group 3 itself"] {
+    for words in ["raise-version", "the application created group 3 itself"] {
         sleep(10 * SECOND).await;
         let waiting = cluster.look(1, |node| node.status().waiting_for.join("; ")).unwrap();
         assert!(waiting.contains(words), "{waiting}");
@@ -158,7 +158,7 @@ async fn a_node_with_an_impossible_plan_or_zone_does_not_start() {
         let cluster = Cluster::new(world, [1], move |_, builder| {
             builder.plan(GroupPlan::new(groups, replicas)).zone(zone)
         });
-        assert!(cluster.restart(1).await.unwrap_err().to_string().contains("has 1 to"));
+        assert!(cluster.restart(1).await.unwrap_err().to_string().contains("needs 1 to"));
     }
 }
 
@@ -168,7 +168,7 @@ async fn every_machine_is_replaced_by_join_drain_and_remove() {
     fill(&cluster.client(), 1..=6).await;
     assert!(
         refusal(cluster.on(2, async |node| node.raft_node().drain(1).await).await.unwrap())
-            .contains("no place")
+            .contains("nowhere to move")
     );
     for (old, new) in [(1, 4), (2, 5), (3, 6)] {
         cluster.join(new).await.unwrap();
@@ -294,7 +294,7 @@ async fn no_group_admits_a_node_that_the_cluster_has_removed() {
         (joined.is_ok(), node.groups().list().remove(0).waiting_for)
     };
     let (has_ended, waiting) = cluster.on(3, join).await.unwrap();
-    assert!(!has_ended && waiting.contains("node 3 is no member of the cluster"), "{waiting}");
+    assert!(!has_ended && waiting.contains("node 3 is not a member of the cluster"), "{waiting}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -207,14 +207,19 @@ async fn a_new_command_is_refused_in_all_groups_until_every_member_knows_it_and_
         let new_command =
             async |group| cluster.client_of([1, 2]).group(group).write(Write::filling(1, 1, 1)).await;
         for group in [0, 7] {
-            assert!(new_command(group).await.unwrap_err().to_string().contains("needs the version 2"));
             assert!(
-                write_bare(&cluster, 1 + group / 7, group).await.unwrap_err().contains("needs the version 2")
+                new_command(group).await.unwrap_err().to_string().contains("needs application version 2")
+            );
+            assert!(
+                write_bare(&cluster, 1 + group / 7, group)
+                    .await
+                    .unwrap_err()
+                    .contains("needs application version 2")
             );
         }
         assert!(raise(None).await.unwrap_err().to_string().contains("node 3 knows versions up to 0"));
         cluster.shutdown(3).await;
-        assert!(raise(None).await.unwrap_err().to_string().contains("node 3 does not answer"));
+        assert!(raise(None).await.unwrap_err().to_string().contains("node 3 is not responding"));
 
         *old.lock() = vec![4];
         cluster.restart(3).await.unwrap();
@@ -228,13 +233,13 @@ async fn a_new_command_is_refused_in_all_groups_until_every_member_knows_it_and_
 
         cluster.join(4).await.unwrap();
         let refused = cluster.on(4, async |node| node.ready().await).await.unwrap().unwrap_err();
-        assert!(refused.to_string().contains("run the newer program"), "{refused}");
+        assert!(refused.to_string().contains("run the newer binary"), "{refused}");
         // The version outlasts a change of the members.
         cluster.join(5).await.unwrap();
         cluster.on(5, async |node| node.ready().await).await.unwrap().unwrap();
         sleep(5 * SECOND).await;
         old.lock().push(5);
-        assert!(cluster.restart(5).await.unwrap_err().to_string().contains("knows versions up to 0"));
+        assert!(cluster.restart(5).await.unwrap_err().to_string().contains("only supports versions up to 0"));
     }
 }
 
@@ -256,5 +261,5 @@ async fn an_older_program_stops_when_a_version_reaches_it_that_it_does_not_know(
     drop(cluster.restart(late).await);
     sleep(10 * SECOND).await;
     let down = cluster.look(late, |_| ()).unwrap_err().to_string();
-    assert!(down.contains("run the newer program"), "{down}");
+    assert!(down.contains("run the newer binary"), "{down}");
 }

@@ -158,7 +158,7 @@ async fn a_write_finds_the_group_of_its_key_and_is_refused_without_a_key_or_in_a
         }
         let set = Set::of(&key, 4);
         let untyped = cluster.on(1, async move |node| node.raft_node().write(set).await).await.unwrap();
-        assert!(refusal(untyped).contains("not to the group 0"));
+        assert!(refusal(untyped).contains("not to group 0"));
         assert_eq!(names(&cluster, &key).await, [1, 2]);
         let in_its_group = client.group(elsewhere).read(Some(key), Consistency::Linearizable).await;
         assert_eq!(in_its_group.unwrap().value, Some(2));
@@ -187,7 +187,7 @@ async fn an_application_with_keys_and_no_plan_works_in_the_group_0() {
     assert_eq!(names(&cluster, "a").await, [1, 2]);
     let in_group_0 = client.group(0).read(Some("a".to_owned()), Consistency::Linearizable).await;
     assert_eq!(in_group_0.unwrap().value, Some(2));
-    assert!(refusal(order(&cluster, 2).await).contains("no plan"));
+    assert!(refusal(order(&cluster, 2).await).contains("no group plan"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,7 +261,7 @@ async fn a_resize_is_refused_with_the_name_of_a_table_that_is_not_slotted() {
     let cluster = start(3, GroupPlan::new(1, 3)).await;
     cluster.client().write(Set { stray: Some(Stray::Plain), ..Set::of("a", 1) }).await.unwrap();
     let reason = refusal(order(&cluster, 2).await);
-    assert!(reason.contains("plain has rows and is not slotted"), "{reason}");
+    assert!(reason.contains("plain has rows but is not slotted"), "{reason}");
 }
 
 fn leads(node: &Node<Store<Registers>>, group: u64) -> bool {
@@ -298,7 +298,7 @@ async fn no_slot_is_frozen_until_each_node_of_the_target_has_room() {
     cluster.machine(3).disk().tell_room(Some(0));
     order(&cluster, 1).await.unwrap();
     let waiting = progress(&cluster, |progress| progress.obstacle.is_some()).await;
-    assert!(waiting.obstacle.unwrap().contains("node 3 has no room"));
+    assert!(waiting.obstacle.unwrap().contains("node 3 has no space"));
     assert_eq!((waiting.moving, waiting.slots_left), (None, SLOTS / 2));
     check(&cluster, &[1]).await;
     cluster.machine(3).disk().tell_room(None);
@@ -334,7 +334,7 @@ async fn an_application_in_memory_is_routed_by_its_keys_and_is_told_why_it_canno
     progress(&cluster, |progress| progress.obstacle.is_none()).await;
     cluster.client().write("a".to_owned()).await.unwrap();
     let reason = refusal(order(&cluster, 3).await);
-    assert!(reason.contains("no `TableApp`"), "{reason}");
+    assert!(reason.contains("not a `TableApp`"), "{reason}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -350,7 +350,7 @@ async fn no_group_is_added_for_an_application_in_memory_whose_groups_were_silent
     assert_eq!(ordered.unwrap().goal, Some(2));
     cluster.restart(holder).await.unwrap();
     let reason = progress(&cluster, |progress| progress.goal.is_none()).await.obstacle.unwrap();
-    assert!(reason.contains("no `TableApp`"), "{reason}");
+    assert!(reason.contains("not a `TableApp`"), "{reason}");
     assert_eq!(settled(&cluster, |_| true).await.groups.len(), 1);
 }
 
@@ -359,7 +359,7 @@ async fn a_command_that_uses_another_slot_is_refused_and_leaves_no_trace() {
     let cluster = start(3, GroupPlan::new(1, 3)).await;
     let client = cluster.client();
     let straying = Set { stray: Some(Stray::OfKey("b".to_owned())), ..Set::of("a", 1) };
-    assert!(refusal(client.write(straying).await).contains("another slot"));
+    assert!(refusal(client.write(straying).await).contains("outside its key's slot"));
     for key in ["a", "b"] {
         assert_eq!(read(&cluster, key).await, Register::default());
     }
@@ -412,7 +412,7 @@ async fn a_large_group_without_a_quorum_is_named_and_a_smaller_one_is_split() {
     client.write(Set { ballast: 200_000, ..Set::of(&key_in(&owners[&stuck]), 1) }).await.unwrap();
     sleep(SECOND).await;
     cluster.crash(first);
-    let named = format!("the group {stuck}");
+    let named = format!("group {stuck}");
     let is_named = |progress: &Resize| progress.obstacle.as_ref().is_some_and(|it| it.contains(&named));
     progress(&cluster, is_named).await;
 
@@ -479,7 +479,7 @@ async fn a_replica_and_a_leader_stay_where_the_operator_has_moved_them() {
     };
     let has_moved = |plan: &PlanStatus| groups_on(plan, to) == [1] && groups_on(plan, from).is_empty();
     fill(&cluster, 1).await;
-    assert!(refusal(give(GroupMove::Leader(to)).await).contains("no voter"));
+    assert!(refusal(give(GroupMove::Leader(to)).await).contains("not a voter"));
     give(GroupMove::Replica { from, to }).await.unwrap();
     settled(&cluster, has_moved).await;
     for leader in [voters[1], to] {
@@ -559,7 +559,7 @@ async fn a_job_of_the_group_0_writes_no_command_with_a_key() {
         })
     })
     .await;
-    assert!(refusal(told.recv().await.unwrap()).contains("not to the group 0"));
+    assert!(refusal(told.recv().await.unwrap()).contains("not to group 0"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -578,7 +578,7 @@ async fn the_bare_handle_of_the_group_0_takes_no_command_with_a_key() {
     };
     for error in cluster.on(1, write).await.unwrap() {
         let error = error.expect("no read by its key would find the write");
-        assert!(!error.is_outcome_unknown() && error.to_string().contains("not to the group 0"), "{error}");
+        assert!(!error.is_outcome_unknown() && error.to_string().contains("not to group 0"), "{error}");
     }
 }
 
@@ -607,9 +607,9 @@ async fn the_leader_refuses_a_key_in_the_group_0_from_a_node_that_knows_of_no_pl
     cluster.on(1, async |node| node.transfer_leader(Some(1)).await).await.unwrap().unwrap();
 
     assert_eq!(in_session(1).await, Ok(before));
-    assert!(refusal(in_session(2).await).contains("not to the group 0"));
+    assert!(refusal(in_session(2).await).contains("not to group 0"));
     let written = cluster.on(3, async |node| node.write(Set::of("a", 3)).await).await.unwrap();
-    assert!(refusal(written).contains("not to the group 0"));
+    assert!(refusal(written).contains("not to group 0"));
     let read =
         async |node: Node<Store<Registers>>| node.read(Some("a".to_owned()), Consistency::Linearizable).await;
     assert_eq!(cluster.on(3, read).await.unwrap().unwrap().value, Some(1));
