@@ -4,6 +4,7 @@ use openraft_node::Node;
 use openraft_test_support::ports::addresses;
 
 use super::nodes::{Words, end, node, refusal};
+use super::table::explained;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_with_one_directory_are_refused() {
@@ -41,7 +42,8 @@ async fn a_directory_with_a_log_and_no_marker_is_called_damaged() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("log")).unwrap();
     let here = Node::<Words>::builder(1, dir.path()).cluster(addresses(1));
-    refusal(here, "is not empty but holds no store (found …): if a node has used it, it is corrupt").await;
+    let row = "is not empty but holds no store (found …): if a node has used it, it is corrupt";
+    explained(&refusal(here, row).await, row);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

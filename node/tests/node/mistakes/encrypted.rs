@@ -43,7 +43,7 @@ fn with(builder: Builder<Words>, tls: Option<Tls>) -> Builder<Words> {
 async fn joiner_says(dir: &Path, address: &str, tls: Option<Tls>, row: &str) {
     let builder = node::<Words>(dir, 2).join([address]).listen(format!("{}:0", host(address)));
     let joiner = with(builder, tls).start().await.unwrap();
-    why_not_written(&joiner, word, row).await;
+    explained(&why_not_written(&joiner, word, row).await, row);
     end([joiner]).await;
 }
 
@@ -100,7 +100,7 @@ async fn a_cluster_in_which_one_node_requires_tls_too_early_says_why_the_others_
     let (first, second) = (start(1, TlsMode::Require).await, start(2, TlsMode::Accept).await);
     soon(first.ready()).await.unwrap();
     let row = "the leader … accepts only TLS connections, but this node connects in plain text";
-    why_not_written(&second, word, row).await;
+    explained(&why_not_written(&second, word, row).await, row);
     end([second, first]).await;
 }
 
@@ -196,11 +196,8 @@ async fn a_cluster_whose_name_is_no_dns_name_cannot_bind_certificates_to_nodes()
     let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::new());
     let tls = open(ca.sign("one", &["127.0.0.1"])).node_names();
     let builder = node::<Words>(dir.path(), 1).name("our shop").cluster(addresses(1)).tls(tls);
-    refusal(
-        builder,
-        "certificates cannot be bound to nodes of cluster …: its name is not valid in a DNS name",
-    )
-    .await;
+    let row = "certificates cannot be bound to nodes of cluster …: its name is not valid in a DNS name";
+    explained(&refusal(builder, row).await, row);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::soon;
 
 use super::nodes::{Words, cluster, end, node, why_not_written};
-use super::table::explained;
+use super::table::{explained, says};
 
 fn word() -> String {
     "word".to_owned()
@@ -32,7 +32,7 @@ async fn an_address_that_nobody_listens_on_is_named() {
     let words = why_not_written(&node, word, row).await;
     assert!(words.contains(&format!("node 2 at {nowhere} is unreachable")), "{words}");
     let read = node.read(0, Consistency::Linearizable).await.unwrap_err().to_string();
-    explained(&read, row);
+    says(&read, row);
     end([node]).await;
 }
 
@@ -43,8 +43,9 @@ async fn a_host_that_does_not_resolve_is_named() {
     // No name service is asked: this table knows no host.
     let table = BTreeMap::<String, SocketAddr>::new();
     let node = node::<Words>(dir.path(), 1).cluster(cluster).resolver(table).start().await.unwrap();
-    let words =
-        why_not_written(&node, word, "the host name in … cannot be resolved (…): check its spelling").await;
+    let row = "the host name in … cannot be resolved (…): check its spelling";
+    let words = why_not_written(&node, word, row).await;
+    explained(&words, row);
     assert!(words.contains("no-such-host.invalid:7000"), "{words}");
     end([node]).await;
 }
@@ -74,7 +75,7 @@ async fn a_server_of_another_kind_at_the_address_is_told_apart() {
     });
     let node = first_of(&dir, &address).await;
     let row = "connected, but the response did not come from a node (…): is a node listening there?";
-    why_not_written(&node, word, row).await;
+    explained(&why_not_written(&node, word, row).await, row);
     end([node]).await;
 }
 
@@ -85,7 +86,7 @@ async fn a_server_that_says_nothing_at_the_address_is_told_apart() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = first_of(&dir, &silent.local_addr().unwrap().to_string()).await;
     let row = "connected, but got no response within …: is a node listening there?";
-    why_not_written(&node, word, row).await;
+    explained(&why_not_written(&node, word, row).await, row);
     end([node]).await;
 }
 
@@ -96,8 +97,8 @@ async fn nodes_of_different_cluster_names_are_told_so() {
     let first = node::<Words>(dir.path(), 1).name("shop").cluster(list.clone()).start().await.unwrap();
     let second = node::<Words>(dir.path(), 2).name("bank").cluster(list).start().await.unwrap();
     let row = "this is cluster …, not …: use the same cluster name on every node";
-    why_not_written(&first, word, row).await;
-    why_not_written(&second, word, row).await;
+    explained(&why_not_written(&first, word, row).await, row);
+    explained(&why_not_written(&second, word, row).await, row);
     end([first, second]).await;
 }
 
@@ -108,8 +109,8 @@ async fn nodes_with_different_lists_are_told_so() {
     let first = node::<Words>(dir.path(), 1).cluster(list.clone()).start().await.unwrap();
     let second = node::<Words>(dir.path(), 2).cluster(list[..2].to_vec()).start().await.unwrap();
     let row = "the lists of nodes differ: … Start every node with the same list";
-    why_not_written(&first, word, row).await;
-    why_not_written(&second, word, row).await;
+    explained(&why_not_written(&first, word, row).await, row);
+    explained(&why_not_written(&second, word, row).await, row);
     end([first, second]).await;
 }
 
@@ -121,7 +122,7 @@ async fn two_addresses_exchanged_in_a_list_are_told_so() {
     let first = node::<Words>(dir.path(), 1).cluster(exchanged).start().await.unwrap();
     let second = node::<Words>(dir.path(), 2).cluster(list).start().await.unwrap();
     let row = "this is node …, not node …: check the addresses in the list of nodes";
-    why_not_written(&first, word, row).await;
+    explained(&why_not_written(&first, word, row).await, row);
     end([first, second]).await;
 }
 
@@ -148,7 +149,7 @@ async fn a_node_whose_directory_was_wiped_is_told_that_it_must_be_replaced() {
     std::fs::remove_dir_all(dir.path().join("node-1")).unwrap();
     let wiped = node::<Words>(dir.path(), 1).cluster(list).start().await.unwrap();
     let row = "the directory of node … was wiped or replaced, … or replace the member";
-    why_not_written(&wiped, word, row).await;
+    explained(&why_not_written(&wiped, word, row).await, row);
     end(nodes.into_iter().chain([wiped])).await;
 }
 
@@ -171,6 +172,6 @@ async fn a_node_with_another_version_of_the_library_is_told_so() {
     let address = node.address().to_owned();
     let answer =
         request_with(&address, "POST", "/raft/form", &["x-raft-wire-version: 999"], b"").await.text();
-    explained(&answer, "it speaks wire format version …, but you speak version …: run the same version");
+    says(&answer, "it speaks wire format version …, but you speak version …: run the same version");
     end([node]).await;
 }

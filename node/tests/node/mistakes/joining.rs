@@ -5,6 +5,7 @@ use openraft_test_support::ports::addresses;
 use openraft_test_support::wait::soon;
 
 use super::nodes::{Words, cluster, end, lead, node, why_not_written};
+use super::table::explained;
 
 fn word() -> String {
     "word".to_owned()
@@ -58,11 +59,14 @@ async fn a_joiner_with_the_id_of_a_member_is_refused_by_that_one_and_by_others()
     let (list, nodes) = cluster::<Words>(dir.path(), 2).await;
     lead(&nodes[1], &nodes[0]).await;
     let row = "node … is already a member with store";
-    for (asked, row) in [(0, "this is node … itself: give the new node another id"), (1, row)] {
+    for (asked, pattern) in [(0, "this is node … itself: give the new node another id"), (1, row)] {
         let data = dir.path().join(format!("double-{asked}"));
         let double = Node::<Words>::builder(1, data).join([list[asked].1.clone()]).listen("127.0.0.1:0");
         let double = double.config(|config| config.write_timeout_ms = 2_000).start().await.unwrap();
-        why_not_written(&double, word, row).await;
+        let words = why_not_written(&double, word, pattern).await;
+        if pattern == row {
+            explained(&words, row);
+        }
         end([double]).await;
     }
     end(nodes).await;

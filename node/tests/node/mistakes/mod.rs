@@ -1,5 +1,5 @@
 //! Mistakes that a new user is likely to make. Each must give an error message with cause and remedy. `table`
-//! checks that `docs/troubleshooting.md` lists the same messages.
+//! checks that `docs/troubleshooting.md` quotes only messages that these tests see.
 
 mod clients;
 mod dialling;

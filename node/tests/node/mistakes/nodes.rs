@@ -47,33 +47,32 @@ pub(crate) async fn lead<A: App, B: App>(node: &Node<A>, other: &Node<B>) {
     soon(leads).await;
 }
 
-/// The error with which a node refuses to start. It must match this `row` of the table.
-pub(crate) async fn refusal<A: App>(builder: Builder<A>, row: &str) -> String {
+/// The error with which a node refuses to start. It must match `pattern`.
+pub(crate) async fn refusal<A: App>(builder: Builder<A>, pattern: &str) -> String {
     let words = match soon(builder.start()).await {
-        Ok(_) => panic!("it started, though it should say: {row}"),
+        Ok(_) => panic!("it started, though it should say: {pattern}"),
         Err(error) => error.to_string(),
     };
-    table::explained(&words, row);
+    table::says(&words, pattern);
     words
 }
 
-/// Writes to a node until its error matches this `row` of the table. The node knows the cause only after it
-/// has contacted the others.
+/// Writes to a node until its error matches `pattern`. The node knows the cause only after it has
+/// contacted the others.
 pub(crate) async fn why_not_written<A: App>(
     node: &Node<A>,
     command: impl Fn() -> A::Command,
-    row: &str,
+    pattern: &str,
 ) -> String {
     let begun = Instant::now();
     loop {
         let words = match node.write(command()).await {
-            Ok(_) => panic!("it was written, though it should say: {row}"),
+            Ok(_) => panic!("it was written, though it should say: {pattern}"),
             Err(error) => error.to_string(),
         };
-        if table::fits(&words, row) {
-            table::explained(&words, row);
+        if table::fits(&words, pattern) {
             return words;
         }
-        assert!(begun.elapsed() < PATIENCE, "it says {words:?} and never {row:?}");
+        assert!(begun.elapsed() < PATIENCE, "it says {words:?} and never {pattern:?}");
     }
 }

@@ -110,6 +110,7 @@ async fn a_command_type_that_postcard_cannot_read_back_is_told_so() {
     for node in &nodes {
         let row = "a value of type … cannot be decoded from its own encoding (…). Values are sent and stored with postcard";
         let words = why_not_written(node, || LooseCommand::Vague(Vague::Add(1)), row).await;
+        explained(&words, row);
         assert!(words.contains("LooseCommand") && words.contains("#[serde(untagged)]"), "{words}");
     }
     end(nodes).await;

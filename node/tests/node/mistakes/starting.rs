@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use openraft_test_support::ports::addresses;
 
 use super::nodes::{Builder, Words, node, refusal};
-use super::table::explained;
+use super::table::says;
 
 fn any() -> (tempfile::TempDir, Builder<Words>) {
     let dir = tempfile::tempdir().unwrap();
@@ -119,7 +119,7 @@ fn outside_of_tokio_a_node_does_not_start() {
     let Poll::Ready(Err(error)) = starting.poll(&mut Context::from_waker(Waker::noop())) else {
         panic!("it waits for something outside of any runtime")
     };
-    explained(&error.to_string(), "a node must be started within a tokio runtime");
+    says(&error.to_string(), "a node must be started within a tokio runtime");
 }
 
 /// The panic message on a runtime that lacks a feature.
@@ -134,7 +134,7 @@ fn panic_in(runtime: &mut tokio::runtime::Builder) -> String {
 #[test]
 fn a_runtime_without_timers_or_sockets_is_told_apart_by_tokio_before_anything_runs() {
     let words = panic_in(tokio::runtime::Builder::new_current_thread().enable_io());
-    explained(&words, "timers are disabled");
+    says(&words, "timers are disabled");
     let words = panic_in(tokio::runtime::Builder::new_current_thread().enable_time());
-    explained(&words, "IO is disabled");
+    says(&words, "IO is disabled");
 }

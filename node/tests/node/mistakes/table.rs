@@ -1,4 +1,5 @@
-//! Checks that the table in `docs/troubleshooting.md` and these tests have the same messages.
+//! Checks that the tables in `docs/troubleshooting.md` quote only messages that these tests see. A message that
+//! needs no further explanation has no row, and is checked with `says` instead of `explained`.
 
 /// The page.
 const PAGE: &str = include_str!("../../../../docs/troubleshooting.md");
@@ -34,9 +35,14 @@ pub(crate) fn fits(words: &str, row: &str) -> bool {
     })
 }
 
+/// Checks that a node's message matches `pattern`, in which `…` matches any text.
+pub(crate) fn says(words: &str, pattern: &str) {
+    assert!(fits(words, pattern), "it says {words:?} and not {pattern:?}");
+}
+
 /// Checks that a node's message matches `row`, and that the table has this row.
 pub(crate) fn explained(words: &str, row: &str) {
-    assert!(fits(words, row), "it says {words:?} and not {row:?}");
+    says(words, row);
     assert!(
         rows().contains(&row),
         "docs/troubleshooting.md has no row for {row:?}, which the library says: {words}"

@@ -18,7 +18,7 @@ use openraft_test_support::wait::{soon, until};
 use tempfile::TempDir;
 
 use super::nodes::{Builder, Words, end, lead, node, refusal, why_not_written};
-use super::table::explained;
+use super::table::{explained, says};
 
 const OLD: &str = "the-first-token-of-this-cluster";
 const NEW: &str = "the-second-token-of-this-cluster";
@@ -137,10 +137,10 @@ async fn purge(node: &Node<Words>) {
 async fn a_cluster_that_forms_with_a_token_admits_only_nodes_that_have_it() {
     let site = Directories::new(1);
     let first = site.start(1, Some(OLD)).await;
-    for (token, row) in [(None, YOU_HAVE_NONE), (Some(NEW), NOT_ACCEPTED)] {
+    for (token, pattern) in [(None, YOU_HAVE_NONE), (Some(NEW), NOT_ACCEPTED)] {
         write(&first).await;
         let joiner = site.start(2, token).await;
-        explained(&soon(joiner.ready()).await.unwrap_err().to_string(), row);
+        says(&soon(joiner.ready()).await.unwrap_err().to_string(), pattern);
         assert_eq!((first.status().members.len(), joiner.peek(|words| words.0.len())), (1, 0));
         end([joiner]).await;
     }
@@ -180,7 +180,7 @@ async fn no_cluster_forms_while_a_node_lacks_the_token_and_a_member_with_another
 async fn a_first_token_is_required_once_all_have_shown_it_and_that_can_be_taken_back() {
     let site = Directories::new(2);
     end(site.two([None; 2]).await).await;
-    for (tokens, row) in [
+    for (tokens, pattern) in [
         ([None, Some(OLD)], IT_HAS_NONE),
         ([Some(OLD), None], IT_HAS_NONE),
         ([Some(OLD), Some(NEW)], ANOTHER),
@@ -188,7 +188,10 @@ async fn a_first_token_is_required_once_all_have_shown_it_and_that_can_be_taken_
         let nodes = site.two(tokens).await;
         let refused = require(&nodes[0], true).await.unwrap_err().to_string();
         explained(&refused, "not every member has presented the token: …");
-        explained(&refused, row);
+        says(&refused, pattern);
+        if pattern == ANOTHER {
+            explained(&refused, ANOTHER);
+        }
         assert!(nodes.iter().all(|node| !node.raft_node().requires_token()));
         end(nodes).await;
     }
@@ -458,7 +461,7 @@ async fn a_node_without_the_token_is_not_admitted_if_that_is_required_while_its_
     answers.store(true, Ordering::SeqCst);
     let refused = soon(joiner.ready()).await;
     assert_eq!(first.status().members.len(), 1);
-    explained(&refused.unwrap_err().to_string(), YOU_HAVE_NONE);
+    says(&refused.unwrap_err().to_string(), YOU_HAVE_NONE);
     end([joiner, first]).await;
 }
 

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::nodes::{end, lead, node, refusal, steady, why_not_written};
-use super::table::explained;
+use super::table::{explained, says};
 
 /// One version of a program: what it does and replies depends on its types alone.
 pub(super) trait Version:
@@ -160,10 +160,10 @@ async fn a_log_that_does_not_decode_stops_the_node_and_the_program_that_wrote_it
     let plain = alone::<Plain>(dir.path(), &list).await;
     let why = soon(plain.stopped()).await.to_string();
     let row = "the proposal in entry … cannot be decoded as …: it was written by a program with a different proposal type. Nothing is lost";
-    explained(&why, row);
+    says(&why, row);
     assert!(why.contains("PlainCommand") && why.contains("add variants only at the end"), "{why}");
     let written = plain.write(PlainCommand::Add(1)).await.unwrap_err().to_string();
-    explained(&written, row);
+    says(&written, row);
     assert!(plain.shutdown().await.is_err());
     drop(plain);
     let rich = alone::<Rich>(dir.path(), &list).await;
@@ -238,7 +238,7 @@ async fn a_reply_that_does_not_decode_says_that_the_write_took_effect() {
     let (_, leader, follower) = leader_and_follower::<Loose, Plain>(dir.path()).await;
     let row =
         "the write took effect, but its reply cannot be decoded as …: the leader runs a different version";
-    why_not_written(&follower, || PlainCommand::Add(1), row).await;
+    explained(&why_not_written(&follower, || PlainCommand::Add(1), row).await, row);
     assert_eq!(soon(leader.read((), Consistency::Linearizable)).await.unwrap(), 1);
     end([leader]).await;
     end([follower]).await;
@@ -249,7 +249,7 @@ async fn an_entry_that_a_followers_program_does_not_know_is_refused_by_it_and_ta
     let dir = tempfile::tempdir().unwrap();
     let (list, leader, follower) = leader_and_follower::<Rich, Plain>(dir.path()).await;
     let words = leader.write(named()).await.unwrap_err().to_string();
-    explained(
+    says(
         &words,
         "the proposal in entry … cannot be decoded as …: it was written by a program with a different proposal type. Nothing is lost",
     );
