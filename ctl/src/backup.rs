@@ -18,6 +18,7 @@ use crate::exit::Failure;
 use crate::groups::groups_of;
 use crate::http::Call;
 use crate::options::{BackupOptions, RestoreOptions};
+use crate::program::with_final_newline;
 use crate::progress::Progress;
 use crate::spoken::utc;
 use crate::status::{is_of_an_earlier_release, node_status};
@@ -105,7 +106,7 @@ pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> Strin
     let file = if options.file.as_os_str() == "-" { Path::new("/dev/stdin") } else { &options.file };
     let backup = open(file).await?;
     let name = backup.file.clone();
-    restore_as(options, backup, name, start).await
+    restore_as(options, backup, name, describe_restore, start).await
 }
 
 /// Like [`restore`], for a program that has made `backup` from the [file](RestoreOptions::file) of `options`.
@@ -118,14 +119,28 @@ pub async fn restore_converted(
     start: impl Fn(&Restored) -> String,
 ) -> Result<(), Failure> {
     let name = options.file.clone();
-    restore_as(options, backup, name, start).await
+    restore_as(options, backup, name, describe_restore, start).await
 }
 
-/// `name` is what the operator calls the file.
+/// Like [`restore_converted`], with advice for a file that comes from another system.
+///
+/// # Errors
+/// Those of [`restore_converted`].
+pub async fn import_converted(
+    options: RestoreOptions,
+    backup: Backup,
+    start: impl Fn(&Restored) -> String,
+) -> Result<(), Failure> {
+    let name = options.file.clone();
+    restore_as(options, backup, name, describe_import, start).await
+}
+
+/// `name` is what the operator calls the file. `advice` gets the ids of the replaced clusters.
 async fn restore_as(
     options: RestoreOptions,
     backup: Backup,
     name: PathBuf,
+    advice: fn(&[String]) -> String,
     start: impl Fn(&Restored) -> String,
 ) -> Result<(), Failure> {
     let mut shown = backup.clone();
@@ -152,18 +167,28 @@ async fn restore_as(
     });
     let restored = Restored { id, data, address, cluster };
     let text = format!(
-        "Node {id} is now the only member of a new cluster, in {}.\n\
-         Restore on one machine only: each restore creates a separate cluster.\n\
-         {}{}",
+        "Node {id} is now the only member of a new cluster, in {}.\n{}{}",
         restored.data.display(),
-        describe_replaced(&replaces),
-        start(&restored)
+        advice(&replaces),
+        with_final_newline(start(&restored))
     );
     options.output.show(&said, text)
 }
 
+/// An import replaces only the clusters given with `--replaces`.
+fn describe_import(ids: &[String]) -> String {
+    let replaced = match ids {
+        [] => String::new(),
+        ids => format!("It replaces cluster {}.\n", ids.join(" and ")),
+    };
+    format!(
+        "Import on one machine only: each import creates a separate cluster.\n\
+         {replaced}Keep the old cluster, and any earlier import, stopped.\n"
+    )
+}
+
 /// Says which clusters a restore has replaced, and what becomes of others.
-fn describe_replaced(ids: &[String]) -> String {
+fn describe_restore(ids: &[String]) -> String {
     let (replaced, other) = match ids {
         [] => ("no cluster, because the backup contains no cluster id".to_owned(), "the old cluster"),
         ids => (
@@ -172,7 +197,8 @@ fn describe_replaced(ids: &[String]) -> String {
         ),
     };
     format!(
-        "It replaces {replaced}.\n\
+        "Restore on one machine only: each restore creates a separate cluster.\n\
+         It replaces {replaced}.\n\
          Nodes of {other} will not stop automatically.\n\
          Keep them off and restart their clients, or restore with --replaces and that\n\
          cluster's id.\n"

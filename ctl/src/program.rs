@@ -12,6 +12,11 @@ pub(crate) fn way_to_join() -> Option<&'static str> {
     WAY_TO_JOIN.get().copied()
 }
 
+/// Adds the final newline to `text`, unless it has one or is empty.
+pub(crate) fn with_final_newline(text: String) -> String {
+    if text.is_empty() || text.ends_with('\n') { text } else { text + "\n" }
+}
+
 /// The program whose commands these are: what differs between `raftctl` and others.
 #[derive(Clone, Copy, Debug)]
 pub struct Program {
@@ -22,7 +27,8 @@ pub struct Program {
     pub endpoints: Option<&'static str>,
     /// The variables from which it takes options that are not given.
     pub environment: Environment,
-    /// Says how to start a node that was restored from a backup, in lines.
+    /// Returns the text that tells operators how to start a restored or recovered node. A missing final
+    /// newline is added.
     pub start: fn(&Restored) -> String,
 }
 
@@ -74,6 +80,18 @@ impl Program {
             (true, Some(default)) => argument.default_value(default),
             (true, None) => argument.required(true),
             _ => argument,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_final_newline_is_added() {
+        for (text, printed) in [("a\nb", "a\nb\n"), ("a\n", "a\n"), ("", "")] {
+            assert_eq!(with_final_newline(text.to_owned()), printed);
         }
     }
 }

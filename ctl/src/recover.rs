@@ -15,6 +15,7 @@ use crate::doctor::text::{damage, entry, list, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
 use crate::output::say;
+use crate::program::with_final_newline;
 use crate::progress::Progress;
 
 /// The page that leads an operator through it.
@@ -120,11 +121,13 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
 
 fn describe(survivor: &Survivor, answering: &[String]) -> String {
     let Survivor { dir, id, cluster, .. } = survivor;
+    let state = survivor.examination.group(0).and_then(|group| group.state.as_ref());
+    let unread = if state.is_some_and(|state| !state.examined) { "; state on disk not examined" } else { "" };
     let mut text = format!(
         "{}: node {id} of cluster {cluster:?}\n  \
          last entry      {}\n  \
          committed       {}, or later\n  \
-         snapshot up to  {}\n",
+         snapshot up to  {}{unread}\n",
         dir.display(),
         entry(survivor.last_log_id),
         entry(survivor.committed),
@@ -240,7 +243,8 @@ async fn carry_out(
 fn how_to_start(Recovery { id, dir, address, .. }: &Recovery, options: &RecoverOptions) -> String {
     match options.start.zip(openraft_node::storage_sled::owner_of(dir).ok().flatten()) {
         Some((start, (_, cluster))) => {
-            start(&crate::Restored { id: *id, data: dir.clone(), address: address.clone(), cluster })
+            let node = crate::Restored { id: *id, data: dir.clone(), address: address.clone(), cluster };
+            with_final_newline(start(&node))
         }
         None => format!(
             "Start it as before. Then have the other nodes join it at {address},\n\

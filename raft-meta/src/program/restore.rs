@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use openraft_ctl::Restored;
-use openraft_ctl::backup::restore_converted;
+use openraft_ctl::backup::{import_converted, restore_converted};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::options::RestoreOptions;
 use openraft_ctl::output::say;
 use openraft_ctl::progress::Progress;
+use openraft_ctl::recover::for_a_shell;
 use openraft_node::{Backup, BackupOrigin, StateError};
 use tempfile::{NamedTempFile, TempPath};
 use tokio::task::block_in_place;
@@ -76,7 +77,7 @@ pub(super) fn say_beside(matches: &ArgMatches, text: &str) -> Result<(), Failure
 
 /// How to start a member that is alone in a new cluster.
 pub(super) fn how_to_start(node: &Restored) -> String {
-    let (data, address) = (node.data.display(), &node.address);
+    let (data, address) = (for_a_shell(&node.data.display().to_string()), &node.address);
     format!(
         "Start it with\n  raft-meta --data-dir {data} --listen-peer-urls http://{address} --initial-cluster-state existing\n\
          and also pass its --name and client URLs. Add each other member with `etcdctl member add`, then\n\
@@ -124,7 +125,10 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
     }
     drop(progress);
     data.map_or(Ok(()), take_over)?;
-    restore_converted(options, backup, how_to_start).await?;
+    match is_import {
+        true => import_converted(options, backup, how_to_start).await?,
+        false => restore_converted(options, backup, how_to_start).await?,
+    }
     if goes_back { say_beside(matches, GONE_BACK) } else { Ok(()) }
 }
 

@@ -228,10 +228,11 @@ async fn a_saved_database_is_restored_and_imported_with_history_leases_and_users
     };
     let (wanted, old_term) = (content(&root).await, term(&root).await);
     processes.nodes.stop(0, "TERM");
-    for (command, replaces) in [("restore", "It replaces cluster"), ("import", "It replaces no cluster")] {
+    for (command, advice) in [("restore", "It replaces cluster"), ("import", "Import on one machine only")] {
         let said = processes
             .ok(&format!("{command} saved --data {command} --id 1 --address {}", processes.addresses[0][1]));
-        assert!(said.contains(replaces), "{said}");
+        assert!(said.contains(advice), "{said}");
+        assert_eq!(said.contains("replaces"), command == "restore", "{said}");
         processes.launch(0, &["--data-dir", command]);
         processes.wait_for(0);
         assert!(content(&processes.client(0, Form::Grpc)).await == wanted, "{command}");
