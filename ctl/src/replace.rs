@@ -177,14 +177,13 @@ fn describe(id: u64, ReplacementReport { replacement, member }: &ReplacementRepo
             "was removed, and is trying to rejoin with a new store; `status` shows what it is waiting for"
         }
         _ => {
-            let usual = "Start it on a new directory, with --join and a member's address: a node list \
+            let usual = "start it on a new directory, with --join and a member's address: a node list \
                          containing only itself would bootstrap a second cluster";
-            let start =
-                way_to_join().map_or(usual.to_owned(), |advice| format!("To bring it back, {advice}"));
+            let start = way_to_join().unwrap_or(usual);
             &format!(
-                "is not a member, and was not told to rejoin. {start}. Keep its old directory, which may \
-                 hold the only copy of a group; if it does, start the node on that directory and run `member \
-                 add ADDRESS`"
+                "is now removed from the cluster, but could not be told to rejoin. To bring it back, \
+                 {start}. Keep its old directory, which may hold the only copy of a group; if it does, start \
+                 the node on that directory and run `member add ADDRESS`"
             )
         }
     };

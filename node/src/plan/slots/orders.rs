@@ -59,7 +59,12 @@ fn refused(reason: impl Into<String>) -> WriteError {
 
 /// See [`Node::resize`](crate::Node::resize).
 pub(crate) async fn resize(node: &Replica, order: ResizeOrder) -> Result<Resize, WriteError> {
-    let no_plan = || refused("the cluster has no group plan");
+    let no_plan = || {
+        refused(
+            "the cluster has no group plan: add one with `NodeBuilder::plan`, but read docs/groups.md first, \
+             because existing data stays in group 0. If you already have, check the leader's status",
+        )
+    };
     let planning = Planning::on(&node.host).ok_or_else(no_plan)?;
     let goal = match order {
         ResizeOrder::To(groups @ 1..=SLOTS) => Some(Goal::Groups(groups)),
