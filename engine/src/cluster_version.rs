@@ -31,6 +31,8 @@ impl ClusterVersion {
     pub const PLAN: Self = Self(9);
     /// Groups can check the keys of commands, slots can move between groups, and the plan can name a group's leader.
     pub const SLOTS: Self = Self(10);
+    /// Tables without a hash acquire one, and a recovery can return slots to the group that still has their rows.
+    pub const SAFE_RECOVERY: Self = Self(11);
     /// A made-up release after this one, with an addition of every kind: see `docs/upgrading.md`.
     /// Its number is far ahead, so that real releases never reach it.
     #[cfg(feature = "next-release")]
@@ -38,7 +40,7 @@ impl ClusterVersion {
 
     /// The newest version that this library understands.
     #[cfg(not(feature = "next-release"))]
-    pub const NEWEST: Self = Self::SLOTS;
+    pub const NEWEST: Self = Self::SAFE_RECOVERY;
     /// The newest version that this library understands.
     #[cfg(feature = "next-release")]
     pub const NEWEST: Self = Self::MADE_UP;
