@@ -78,7 +78,7 @@ impl View {
     }
 
     /// A hash of all writes so far, in their order. It does not depend on the borders of batches, and an export carries it.
-    /// `None` if the tables were loaded in another way.
+    /// `None` if the tables were [loaded](crate::Store::load) without one, until their cluster has hashed the rows.
     ///
     /// # Panics
     /// In a batch: copies with the same rows could decide differently.

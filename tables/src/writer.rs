@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 use crate::error::Error;
 use crate::shared::Shared;
 use crate::slots::Limit;
-use crate::span::{End, KeyRange, Span};
+use crate::span::{Direction, End, KeyRange, Span};
 use crate::table::{Name, Table};
 use crate::view::{Layers, View};
 
@@ -41,6 +41,14 @@ enum Action {
     Delete = 2,
     DeleteRange = 3,
     DeleteFrom = 4,
+}
+
+impl Action {
+    /// Returns the hash that follows `hash` after this write.
+    fn extend_hash(self, hash: u64, name: Name<'_>, key: &[u8], rest: &[u8]) -> u64 {
+        let parts = [&[self as u8, name.0 as u8], name.1.as_bytes(), key, rest];
+        parts.into_iter().fold(hash, XxHash3_64::oneshot_with_seed)
+    }
 }
 
 impl Deref for Writer {
@@ -106,6 +114,24 @@ impl Writer {
         }
     }
 
+    /// Restarts the [hash](View::hash_of_writes) from the current rows, as if they had been written to empty
+    /// tables in order. It reads every row, one at a time. Replicas must all call it at the same log entry.
+    ///
+    /// # Errors
+    /// Fails if a read fails.
+    #[doc(hidden)]
+    pub fn rehash(&mut self) -> Result<(), Error> {
+        let mut hash = 0;
+        for name in self.view.0.names().into_iter().filter(|name| name.is_data()) {
+            for row in self.view.0.scan(name, Span::ALL, Direction::Up) {
+                let row = row?;
+                hash = Action::Put.extend_hash(hash, name, row.key(), row.value());
+            }
+        }
+        self.set_hash(Some(hash));
+        Ok(())
+    }
+
     pub(crate) fn set(&mut self, name: Name<'_>, key: &[u8], value: Option<&[u8]>) {
         let action = if value.is_some() { Action::Put } else { Action::Delete };
         if let Some(layers) = self.change(action, name, key, value.unwrap_or_default()) {
@@ -134,8 +160,7 @@ impl Writer {
         }
         let layers = self.layers()?;
         if name.is_data() {
-            let parts = [&[action as u8, name.0 as u8], name.1.as_bytes(), key, rest];
-            layers.hash = layers.hash.map(|hash| parts.into_iter().fold(hash, XxHash3_64::oneshot_with_seed));
+            layers.hash = layers.hash.map(|hash| action.extend_hash(hash, name, key, rest));
         }
         Some(layers)
     }

@@ -1,6 +1,6 @@
 //! Export and import.
 
-use openraft_tables::{Error, ErrorKind, Pool, Store, Table};
+use openraft_tables::{Error, ErrorKind, Pool, Store, Table, Writer};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
@@ -42,6 +42,47 @@ fn tables_that_were_loaded_in_another_way_have_no_hash() {
     store.load(|_| Ok::<_, Error>(())).unwrap();
     write(&store, |tables| tables.put(DATA, "a", "1")).unwrap();
     assert_eq!(store.view().hash_of_writes(), None);
+}
+
+fn rehash(store: &Store) -> Option<u64> {
+    store.write(Writer::rehash).unwrap();
+    store.view().hash_of_writes()
+}
+
+#[test]
+fn a_rehash_depends_only_on_the_rows() {
+    let (mut rng, (source, _one), (copy, _other)) = (SmallRng::seed_from_u64(2), empty(), empty());
+    for _ in 0..10 {
+        (0..6).for_each(|_| write(&source, |tables| carry_out(tables, &model::batch(&mut rng))).unwrap());
+        source.sync().unwrap();
+    }
+    write(&source, |tables| carry_out(tables, &model::batch(&mut rng))).unwrap();
+    copy.load(|tables| tables.import(&mut &exported(&source)[..])).unwrap();
+    copy.load(|tables| {
+        tables.put(Table::local("records"), "a", "1");
+        tables.delete(Table::new("empty"), "a");
+        Ok::<_, Error>(())
+    })
+    .unwrap();
+    let hash = rehash(&source);
+    assert!(hash.is_some());
+    assert_eq!(rehash(&copy), hash);
+    write(&copy, |tables| tables.put(DATA, "one more row", "")).unwrap();
+    assert_ne!(rehash(&copy), hash);
+}
+
+/// Replicas of different releases compare the result.
+#[test]
+fn a_rehash_equals_the_hash_of_writing_the_rows_in_order() {
+    let (store, _dir) = empty();
+    write(&store, |tables| {
+        tables.put(DATA, "a", "1");
+        tables.put(DATA, "b", "");
+        tables.put(Table::slotted("s").of("a"), "k", "2");
+    })
+    .unwrap();
+    let written = store.view().hash_of_writes();
+    assert_eq!(rehash(&store), written);
 }
 
 fn sample() -> Vec<u8> {
