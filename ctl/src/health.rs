@@ -127,6 +127,7 @@ pub(crate) async fn check(options: HealthOptions, scope: Scope) -> Result<(), Fa
             match settled(async || groups_health(&client, &found, CHECK_TIMEOUT).await).await {
                 Ok((health, lasting)) => {
                     options.output.show(&health, fitted(verdict(&health, &names)))?;
+                    warn(&health.uncompared, &names);
                     check_groups(&health, lasting, scope, &names)
                 }
                 Err(reason) => Err(reason),
@@ -184,10 +185,14 @@ fn verdict(health: &GroupsHealth, names: &Names) -> String {
 }
 
 pub(crate) fn warn_of(health: &GroupsHealth, names: &Names) {
-    health
-        .faults()
-        .iter()
-        .for_each(|fault| eprint!("{}", fitted(format!("warning: {}\n", names.annotate(fault)))));
+    warn(&health.faults(), names);
+    warn(&health.uncompared, names);
+}
+
+fn warn(messages: &[String], names: &Names) {
+    for message in messages {
+        eprint!("{}", fitted(format!("warning: {}\n", names.annotate(message))));
+    }
 }
 
 /// The line with the verdict on a cluster that has groups. Prints what is wrong with them on standard error.

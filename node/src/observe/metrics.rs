@@ -26,6 +26,7 @@ use crate::host::counters::{Label, label};
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::{self, replaced_states};
+use crate::safeguards::comparison::gaps::gaps;
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::room::Capacity;
 
@@ -222,6 +223,8 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     shown.gauge("states_disputed", help, differences.len() - outvoted);
     let help = "Replicas that diverged once and were repaired with the majority's state";
     shown.gauge("states_replaced", help, replaced_states(node));
+    let help = "Replicas on this node that should be compared with the others but cannot be";
+    shown.gauge("states_uncompared", help, gaps(&node.host).len());
     let help = "Corrupt log entries that were repaired with copies from other nodes";
     shown.counter("repaired_entries", help, metrics.repaired_entries);
     show_states(node, &mut shown);

@@ -21,6 +21,7 @@ use crate::peers::whois::Found;
 use crate::plan::status::waits_for_plan;
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::advice::{advice, differences};
+use crate::safeguards::comparison::gaps::{self, gaps};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::report::why_cut_off;
 use crate::safeguards::room::shortages::waits_for_room;
@@ -135,6 +136,9 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
     }
     if replica.own().is_some() {
         status.waiting_for.extend(advice([(metrics.id, &differences(replica))]));
+        if let uncompared @ [_, ..] = &gaps::describe([&gaps(host)])[..] {
+            status.details.insert("uncompared".to_owned(), uncompared.into());
+        }
     }
     if standing != Standing::Member {
         let listed = replica.own().into_iter().flat_map(|own| &own.listed);

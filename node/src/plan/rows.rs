@@ -24,6 +24,7 @@ pub(super) const RECONCILED: u8 = 6;
 pub(super) const PIN: u8 = 7;
 /// While backups write this row, no slots move.
 pub(super) const HOLD: PlanKey = (8, 0);
+// Kind 10 is `REHASH`.
 
 /// The id of a group that the plan creates has these low bits. So a replica knows without the plan that it must
 /// take no data before its group is [`OPEN`].

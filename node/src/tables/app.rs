@@ -83,6 +83,9 @@ pub trait TableApp: Protocol + Sized {
     /// Returns a hash of the state. See [`DiskApp::hash`](crate::DiskApp::hash). The default is the
     /// [hash of all writes](View::hash_of_writes), which needs no reads.
     ///
+    /// A [`migration`](Self::migration) or a custom [`restore`](Self::restore) loses that hash. To get a new one, all
+    /// replicas of the group then read all their rows, and writes wait meanwhile. Override this method to avoid that.
+    ///
     /// # Errors
     /// Return an error if a read fails.
     fn hash(tables: &View) -> Result<Option<u64>, StateError> {

@@ -114,9 +114,14 @@ impl<A: TableApp> Store<A> {
         let execute = |tables: &mut Writer, log_id, command: &_, Scope { slots, version }| {
             tables.command(version, slots, |tables| self.app.apply(tables, log_id, command)).transpose()
         };
+        // At a cut this is the only member, so it needs no log entry to agree with the others on a hash.
+        let needs_hash = batch.history_cut().is_some() && self.lacks_hash();
         let (mut shown, has_holdings) = self.tables.write(|tables| {
             batch.history_cut().map_or(Ok(()), |cut| self.app.pass_cut(tables, cut))?;
-            let records = batch.run_on(tables, execute, change_rows)?;
+            if needs_hash {
+                tables.rehash()?;
+            }
+            let records = batch.run_on(tables, execute, change_rows, |tables| Ok(tables.rehash()?))?;
             let holdings = key_of_row(HOLDINGS);
             let has_holdings = records.iter().any(|(key, _)| *key == holdings);
             for (key, value) in records {
@@ -129,6 +134,12 @@ impl<A: TableApp> Store<A> {
         })?;
         shown.served.take_if(|_| has_holdings);
         self.publish(&mut shown.is_published)
+    }
+
+    /// Whether neither the tables nor the application have a hash.
+    fn lacks_hash(&self) -> bool {
+        let view = self.tables.view();
+        view.hash_of_writes().is_none() && matches!(A::hash(&view), Ok(None))
     }
 
     /// Shows the tables to the application, if they are in service.

@@ -5,8 +5,10 @@
 //!
 //! - `round`: the task that hashes, asks and judges. `judge` is the rule, without I/O.
 //! - `advice`: what an operator is told.
+//! - `gaps`: the replicas that cannot be compared, and why.
 
 pub(crate) mod advice;
+pub(crate) mod gaps;
 mod judge;
 pub(crate) mod round;
 
@@ -20,6 +22,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use self::gaps::MissingHash;
 use self::judge::Finding;
 use crate::directory::fences::Fences;
 use crate::host::Host;
@@ -59,6 +62,8 @@ pub fn hash_of(value: &impl Serialize) -> u64 {
 pub(crate) struct Comparisons {
     /// By the number of the group.
     replicas: Mutex<BTreeMap<u64, Compared>>,
+    /// The groups whose state machines last returned no hash.
+    missing_hashes: Mutex<BTreeMap<u64, MissingHash>>,
     pub(crate) fences: Fences,
 }
 
@@ -69,6 +74,8 @@ struct Compared {
     finding: Option<Finding>,
     /// Whether the finding before it was a dispute too. The first may only mean that a voter has not hashed yet.
     is_confirmed: bool,
+    /// False with a custom transport.
+    asks_peers: bool,
 }
 
 /// A node's answer at [`HASHES_PATH`].

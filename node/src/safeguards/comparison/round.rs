@@ -78,7 +78,9 @@ async fn compare_states(node: &Replica, asks: bool) {
     comparisons.replicas.lock().retain(|group, compared| {
         replicas.get(group).is_some_and(|raft| raft.replica().store_id == compared.store_id)
     });
-    let hashing = stream::iter(replicas).map(|(group, raft)| hash_if_open(node, group, raft).boxed()).boxed();
+    comparisons.missing_hashes.lock().retain(|group, _| replicas.contains_key(group));
+    let hashing =
+        stream::iter(replicas).map(|(group, raft)| hash_if_open(node, group, raft, asks).boxed()).boxed();
     let open: Vec<Open> = hashing.buffered(AT_ONCE).filter_map(std::future::ready).collect().await;
     let answers = if asks { ask_for_hashes(node, &open).await } else { BTreeMap::new() };
     open.iter().for_each(|open| judge_state(node, open, &answers));
@@ -86,7 +88,7 @@ async fn compare_states(node: &Replica, asks: bool) {
 }
 
 /// `None` if there is nothing to compare.
-async fn hash_if_open(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>) -> Option<Open> {
+async fn hash_if_open(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>, asks_peers: bool) -> Option<Open> {
     let (comparisons, store_id, metrics) =
         (Comparisons::on(&node.host), raft.replica().store_id, raft.metrics());
     let fence = raft.state_fence();
@@ -104,7 +106,7 @@ async fn hash_if_open(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>) -> Opt
         return None;
     }
     let (hashes, membership) = node.host.env.timeout(HASHED_WITHIN, raft.hash_state()).await.ok()??;
-    let new = Compared { store_id, hashes: Vec::new(), finding: None, is_confirmed: false };
+    let new = Compared { store_id, hashes: Vec::new(), finding: None, is_confirmed: false, asks_peers };
     comparisons.replicas.lock().entry(group).or_insert(new).hashes.clone_from(&hashes);
     (!hashes.is_empty()).then_some(Open { group, raft, hashes, membership })
 }

@@ -11,6 +11,7 @@ use openraft_engine::{LogId, StoredMembership};
 use super::app::DiskApp;
 use super::error::StateError;
 use super::records::{Meta, Position, Record};
+use super::rehash;
 use crate::base::types::NodeTypes;
 use crate::plan::slots::holdings::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
 use crate::state::memory::machine::{execute_with, note_cut};
@@ -85,16 +86,19 @@ impl<A: Protocol> Batch<'_, A> {
                 Some(_) => Err(StateError::new(NEEDS_TABLES)),
             },
             |(), _| Err(StateError::new(NEEDS_TABLES)),
+            |()| Ok(()),
         )
     }
 
     /// The same for `tables` whose slots can move. `execute` returns `None` for a command that it has taken back, because that
     /// has left its scope. `change_rows` returns whether the edit that has brought the change may take effect.
+    /// `hash_rows` restarts the hash of the tables.
     pub(crate) fn run_on<T>(
         self,
         tables: &mut T,
         mut execute: impl FnMut(&mut T, LogId<u64>, &A::Command, Scope) -> Result<Option<A::Reply>, StateError>,
         change_rows: impl Fn(&mut T, RowChange) -> Result<bool, StateError>,
+        hash_rows: impl Fn(&mut T) -> Result<(), StateError>,
     ) -> Result<Vec<Record>, StateError> {
         let records = match self.content {
             Content::Records(records, _) => records,
@@ -127,6 +131,9 @@ impl<A: Protocol> Batch<'_, A> {
                         position.membership = StoredMembership::new(log_id, (**membership).clone());
                     }
                     position.applied = Some(log_id);
+                    if entry.plan_change().is_some() && rehash::is_due(position, sessions.plan()) {
+                        hash_rows(tables)?;
+                    }
                     probe()?;
                 }
                 position.records(sessions, position.membership.log_id != stated)

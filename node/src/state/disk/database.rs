@@ -36,6 +36,8 @@ pub(crate) trait View {
     fn snapshot(&self, out: &mut dyn Write) -> Result<(), StateError>;
     fn size(&self) -> Result<Option<u64>, StateError>;
     fn hash(&self) -> Result<Option<u64>, StateError>;
+    /// Whether the state is in the library's tables, and those have no hash.
+    fn has_unhashed_tables(&self) -> bool;
 }
 
 struct ViewOf<A: DiskApp>(A::View);
@@ -89,6 +91,10 @@ impl<A: DiskApp> View for ViewOf<A> {
 
     fn hash(&self) -> Result<Option<u64>, StateError> {
         A::hash(&self.0)
+    }
+
+    fn has_unhashed_tables(&self) -> bool {
+        A::TABLES.is_some_and(|tables| tables(&self.0).hash_of_writes().is_none())
     }
 }
 

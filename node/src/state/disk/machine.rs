@@ -28,6 +28,7 @@ use super::incoming::Sink;
 use super::outgoing;
 use super::reader::DiskReader;
 use super::records::{Meta, Position, Stored};
+use super::rehash;
 use super::reporter::NodePool;
 use super::room::{self, Failure};
 use super::site::{Opened, Part};
@@ -37,6 +38,7 @@ use crate::base::disk_probe::Purpose;
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
 use crate::plan::slots::holdings::HOLDINGS;
+use crate::safeguards::comparison::gaps::Gap;
 use crate::state::{Context, SharedState, StateKind, downcast};
 
 /// The states of a node are the databases of `A`.
@@ -354,19 +356,24 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
         let (state, (tell, has_view)) = (self.state.clone(), oneshot::channel());
+        let (comparisons, group) = (self.context.comparisons.clone(), self.group);
+        let unhashed =
+            self.ledger.as_ref().map(|ledger| rehash::missing_at(&ledger.position, ledger.sessions.plan()));
         // A view is used on the thread that has opened it.
         let hashing = LOOKS.run(false, move || {
             let opened = state.current().ok()?;
             let hashed = opened.database().view().and_then(|view| {
                 // The caller may have given up.
                 let _ = tell.send(());
-                view.hash()
+                let missing = unhashed.filter(|_| view.has_unhashed_tables());
+                Ok(view.hash()?.ok_or_else(|| missing.unwrap_or_else(|| Gap::NoHash.into())))
             });
-            let failed = |error: &StateError| {
-                let (group, error) = (opened.site.owner.group, state.read_failed(&opened, error));
+            let failed = |error: StateError| {
+                let error = state.read_failed(&opened, &error);
                 tracing::warn!(group, %error, "could not hash the state");
+                Err(Gap::Failed.into())
             };
-            hashed.inspect_err(failed).ok()?
+            comparisons.note_hash(group, hashed.unwrap_or_else(failed))
         });
         match select(hashing.boxed(), has_view).await {
             Either::Left((hash, _)) => ready(hash).boxed(),

@@ -33,6 +33,7 @@ use super::snapshots::{self, CheckContent, WriteContent};
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
 use crate::plan::slots::holdings::{Gate, HOLDINGS, NEEDS_TABLES, admit};
+use crate::safeguards::comparison::gaps::Gap;
 use crate::state::{Context, SharedState, StateKind};
 
 /// The whole content of a snapshot that is a checkpoint of a state on disk.
@@ -359,8 +360,9 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     }
 
     async fn begin_state_hash(&mut self) -> BoxFuture<'static, Option<u64>> {
-        let Some(hash) = self.of_node.as_ref().and_then(|(context, _)| context.settings.hash) else {
-            return ready(None).boxed();
+        let Some((context, group)) = &self.of_node else { return ready(None).boxed() };
+        let Some(hash) = context.settings.hash else {
+            return ready(context.comparisons.note_hash(*group, Err(Gap::NoHash.into()))).boxed();
         };
         let view = self.state.view().await;
         LOOKS.run(false, move || Some(hash(&view))).boxed()

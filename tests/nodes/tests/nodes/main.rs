@@ -10,6 +10,7 @@ mod group_backups;
 mod identity;
 mod lost_groups;
 mod lost_states;
+mod missing_hashes;
 mod moments;
 mod older_programs;
 mod on_disk;

@@ -1,0 +1,104 @@
+//! Tracks the replicas that should be compared but cannot be, so that the comparison is never silently off.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_adapters::PlanEdit;
+use serde::{Deserialize, Serialize};
+
+use super::Comparisons;
+use crate::base::sets::named;
+use crate::host::Host;
+
+/// Why a replica is not compared. Nodes send this to each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Gap {
+    /// Its tables have no hash, and the cluster version is too low for them to acquire one.
+    AwaitsVersion,
+    /// Its tables have no hash, and it is asking its group for one.
+    AwaitsRehash,
+    /// The application provides no hash.
+    NoHash,
+    /// The node cannot query its peers, and heartbeats carry no hashes.
+    CustomTransport,
+    /// Hashing returned an error. This also stands for any reason that only a newer release knows.
+    #[serde(other)]
+    Failed,
+}
+
+/// The gaps of one node, by group.
+pub(crate) type Gaps = BTreeMap<u64, Gap>;
+
+/// Why a state machine's last attempt produced no hash.
+#[derive(Clone)]
+pub(crate) struct MissingHash {
+    pub(crate) gap: Gap,
+    /// The edit that gives the group a hash, if there is one.
+    #[cfg_attr(not(feature = "sled"), expect(dead_code))]
+    pub(crate) remedy: Option<PlanEdit>,
+}
+
+impl From<Gap> for MissingHash {
+    fn from(gap: Gap) -> Self {
+        Self { gap, remedy: None }
+    }
+}
+
+impl Gap {
+    fn explanation(self) -> &'static str {
+        match self {
+            Self::AwaitsVersion => {
+                "the tables have no hash. Upgrade all nodes, then run `raftctl raise-version`"
+            }
+            Self::AwaitsRehash => "the tables have no hash yet. The replicas will compute one automatically",
+            Self::NoHash => {
+                "the application provides no hash. It must implement `hash`, or call `state_hash` for a state \
+                 in memory"
+            }
+            Self::CustomTransport => "a custom transport needs the setting `state_hash_every`",
+            Self::Failed => "hashing the state failed. See the nodes' logs",
+        }
+    }
+}
+
+impl Comparisons {
+    /// Records the outcome of hashing the state of `group`, and returns the hash.
+    pub(crate) fn note_hash(&self, group: u64, hash: Result<u64, MissingHash>) -> Option<u64> {
+        let mut missing = self.missing_hashes.lock();
+        missing.remove(&group);
+        hash.map_err(|cause| missing.insert(group, cause)).ok()
+    }
+
+    /// Leaves out groups that have nothing to compare, such as those with one member.
+    pub(crate) fn missing_hashes(&self) -> BTreeMap<u64, MissingHash> {
+        let mut missing = self.missing_hashes.lock().clone();
+        let replicas = self.replicas.lock();
+        missing.retain(|group, _| replicas.contains_key(group));
+        missing
+    }
+}
+
+/// Returns the gaps of this node's replicas.
+pub(crate) fn gaps(host: &Host) -> Gaps {
+    let comparisons = Comparisons::on(host);
+    let mut gaps: Gaps =
+        comparisons.missing_hashes().into_iter().map(|(group, missing)| (group, missing.gap)).collect();
+    if host.config.state_hash_every.is_none() {
+        let replicas = comparisons.replicas.lock();
+        let isolated = replicas.iter().filter(|(_, compared)| !compared.asks_peers);
+        gaps.extend(isolated.map(|(group, _)| (*group, Gap::CustomTransport)));
+    }
+    gaps
+}
+
+/// Returns one message for each kind of gap that these nodes report.
+pub(crate) fn describe<'a>(nodes: impl IntoIterator<Item = &'a Gaps>) -> Vec<String> {
+    let mut groups: BTreeMap<Gap, BTreeSet<u64>> = BTreeMap::new();
+    for (group, gap) in nodes.into_iter().flatten() {
+        groups.entry(*gap).or_default().insert(*group);
+    }
+    let message = |(gap, groups): (Gap, BTreeSet<u64>)| {
+        format!("a diverged replica of {} would go unnoticed: {}", named("group", &groups), gap.explanation())
+    };
+    groups.into_iter().map(message).collect()
+}
