@@ -111,6 +111,7 @@ impl Store {
 
     /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store after an error.
     /// The tables have no [hash](View::hash_of_writes) afterwards, unless `work` [imports](Writer::import) one.
+    /// A cluster that starts from such tables computes a hash from their rows.
     ///
     /// # Errors
     /// Like [`write`](Self::write).

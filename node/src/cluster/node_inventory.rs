@@ -15,6 +15,7 @@ use crate::host::role::ReplicaRole;
 use crate::peers::forward::Forwarder;
 use crate::peers::whois::Found;
 use crate::safeguards::comparison::advice::{Differences, differences};
+use crate::safeguards::comparison::gaps::{Gaps, gaps};
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::room::Capacity;
 use crate::safeguards::room::shortages::{self, Shortages};
@@ -42,6 +43,9 @@ pub(crate) struct NodeInventory {
     /// The groups in which its state differs from another.
     #[serde(default)]
     pub(crate) differences: Differences,
+    /// The groups in which its state cannot be compared.
+    #[serde(default, skip_serializing_if = "Gaps::is_empty")]
+    pub(crate) uncompared: Gaps,
     #[serde(default)]
     pub(crate) shortages: Shortages,
     /// Whether its replicas have [`received_bytes`](HeldReplica::received_bytes). Those of release 0.3.0 do not.
@@ -278,6 +282,7 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         groups,
         lost_leaders: Dials::on(&node.host).lock().faults(),
         differences: differences(node),
+        uncompared: gaps(&node.host),
         shortages: shortages::of(node),
         tells_transfers: true,
         has_keys: plan.is_some_and(|plan| plan.has_keys()),

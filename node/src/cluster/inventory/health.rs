@@ -15,6 +15,7 @@ use crate::cluster::{inventory, placement};
 use crate::host::quarantine::advice_for_groups;
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
+use crate::safeguards::comparison::gaps;
 
 /// The health of a cluster's groups, as reported by the members that respond. Group 0 is only included where
 /// a field says so.
@@ -51,6 +52,10 @@ pub struct GroupsHealth {
     /// majority, with advice on what to do. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub differing: Vec<String>,
+    /// Messages about groups whose replicas should be compared but cannot be, with advice on what to do. They
+    /// do not affect the verdict, and are not [faults](Self::faults). Includes group 0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub uncompared: Vec<String>,
     /// Messages about nodes whose disk is full or has failed, and about states that have reached their size
     /// limit, with advice on what to do. Includes group 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -197,8 +202,9 @@ impl GroupsHealth {
             ""
         };
         let states = if self.differing.is_empty() { "" } else { "; replicas have diverged" };
+        let gaps = if self.uncompared.is_empty() { "" } else { "; some replicas are not being compared" };
         let summary = format!(
-            "the cluster is {verdict}: {summary}{faults}{states}{}{}",
+            "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}",
             self.of_refusals(),
             self.of_silent_nodes()
         );
@@ -262,6 +268,7 @@ impl Inventory {
             differing: advice(
                 self.answers.iter().map(|(id, node_inventory)| (*id, &node_inventory.differences)),
             ),
+            uncompared: gaps::describe(self.answers.values().map(|answer| &answer.uncompared)),
             refusing: self
                 .answers
                 .iter()

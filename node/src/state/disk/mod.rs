@@ -10,6 +10,7 @@
 //! - `checkpoint` is what stands in the store in the place of a snapshot.
 //! - `reader` answers queries, `sharing` lets them share a view, and `held` keeps one between them.
 //!   `slots` reads the rows that are listed or moved.
+//! - `rehash` gives a hash to tables that have none.
 //! - `offline` reads the state of a node that does not run.
 
 pub(crate) mod app;
@@ -26,6 +27,7 @@ pub(crate) mod offline;
 pub(crate) mod outgoing;
 pub(crate) mod reader;
 pub(crate) mod records;
+pub(crate) mod rehash;
 pub(crate) mod reporter;
 mod room;
 mod sharing;
