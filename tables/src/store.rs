@@ -111,7 +111,8 @@ impl Store {
 
     /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store after an error.
     /// The tables have no [hash](View::hash_of_writes) afterwards, unless `work` [imports](Writer::import) one.
-    /// A cluster that starts from such tables computes a hash from their rows.
+    /// A cluster that starts from such tables computes a hash from their rows, if its application uses
+    /// that hash and the default snapshot format.
     ///
     /// # Errors
     /// Like [`write`](Self::write).

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::budget::Budget;
 use crate::error::Error;
 use crate::file::Base;
 use crate::layer::Layer;
@@ -85,6 +86,14 @@ impl View {
     pub fn hash_of_writes(&self) -> Option<u64> {
         self.refuse_in_batch("hash_of_writes");
         self.0.hash
+    }
+
+    /// Returns a view without rows that has the given hash, to find out what an application does with the hash.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn empty_with_hash(&self, hash: u64) -> Self {
+        let (active, base) = (Layer::new(Arc::new(Budget::new(0))), Arc::new(self.0.base.without_rows()));
+        Self(Arc::new(Layers { active, frozen: None, base, hash: Some(hash) }), Origin::Store, None)
     }
 
     /// How large the store is.

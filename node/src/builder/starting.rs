@@ -256,7 +256,9 @@ impl Starting {
         if let Some(pause) = self.settings.pause_between_comparisons() {
             start_comparing(&node, pause, network.is_http);
             #[cfg(feature = "sled")]
-            crate::state::disk::rehash::start_requesting(&node, pause);
+            if network.is_http {
+                crate::state::disk::rehash::start_requesting(&node, pause);
+            }
         }
         start_planning(&node);
         node

@@ -83,8 +83,9 @@ pub trait TableApp: Protocol + Sized {
     /// Returns a hash of the state. See [`DiskApp::hash`](crate::DiskApp::hash). The default is the
     /// [hash of all writes](View::hash_of_writes), which needs no reads.
     ///
-    /// A [`migration`](Self::migration) or a custom [`restore`](Self::restore) loses that hash. To get a new one, all
-    /// replicas of the group then read all their rows, and writes wait meanwhile. Override this method to avoid that.
+    /// A custom [`snapshot`](Self::snapshot) format does not carry that hash, so override this method too. A
+    /// [`migration`](Self::migration) also loses it. With the default format, the replicas hash their rows once every
+    /// member has migrated, so they must all have the same rows. Writes and linearizable reads wait meanwhile.
     ///
     /// # Errors
     /// Return an error if a read fails.

@@ -18,6 +18,7 @@ use crate::state::disk::app::{DiskApp, Opening};
 use crate::state::disk::batch::Batch;
 use crate::state::disk::error::StateError;
 use crate::state::disk::records::{RECORDS, key_of_row};
+use crate::state::disk::rehash;
 use crate::state::disk::reporter::StateReporter;
 use crate::state::disk::slots::holdings_in;
 
@@ -115,7 +116,7 @@ impl<A: TableApp> Store<A> {
             tables.command(version, slots, |tables| self.app.apply(tables, log_id, command)).transpose()
         };
         // At a cut this is the only member, so it needs no log entry to agree with the others on a hash.
-        let needs_hash = batch.history_cut().is_some() && self.lacks_hash();
+        let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
         let (mut shown, has_holdings) = self.tables.write(|tables| {
             batch.history_cut().map_or(Ok(()), |cut| self.app.pass_cut(tables, cut))?;
             if needs_hash {
@@ -134,12 +135,6 @@ impl<A: TableApp> Store<A> {
         })?;
         shown.served.take_if(|_| has_holdings);
         self.publish(&mut shown.is_published)
-    }
-
-    /// Whether neither the tables nor the application have a hash.
-    fn lacks_hash(&self) -> bool {
-        let view = self.tables.view();
-        view.hash_of_writes().is_none() && matches!(A::hash(&view), Ok(None))
     }
 
     /// Shows the tables to the application, if they are in service.
@@ -246,6 +241,10 @@ impl<A: TableApp> DiskApp for Store<A> {
 
     fn hash(view: &View) -> Result<Option<u64>, StateError> {
         checked(&view.limited_to(None), A::hash)
+    }
+
+    fn needs_rehash(view: &View) -> bool {
+        rehash::would_help(&view.limited_to(None), A::hash, A::snapshot)
     }
 
     fn verify(&self) -> Result<(), StateError> {

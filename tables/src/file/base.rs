@@ -77,6 +77,10 @@ impl Database {
 }
 
 impl Base {
+    pub(crate) fn without_rows(&self) -> Self {
+        Self { tables: Vec::new(), hash: None, sizes: Sizes::default(), database: self.database.clone() }
+    }
+
     pub(crate) fn database(&self) -> &Arc<Database> {
         &self.database
     }

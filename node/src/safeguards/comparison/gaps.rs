@@ -21,6 +21,8 @@ pub(crate) enum Gap {
     NoHash,
     /// The node cannot query its peers, and heartbeats carry no hashes.
     CustomTransport,
+    /// The state machine returns no hash and gives no reason: it is a custom one, or hashing panics.
+    Unexplained,
     /// Hashing returned an error. This also stands for any reason that only a newer release knows.
     #[serde(other)]
     Failed,
@@ -50,12 +52,19 @@ impl Gap {
             Self::AwaitsVersion => {
                 "the tables have no hash. Upgrade all nodes, then run `raftctl raise-version`"
             }
-            Self::AwaitsRehash => "the tables have no hash yet. The replicas will compute one automatically",
+            Self::AwaitsRehash => {
+                "the tables have no hash yet. The replicas compute one automatically once all members answer \
+                 over HTTP and use the default `TableApp::hash`"
+            }
             Self::NoHash => {
                 "the application provides no hash. It must implement `hash`, or call `state_hash` for a state \
                  in memory"
             }
             Self::CustomTransport => "a custom transport needs the setting `state_hash_every`",
+            Self::Unexplained => {
+                "the state machine returned no hash. Look for a panic in the nodes' logs. A custom state machine \
+                 must implement `state_hash`"
+            }
             Self::Failed => "hashing the state failed. See the nodes' logs",
         }
     }
@@ -83,8 +92,12 @@ pub(crate) fn gaps(host: &Host) -> Gaps {
     let comparisons = Comparisons::on(host);
     let mut gaps: Gaps =
         comparisons.missing_hashes().into_iter().map(|(group, missing)| (group, missing.gap)).collect();
+    let replicas = comparisons.replicas.lock();
+    // One empty round proves nothing: a lost state may have been replaced just after it was asked.
+    for (group, _) in replicas.iter().filter(|(_, compared)| compared.empty_rounds > 1) {
+        gaps.entry(*group).or_insert(Gap::Unexplained);
+    }
     if host.config.state_hash_every.is_none() {
-        let replicas = comparisons.replicas.lock();
         let isolated = replicas.iter().filter(|(_, compared)| !compared.asks_peers);
         gaps.extend(isolated.map(|(group, _)| (*group, Gap::CustomTransport)));
     }

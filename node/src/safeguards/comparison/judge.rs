@@ -91,6 +91,13 @@ impl<'a> Witnesses<'a> {
             .map(|(id, _)| self.replica(*id))
     }
 
+    /// Whether every member other than `me`, including learners, has said that it uses the hash of its tables.
+    #[cfg(feature = "sled")]
+    pub(super) fn all_use_table_hashes(&self, me: u64) -> bool {
+        let confirms = |id: u64| id == me || self.told.get(&id).is_some_and(|told| told.uses_table_hash);
+        self.membership.nodes().iter().all(|(id, _)| confirms(*id))
+    }
+
     fn replica(&self, node_id: u64) -> Replica<u64> {
         Replica { node_id, store_id: self.told[&node_id].store_id }
     }
@@ -112,7 +119,12 @@ mod tests {
 
     fn answers(told: &[(u64, &[(u64, u64)])]) -> BTreeMap<String, Told> {
         let answer = |&(id, pairs): &(u64, &[(u64, u64)])| {
-            let told = ToldReplica { store_id: replica(id).store_id, hashes: hashes(pairs), agrees_at: None };
+            let told = ToldReplica {
+                store_id: replica(id).store_id,
+                hashes: hashes(pairs),
+                agrees_at: None,
+                uses_table_hash: true,
+            };
             (id.to_string(), Told { app_version: 0, groups: BTreeMap::from([(7, told)]) })
         };
         told.iter().map(answer).collect()
@@ -167,6 +179,22 @@ mod tests {
             two.values_mut().for_each(spoil);
             assert_eq!(found(THREE, &[(8, 0)], &two), None);
         }
+    }
+
+    #[cfg(feature = "sled")]
+    #[test]
+    fn a_rehash_waits_for_members_that_are_silent_or_have_another_kind_of_hash() {
+        let membership = Membership::new_initial(
+            (1..=3).map(|id| (id, replica(id).store_id, BasicNode::new(id.to_string()))),
+        );
+        let is_ready = |answers: &BTreeMap<String, Told>| {
+            Witnesses::of(7, &membership, 0, answers).all_use_table_hashes(1)
+        };
+        let mut two = answers(&[(2, &[]), (3, &[(8, 1)])]);
+        assert!(is_ready(&two));
+        two.get_mut("3").unwrap().groups.get_mut(&7).unwrap().uses_table_hash = false;
+        assert!(!is_ready(&two));
+        assert!(!is_ready(&answers(&[(2, &[])])));
     }
 
     #[test]

@@ -15,6 +15,7 @@ pub(crate) mod round;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft_engine::{StateHash, StoreId};
@@ -64,6 +65,8 @@ pub(crate) struct Comparisons {
     replicas: Mutex<BTreeMap<u64, Compared>>,
     /// The groups whose state machines last returned no hash.
     missing_hashes: Mutex<BTreeMap<u64, MissingHash>>,
+    /// Whether the application's hash is that of the library's tables. False until it has been asked for a hash.
+    pub(crate) uses_table_hash: AtomicBool,
     pub(crate) fences: Fences,
 }
 
@@ -76,6 +79,8 @@ struct Compared {
     is_confirmed: bool,
     /// False with a custom transport.
     asks_peers: bool,
+    /// The number of consecutive rounds in which an intact state had no hashes.
+    empty_rounds: u8,
 }
 
 /// A node's answer at [`HASHES_PATH`].
@@ -92,6 +97,9 @@ struct ToldReplica {
     hashes: Vec<StateHash>,
     /// The index at which it has last found that its state is that of the majority, unless it has found otherwise since.
     agrees_at: Option<u64>,
+    /// Whether a rehash of the tables determines its hash. Release 0.4.0 does not send this.
+    #[serde(default)]
+    uses_table_hash: bool,
 }
 
 impl Comparisons {
@@ -101,6 +109,7 @@ impl Comparisons {
 
     /// A replica that differs tells nothing. So it is in no majority that could fence another one.
     pub(crate) fn tell(&self, groups: &[u64], app_version: u16) -> Told {
+        let uses_table_hash = self.uses_table_hash.load(Ordering::Relaxed);
         let replicas = self.replicas.lock();
         let told = |group: &u64| {
             let Compared { store_id, hashes, finding, .. } = replicas.get(group)?;
@@ -109,7 +118,10 @@ impl Comparisons {
                 Some(Finding::Agrees { index }) => Some(*index),
                 Some(Finding::Disputed { .. }) | None => None,
             };
-            Some((*group, ToldReplica { store_id: *store_id, hashes: hashes.clone(), agrees_at }))
+            Some((
+                *group,
+                ToldReplica { store_id: *store_id, hashes: hashes.clone(), agrees_at, uses_table_hash },
+            ))
         };
         Told { app_version, groups: groups.iter().filter_map(told).collect() }
     }

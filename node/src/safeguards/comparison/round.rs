@@ -106,9 +106,32 @@ async fn hash_if_open(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>, asks_p
         return None;
     }
     let (hashes, membership) = node.host.env.timeout(HASHED_WITHIN, raft.hash_state()).await.ok()??;
-    let new = Compared { store_id, hashes: Vec::new(), finding: None, is_confirmed: false, asks_peers };
-    comparisons.replicas.lock().entry(group).or_insert(new).hashes.clone_from(&hashes);
+    let new = Compared {
+        store_id,
+        hashes: Vec::new(),
+        finding: None,
+        is_confirmed: false,
+        asks_peers,
+        empty_rounds: 0,
+    };
+    // The core hashes any state that has applied an entry, unless that state is lost.
+    let is_empty = hashes.is_empty() && raft.state_loss().is_none();
+    let mut replicas = comparisons.replicas.lock();
+    let compared = replicas.entry(group).or_insert(new);
+    compared.hashes.clone_from(&hashes);
+    compared.empty_rounds = if is_empty { compared.empty_rounds.saturating_add(1) } else { 0 };
+    drop(replicas);
     (!hashes.is_empty()).then_some(Open { group, raft, hashes, membership })
+}
+
+/// Asks the other members of `group`, and returns whether they all use the hash of their tables.
+#[cfg(feature = "sled")]
+pub(crate) async fn all_use_table_hashes(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>) -> bool {
+    let (me, membership) = (raft.replica().node_id, StoredMembership::clone(&raft.metrics().membership));
+    let open = Open { group, raft, hashes: Vec::new(), membership };
+    let answers = ask_for_hashes(node, std::slice::from_ref(&open)).await;
+    let app_version = AppVersion::on(&node.host).known();
+    Witnesses::of(group, &open.membership.membership, app_version, &answers).all_use_table_hashes(me)
 }
 
 /// Returns the answers by address.

@@ -167,6 +167,13 @@ pub trait DiskApp: Protocol + Sized {
     #[allow(clippy::type_complexity)]
     const TABLES: Option<fn(&Self::View) -> &openraft_tables::View> = None;
 
+    /// Whether the state has no hash, but would have one if the library's tables hashed their rows.
+    #[doc(hidden)]
+    fn needs_rehash(view: &Self::View) -> bool {
+        let _ = view;
+        false
+    }
+
     /// Whether the files are opened through `adapters::system::fs`, which a simulation replaces.
     #[doc(hidden)]
     const USES_SIMULATED_FILES: bool = false;

@@ -36,8 +36,9 @@ pub(crate) trait View {
     fn snapshot(&self, out: &mut dyn Write) -> Result<(), StateError>;
     fn size(&self) -> Result<Option<u64>, StateError>;
     fn hash(&self) -> Result<Option<u64>, StateError>;
-    /// Whether the state is in the library's tables, and those have no hash.
-    fn has_unhashed_tables(&self) -> bool;
+    fn needs_rehash(&self) -> bool;
+    /// Whether the state is in the library's tables, and `hash` is their hash of writes.
+    fn is_table_hash(&self, hash: Option<u64>) -> bool;
 }
 
 struct ViewOf<A: DiskApp>(A::View);
@@ -93,8 +94,12 @@ impl<A: DiskApp> View for ViewOf<A> {
         A::hash(&self.0)
     }
 
-    fn has_unhashed_tables(&self) -> bool {
-        A::TABLES.is_some_and(|tables| tables(&self.0).hash_of_writes().is_none())
+    fn needs_rehash(&self) -> bool {
+        A::needs_rehash(&self.0)
+    }
+
+    fn is_table_hash(&self, hash: Option<u64>) -> bool {
+        A::TABLES.is_some_and(|tables| tables(&self.0).hash_of_writes() == hash)
     }
 }
 

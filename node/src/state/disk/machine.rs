@@ -5,6 +5,7 @@
 
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -365,8 +366,10 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
             let hashed = opened.database().view().and_then(|view| {
                 // The caller may have given up.
                 let _ = tell.send(());
-                let missing = unhashed.filter(|_| view.has_unhashed_tables());
-                Ok(view.hash()?.ok_or_else(|| missing.unwrap_or_else(|| Gap::NoHash.into())))
+                let hash = view.hash()?;
+                comparisons.uses_table_hash.store(view.is_table_hash(hash), Ordering::Relaxed);
+                let missing = unhashed.filter(|_| hash.is_none() && view.needs_rehash());
+                Ok(hash.ok_or_else(|| missing.unwrap_or_else(|| Gap::NoHash.into())))
             });
             let failed = |error: StateError| {
                 let error = state.read_failed(&opened, &error);

@@ -165,7 +165,8 @@ async fn replicas_agree_after_one_loses_its_hash_and_another_crashes_during_the_
         site.cluster.crash(3);
         site.write(name).await;
         site.cluster.restart(3).await.unwrap();
-        sleep(SECOND).await;
+        // Long enough for node 3 to confirm that it can rehash.
+        sleep(3 * SECOND).await;
     }
     assert_eq!(site.repairs().await, [0, 0, 0]);
     let hash = site.restart_with(1, keep).await;
@@ -173,6 +174,31 @@ async fn replicas_agree_after_one_loses_its_hash_and_another_crashes_during_the_
     for id in [2, 3] {
         assert_eq!(site.restart_with(id, keep).await, hash);
     }
+
+    // A group reads its rows only once.
+    site.restart_with(2, drop_hash).await;
+    assert_reported(&site.cluster, 1, "provides no hash").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rehash_waits_until_every_member_has_confirmed_that_it_can_take_part() {
+    let site = Site::start(3, ClusterVersion::NEWEST, None).await;
+    site.write(1).await;
+    site.cluster.shutdown(3).await;
+    assert_eq!(site.restart_with(2, drop_hash).await, [None]);
+    sleep(20 * SECOND).await;
+    assert_eq!(gauge(&site.cluster, 2, "raft_states_uncompared"), 1);
+
+    site.cluster.restart(3).await.unwrap();
+    assert_eq!(site.repairs().await, [0, 0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hash_that_panics_is_reported() {
+    let cluster = Cluster::start_with(3, 1, |_, node| {
+        node.state_hash(|_| panic!("this hash is broken")).compare_states_every(SECOND)
+    });
+    assert_reported(&cluster.await, 1, "returned no hash").await;
 }
 
 #[tokio::test(start_paused = true)]
