@@ -15,6 +15,14 @@ pub struct LeaderId<NID> {
     pub node_id: NID,
 }
 
+impl<NID: PartialEq> LeaderId<NID> {
+    /// Whether one log can have an entry of this leader before an entry of `later`. Two leaders of one term belong
+    /// to different histories, whatever the order of their node ids.
+    pub(crate) fn may_precede(&self, later: &Self) -> bool {
+        self.term < later.term || self == later
+    }
+}
+
 /// The index of an entry, and the leader that proposed it. Log ids are ordered by leader id, then by index.
 /// In this order, a voter compares the candidate's log with its own (paper, 5.4.1).
 ///

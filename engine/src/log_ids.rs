@@ -61,7 +61,9 @@ impl<NID: NodeId> LogIds<NID> {
 
     /// Whether `log_id` can be an entry before the last purged one: leader ids do not decrease along a log.
     pub(crate) fn may_have_purged(&self, log_id: &LogId<NID>) -> bool {
-        self.purged.is_some_and(|purged| log_id.index < purged.index && log_id.leader_id <= purged.leader_id)
+        self.purged.is_some_and(|purged| {
+            log_id.index < purged.index && log_id.leader_id.may_precede(&purged.leader_id)
+        })
     }
 
     /// Of a leader's `count` entries from `first` on, how many this log has, counted from the first without a

@@ -14,7 +14,8 @@ use crate::LeaderId;
 /// The order is partial (paper, 5.2: a voter grants one node per term). A higher term is greater. Within one
 /// term, a committed vote is greater than every uncommitted one, and uncommitted votes for different nodes
 /// are incomparable. Two committed votes of one term for different nodes would mean two leaders. They are
-/// incomparable too: the engine refuses a leader whose vote is incomparable to its own.
+/// incomparable too: the engine refuses a leader whose vote is incomparable to its own, and reports
+/// [`Misfit::Contradicted`](crate::Misfit::Contradicted).
 ///
 /// The default value has term 0 and is not committed. It means "has never voted", and is less than every vote
 /// of an election.
@@ -119,8 +120,8 @@ impl<NID> SavedVote<NID> {
         self.promise_cap == ROLLED_BACK
     }
 
-    /// The vote that the engine saves when a leader has other entries in the place of committed ones. The
-    /// replica is then quarantined and keeps its log, also after a restart: see
+    /// The vote that the engine saves when a leader has other entries in the place of committed ones, or is the
+    /// second leader of its term. The replica is then quarantined and keeps its log, also after a restart: see
     /// [`Misfit::Contradicted`](crate::Misfit::Contradicted).
     pub fn contradicted(known: Vote<NID>) -> Self {
         Self { vote: known, promise_cap: CONTRADICTED }

@@ -162,6 +162,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 self.become_follower(now);
                 self.save_vote(vote);
             }
+            // Both votes are committed, in one term, for different nodes.
+            None => {
+                self.note_second_leader(now);
+                return false;
+            }
             _ => return false,
         }
         self.timing.heard = Some(now);

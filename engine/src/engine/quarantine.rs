@@ -29,8 +29,8 @@ pub enum Misfit {
     /// replaced.
     OtherStore,
     /// The logs have diverged: a leader has other entries in the place of those that this node knows to be
-    /// committed. This node may be the one with the true log: do not replace it before its directory was
-    /// compared with the others.
+    /// committed, or was elected in a term that already had another leader. This node may be the one with the
+    /// true log: do not replace it before its directory was compared with the others.
     #[doc(alias("diverged", "split brain"))]
     Contradicted,
 }
@@ -65,12 +65,34 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has
-    /// another one there. The reason is saved with the vote: after a restart, the node could otherwise help
-    /// to elect a leader that lacks the entry too.
+    /// another one there.
     pub(super) fn disagree_at(&mut self, now: Timestamp, index: u64) {
         let contradicted = index < self.state.committed.next_index();
+        self.quarantine_durably(now, if contradicted { vote::CONTRADICTED } else { vote::ROLLED_BACK });
+    }
+
+    /// Called when a leader sends a message in a term that this node knows another node to have won. No delay,
+    /// crash or reordering can cause that (paper, 5.2): a voter has forgotten its vote. The first leader may have
+    /// acknowledged any entry of this log, whether or not this node knows it to be committed, so the log is kept.
+    ///
+    /// A node whose own leader is still active only refuses the message. Otherwise one late message from the
+    /// leader that has lost its quorum could stop the majority. That leader steps down, and then it and its
+    /// followers raise the alarm.
+    pub(super) fn note_second_leader(&mut self, now: Timestamp) {
+        // A quiescent leader's next heartbeat shows whether it still has a quorum.
+        self.wake(now);
+        let is_quiescent = self.state.rests && now < self.timing.quiescent_until;
+        let is_led = is_quiescent || self.is_bound(now, None);
+        if !is_led && self.is_initialized() {
+            self.quarantine_durably(now, vote::CONTRADICTED);
+        }
+    }
+
+    /// Saves the reason for the quarantine with the vote. After a restart, the node could otherwise help to elect
+    /// a leader that lacks committed entries.
+    fn quarantine_durably(&mut self, now: Timestamp, reason: Duration) {
         self.quarantine(now);
-        self.state.promise_cap = if contradicted { vote::CONTRADICTED } else { vote::ROLLED_BACK };
+        self.state.promise_cap = reason;
         let io = self.state.lane.submit(self.state.log.last().next_index());
         self.push(Command::SaveVote { io, vote: self.state.vote, promise_cap: self.state.promise_cap });
     }

@@ -280,7 +280,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     fn is_of_another_history(&self, last: &LogId<NID>) -> bool {
         self.state.committed.is_some_and(|committed| match last.index <= committed.index {
             true => !self.matches(last),
-            false => !precedes(&committed, last),
+            false => !committed.leader_id.may_precede(&last.leader_id),
         })
     }
 

@@ -42,7 +42,10 @@ impl Quarantine {
                 "the leader knows it with a different data directory: this one belongs to an earlier \
                  cluster, or was replaced"
             }
-            Self::Contradicted => "a leader's log conflicts with entries that this node knows are committed",
+            Self::Contradicted => {
+                "a leader's log conflicts with entries that this node knows are committed, or two leaders \
+                 were elected in one term. Restoring another node from a volume snapshot can cause this"
+            }
         };
         let remedy = match self {
             Self::Contradicted => {

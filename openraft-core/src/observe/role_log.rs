@@ -29,8 +29,9 @@ impl RoleLog<'_> {
         match misfit {
             Some(why @ Misfit::Contradicted) => tracing::error!(
                 %id, ?why, group,
-                "this replica is quarantined: the leader contradicts entries that are committed here. Keep \
-                 this directory: it may have the only copy of acknowledged writes"
+                "this replica is quarantined: the leader contradicts entries that are committed here, or is the \
+                 second leader of its term. Keep this directory: it may have the only copy of acknowledged \
+                 writes"
             ),
             Some(why) => tracing::error!(
                 %id, ?why, group,

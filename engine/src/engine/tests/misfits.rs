@@ -1,9 +1,9 @@
 //! Tests of nodes whose directory is not the one that the cluster counts on.
 
-use super::bench::{Bench, Entry, at, config, entries, found, origin};
+use super::bench::{Bench, Entry, at, config, entries, found, origin, replica, title};
 use crate::{
-    AppendHeader, AppendResult, Command, HeartbeatRequest, Misfit, RestartState, ServerState, SnapshotHeader,
-    SnapshotMeta, StoreId,
+    AppendHeader, AppendResult, Command, HeartbeatRequest, LogId, Misfit, RestartState, ServerState,
+    SnapshotHeader, SnapshotMeta, StoreId, Vote,
 };
 
 /// Checks that the node grants no vote, acknowledges nothing and never campaigns.
@@ -96,6 +96,110 @@ fn a_node_whose_committed_entries_are_others_than_the_leaders_takes_no_part() {
     }
 }
 
+/// Node 3 sends a heartbeat as the leader of `term`. Returns whether it is accepted.
+pub(super) fn accepts_node_3(node: &mut Bench, term: u64) -> bool {
+    let (vote, to) = (Vote::new_committed(term, 3), node.engine.config.replica.store_id);
+    let request = HeartbeatRequest { from: replica(3), to, vote, ..HeartbeatRequest::default() };
+    let token = node.token();
+    node.engine.handle_heartbeat(node.now, token, request);
+    node.flush_all();
+    node.heartbeat_answer(token).unwrap().accepted
+}
+
+/// Node 1 after a restart with this vote. It does not know that any of its entries is committed.
+fn with_vote(vote: Vote<u64>) -> Bench {
+    Bench::with(config(1), RestartState { vote, ..found(&[1, 2, 3], &[2, 2, 2]) })
+}
+
+#[test]
+fn every_message_of_a_second_leader_of_the_term_quarantines_the_first_leader_and_its_followers() {
+    for (message, first) in (0..4).flat_map(|message| [(message, title(11)), (message, title(12))]) {
+        let mut node = with_vote(first);
+        let (from, to, vote) = (replica(3), replica(1).store_id, Vote::new_committed(first.term, 3));
+        let header = AppendHeader { from, to, vote, prev_log_id: Some(origin()), ..AppendHeader::default() };
+        let last = LogId::new(first.term, 3, 1);
+        let (membership, snapshot_id) = (node.engine.membership().clone(), "s".to_owned());
+        let meta = SnapshotMeta { last_log_id: Some(last), membership, snapshot_id };
+        let snapshot = SnapshotHeader { from, to, admitted: None, vote, position: 0, meta };
+        let token = node.token();
+        match message {
+            0 => assert!(!accepts_node_3(&mut node, first.term)),
+            1 => _ = node.append_of(header, &[Entry { log_id: last, membership: None, value: 0 }]),
+            2 => node.engine.handle_append_refused_busy(node.now, token, header),
+            _ => node.engine.handle_install_snapshot(node.now, token, snapshot),
+        }
+        node.flush_all();
+        assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted), "message {message} under {first}");
+        let mut restarted = restarted(&node);
+        for node in [&mut node, &mut restarted] {
+            takes_no_part(node);
+            assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted));
+            assert_eq!((node.engine.vote(), node.engine.last_log_id()), (first, Some(at(2, 3))));
+        }
+    }
+}
+
+#[test]
+fn no_leader_that_a_correct_cluster_can_have_is_taken_for_a_second_one() {
+    for (own, term, is_followed) in [
+        (Vote::new(12, 1), 12, true),
+        (Vote::new(12, 2), 12, true),
+        (Vote::new_committed(12, 3), 12, true),
+        (title(12), 13, true),
+        (title(12), 3, false),
+        (Vote::new(13, 1), 12, false),
+    ] {
+        let mut node = with_vote(own);
+        assert_eq!((accepts_node_3(&mut node, term), node.engine.misfit()), (is_followed, None), "{own}");
+    }
+}
+
+#[test]
+fn the_leader_of_another_cluster_is_not_a_second_leader_of_the_term() {
+    let vote = Vote::new_committed(12, 3);
+    let ours = HeartbeatRequest { from: replica(3), to: replica(1).store_id, vote, ..Default::default() };
+    let from = crate::Replica { store_id: StoreId(99), ..ours.from };
+    for request in [HeartbeatRequest { to: StoreId(99), ..ours }, HeartbeatRequest { from, ..ours }] {
+        let mut node = with_vote(title(12));
+        let token = node.token();
+        node.engine.handle_heartbeat(node.now, token, request);
+        node.heartbeat(12, None);
+        assert_eq!(node.engine.misfit(), None);
+    }
+}
+
+#[test]
+fn a_second_leader_is_only_refused_while_the_first_is_active() {
+    let (mut leader, mut follower) = (Bench::node(1, &[1, 2, 3], &[]), Bench::node(1, &[1, 2, 3], &[]));
+    leader.lead(&[2]);
+    follower.heartbeat(12, None);
+    for mut node in [leader, follower] {
+        let term = node.engine.vote().term;
+        assert_eq!((accepts_node_3(&mut node, term), node.engine.misfit()), (false, None));
+        node.advance(node.engine.config.election_timeout_min);
+        assert_eq!(
+            (accepts_node_3(&mut node, term), node.engine.misfit()),
+            (false, Some(Misfit::Contradicted))
+        );
+        assert!(!node.engine.is_leader());
+    }
+}
+
+#[test]
+fn a_later_leader_cannot_pass_off_the_entries_of_a_second_leader_as_this_nodes_history() {
+    // This node's entries are of node 2. The order of log ids alone would allow both of these.
+    let (before, after) = (LogId::new(2, 1, 2), LogId::new(2, 3, 9));
+    for is_snapshot in [false, true] {
+        let mut node = with_committed_entries(true);
+        let membership = node.engine.membership().clone();
+        match is_snapshot {
+            false => node.append(12, Some(before), &[], Some(before)),
+            true => node.snapshot(12, after, membership),
+        };
+        assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted), "snapshot: {is_snapshot}");
+    }
+}
+
 #[test]
 fn a_leader_whose_store_is_set_back_steps_down() {
     let mut node = Bench::node(1, &[1, 2, 3], &[]);
@@ -130,12 +234,8 @@ fn a_leader_from_before_this_nodes_snapshot_contradicts_nothing() {
 #[test]
 fn a_node_on_a_store_that_the_leader_does_not_know_reports_it_until_a_leader_addresses_its_own_store() {
     let mut node = Bench::node(1, &[1, 2, 3], &[2, 2]);
-    let header = AppendHeader {
-        from: super::bench::replica(2),
-        to: StoreId(99),
-        vote: super::bench::title(12),
-        ..AppendHeader::default()
-    };
+    let header =
+        AppendHeader { from: replica(2), to: StoreId(99), vote: title(12), ..AppendHeader::default() };
     let snapshot = SnapshotHeader {
         from: header.from,
         to: header.to,
@@ -172,7 +272,7 @@ fn a_node_on_a_store_that_the_leader_does_not_know_reports_it_until_a_leader_add
 fn the_leader_of_a_twin_does_not_make_a_leader_report_another_store_also_after_it_has_stepped_down() {
     for is_before_the_election in [false, true] {
         let mut node = Bench::node(1, &[1, 2, 3], &[2, 2]);
-        let (from, vote) = (super::bench::replica(2), super::bench::title(12));
+        let (from, vote) = (replica(2), title(12));
         let heartbeat = HeartbeatRequest { from, to: StoreId(99), vote, ..HeartbeatRequest::default() };
         for hears_twin in [is_before_the_election, !is_before_the_election] {
             if hears_twin {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::bench::{Bench, at, config, found, replica, title};
+use super::misfits::accepts_node_3;
 use crate::{
     Command, EngineConfig, HeartbeatRequest, LogId, Promised, ServerState, Timestamp, Vote, VoteRequest,
 };
@@ -314,4 +315,29 @@ fn a_leader_that_rests_early_ends_its_rest_with_the_entries_alone() {
     let woken = node.now;
     assert!(beats(&node.deadline()), "the entries may be lost");
     assert_eq!(node.now.since(woken), config(1).heartbeat_interval);
+}
+
+#[test]
+fn a_second_leader_of_the_term_does_not_quarantine_a_quiescent_group() {
+    let (leader, mut follower) = (resting_leader(), Bench::node(1, &[1, 2, 3], &[2]));
+    let (from, to, promise) = (replica(2), replica(1).store_id, leader.engine.heartbeat_promise());
+    let request = HeartbeatRequest {
+        from,
+        to,
+        vote: title(2),
+        committed: Some(at(2, 1)),
+        promise,
+        ..Default::default()
+    };
+    // It agrees only once the leader's vote is durable.
+    for _ in 0..2 {
+        let token = follower.token();
+        follower.engine.handle_heartbeat(follower.now, token, request);
+        follower.flush_all();
+    }
+    for mut node in [leader, follower] {
+        node.advance(REST / 4);
+        let term = node.engine.vote().term;
+        assert_eq!((accepts_node_3(&mut node, term), node.engine.misfit()), (false, None));
+    }
 }
