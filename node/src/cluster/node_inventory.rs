@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_client::api::GROUPS_PATH;
-use openraft_engine::{ClusterId, LogId, StoreId};
+use openraft_engine::{ClusterId, LogId, ServerState, StoreId};
 use serde::{Deserialize, Serialize};
 
 use super::placement;
@@ -34,6 +34,9 @@ pub(crate) struct NodeInventory {
     /// Why it takes no part in the group 0.
     #[serde(rename = "unfit")]
     pub(crate) quarantine: Option<Quarantine>,
+    /// Whether it leads group 0. Release 0.4.0 does not report this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) leads: bool,
     /// Whether it can move its files aside and join again by itself.
     pub(crate) can_rejoin: bool,
     pub(crate) groups: Vec<HeldReplica>,
@@ -278,6 +281,7 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         store_id: replica.store_id,
         stopped: metrics.fatal.is_some(),
         quarantine: Quarantine::of(&metrics),
+        leads: metrics.state == ServerState::Leader,
         can_rejoin: node.host.rejoining.is_possible(),
         groups,
         lost_leaders: Dials::on(&node.host).lock().faults(),

@@ -12,7 +12,7 @@ use crate::base::sets::named;
 use crate::base::status::Verdict;
 use crate::cluster::node_inventory::HeldReplica;
 use crate::cluster::{inventory, placement};
-use crate::host::quarantine::advice_for_groups;
+use crate::host::quarantine::{Quarantine, advice_for_groups};
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
 use crate::safeguards::comparison::gaps;
@@ -39,7 +39,8 @@ pub struct GroupsHealth {
     pub too_few_replicas: Vec<u64>,
     /// The groups that have a leader and whose replicas the plan is moving.
     pub moving: Vec<u64>,
-    /// Messages about nodes that are quarantined in some of their groups, with advice on what to do.
+    /// Messages about nodes that are quarantined in some of their groups, with advice on what to do. Includes
+    /// group 0 if a leader has contradicted the node there, because the cluster may then lack acknowledged writes.
     pub misfits: Vec<String>,
     /// The members that did not respond. A group that exists only on these members may be missing from this
     /// report.
@@ -236,7 +237,9 @@ impl Inventory {
         let misfits = self.answers.iter().flat_map(|(id, node_inventory)| {
             let quarantine =
                 |held: &HeldReplica| Some((held.info.group, held.quarantine?, held.info.voters == [*id]));
-            advice_for_groups(*id, node_inventory.groups.iter().filter_map(quarantine))
+            let contradicted = node_inventory.quarantine.filter(|why| *why == Quarantine::Contradicted);
+            let in_group_0 = contradicted.map(|why| (GROUP, why, false));
+            advice_for_groups(*id, node_inventory.groups.iter().filter_map(quarantine).chain(in_group_0))
         });
         let undialled = self.answers.iter().flat_map(|(id, node_inventory)| {
             node_inventory.lost_leaders.iter().map(move |sentence| format!("node {id} reports: {sentence}"))

@@ -32,7 +32,7 @@ pub(crate) struct Inventory {
     /// The store and the address of each member.
     pub(crate) members: BTreeMap<u64, (StoreId, String)>,
     pub(crate) voter_sets: Vec<BTreeSet<u64>>,
-    /// Whether this node knows a leader of the group 0.
+    /// Whether this node knows a leader of group 0. A quarantined node follows none, and relies on the answers.
     pub(crate) has_leader: bool,
     /// The groups of the plan. They exist even if none of their nodes answers.
     pub(crate) planned: BTreeMap<u64, Planned>,
@@ -271,7 +271,7 @@ pub(crate) fn take<'a>(
 ) -> BoxFuture<'a, Inventory> {
     Box::pin(async move {
         let own = node_inventory::of(node);
-        let (me, cluster_id) = (own.id, own.cluster_id);
+        let (me, cluster_id, is_quarantined) = (own.id, own.cluster_id, own.quarantine.is_some());
         let members = members_now(node).members.into_iter().map(|(id, (_, address))| (id, address));
         let also = also.map(|(id, address)| (id, address.to_owned()));
         let mut addresses: BTreeMap<u64, String> = also.into_iter().collect();
@@ -285,9 +285,11 @@ pub(crate) fn take<'a>(
             let is_ours = found.cluster_id.is_none() || found.cluster_id == cluster_id;
             (found.id == id && is_ours).then_some((id, found))
         });
-        let answers = ours.chain([(me, own)]).collect();
+        let answers: BTreeMap<_, _> = ours.chain([(me, own)]).collect();
         // Read again, so that the membership is not older than an answer.
-        Inventory { answers, ..members_now(node) }
+        let members = members_now(node);
+        let has_leader = members.has_leader || (is_quarantined && answers.values().any(|found| found.leads));
+        Inventory { has_leader, answers, ..members }
     })
 }
 
