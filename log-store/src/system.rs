@@ -166,20 +166,12 @@ pub fn forget_cached(file: &File, path: &Path) -> io::Result<()> {
     drop_cached(file)
 }
 
-/// Drops the unchanged pages of `file` from the system's page cache, on systems that can do this. Linux also
-/// begins to write the changed ones.
+/// Like [`forget_cached`], for a reader that must not sync. See [`File::drop_cached`].
 ///
 /// # Errors
 /// If the file is a pipe, or the like.
 pub fn drop_cached(file: &File) -> io::Result<()> {
-    if let Some(file) = file.simulated() {
-        file.drop_cached();
-    }
-    #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
-    if let Some(file) = file.real() {
-        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
-    }
-    Ok(())
+    file.drop_cached()
 }
 
 /// Makes the system read and cache `file` page by page. Linux reads ahead in larger units, and one damaged

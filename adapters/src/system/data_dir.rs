@@ -94,6 +94,7 @@ pub fn inherit_owner(path: &Path) {
 
 /// Copies a directory whose disk may be failing. The copy is private, and [inherits its owner](inherit_owner).
 ///
+/// Files are read from the device, so that a check of the copy is a check of the original.
 /// Symbolic links are followed: a log may be on a disk of its own. Pipes, sockets and devices are left out.
 #[derive(Clone, Copy, Debug)]
 pub struct DirCopy {
@@ -132,7 +133,7 @@ impl DirCopy {
     }
 
     fn copy_file(&self, from: &Path, to: &Path) -> io::Result<u64> {
-        let open = || (!(self.emptied)(from)).then(|| File::open(from)).transpose();
+        let open = || (!(self.emptied)(from)).then(|| File::open_uncached(from)).transpose();
         let create = || File::private(to, Open::New);
         // Either order would do. But a simulated disk draws from its seed at each call, and recorded seeds must repeat.
         let (input, mut output) = if self.durable {

@@ -96,6 +96,12 @@ impl File {
         Self::private(path.as_ref(), Open::Read)
     }
 
+    /// Opens a file for a check of the disk: its content is read from the device, and not from the page cache.
+    pub fn open_uncached(path: impl AsRef<Path>) -> io::Result<Self> {
+        // A pipe has no cache to drop, and can still be read.
+        Self::open(path).inspect(|file| _ = file.drop_cached())
+    }
+
     /// Creates an empty file with the usual mode, or empties the one that is there.
     pub fn create(path: impl AsRef<Path>) -> io::Result<Self> {
         Self::with_mode(path.as_ref(), Open::Emptied, 0o666)
@@ -183,6 +189,22 @@ impl File {
             Opened::Real(file) => file.sync_all(),
             Opened::Simulated(file, _) => file.sync(),
         }
+    }
+
+    /// Drops the file's unchanged pages from the page cache, on systems that can do this. Linux also begins to write
+    /// the changed ones. Fails only for a pipe or the like.
+    ///
+    /// There is no variant for a range: Linux caches many pages as one folio, and keeps a folio that the range covers
+    /// only in part.
+    pub fn drop_cached(&self) -> io::Result<()> {
+        match &self.0 {
+            #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
+            Opened::Real(file) => rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?,
+            #[cfg(not(any(target_os = "linux", target_os = "android", target_os = "freebsd")))]
+            Opened::Real(_) => {}
+            Opened::Simulated(file, _) => file.drop_cached(),
+        }
+        Ok(())
     }
 
     /// Locks the file until it is closed, and does not wait.
@@ -311,14 +333,21 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// The whole content of a file, [from the device](File::open_uncached).
+pub fn read_uncached(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open_uncached(path)?.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// The whole content of a file of text.
 pub fn read_to_string(path: &Path) -> io::Result<String> {
     io::read_to_string(File::open(path)?)
 }
 
-/// Copies the bytes of a file into a new one with the usual mode.
+/// Copies the bytes that the device holds of a file into a new one with the usual mode.
 pub fn copy_content(from: &Path, to: &Path) -> io::Result<()> {
-    match (File::open(from)?, File::create(to)?) {
+    match (File::open_uncached(from)?, File::create(to)?) {
         // The kernel does this one.
         (File(Opened::Real(mut from)), File(Opened::Real(mut to))) => io::copy(&mut from, &mut to),
         (mut from, mut to) => io::copy(&mut from, &mut to),

@@ -23,7 +23,7 @@ pub(crate) fn write_note(dir: &Path, name: &str, note: &impl Serialize) -> io::R
 /// The note `name` in `dir`, or `None` if there is no such file.
 pub(crate) fn read_note<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
     let path = dir.join(name);
-    match fs::read(&path) {
+    match fs::read_uncached(&path) {
         Err(_) if !fs::exists(&path) => Ok(None),
         bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
     }

@@ -39,7 +39,7 @@ fn encode(batches: u64) -> Vec<u8> {
 
 /// What the evidence in `dir` says; `None` if it is missing, or neither block can be read.
 pub(crate) fn read(dir: &Path) -> io::Result<Option<Latest>> {
-    let file = match File::open(dir.join(EVIDENCE)) {
+    let file = match File::open_uncached(dir.join(EVIDENCE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         file => file?,
     };

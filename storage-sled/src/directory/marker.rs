@@ -140,7 +140,7 @@ impl MarkerError {
 impl Marker {
     /// The marker of `dir`; `None` if the directory holds no store, and one may be created in it.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
-        let bytes = match fs::read(&dir.join(MARKER)) {
+        let bytes = match fs::read_uncached(&dir.join(MARKER)) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == ErrorKind::NotFound => return Self::none_in(dir),
             Err(e) => return Err(OpenError::io(dir, format!("reading {MARKER}"), e)),

@@ -91,7 +91,7 @@ pub(crate) fn survey<C: RaftTypeConfig>(disk: &Arc<dyn Disk>, store: &Path) -> i
         };
         let of_group = found.entry(group).or_insert(FoundGroup { current: None, number });
         of_group.number = number.max(of_group.number);
-        let snapshot = match SnapshotFile::read(disk.clone(), &File::open(&path)?, path.clone()) {
+        let snapshot = match SnapshotFile::read(disk.clone(), &File::open_uncached(&path)?, path.clone()) {
             Ok(snapshot) => snapshot,
             Err(error) => {
                 tracing::error!(path = %path.display(), %error, "ignoring a corrupt snapshot");

@@ -289,6 +289,11 @@ impl Disk {
         self.with_content(file, |content| content.damage(|blocks| drop(blocks.blocks.remove(&block))));
     }
 
+    /// Like [`zero_block`](Self::zero_block), but the page cache keeps the intact block until it is dropped.
+    pub fn zero_block_on_device(&self, file: &Path, block: u64) {
+        self.with_content(file, |content| content.durable.blocks.remove(&block));
+    }
+
     /// Every read of a block fails with `EIO`, until it is written.
     pub fn spoil_block(&self, file: &Path, block: u64) {
         self.with_content(file, |content| content.unreadable.insert(block));

@@ -131,7 +131,7 @@ impl Backup {
 
     /// Like [`open`](Self::open), and passes the snapshots to `content` in pieces. Blocks.
     fn read(file: PathBuf, content: GroupContent<'_>) -> Result<Self, BackupError> {
-        let found = File::open(&file)
+        let found = File::open_uncached(&file)
             .and_then(|opened| bundle::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
         match found {
             Ok(Ok(heads)) => {
