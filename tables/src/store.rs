@@ -152,14 +152,14 @@ impl Store {
         async { shrunk.await.unwrap_or_else(|_| Err(Error::closed())) }
     }
 
-    /// Reads every page in use from the device, and verifies it.
+    /// Reads every page in use from the device, and verifies it. This evicts the file from the page cache.
     ///
     /// # Errors
     /// If one is damaged.
     #[doc(alias("scrub", "corrupt", "corruption"))]
     pub fn verify(&self) -> Result<(), Error> {
         let mut scrub = Scrub::default();
-        while !self.0.with_worker(|worker| worker.database().scrub(&mut scrub, self.0.fold_bytes()))? {}
+        while !self.0.with_worker(|worker| worker.database().verify(&mut scrub, self.0.fold_bytes()))? {}
         Ok(())
     }
 }

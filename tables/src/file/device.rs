@@ -2,13 +2,13 @@
 
 use std::fs::TryLockError;
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use openraft_adapters::system::fs::{File, LockKind, Open};
 use parking_lot::Mutex;
 
+use super::direct::Direct;
 use crate::error::Error;
 
 /// A locked file. One that is opened only for reading keeps its changes in memory, because redb writes when it opens a
@@ -16,6 +16,13 @@ use crate::error::Error;
 pub(super) struct Device {
     file: File,
     unwritten: Option<Mutex<Unwritten>>,
+}
+
+/// Where a read takes its bytes from.
+pub(super) enum Source {
+    /// The system's page cache, which reads what it lacks from the device.
+    Cache,
+    Direct(Direct),
 }
 
 #[derive(Default)]
@@ -51,14 +58,18 @@ impl Device {
         self.file.real().map_or_else(|| self.file.len(), |file| Ok(512 * file.metadata()?.blocks()))
     }
 
-    pub(super) fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        let Some(unwritten) = &self.unwritten else { return self.file.read_at(bytes, at) };
+    pub(super) fn read(&self, source: &Source, bytes: &mut [u8], at: u64) -> io::Result<()> {
+        let read_stored = |bytes: &mut [u8]| match source {
+            Source::Cache => self.file.read_at(bytes, at),
+            Source::Direct(direct) => direct.read_at(bytes, at),
+        };
+        let Some(unwritten) = &self.unwritten else { return read_stored(bytes) };
         let end = at + bytes.len() as u64;
         if end > self.len()? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let (stored, added) = bytes.split_at_mut((self.file.len()?.clamp(at, end) - at) as usize);
-        self.file.read_at(stored, at)?;
+        read_stored(stored)?;
         added.fill(0);
         for (start, written) in &unwritten.lock().writes {
             let (from, to) = (at.max(*start), end.min(start + written.len() as u64));
@@ -86,18 +97,19 @@ impl Device {
         if self.is_read_only() { Ok(()) } else { self.file.sync_data() }
     }
 
-    /// The next read of `bytes` from `at` on, or of the rest, goes to the device unless they are changed.
-    #[cfg_attr(
-        not(any(target_os = "linux", target_os = "android", target_os = "freebsd")),
-        allow(unused_variables)
-    )]
-    pub(super) fn drop_cached(&self, at: u64, bytes: Option<NonZeroU64>) {
-        self.file.simulated().inspect(|file| file.drop_cached());
-        #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
-        // It fails only for what is no file.
-        self.file
-            .real()
-            .inspect(|file| _ = rustix::fs::fadvise(file, at, bytes, rustix::fs::Advice::DontNeed));
+    /// The next read of each page goes to the device, unless the page is changed.
+    pub(super) fn drop_cached(&self) {
+        // It fails only for a pipe or the like.
+        let _ = self.file.drop_cached();
+    }
+
+    /// A source that shows what the device holds now. Where direct reads are not possible, this costs the file its
+    /// cached pages.
+    pub(super) fn bypass_cache(&self) -> Source {
+        self.file.real().and_then(Direct::of).map(Source::Direct).unwrap_or_else(|| {
+            self.drop_cached();
+            Source::Cache
+        })
     }
 
     pub(super) fn unlock(&self) {

@@ -1,13 +1,15 @@
 //! The database on disk: one file of redb, whose every commit is durable and has two phases.
 //!
 //! - This file opens, creates and replaces it. `transaction` changes it, and `base` reads it.
-//! - `pages` is what redb has in the place of a file. It verifies each page, with `sums`. `device` is the real file.
+//! - `pages` is what redb has in the place of a file. It verifies each page, with `sums`. `device` is the real file,
+//!   and `direct` reads it past the page cache.
 //! - `format` reads redb's pages. `scrub` walks through all of them, and `usage` counts those in use.
 //!
 //! The file is never closed cleanly. So each opening is one after a crash, and a stop needs neither time nor room.
 
 mod base;
 mod device;
+mod direct;
 mod format;
 mod pages;
 mod scrub;
@@ -76,7 +78,7 @@ impl Database {
 
     fn on_existing(device: Device, dir: &Path, cache_bytes: usize) -> Result<Arc<Self>, Error> {
         // After a failed sync, the page cache shows what the device lacks.
-        device.drop_cached(0, None);
+        device.drop_cached();
         match device.len().map_err(|error| Error::of_io("measuring the tables file", &error))? {
             // redb would make an empty database in it.
             0 => Err(Error::damaged("the tables file is empty")),

@@ -10,7 +10,7 @@ use openraft_adapters::system::scaled;
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use super::device::Device;
+use super::device::{Device, Source};
 use super::format::{HEADER_BYTES, Header};
 use super::sums::Sums;
 use crate::error::{Error, is_lack_of_room};
@@ -90,11 +90,15 @@ impl Pages {
     }
 
     /// Reads without verifying. What cannot be read twice is damaged.
-    pub(super) fn load(&self, bytes: &mut [u8], at: u64) -> Result<(), Error> {
+    pub(super) fn load(&self, source: &Source, bytes: &mut [u8], at: u64) -> Result<(), Error> {
         self.check()?;
-        self.device.read(bytes, at).or_else(|_| self.device.read(bytes, at)).map_err(|error| {
-            self.fail(Error::damaged(format_args!("the tables file cannot be read at byte {at}: {error}")))
-        })
+        self.device.read(source, bytes, at).or_else(|_| self.device.read(source, bytes, at)).map_err(
+            |error| {
+                self.fail(Error::damaged(format_args!(
+                    "the tables file cannot be read at byte {at}: {error}"
+                )))
+            },
+        )
     }
 
     pub(super) fn mismatch(&self, at: u64) -> Error {
@@ -110,14 +114,14 @@ impl Pages {
     }
 
     /// Fails unless the device has that header.
-    pub(super) fn verify_header(&self) -> Result<(), Error> {
+    pub(super) fn verify_header(&self, source: &Source) -> Result<(), Error> {
         let mut found = [0; HEADER_BYTES];
-        self.load(&mut found, 0)?;
+        self.load(source, &mut found, 0)?;
         if *self.header.lock() == found { Ok(()) } else { Err(self.mismatch(0)) }
     }
 
     fn read(&self, at: u64, bytes: &mut [u8]) -> Result<(), Error> {
-        self.load(bytes, at)?;
+        self.load(&Source::Cache, bytes, at)?;
         match at {
             // redb first reads only the magic number, and checks it.
             0 if bytes.len() < HEADER_BYTES => {}

@@ -1,10 +1,10 @@
 //! Walks through the pages of the last commit, and verifies each against its parent. No commit may run meanwhile.
 
-use std::num::NonZeroU64;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use super::Database;
-use super::format::{HEADER_BYTES, Link, Node, root_of};
+use super::device::Source;
+use super::format::{Link, Node, root_of};
 use super::pages::Pages;
 use crate::error::Error;
 
@@ -16,19 +16,15 @@ pub(crate) struct Scrub(Option<(Vec<u8>, Option<Vec<u8>>)>);
 /// Reads trees without redb and its cache.
 pub(super) struct Walk<'a> {
     pub(super) pages: &'a Pages,
-    /// Whether it goes past the system's cache too.
-    pub(super) asks_device: bool,
+    pub(super) source: Source,
 }
 
 type Visit<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Option<()>;
 
 impl Walk<'_> {
     fn with_node<T>(&self, link: Link, work: impl FnOnce(&Node<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        if self.asks_device {
-            self.pages.device.drop_cached(link.at, NonZeroU64::new(link.bytes));
-        }
         let mut page = vec![0; link.bytes as usize];
-        self.pages.load(&mut page, link.at)?;
+        self.pages.load(&self.source, &mut page, link.at)?;
         work(&Node::verified(&page, link.shape, link.sum).ok_or_else(|| self.pages.mismatch(link.at))?)
     }
 
@@ -85,12 +81,22 @@ impl Walk<'_> {
 }
 
 impl Database {
-    /// Verifies about `bytes` more, from the device. Returns whether the pass is complete.
-    pub(crate) fn scrub(&self, Scrub(place): &mut Scrub, mut bytes: u64) -> Result<bool, Error> {
-        let (walk, header) = (Walk { pages: &self.pages, asks_device: true }, self.pages.header()?);
+    /// Verifies about `bytes` more, from the device. Clients keep their cached pages. Returns whether the pass is complete.
+    pub(crate) fn scrub(&self, place: &mut Scrub, bytes: u64) -> Result<bool, Error> {
+        self.verify_slice(self.pages.device.bypass_cache(), place, bytes)
+    }
+
+    /// Like [`scrub`](Self::scrub), for a caller that waits for the whole pass. It empties the file's cache and reads
+    /// through it, because direct reads have no readahead.
+    pub(crate) fn verify(&self, place: &mut Scrub, bytes: u64) -> Result<bool, Error> {
+        self.pages.device.drop_cached();
+        self.verify_slice(Source::Cache, place, bytes)
+    }
+
+    fn verify_slice(&self, source: Source, Scrub(place): &mut Scrub, mut bytes: u64) -> Result<bool, Error> {
+        let (walk, header) = (Walk { pages: &self.pages, source }, self.pages.header()?);
         if place.is_none() {
-            self.pages.device.drop_cached(0, NonZeroU64::new(HEADER_BYTES.next_multiple_of(4096) as u64));
-            self.pages.verify_header()?;
+            self.pages.verify_header(&walk.source)?;
             for (_, root) in walk.tables(header.system)? {
                 walk.rows(root, &mut |_, _| Some(()))?;
             }
@@ -104,5 +110,45 @@ impl Database {
             }
         }
         Ok(true)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::super::{NAME, Tables};
+    use super::*;
+    use crate::table::Table;
+
+    /// How many bytes this thread reads from a device during `work`. Zero if the kernel does not count them.
+    fn read_from_device(work: impl FnOnce()) -> u64 {
+        let total = || {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+            counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0_u64)
+        };
+        let before = total();
+        work();
+        total() - before
+    }
+
+    #[test]
+    fn every_page_is_read_from_the_device_although_the_file_is_cached() {
+        const VALUE_BYTES: u64 = 4_000_000;
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open_or_create(dir.path(), 1 << 20).unwrap();
+        let fill = |tables: &mut Tables<'_>| {
+            let mut table = tables.open(Table::new("data").name)?;
+            (0..VALUE_BYTES / 1_000).try_for_each(|key| table.set(&key.to_be_bytes(), Some(&[1; 1_000])))
+        };
+        database.commit(None, fill).unwrap();
+        for verify_slice in [Database::scrub, Database::verify] {
+            // A sequential read makes Linux cache the file in large folios.
+            database.pages.device.drop_cached();
+            if read_from_device(|| drop(std::fs::read(dir.path().join(NAME)).unwrap())) < VALUE_BYTES {
+                return eprintln!("skipped: the temporary directory is not on a device");
+            }
+            let mut place = Scrub::default();
+            let read = read_from_device(|| while !verify_slice(&database, &mut place, 1 << 20).unwrap() {});
+            assert!(read >= VALUE_BYTES, "only {read} bytes came from the device");
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Counts the pages in use, from what redb stores for its own recovery. Its `stats` would read the whole file.
 
+use super::device::Source;
 use super::format::{PAGE_BYTES, extent, number, offset};
 use super::pages::Pages;
 use super::scrub::Walk;
@@ -10,7 +11,7 @@ const REGION: u8 = 3;
 
 /// The bytes of the pages that the last commit needs.
 pub(super) fn bytes_in_use(pages: &Pages) -> Result<u64, Error> {
-    let (walk, mut allocated, mut given_up) = (Walk { pages, asks_device: false }, 0, 0);
+    let (walk, mut allocated, mut given_up) = (Walk { pages, source: Source::Cache }, 0, 0);
     for (name, root) in walk.tables(pages.header()?.system)? {
         match &name[..] {
             b"allocator_state" => walk.rows(root, &mut |key, row| {
@@ -61,7 +62,7 @@ mod tests {
 
     fn bytes_below(walk: &Walk<'_>, link: Link) -> u64 {
         let mut page = vec![0; link.bytes as usize];
-        walk.pages.load(&mut page, link.at).unwrap();
+        walk.pages.load(&walk.source, &mut page, link.at).unwrap();
         let links =
             super::super::format::Node::verified(&page, link.shape, link.sum).unwrap().links().unwrap();
         link.bytes + links.into_iter().map(|link| bytes_below(walk, link)).sum::<u64>()
@@ -81,7 +82,7 @@ mod tests {
             database.commit(None, change).unwrap();
             views.extend((round % 5 == 0).then(|| database.base().unwrap()));
             let (walk, header) =
-                (Walk { pages: &database.pages, asks_device: false }, database.pages.header().unwrap());
+                (Walk { pages: &database.pages, source: Source::Cache }, database.pages.header().unwrap());
             let walked: u64 =
                 header.data.into_iter().chain(header.system).map(|root| bytes_below(&walk, root)).sum();
             // redb frees the former copy of its own state only after it has stored the new one.

@@ -1,0 +1,44 @@
+//! `Direct`: reads a file past the page cache, and leaves the cache as it is.
+
+use std::io;
+use std::os::unix::fs::FileExt;
+
+/// Direct reads need a position, a length and a buffer that are multiples of the device's block size.
+const ALIGNMENT: usize = 4096;
+
+/// A second descriptor of an open file, with `O_DIRECT`.
+pub(super) struct Direct(std::fs::File);
+
+impl Direct {
+    /// Returns `None` if the system cannot read `file` in this way, or has no descriptor left.
+    #[cfg(target_os = "linux")]
+    pub(super) fn of(file: &std::fs::File) -> Option<Self> {
+        use std::os::fd::AsRawFd;
+
+        use rustix::fs::{Mode, OFlags, open};
+
+        // The file may have been renamed, and a duplicate of its descriptor would share the flag with all readers.
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+        let direct = Self(open(path, flags, Mode::empty()).ok()?.into());
+        // Some file systems accept the flag and refuse the reads. That must not count as corruption.
+        direct.read_at(&mut [0], 0).is_ok().then_some(direct)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn of(_: &std::fs::File) -> Option<Self> {
+        None
+    }
+
+    /// Fills `bytes` from position `at`. Fails unless the file has all of each block that this touches.
+    pub(super) fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+        let skipped = (at % ALIGNMENT as u64) as usize;
+        let len = (skipped + bytes.len()).next_multiple_of(ALIGNMENT);
+        let mut buffer = vec![0; len + ALIGNMENT];
+        let address = buffer.as_ptr().addr();
+        let blocks = &mut buffer[address.next_multiple_of(ALIGNMENT) - address..][..len];
+        self.0.read_exact_at(blocks, at - skipped as u64)?;
+        bytes.copy_from_slice(&blocks[skipped..][..bytes.len()]);
+        Ok(())
+    }
+}
