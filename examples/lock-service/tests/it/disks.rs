@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use lock_service::{Answer, Command, Locks, Query, Reply, Rules};
-use openraft_node::adapters::simulation::{Conditions, World};
+use openraft_node::adapters::simulation::{Conditions, Disk, World};
 use openraft_node::adapters::system::thread;
 use openraft_node::tables::TableApp;
-use openraft_node::{Consistency, Examination, Node, ReadError, TestCluster, WriteError};
+use openraft_node::{
+    Consistency, Examination, Misfit, Node, ReadError, StateOpener, TestCluster, Verdict, WriteError,
+};
 use tokio::time::sleep;
 
 type Cluster = TestCluster<Locks>;
@@ -119,6 +121,65 @@ async fn doctor_and_the_scrub_find_a_changed_bit_that_nobody_reads_and_the_repli
     sleep(Duration::from_secs(300)).await;
     assert!(self::file(&cluster, id, "set-aside-state-0-1").is_some());
     assert_eq!(has(&cluster, id, 7, Consistency::Linearizable).await, Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_finds_the_same_damage_whether_or_not_the_page_cache_hides_it() {
+    let (cluster, dir) = (with_folded_rows().await, Path::new(Cluster::DIRECTORY));
+    cluster.shutdown(1).await;
+    let disk = cluster.machine(1).disk().clone();
+    let intact = disk.copy(dir).unwrap();
+    for (file, _) in disk.files(dir) {
+        let Some(block) = disk.used_blocks(&file).first().copied() else { continue };
+        let mut findings = Vec::new();
+        for zero in [Disk::zero_block, Disk::zero_block_on_device] {
+            let other = cluster.world().machine();
+            other.disk().put(dir, &intact);
+            zero(other.disk(), &file, block);
+            let opener = StateOpener::new(crate::open);
+            let examine = async move { Examination::read_with(dir, Some(&opener)).await.ok() };
+            findings.push(other.start().run(examine).await.unwrap().map(|found| found.is_damaged()));
+        }
+        assert_eq!(findings[0], findings[1], "{}", file.display());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_of_two_leaders_of_one_term_keeps_its_writes_and_raises_the_alarm() {
+    let (cluster, dir) = (start(1).await, Path::new(Cluster::DIRECTORY));
+    let metrics = |id| cluster.look(id, |node| node.raft().metrics().borrow().clone()).unwrap();
+    set(&cluster, 0, 1).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let absent = cluster.leader().await;
+    let copies = [1, 2, 3].map(|id| cluster.machine(id).disk().durable_copy(dir).unwrap());
+    cluster.crash(absent);
+    let first = cluster.leader().await;
+    let (term, rolled_back) = (metrics(first).vote.term, 6 - absent - first);
+    set(&cluster, 1, 1).await.unwrap();
+    let written = metrics(first).last_log;
+
+    [first, rolled_back].into_iter().for_each(|id| cluster.crash(id));
+    cluster.machine(rolled_back).disk().put(dir, &copies[rolled_back as usize - 1]);
+    futures::future::try_join_all([absent, rolled_back].map(|id| cluster.restart(id))).await.unwrap();
+    let second = cluster.leader().await;
+    assert_eq!(metrics(second).vote.term, term, "this seed must elect two leaders in one term");
+
+    cluster.restart(first).await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    for id in [first, second] {
+        let health =
+            cluster.on(id, async |node| node.groups_health(Duration::from_secs(2)).await).await.unwrap();
+        assert_eq!(health.verdict, Some(Verdict::Degraded), "node {id}: {health:?}");
+        assert!(health.faults().concat().contains("two leaders"), "node {id}: {health:?}");
+    }
+    let refused = cluster.on(second, async move |node| node.replace_member(first, None).await).await.unwrap();
+    assert!(refused.unwrap_err().to_string().contains("only correct copy"));
+    set(&cluster, 2, 1).await.unwrap();
+
+    cluster.partition(&[first]);
+    cluster.crash(first);
+    cluster.restart(first).await.unwrap();
+    assert_eq!((metrics(first).misfit, metrics(first).last_log), (Some(Misfit::Contradicted), written));
 }
 
 #[tokio::test(start_paused = true)]
