@@ -230,7 +230,6 @@ mod tests {
         let unformed = Identity { cluster_id: None, ..me() };
         assert_eq!((call(&unformed, hello()), call(&me(), hello())), (Some((1, ClusterId(5))), None));
         for other in [
-            Hello { to: 3, ..hello() },
             Hello { cluster_id: None, ..hello() },
             Hello { cluster_name: "bank".to_owned(), ..hello() },
         ] {

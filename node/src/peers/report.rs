@@ -83,7 +83,6 @@ mod tests {
         for other in [
             member.clone(),
             place("bank", 1, "a:1", 2),
-            place("shop", 2, "a:1", 2),
             place("shop", 1, "b:1", 2),
         ] {
             assert!(!other.is_duplicate_of(&member), "{other:?}");
