@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use futures::FutureExt;
 use litemap::LiteMap;
 use openraft_adapters::{GroupServer, MailboxMap, RaftServer, RaftTypeConfig};
 use openraft_engine::{ClusterId, ClusterVersion};
@@ -16,6 +17,7 @@ use super::intake::Intake;
 use crate::tokens::TokenSet;
 use crate::transfers::SnapshotTransfers;
 use crate::wire::FIRST_GROUP;
+use crate::wire::handshake::MemberCall;
 
 /// The places for the cores of a node, to which the server passes the messages of peers. Clones are the same
 /// places.
@@ -38,8 +40,8 @@ struct Cores<C: RaftTypeConfig> {
     received: Arc<AtomicU64>,
     /// Keeps peers without the token away from the cores.
     guard: Arc<Guard>,
-    /// See [`RaftSlot::called_as_member`].
-    caller: watch::Sender<Option<(C::NodeId, ClusterId)>>,
+    /// See [`RaftSlot::called_as_any_member`].
+    caller: watch::Sender<Option<MemberCall<C::NodeId>>>,
 }
 
 impl<C: RaftTypeConfig> RaftSlot<C> {
@@ -145,17 +147,32 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
     ///
     /// Only a caller counts that has the certificate and the token of a node, if this node has such.
     pub fn called_as_member(&self) -> impl Future<Output = (C::NodeId, ClusterId)> + Send + use<C> {
+        self.member_call(|call| call.is_for_me).map(|call| (call.from, call.cluster_id))
+    }
+
+    /// Like [`called_as_member`](Self::called_as_member), but the call may be for any node id. Returns the
+    /// caller's id, the id of the member that it expects at this address, and their cluster.
+    pub fn called_as_any_member(
+        &self,
+    ) -> impl Future<Output = (C::NodeId, C::NodeId, ClusterId)> + Send + use<C> {
+        self.member_call(|_| true).map(|call| (call.from, call.to, call.cluster_id))
+    }
+
+    fn member_call(
+        &self,
+        counts: fn(MemberCall<C::NodeId>) -> bool,
+    ) -> impl Future<Output = MemberCall<C::NodeId>> + Send + use<C> {
         let mut caller = self.0.caller.subscribe();
         async move {
-            match caller.wait_for(Option::is_some).await.map(|caller| *caller) {
-                Ok(Some(caller)) => caller,
+            match caller.wait_for(|call| call.is_some_and(counts)).await.map(|call| *call) {
+                Ok(Some(call)) => call,
                 _ => std::future::pending().await,
             }
         }
     }
 
-    pub(super) fn note_call_as_member(&self, by: C::NodeId, of: ClusterId) {
-        self.0.caller.send_replace(Some((by, of)));
+    pub(super) fn note_member_call(&self, call: MemberCall<C::NodeId>) {
+        self.0.caller.send_replace(Some(call));
     }
 
     pub(super) fn received(&self) -> &Arc<AtomicU64> {

@@ -68,10 +68,10 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
 
     fn note_refused(&self, hello: &Frame, origin: &Origin) {
         let me = self.identity.identity();
-        if let Some((peer, cluster_id)) = handshake::call_as_member(&me, hello)
-            && origin.judge_certificate(peer, &me.cluster_name).is_ok()
+        if let Some(call) = handshake::member_call(&me, hello)
+            && origin.judge_certificate(call.from, &me.cluster_name).is_ok()
         {
-            self.raft.note_call_as_member(peer, cluster_id);
+            self.raft.note_member_call(call);
         }
     }
 

@@ -113,12 +113,24 @@ pub(crate) fn judge_peer<NID: NodeId>(
     }
 }
 
-/// The sender of a hello and its cluster, if this node is in none, and would accept the hello as a member of that one.
-pub(crate) fn call_as_member<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> Option<(NID, ClusterId)> {
+/// A hello that shows that a cluster expects one of its members at this node's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemberCall<NID> {
+    pub(crate) from: NID,
+    pub(crate) to: NID,
+    pub(crate) cluster_id: ClusterId,
+    /// Whether `to` is this node's own id.
+    pub(crate) is_for_me: bool,
+}
+
+/// Recognizes a hello from a cluster with this node's name while this node is in none. The hello may be for any id,
+/// because a node that has lost its directory may have lost its id with it.
+pub(crate) fn member_call<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> Option<MemberCall<NID>> {
     let (_, rest) = wire::split_version(frame).ok().filter(|_| me.cluster_id.is_none())?;
-    let cluster_id = wire::from_versioned::<Hello<NID>>(frame.kind, rest).ok()?.cluster_id?;
-    let peer = judge_hello(&Identity { cluster_id: Some(cluster_id), ..me.clone() }, true, frame).ok()?;
-    Some((peer.node_id, cluster_id))
+    let Hello::<NID> { to, cluster_id, .. } = wire::from_versioned(frame.kind, rest).ok()?;
+    let member = Identity { replica: Replica { node_id: to, ..me.replica }, cluster_id, ..me.clone() };
+    let from = judge_hello(&member, true, frame).ok()?.node_id;
+    Some(MemberCall { from, to, cluster_id: cluster_id?, is_for_me: to == me.replica.node_id })
 }
 
 /// The reason to refuse a node whose cluster has another name.
@@ -225,14 +237,17 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_no_cluster_is_called_as_a_member_only_by_its_own_id_and_name() {
-        let call = |me: &Identity<u64>, hello| call_as_member(me, &frame(Kind::Hello, WIRE_VERSION, &hello));
+    fn a_node_in_no_cluster_notices_calls_for_any_member_of_a_cluster_with_its_name() {
+        let call = |me: &Identity<u64>, hello| member_call(me, &frame(Kind::Hello, WIRE_VERSION, &hello));
         let unformed = Identity { cluster_id: None, ..me() };
-        assert_eq!((call(&unformed, hello()), call(&me(), hello())), (Some((1, ClusterId(5))), None));
-        for other in [
-            Hello { cluster_id: None, ..hello() },
-            Hello { cluster_name: "bank".to_owned(), ..hello() },
-        ] {
+        assert_eq!(call(&me(), hello()), None);
+        for (from, to, is_for_me) in [(1, 2, true), (1, 3, false), (2, 3, false)] {
+            let found = call(&unformed, Hello { from: replica(from, 11), to, ..hello() });
+            assert_eq!(found, Some(MemberCall { from, to, cluster_id: ClusterId(5), is_for_me }));
+        }
+        for other in
+            [Hello { cluster_id: None, ..hello() }, Hello { cluster_name: "bank".to_owned(), ..hello() }]
+        {
             assert_eq!(call(&unformed, other), None);
         }
     }

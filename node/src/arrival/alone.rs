@@ -3,6 +3,9 @@
 //! It needs nobody to form a cluster. But it may be the first node of a cluster that has grown since, and have
 //! lost its directory. It knows no address to ask. So it listens first: the members of that cluster still call
 //! it. If one does, it waits until an operator replaces it. `duplicates` is for the case that none gets through in time.
+//!
+//! The call may be for another node id: a restore or an import can give a directory an id that the node's own
+//! settings would not.
 
 use std::time::Duration;
 
@@ -15,8 +18,8 @@ use tokio::sync::watch;
 /// once a second. A leader may take 1.5 s, if its last call went to a machine that was off: a time limit, and then a pause.
 pub(crate) const LISTENS_FOR: Duration = Duration::from_secs(2);
 
-/// Completes when a member calls this node. Returns the id of that member and of its cluster.
-pub(crate) type Call = BoxFuture<'static, (u64, ClusterId)>;
+/// Completes when a member calls this node. Returns the caller's id, the id that it called, and its cluster.
+pub(crate) type Call = BoxFuture<'static, (u64, u64, ClusterId)>;
 
 /// Whether the node may form a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,9 +28,11 @@ pub(crate) enum FirstStart {
     #[default]
     Over,
     Listens,
-    /// The cluster with this id knows it under another store.
+    /// The cluster with this id has a member at this node's address, with another store.
     Waits {
         cluster_id: ClusterId,
+        /// The id of that member.
+        member: u64,
         /// Whether a leader has confirmed that. Then the node also waits after a restart.
         is_confirmed: bool,
     },
@@ -36,7 +41,7 @@ pub(crate) enum FirstStart {
 impl FirstStart {
     /// What the node `id` waits for. It continues "the node waits".
     pub(super) fn sentence(&self, id: u64) -> Option<String> {
-        let (cluster_id, afresh) = match self {
+        let (cluster_id, member, afresh) = match *self {
             Self::Over => return None,
             Self::Listens => {
                 return Some(
@@ -44,11 +49,21 @@ impl FirstStart {
                         .to_owned(),
                 );
             }
-            Self::Waits { cluster_id, is_confirmed: false } => (cluster_id, "restart this node"),
-            Self::Waits { cluster_id, is_confirmed: true } => {
-                (cluster_id, "start this node on a new directory")
+            Self::Waits { cluster_id, member, is_confirmed: false } => {
+                (cluster_id, member, "restart this node")
+            }
+            Self::Waits { cluster_id, member, is_confirmed: true } => {
+                (cluster_id, member, "start this node on a new directory")
             }
         };
+        if member != id {
+            return Some(format!(
+                "to be replaced, because cluster {cluster_id} expects node {member} at this address: that \
+                 member's directory was lost or is not mounted. Put the original directory back, or run \
+                 `raftctl member remove {member}` and let this node join as a new member. To bootstrap a new \
+                 cluster instead, remove that member or choose another cluster name, and {afresh}"
+            ));
+        }
         Some(format!(
             "to be replaced, because cluster {cluster_id} knows node {id} with a different store id: its \
              directory was lost or is not mounted. Put the original directory back, or run `raftctl member \
@@ -89,9 +104,13 @@ impl Alone {
     pub(super) async fn listen(&self, id: u64, call: Call, env: &Env, time: Duration) {
         if *self.first_start.borrow() == FirstStart::Listens {
             let found = match env.timeout(time, call).await {
-                Ok((member, cluster_id)) => {
-                    tracing::info!(id, member, "a member of an existing cluster contacted this node");
-                    FirstStart::Waits { cluster_id, is_confirmed: false }
+                Ok((caller, member, cluster_id)) => {
+                    tracing::info!(
+                        id,
+                        member = caller,
+                        "a member of an existing cluster contacted this node"
+                    );
+                    FirstStart::Waits { cluster_id, member, is_confirmed: false }
                 }
                 Err(_) => FirstStart::Over,
             };

@@ -39,6 +39,9 @@ pub(crate) struct RejoinNote {
     /// Whether its cluster has not removed it yet, so that it waits for an operator before it joins.
     #[serde(default)]
     pub(crate) waits: bool,
+    /// While it waits: the member that the cluster has at its address. Release 0.4.0 assumes the node's own id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) member: Option<u64>,
 }
 
 impl RejoinNote {
@@ -144,6 +147,7 @@ mod tests {
             promote: true,
             cluster_id: Some(ClusterId(u128::MAX)),
             waits: false,
+            member: None,
         };
         rejoining.remember(note.clone()).await.unwrap();
         rejoining.remember(RejoinNote { waits: true, ..note.clone() }).await.unwrap();

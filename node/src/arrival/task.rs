@@ -193,6 +193,7 @@ impl ArrivalContext {
                     promote: self.rejoining.promote,
                     cluster_id,
                     waits: false,
+                    member: None,
                 };
                 match self.rejoining.remember(note.clone()).await {
                     Ok(()) => {

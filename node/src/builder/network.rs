@@ -81,7 +81,7 @@ impl<C: NodeTypeConfig> Network<C> {
             troubles: http.map(HttpNetwork::troubles),
             traffic: self.slot.with_received(http.map(HttpNetwork::traffic).unwrap_or_default()),
             with_token,
-            call: self.slot.called_as_member().boxed().shared(),
+            call: self.slot.called_as_any_member().boxed().shared(),
         }
     }
 }

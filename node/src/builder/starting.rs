@@ -297,9 +297,11 @@ impl Starting {
         let is_new = !raft.is_initialized() && bootstrap.identity().cluster_id.is_none();
         let first_start = match &note {
             _ if raft.is_initialized() || !join.is_empty() => FirstStart::Over,
-            Some(RejoinNote { waits: true, cluster_id, .. }) => {
-                FirstStart::Waits { cluster_id: cluster_id.unwrap_or_default(), is_confirmed: true }
-            }
+            Some(RejoinNote { waits: true, cluster_id, member, .. }) => FirstStart::Waits {
+                cluster_id: cluster_id.unwrap_or_default(),
+                member: member.unwrap_or(id),
+                is_confirmed: true,
+            },
             None if is_new && list.len() == 1 && network.is_http => FirstStart::Listens,
             _ => FirstStart::Over,
         };

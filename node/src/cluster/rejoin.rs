@@ -80,6 +80,7 @@ async fn rejoin(node: &Replica, order: RejoinRequest) -> Result<ReplacedNode, St
         promote: is_meant_to_vote(node),
         cluster_id: Some(order.cluster_id),
         waits: false,
+        member: None,
     };
     rejoining.remember(note.clone()).await?;
     if is_new {

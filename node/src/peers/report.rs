@@ -60,9 +60,12 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Whether both are the same node, on different stores.
+    /// Whether both claim one address in a cluster of one name, with different stores. The ids may differ, because a
+    /// restored or imported member loses its id together with its directory.
     pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
-        self.store_id != other.store_id && *self == Self { store_id: self.store_id, ..other.clone() }
+        self.store_id != other.store_id
+            && self.cluster_name == other.cluster_name
+            && self.address == other.address
     }
 }
 
@@ -71,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_twin_has_the_name_the_id_and_the_address_of_a_member_and_another_store() {
+    fn a_duplicate_has_the_cluster_name_and_the_address_of_a_member_and_another_store() {
         let place = |name: &str, id, address: &str, store| Place {
             cluster_name: name.to_owned(),
             id,
@@ -80,11 +83,8 @@ mod tests {
         };
         let member = place("shop", 1, "a:1", 1);
         assert!(place("shop", 1, "a:1", 2).is_duplicate_of(&member));
-        for other in [
-            member.clone(),
-            place("bank", 1, "a:1", 2),
-            place("shop", 1, "b:1", 2),
-        ] {
+        assert!(place("shop", 2, "a:1", 2).is_duplicate_of(&member));
+        for other in [member.clone(), place("bank", 1, "a:1", 2), place("shop", 1, "b:1", 2)] {
             assert!(!other.is_duplicate_of(&member), "{other:?}");
         }
     }

@@ -1,7 +1,8 @@
 //! Stops a duplicate: a node that has lost its directory, and has formed a second cluster on a new one.
 //!
-//! The leader of the first cluster asks each member that does not answer its messages who it is. If a node with
-//! that id and address has formed a cluster alone, the leader confirms its own membership, and sends a [`Claim`].
+//! The leader of the first cluster asks each member that does not answer its messages who it is. If the node at
+//! that address has formed a cluster of the same name alone, under whatever node id, the leader confirms its own
+//! membership, and sends a [`Claim`].
 //! The duplicate stops serving, writes a [`RejoinNote`], and ends. Its next start moves its files aside, and waits for `member replace`.
 //!
 //! A node takes a claim only if it has formed its cluster alone on an empty directory, and is still the only voter.
@@ -76,7 +77,8 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
             Found::Node(answer) if answer.is_ok() => tracing::warn!(
                 node = id,
                 "a member is running on a new directory and waiting to be replaced: put its original \
-                 directory back, or run `raftctl member replace {id}`"
+                 directory back, or run `{}`",
+                remedy(found.id, id)
             ),
             _ => {
                 tracing::debug!(node = id, "a member on a new directory has not taken the leader's claim")
@@ -84,6 +86,11 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
         }
     }
     Some(())
+}
+
+/// The command that frees the place of `member` for the duplicate `id`. A replacement would keep the member's id.
+fn remedy(id: u64, member: u64) -> String {
+    format!("raftctl member {} {member}", if id == member { "replace" } else { "remove" })
 }
 
 /// What a committed membership that is at least as new as this call says of the node `id`.
@@ -117,7 +124,7 @@ async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -
     let is_duplicate = |me: &Place| me.is_duplicate_of(&member) && !others.is_empty();
     let me = place_if_alone(node).filter(is_duplicate).ok_or("it is not a duplicate of this member")?;
     let waits = |is_confirmed| {
-        let waits = FirstStart::Waits { cluster_id, is_confirmed };
+        let waits = FirstStart::Waits { cluster_id, member: member.id, is_confirmed };
         rejoining
             .alone
             .first_start
@@ -137,6 +144,7 @@ async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -
         promote: rejoining.promote,
         cluster_id: Some(cluster_id),
         waits: true,
+        member: Some(member.id),
     };
     let remembered = rejoining.remember(note).await;
     if !has_formed {
@@ -148,8 +156,8 @@ async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -
         id, %cluster_id,
         "this node bootstrapped a second cluster on a new directory, but the original cluster knows it with \
          a different store id: stopping. Its files are kept, and hold the only copy of the writes that it \
-         accepted. Put its original directory back, or run `raftctl member replace {id}` on the original \
-         cluster"
+         accepted. Put its original directory back, or run `{}` on the original cluster",
+        remedy(id, member.id)
     );
     // Without the note, the next start would serve again. So the program must not start the node by itself.
     rejoining.stopped.fetch_or(remembered.is_ok(), Ordering::Release);

@@ -185,7 +185,8 @@ impl Rounds {
     /// Notes what the node at the address of the node `id` has said of its cluster. This node's is `ours`.
     async fn note_cluster(&self, ours: ClusterId, id: u64, report: Report) {
         let Some(host) = self.host.upgrade() else { return };
-        let is_namesake = report.id == id && report.cluster_name.as_ref() == Some(&host.cluster_name);
+        let claims_place = report.id == id || report.alone.is_some();
+        let is_namesake = claims_place && report.cluster_name.as_ref() == Some(&host.cluster_name);
         {
             let mut known = self.dials.lock();
             known.alone.remove(&id);

@@ -2,8 +2,8 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use futures::TryStreamExt;
 use openraft_adapters::Identity;
@@ -166,6 +166,59 @@ async fn a_twin_is_stopped_for_good_in_all_its_groups_and_keeps_its_files() {
     elsewhere.machine(1).disk().put(Path::new(Cluster::DIRECTORY), &kept);
     elsewhere.restart(1).await.unwrap();
     assert_eq!(value_on(&elsewhere, 1).await, Some(8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_first_node_that_loses_its_directory_and_its_id_starts_no_second_cluster() {
+    for (nodes, is_cut_off) in [(3, false), (3, true), (2, true)] {
+        // Once this is set, the machine of node 1 runs a node 9 that lists only itself.
+        let own_address = Arc::new(OnceLock::<String>::new());
+        let (of_create, of_build) = (own_address.clone(), own_address.clone());
+        let cluster = Cluster::of_builders(
+            World::new(1, Conditions::default()),
+            [1],
+            move |id| {
+                Node::builder(of_create.get().filter(|_| id == 1).map_or(id, |_| 9), Cluster::DIRECTORY)
+            },
+            move |id, node| match of_build.get().filter(|_| id == 1) {
+                Some(address) => node.cluster([(9, address.clone())]),
+                None => node,
+            },
+        );
+        cluster.restart(1).await.unwrap();
+        cluster.on(1, async |node| node.write(Write::named(7)).await).await.unwrap().unwrap();
+        restore(&cluster, 1, backup_of(&cluster, 1).await).await;
+        for id in 2..=nodes {
+            cluster.join(id).await.unwrap();
+        }
+        sleep(5 * SECOND).await;
+
+        wipe(&cluster, 1);
+        own_address.set(cluster.address(1).to_string()).unwrap();
+        sleep(5 * SECOND).await;
+        if is_cut_off {
+            cluster.partition(&[1]);
+        }
+        cluster.restart(1).await.unwrap();
+        let written = cluster.on(1, async |node| node.write(Write::named(8)).await).await.unwrap();
+        assert_eq!(written.is_ok(), is_cut_off, "{written:?}");
+        cluster.heal();
+        sleep(20 * SECOND).await;
+        if nodes == 2 {
+            // No leader is left to stop it.
+            assert!(verdict_names_a_second_cluster(&cluster, 2).await);
+            continue;
+        }
+        for _ in 0..2 {
+            assert!(says(&cluster, 1, "member remove 1"), "{:?}", status(&cluster, 1));
+            assert_eq!(status(&cluster, 1).cluster_id, None);
+            cluster.crash(1);
+            cluster.partition(&[1]);
+            cluster.restart(1).await.unwrap();
+            sleep(5 * SECOND).await;
+        }
+        assert_eq!(value_on(&cluster, 2).await, Some(7));
+    }
 }
 
 async fn verdict_names_a_second_cluster(cluster: &Cluster, id: u64) -> bool {
