@@ -8,8 +8,12 @@ use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 use openraft_ctl::exit::Failure;
-use openraft_node::storage_sled::{OpenError, is_remnant_of_store, owner_of, share_directory};
+use openraft_node::adapters::IdentityStore;
+use openraft_node::storage_sled::{OpenError, SledStore, is_remnant_of_store, owner_of, share_directory};
+use openraft_node::{ClusterId, NodeTypes};
 use sha2::{Digest, Sha256};
+
+use crate::store::Store;
 
 /// The library's names: the file that makes a directory a store, where a restore builds one, the note of a member that is being
 /// replaced, and the beginning of the name of a store that it has given up.
@@ -114,6 +118,11 @@ pub(super) fn prepare(data: &Path) -> Result<(), Failure> {
     share_if_used(data)
 }
 
+/// The cluster that the store in `data` belongs to, if it has bootstrapped or joined one.
+pub(super) fn cluster_of(data: &Path) -> Result<Option<ClusterId>, OpenError> {
+    SledStore::<NodeTypes<Store>>::open_read_only(data).map(|store| store.identity().cluster_id)
+}
+
 /// Whether etcd has not run in `data` since raft-meta took its place.
 fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
     let note = data.join(ETCD_LEFT);
@@ -126,7 +135,7 @@ fn is_newer_than_etcd(data: &Path) -> io::Result<bool> {
     };
     let digest = digest_of(&database)?;
     match if_found(std::fs::read(&note))? {
-        Some(noted) if noted.is_empty() => write_note(data, &digest)?,
+        Some(noted) if noted.is_empty() => write_note(data, ETCD_LEFT, &digest)?,
         Some(noted) if noted == digest => {}
         _ => return Ok(false),
     }
@@ -148,8 +157,9 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     result.map(Some).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(error) })
 }
 
-fn write_note(data: &Path, content: &[u8]) -> io::Result<()> {
-    let (note, unfinished) = (data.join(ETCD_LEFT), data.join(ETCD_LEFT).with_extension("part"));
+/// Replaces the file `name` in `data`, atomically and durably.
+pub(super) fn write_note(data: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let (note, unfinished) = (data.join(name), data.join(name).with_extension("part"));
     std::fs::write(&unfinished, content)?;
     File::open(&unfinished)?.sync_all()?;
     std::fs::rename(unfinished, note)?;
@@ -161,8 +171,8 @@ pub(super) fn take_over(data: &Path) -> Result<(), Failure> {
     let note_database = || {
         let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else { return Ok(()) };
         match database.try_lock_shared() {
-            Err(TryLockError::WouldBlock) => write_note(data, &[]),
-            _ => write_note(data, &digest_of(&database)?),
+            Err(TryLockError::WouldBlock) => write_note(data, ETCD_LEFT, &[]),
+            _ => write_note(data, ETCD_LEFT, &digest_of(&database)?),
         }
     };
     note_database().map_err(|error| Failure::error(format!("{} cannot be used: {error}", data.display())))?;

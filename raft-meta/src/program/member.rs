@@ -1,7 +1,6 @@
 //! The process of a member.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,13 +12,13 @@ use openraft_ctl::serve::{
     self, Next, Running, Service, Stop, failure_of, make_room_for_connections, name_members_in_logs,
     start_failure,
 };
-use openraft_node::adapters::IdentityStore;
-use openraft_node::storage_sled::{SledStore, owner_of};
+use openraft_node::storage_sled::owner_of;
 use openraft_node::{Config, Node, NodeBuilder, NodeTypes, OfApp, Tls};
 use tokio::sync::Semaphore;
 
 use super::certificates::Certificates;
 use super::options::{Address, Arrival, ClientPort};
+use super::origin::OriginFile;
 use super::place::{is_awaited, is_expected, place_to_take, until_awaited};
 use super::{Options, directory, listen, member_id, twins};
 use crate::server::{ClientTls, Entrance, Server, Shared, Socket, Url, peer_routes, serve_entrance};
@@ -36,6 +35,7 @@ struct Process {
     peer_tls: Option<Tls>,
     /// Each request names the peer that it is for.
     peers: Client,
+    origin: OriginFile,
     peer_connections: usize,
     client_connections: Arc<Semaphore>,
 }
@@ -59,7 +59,9 @@ pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failu
     let client_connections = Arc::new(Semaphore::new(room - peer_connections));
     let peers = Client::new(vec![options.peer_address.clone()], PEER_ANSWERS_WITHIN)
         .with_access(Access { tls: peer_tls.clone(), token: None });
-    let process = Process { options, client_tls, peer_tls, peers, peer_connections, client_connections };
+    let origin = OriginFile::open(&options.data);
+    let process =
+        Process { options, client_tls, peer_tls, peers, origin, peer_connections, client_connections };
     serve::run(stop, async || process.serve().await).await
 }
 
@@ -131,14 +133,18 @@ impl Process {
 
     /// Waits until the member must not go on, or must start again to take a new place in its cluster.
     async fn until_end(&self, node: Node<Store>, shared: Arc<Shared>) -> Result<Next, Failure> {
-        let Self { options, peers, .. } = self;
+        let (Self { options, peers, .. }, guard) = (self, self.guard());
         tokio::select! {
             biased;
             failure = failure_of(&node, "member") => Err(failure),
-            reason = twins::until_second_cluster(&node, peers, options) => Err(twins::mark(&options.data, reason)),
+            reason = guard.until_second_cluster(&node) => Err(twins::mark(&options.data, reason)),
             () = until_back(&node, &shared) => Ok(Next::Restart),
             () = until_awaited(&node, peers, options), if matches!(options.arrival, Ok(Arrival::Forms)) => Ok(Next::Restart),
         }
+    }
+
+    fn guard(&self) -> twins::Guard<'_> {
+        twins::Guard { peers: &self.peers, options: &self.options, origin: &self.origin }
     }
 
     async fn open_entrances(&self) -> Result<Vec<Entrance>, Failure> {
@@ -177,7 +183,9 @@ impl Process {
         for address in further {
             builder = builder.further_listener(listen::tcp(address, &options.listen_peers).await?);
         }
-        let builder = builder.routes(peer_routes).rejoin_only_by_order().admit_expected(is_expected);
+        let origin = self.origin.clone();
+        let builder = builder.routes(move |node| peer_routes(node.clone()).merge(origin.route(node)));
+        let builder = builder.rejoin_only_by_order().admit_expected(is_expected);
         let builder = options.trusted_origins.iter().fold(builder, NodeBuilder::trust_origin);
         let builder = self.peer_tls.clone().into_iter().fold(builder, NodeBuilder::tls);
         let builder = self.client_tls.iter().map(|tls| tls.library()).fold(builder, NodeBuilder::server_tls);
@@ -209,6 +217,18 @@ impl Process {
             .map(|place| (place.id, place.cluster))
             .or(owner)
             .unwrap_or_else(|| (usual_id, options.token.clone()));
+        // The library only recognizes a duplicate that has the name of the original cluster.
+        if token != options.token
+            && options.others.is_empty()
+            && matches!(options.arrival, Ok(Arrival::Forms))
+        {
+            tracing::warn!(
+                "this cluster's token is {token:?}, but --initial-cluster-token is {:?}: if the data directory \
+                 is lost, this member will bootstrap a second cluster unnoticed. Pass \
+                 --initial-cluster-state existing",
+                options.token
+            );
+        }
         shared.note_names([(id, options.settings.name.clone())]);
         let builder = self.builder(shared, id).await?.name(&token);
         let builder = if is_learner { builder.learner() } else { builder };
@@ -226,7 +246,9 @@ impl Process {
                 }
                 builder.cluster(others.chain([(id, &options.peer_address)]))
             }
-            Err(_) if is_in_a_cluster(&options.data) => builder.cluster([(id, &options.peer_address)]),
+            Err(_) if matches!(directory::cluster_of(&options.data), Ok(Some(_))) => {
+                builder.cluster([(id, &options.peer_address)])
+            }
             // The node says why it cannot start, for example on a damaged directory.
             Err(_) if options.others.is_empty() && matches!(owner_of(&options.data), Ok(Some(_))) => {
                 builder.cluster([(id, &options.peer_address)]).existing()
@@ -234,17 +256,12 @@ impl Process {
             Err(wrong) => return Err(Failure::Usage(wrong.clone())),
         };
         let node = builder.start().await.map_err(start_failure)?;
-        let Some(reason) = twins::second_cluster(&node.status(), peers, options).await else {
+        let Some(reason) = self.guard().second_cluster(&node).await else {
             return Ok(node);
         };
         drop(node.shutdown().await);
         Err(twins::mark(&options.data, reason))
     }
-}
-
-fn is_in_a_cluster(data: &Path) -> bool {
-    SledStore::<NodeTypes<Store>>::open_read_only(data)
-        .is_ok_and(|store| store.identity().cluster_id.is_some())
 }
 
 /// Closes the ports for clients when the member is removed, so that they go to another. Returns if it becomes a member again.

@@ -6,7 +6,7 @@
 //!   `config_file`: the same in YAML.
 //! - `options`: what the used ones mean. `certificates`: those about TLS. `listen`: binds their addresses.
 //! - `member`: the process of a member. `directory`: what may lie beside its store. `place`: under which id it joins.
-//!   `twins`: when it must not serve. `demo`: three members.
+//!   `origin`: how its cluster began. `twins`: when it must not serve. `demo`: three members.
 //! - `restore`: a new cluster from a backup, or from a snapshot of etcd. `recover`: one from what is left of the old one.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
@@ -18,6 +18,7 @@ mod flags;
 mod listen;
 mod member;
 mod options;
+mod origin;
 mod place;
 mod recover;
 mod restore;

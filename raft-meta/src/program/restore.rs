@@ -22,6 +22,7 @@ use tokio::task::block_in_place;
 
 use super::directory::{check_target, take_over};
 use super::options::USUAL_TOKEN;
+use super::origin::record_import;
 use crate::server::{APP_VERSION, BLOCK_BYTES, sealed_bytes};
 use crate::store::{Amended, Import, Imported, amend};
 
@@ -125,9 +126,13 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
     }
     drop(progress);
     data.map_or(Ok(()), take_over)?;
+    let imported = data.filter(|_| is_import).map(Path::to_owned);
     match is_import {
         true => import_converted(options, backup, how_to_start).await?,
         false => restore_converted(options, backup, how_to_start).await?,
+    }
+    if let Some(data) = imported {
+        block_in_place(|| record_import(&data));
     }
     if goes_back { say_beside(matches, GONE_BACK) } else { Ok(()) }
 }

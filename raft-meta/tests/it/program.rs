@@ -221,6 +221,74 @@ async fn add(processes: &Processes, member: usize) -> serde_json::Value {
     processes.client(0, Form::Grpc).ok("cluster/member/add", request).await["member"]["ID"].clone()
 }
 
+/// Adds members 1 and 2 to the cluster of member 0, and waits until they vote.
+async fn grow_to_three(processes: &mut Processes) {
+    processes.wait_for(0);
+    for member in [1, 2] {
+        add(processes, member).await;
+        processes.launch(member, &["--initial-cluster-state=existing"]);
+        processes.wait_for(member);
+    }
+    eventually("three voters", || {
+        let status = request(&processes.addresses[0][1], "GET", "/node/v1/status", b"").ok()?.json();
+        let voters = list(&status["members"]).iter().filter(|member| member["voter"] == true).count();
+        // A joint membership shows three voters too, and elects nobody without the first member.
+        (voters == 3 && status["committed_index"] == status["last_log_index"]).then_some(())
+    });
+}
+
+/// Waits until the directory `data` records that its cluster has this `origin`.
+fn wait_for_origin(processes: &Processes, data: &str, origin: &str) {
+    let file = processes.nodes.dir().join(data).join("cluster-origin");
+    eventually(origin, || std::fs::read_to_string(&file).ok().filter(|record| record.contains(origin)));
+}
+
+#[tokio::test]
+async fn an_imported_first_member_that_loses_its_directory_waits_until_it_is_added_again() {
+    let mut processes = Processes::new(RAFT_META, 3);
+    launch_alone(&mut processes, "source");
+    processes.wait_for(0);
+    let client = processes.client(0, Form::Grpc);
+    client.put("a", "kept").await;
+    crate::moving::save(&client, &processes.nodes.dir().join("saved")).await;
+    processes.nodes.stop(0, "TERM");
+    processes.ok(&format!("import saved --data first --id 1 --address {}", processes.addresses[0][1]));
+    launch_alone(&mut processes, "first");
+    grow_to_three(&mut processes).await;
+    wait_for_origin(&processes, "m2.etcd", "imported");
+
+    processes.nodes.stop(0, "TERM");
+    launch_alone(&mut processes, "new");
+    eventually("its advice", || processes.nodes.log(0).contains("member remove 1`").then_some(()));
+    eventually("its note", || processes.nodes.dir().join("new/rejoin").exists().then_some(()));
+    processes.nodes.kill(&[0]);
+    eventually("the removal", || processes.run("member remove 1").status.success().then_some(()));
+    let again = json!({"peerURLs": [format!("http://{}", processes.addresses[0][1])]});
+    processes.client(1, Form::Grpc).ok("cluster/member/add", again).await;
+    processes.launch(0, &["--data-dir=new", "--initial-cluster-state=existing"]);
+    processes.wait_for(0);
+    assert_eq!(processes.client(0, Form::Grpc).get("a").await, "kept");
+}
+
+#[tokio::test]
+async fn a_member_restarts_beside_an_unrelated_cluster_that_has_no_founder_left() {
+    let (mut ours, mut theirs) = (Processes::start(RAFT_META, 3, &[]), Processes::new(RAFT_META, 3));
+    ours.nodes.kill(&[2]);
+    theirs.addresses[2] = ours.addresses[2].clone();
+    launch_alone(&mut theirs, "first");
+    grow_to_three(&mut theirs).await;
+    wait_for_origin(&theirs, "m2.etcd", "bootstrapped");
+    let removal = format!("member remove {}", member_id("m0", "etcd-cluster"));
+    eventually("the removal", || theirs.run(&removal).status.success().then_some(()));
+    theirs.nodes.stop(2, "TERM");
+    theirs.launch(2, &["--initial-cluster-state=existing"]);
+    theirs.wait_for(2);
+
+    ours.nodes.stop(0, "TERM");
+    ours.launch(0, &[]);
+    ours.wait_for(0);
+}
+
 #[tokio::test]
 async fn a_member_that_is_removed_while_it_joins_is_refused() {
     let mut processes = Processes::new(RAFT_META, 3);
@@ -245,18 +313,7 @@ async fn a_member_that_is_removed_while_it_joins_is_refused() {
 async fn a_first_member_that_waits_to_be_replaced_and_is_removed_does_not_join_by_its_own_note() {
     let mut processes = Processes::new(RAFT_META, 3);
     launch_alone(&mut processes, "first");
-    processes.wait_for(0);
-    for member in [1, 2] {
-        add(&processes, member).await;
-        processes.launch(member, &["--initial-cluster-state=existing"]);
-        processes.wait_for(member);
-    }
-    eventually("three voters", || {
-        let status = request(&processes.addresses[0][1], "GET", "/node/v1/status", b"").ok()?.json();
-        let voters = list(&status["members"]).iter().filter(|member| member["voter"] == true).count();
-        // A joint membership shows three voters too, and elects nobody without the first member.
-        (voters == 3 && status["committed_index"] == status["last_log_index"]).then_some(())
-    });
+    grow_to_three(&mut processes).await;
     processes.nodes.stop(0, "TERM");
     launch_alone(&mut processes, "new");
     eventually("its note", || processes.nodes.dir().join("new/rejoin").exists().then_some(()));

@@ -1,0 +1,117 @@
+//! The typed facts on which the guard decides, and how they follow from the statuses of two members.
+
+use openraft_node::NodeStatus;
+use openraft_node::adapters::LEAST_TERM_AFTER_CUT;
+use openraft_node::api::MEMBER_NAMES;
+use serde_json::Value;
+
+use crate::program::member_id;
+use crate::program::options::USUAL_TOKEN;
+use crate::program::origin::Origin;
+
+/// One member, and its view of its cluster.
+pub(super) struct Member<'a> {
+    status: &'a NodeStatus,
+    name: Option<&'a str>,
+    /// `None` if the cluster has no record of how it began.
+    pub(super) origin: Option<Origin>,
+    /// Whether its id came from an import, a restore or `member add`, rather than from its flags.
+    pub(super) has_assigned_id: bool,
+    /// Whether any member of its cluster has the id of its flags, which only a bootstrap gives.
+    pub(super) has_founder: bool,
+    /// Whether its term came from the clock, as after an import, restore or recovery by release 0.4.0 or later.
+    pub(super) has_clock_term: bool,
+}
+
+impl<'a> Member<'a> {
+    pub(super) fn of(status: &'a NodeStatus, name: Option<&'a str>, origin: Option<Origin>) -> Self {
+        let has_id_of_flags =
+            |id, name: Option<&str>| name.map(|name| id == member_id(name, &status.cluster));
+        let own = has_id_of_flags(status.id, name);
+        let mut all =
+            status.members.iter().map(|member| has_id_of_flags(member.id, name_of(status, member.id)));
+        Self {
+            status,
+            name,
+            origin,
+            has_assigned_id: own == Some(false),
+            has_founder: own == Some(true) || all.any(|has| has == Some(true)),
+            has_clock_term: status.term >= LEAST_TERM_AFTER_CUT,
+        }
+    }
+
+    /// Without a record, the term alone is not enough: an import by release 0.3.0 kept etcd's.
+    pub(super) fn is_bootstrapped(&self) -> bool {
+        self.origin.map_or(self.has_founder && !self.has_clock_term, |origin| origin == Origin::Bootstrapped)
+    }
+
+    /// Without a record, a member that was added cannot be told from one that was imported.
+    pub(super) fn may_be_imported(&self) -> bool {
+        self.origin.map_or(self.has_assigned_id, |origin| origin == Origin::Imported)
+    }
+
+    /// Whether a restore or recovery made its cluster from that of `old`.
+    fn replaces(&self, old: &Self) -> bool {
+        let replaced = self.status.details.get("replaces").and_then(Value::as_array);
+        replaced.into_iter().flatten().any(|id| id.as_str() == old.status.cluster_id.as_deref())
+    }
+
+    /// An import has the default token unless it is given another.
+    fn has_token_of(&self, old: &Self) -> bool {
+        self.status.cluster == old.status.cluster || self.status.cluster == USUAL_TOKEN
+    }
+
+    /// Whether its cluster looks like a later import of the data of `old`.
+    fn succeeds(&self, old: &Self) -> bool {
+        self.has_token_of(old)
+            && self.has_clock_term
+            && self.status.term > old.status.term
+            && !self.replaces(old)
+    }
+}
+
+pub(super) fn name_of(status: &NodeStatus, id: u64) -> Option<&str> {
+    status.details.get(MEMBER_NAMES)?[id.to_string()].as_str()
+}
+
+/// This member, and a peer that turned out to be in another cluster.
+pub(super) struct Facts<'a> {
+    pub(super) own: &'a Member<'a>,
+    pub(super) other: &'a Member<'a>,
+    /// Whether this member is the only one in its cluster.
+    pub(super) is_alone: bool,
+    /// Whether the peer has the name and token that this member's flags give for its address.
+    pub(super) other_matches_flags: bool,
+    pub(super) other_has_own_token: bool,
+    /// Whether the peer's cluster also has a member at this member's address.
+    pub(super) other_lists_own: bool,
+    /// Whether the peer has other members and does not lead them. It may still name a leader that is gone.
+    pub(super) other_is_passive: bool,
+    pub(super) other_has_leader: bool,
+    pub(super) other_has_higher_term: bool,
+    /// Whether one of the clusters was restored or recovered from the other.
+    pub(super) one_replaces_the_other: bool,
+    pub(super) own_succeeds_other: bool,
+    pub(super) other_succeeds_own: bool,
+}
+
+impl<'a> Facts<'a> {
+    /// `listed` is the name that `--initial-cluster` has for the peer's address.
+    pub(super) fn of(own: &'a Member<'a>, other: &'a Member<'a>, listed: Option<&str>) -> Self {
+        let (ours, theirs) = (own.status, other.status);
+        Self {
+            own,
+            other,
+            is_alone: ours.members.len() == 1,
+            other_matches_flags: listed.is_some() && other.name == listed && theirs.cluster == ours.cluster,
+            other_has_own_token: other.has_token_of(own),
+            other_lists_own: theirs.members.iter().any(|member| member.address == ours.address),
+            other_is_passive: theirs.members.len() > 1 && theirs.leader != Some(theirs.id),
+            other_has_leader: theirs.leader.is_some(),
+            other_has_higher_term: theirs.term > ours.term,
+            one_replaces_the_other: own.replaces(other) || other.replaces(own),
+            own_succeeds_other: own.succeeds(other),
+            other_succeeds_own: other.succeeds(own),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The decision table: whether a member may serve while one of its peers is in another cluster.
+
+use super::facts::Facts;
+use crate::program::origin::Origin;
+
+/// Why a member must not start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Twin {
+    /// It is the only member of its cluster, and a peer in `--initial-cluster` is in another one. Each member answers
+    /// before it asks, so of two such members at least one notices the other.
+    OfLoneMember,
+    /// A peer is in a cluster that was imported later. If that one `takes_over`, a running member stops too.
+    Newer { takes_over: bool },
+    /// A peer is in an older cluster that may hold the same data.
+    Older,
+}
+
+pub(super) struct Rule {
+    pub(super) name: &'static str,
+    applies: fn(&Facts<'_>) -> bool,
+    /// The outcome for a member of a larger cluster.
+    with_peers: Option<Twin>,
+    /// The outcome for a sole member.
+    alone: Option<Twin>,
+}
+
+const SERVE: Option<Twin> = None;
+const LONE: Option<Twin> = Some(Twin::OfLoneMember);
+const OLDER: Option<Twin> = Some(Twin::Older);
+const NEWER: Option<Twin> = Some(Twin::Newer { takes_over: false });
+const TAKES_OVER: Option<Twin> = Some(Twin::Newer { takes_over: true });
+
+/// The first rule that applies decides.
+pub(super) const RULES: [Rule; 12] = [
+    // That member stops when it sees this one.
+    Rule {
+        name: "leftover of the cluster that this import succeeds",
+        applies: |it| {
+            it.other_lists_own && it.other_is_passive && it.own.may_be_imported() && it.own_succeeds_other
+        },
+        with_peers: SERVE,
+        alone: SERVE,
+    },
+    // For a sole member, this means that members which were meant for one cluster have each formed their own.
+    Rule {
+        name: "both bootstrapped, and the flags name the peer",
+        applies: |it| it.own.is_bootstrapped() && it.other.is_bootstrapped() && it.other_matches_flags,
+        with_peers: SERVE,
+        alone: LONE,
+    },
+    // Both began empty, so neither has the other's data.
+    Rule {
+        name: "both bootstrapped",
+        applies: |it| it.own.is_bootstrapped() && it.other.is_bootstrapped(),
+        with_peers: SERVE,
+        alone: SERVE,
+    },
+    // The library stops the old cluster.
+    Rule {
+        name: "restored or recovered",
+        applies: |it| it.one_replaces_the_other,
+        with_peers: SERVE,
+        alone: LONE,
+    },
+    Rule {
+        name: "bootstrapped stranger",
+        applies: |it| it.other.origin == Some(Origin::Bootstrapped) && !it.other_lists_own,
+        with_peers: SERVE,
+        alone: LONE,
+    },
+    // This cluster may have been imported from a snapshot of that one.
+    Rule {
+        name: "bootstrapped predecessor",
+        applies: |it| it.other.origin == Some(Origin::Bootstrapped) && it.other.has_assigned_id,
+        with_peers: OLDER,
+        alone: LONE,
+    },
+    Rule {
+        name: "unrecorded stranger with founders and another token",
+        applies: |it| {
+            it.other.is_bootstrapped() && it.own.has_founder && !it.other_lists_own && !it.other_has_own_token
+        },
+        with_peers: SERVE,
+        alone: LONE,
+    },
+    // It may only have lost its directory, which must not stop the others.
+    Rule {
+        name: "peer with the id of its flags",
+        applies: |it| !it.other.may_be_imported(),
+        with_peers: SERVE,
+        alone: LONE,
+    },
+    // From here on, the peer may be in an import. That takes its first term from the clock, so terms order the two.
+    Rule { name: "earlier import", applies: |it| !it.other_has_higher_term, with_peers: OLDER, alone: LONE },
+    Rule {
+        name: "later import that has no leader or is not a successor",
+        applies: |it| !it.other_has_leader || !it.other_succeeds_own,
+        with_peers: NEWER,
+        alone: NEWER,
+    },
+    // A cluster that has shrunk to one member may still list machines that now serve others.
+    Rule {
+        name: "later import beside a bootstrapped cluster",
+        applies: |it| !it.own.has_clock_term && !it.own.may_be_imported(),
+        with_peers: TAKES_OVER,
+        alone: NEWER,
+    },
+    Rule { name: "later import", applies: |_| true, with_peers: TAKES_OVER, alone: TAKES_OVER },
+];
+
+impl Twin {
+    /// Returns the name of the rule that decides, and its outcome.
+    pub(super) fn of(facts: &Facts<'_>) -> (&'static str, Option<Self>) {
+        let rule = RULES.iter().find(|rule| (rule.applies)(facts)).expect("the last rule always applies");
+        (rule.name, if facts.is_alone { rule.alone } else { rule.with_peers })
+    }
+
+    /// `other` is a name or an address.
+    pub(super) fn reason(self, other: &str) -> String {
+        match self {
+            Self::OfLoneMember => format!(
+                "this member is alone in its cluster, and {other} of --initial-cluster is in another one: both would take \
+                 writes. Import, restore or recover on one machine only. Stop the others, move their directories aside, add them with \
+                 `etcdctl member add`, and start them with --initial-cluster-state existing"
+            ),
+            Self::Newer { .. } => format!(
+                "the member {other} is in another cluster than this directory, in one that was imported later: both would take writes. To \
+                 join that one, move this directory aside, and add this member with `etcdctl member add`. Otherwise stop that member"
+            ),
+            Self::Older => format!(
+                "the member {other} is in another cluster, which is older and may hold the same data: both would take writes. Keep one \
+                 of the two, and add the members of the other to it"
+            ),
+        }
+    }
+}
