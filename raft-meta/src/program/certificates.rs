@@ -6,13 +6,18 @@ use std::sync::Arc;
 use openraft_ctl::exit::Failure;
 use openraft_node::{Tls, TlsFiles};
 
-use super::options::{number, one_of};
+use super::options::{list, number, one_of};
 use super::{Flags, Options, directory};
 use crate::server::{ClientTls, TlsSettings, Url, self_signed};
+
+/// `allowed-cn` in the client section of etcd's file.
+const ALLOWED_CN: &str = "client-cert-allowed-cn";
 
 #[derive(Debug)]
 pub(super) struct Certificates {
     of_clients: Option<TlsSettings>,
+    /// If there are any, a client's certificate must have one of these common names.
+    allowed_names: Vec<String>,
     of_peers: Option<TlsFiles>,
     /// Where the member makes its own, for clients and for peers.
     made_in: [Option<PathBuf>; 2],
@@ -35,7 +40,8 @@ fn file_for_https(flags: &Flags, name: &str, is_made: bool) -> Result<PathBuf, S
 
 fn of_clients(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<TlsSettings>, String> {
     if !is_wanted {
-        let names = ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "client-crl-file"];
+        let names =
+            ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "client-crl-file", ALLOWED_CN];
         return refuse_without_https(flags, &names, "one of --listen-client-urls").map(|()| None);
     }
     let version = |flag| flags.parse(flag, |text| one_of(text, &["TLS1.2", "TLS1.3"]));
@@ -50,6 +56,9 @@ fn of_clients(flags: &Flags, is_wanted: bool, is_made: bool) -> Result<Option<Tl
             version("tls-max-version")? != Some("TLS1.2"),
         ],
     };
+    if settings.ca.is_none() && flags.text(ALLOWED_CN).is_some() {
+        return Err(format!("--{ALLOWED_CN} needs --trusted-ca-file"));
+    }
     match settings.ca.is_none() && (settings.names_are_users || settings.revocations.is_some()) {
         true => Err("--client-cert-auth and --client-crl-file need --trusted-ca-file".to_owned()),
         false => Ok(Some(settings)),
@@ -89,6 +98,9 @@ impl Certificates {
             });
         Ok(Self {
             of_clients: of_clients(flags, for_clients, made_in[0].is_some())?,
+            allowed_names: flags
+                .parse(ALLOWED_CN, |text| list(text, |name| Ok(name.to_owned())))?
+                .unwrap_or_default(),
             of_peers: of_peers(flags, for_peers, made_in[1].is_some())?,
             made_in,
             years: flags
@@ -99,7 +111,8 @@ impl Certificates {
 
     /// Reads the files, and first makes those that the member makes itself.
     pub(super) fn open(options: &Options) -> Result<(Option<Arc<ClientTls>>, Option<Tls>), Failure> {
-        let Self { of_clients, of_peers, made_in: [clients_in, peers_in], years } = &options.certificates;
+        let Self { of_clients, allowed_names, of_peers, made_in: [clients_in, peers_in], years } =
+            &options.certificates;
         let make = |place: &Path, addresses: &[String]| {
             directory::share(&options.data)?;
             let hosts = addresses
@@ -131,7 +144,7 @@ impl Certificates {
             None => of_peers.clone().map(Tls::open),
         };
         Ok((
-            client_tls.map(Arc::new),
+            client_tls.map(|tls| Arc::new(tls.allowing_only(allowed_names.clone()))),
             peer_tls.transpose().map_err(|error| Failure::error(error.to_string()))?,
         ))
     }

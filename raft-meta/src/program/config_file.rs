@@ -1,15 +1,17 @@
-//! etcd's `--config-file`: the flags as keys in YAML, and those of TLS in two sections.
+//! etcd's `--config-file`: the flags as keys in YAML, with sections for TLS and discovery.
 
 use openraft_node::network_http::read_small_file;
 use yaml_rust2::parser::Parser;
 use yaml_rust2::{Event, Yaml, YamlLoader};
 
-use super::flags::Setting;
+use super::flags::{SECTION, Setting};
 
 const MOST_BYTES: u64 = 1 << 20;
 /// Each alias may double what the file takes in memory.
 const MOST_ALIASES: usize = 4;
 const MOST_DEPTH: usize = 8;
+/// The settings that identify a member or its data, and for which `0` is a value like any other.
+const TEXTS: [&str; 3] = ["name", "data-dir", "initial-cluster-token"];
 
 pub(super) fn read(file: &str) -> Result<Vec<Setting>, String> {
     let bytes = read_small_file(file.as_ref(), MOST_BYTES)?;
@@ -23,8 +25,10 @@ pub(super) fn parse(text: &str, file: &str) -> Result<Vec<Setting>, String> {
     let mut settings = Vec::new();
     match YamlLoader::load_from_str(text).map_err(|error| error.to_string())?.first() {
         None | Some(Yaml::Null | Yaml::BadValue) => {}
-        Some(keys) => add_section(keys, "", file, &mut settings)?,
+        Some(keys) => add_section(keys, Section { file, prefix: "", has_capitals: false }, &mut settings)?,
     }
+    // The last one counts. As in etcd, that is the key in lower case if it is also written otherwise.
+    settings.sort_by_key(|setting| !setting.was_ignored);
     Ok(settings)
 }
 
@@ -42,39 +46,64 @@ fn check_size(text: &str) -> Result<(), String> {
     Err(format!("it has more than {MOST_ALIASES} aliases or {MOST_DEPTH} levels of nesting"))
 }
 
-/// The flags of these keys begin with `prefix`.
-fn add_section(keys: &Yaml, prefix: &str, file: &str, settings: &mut Vec<Setting>) -> Result<(), String> {
+/// Where a key is in the file.
+#[derive(Clone, Copy)]
+struct Section<'a> {
+    file: &'a str,
+    /// The flags of its keys begin with this.
+    prefix: &'a str,
+    /// Whether its own key, or that of a section around it, is not in lower case.
+    has_capitals: bool,
+}
+
+fn add_section(keys: &Yaml, section: Section<'_>, settings: &mut Vec<Setting>) -> Result<(), String> {
+    let Section { file, prefix, .. } = section;
     for (key, value) in keys.as_hash().ok_or("expected lines such as `name: first`")? {
-        let key = text_of(key).unwrap_or_default();
-        match (&*key, value) {
-            (_, Yaml::Null) => {}
+        let written = text_of(key).unwrap_or_default();
+        // etcd decodes the file as JSON, where Go matches keys under Unicode case folding.
+        let key = written.to_uppercase().to_lowercase();
+        let has_capitals = section.has_capitals || key != written;
+        let inner = |prefix| Section { file, prefix, has_capitals };
+        match (prefix, &*key, value) {
+            (_, _, Yaml::Null) => {}
             // A merge: the section's own keys come later, and so count.
-            ("<<", _) => add_section(value, prefix, file, settings)?,
-            ("client-transport-security", _) => add_section(value, "", file, settings)?,
-            ("peer-transport-security", _) => add_section(value, "peer-", file, settings)?,
+            (_, "<<", _) => add_section(value, section, settings)?,
+            (_, "client-transport-security", _) => add_section(value, inner(""), settings)?,
+            (_, "peer-transport-security", _) => add_section(value, inner("peer-"), settings)?,
+            (_, "discovery-config", Yaml::Hash(_)) | ("discovery-", "client", Yaml::Hash(_)) => {
+                add_section(value, inner("discovery-"), settings)?;
+            }
             _ => {
-                let source = format!("{prefix}{key} in {file}");
                 let name = match (prefix, &*key) {
-                    ("", "allowed-hostname") => "client-cert-allowed-hostname".to_owned(),
+                    ("", "allowed-cn" | "allowed-hostname") => format!("client-cert-{key}"),
                     ("peer-", "allowed-cn" | "allowed-hostname") => format!("peer-cert-{key}"),
                     _ => format!("{prefix}{key}"),
                 };
+                let is_zero = *value == Yaml::Integer(0) && name != "auto-compaction-retention";
                 let value = match value {
                     // Go writes a time as a number of nanoseconds.
                     Yaml::Integer(nanos) if name.ends_with("watch-progress-notify-interval") => {
                         format!("{nanos}ns")
                     }
-                    // In the file, 0 stands for the default.
-                    Yaml::Integer(0) if name != "auto-compaction-retention" => continue,
-                    // Only the sections of TLS have a meaning here.
-                    Yaml::Hash(_) => "{…}".to_owned(),
-                    _ => text_of(value).ok_or_else(|| format!("{key} has an unsupported value"))?,
+                    // In the file, a number that is 0 stands for the default.
+                    _ if is_zero && !TEXTS.contains(&&*name) => continue,
+                    Yaml::Hash(_) => SECTION.to_owned(),
+                    // On a command line, this would be two names.
+                    Yaml::Array(names) if key == "allowed-cn" && names.iter().any(has_comma) => {
+                        return Err(format!("{written} has a name with a comma, which is not supported"));
+                    }
+                    _ => text_of(value).ok_or_else(|| format!("{written} has an unsupported value"))?,
                 };
-                settings.push(Setting { name, source, value });
+                let source = format!("{prefix}{written} in {file}");
+                settings.push(Setting { name, source, value, was_ignored: has_capitals || is_zero });
             }
         }
     }
     Ok(())
+}
+
+fn has_comma(value: &Yaml) -> bool {
+    value.as_str().is_some_and(|text| text.contains(','))
 }
 
 /// As on a command line.

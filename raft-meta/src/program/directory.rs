@@ -118,6 +118,29 @@ pub(super) fn prepare(data: &Path) -> Result<(), Failure> {
     share_if_used(data)
 }
 
+/// Whether a member that starts on `data` has yet to bootstrap or join its first cluster. If the store cannot be read,
+/// the start reports that instead.
+pub(super) fn is_new(data: &Path) -> bool {
+    !data.join(REJOIN).exists() && (!data.join(MARKER).exists() || matches!(cluster_of(data), Ok(None)))
+}
+
+/// Fails if `former`, where release 0.4.0 kept this member's data, has a store that a start on `data` would abandon.
+pub(super) fn check_former(data: &Path, former: &Path) -> Result<(), Failure> {
+    let is_same =
+        data.canonicalize().is_ok_and(|data| former.canonicalize().is_ok_and(|former| data == former));
+    if is_same || ![MARKER, REJOIN].iter().any(|name| former.join(name).exists()) {
+        return Ok(());
+    }
+    let [data, former] =
+        [data, former].map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()));
+    let (data, former) = (data.display(), former.display());
+    Err(Failure::error(format!(
+        "the configuration file puts the data in {data}, but there is a store in {former}, which release 0.4.0 used \
+         because it ignored how data-dir or name is written. To keep that store, set `data-dir: {former}`. To use \
+         {data} instead, move {former} there or aside. Nothing was changed"
+    )))
+}
+
 /// The cluster that the store in `data` belongs to, if it has bootstrapped or joined one.
 pub(super) fn cluster_of(data: &Path) -> Result<Option<ClusterId>, OpenError> {
     SledStore::<NodeTypes<Store>>::open_read_only(data).map(|store| store.identity().cluster_id)

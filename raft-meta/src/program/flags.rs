@@ -1,10 +1,13 @@
 //! etcd's flags and variables, and which of them are used, ignored or refused.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Command};
 
 const CONFIG_FILE: &str = "config-file";
+/// Stands for the value of a key that has a section instead.
+pub(super) const SECTION: &str = "{…}";
 
 /// The flags that are used: name, the name of the value unless it needs none, and the help.
 const USED: &[(&str, &str, &str)] = &[
@@ -52,6 +55,7 @@ const USED: &[(&str, &str, &str)] = &[
     ("key-file", "FILE", "The private key for --cert-file"),
     ("trusted-ca-file", "FILE", "Require clients to present a certificate signed by a CA in this file"),
     ("client-cert-auth", "", "Use the common name of a client's certificate as its user name"),
+    ("client-cert-allowed-cn", "NAMES", "Accept only client certificates with one of these common names"),
     ("client-crl-file", "FILE", "The revocation list for client certificates"),
     (
         "tls-min-version",
@@ -148,7 +152,13 @@ const IGNORED: &str = "snapshot-count max-snapshots max-wals !initial-election-t
     !initial-corrupt-check corrupt-check-time !compact-hash-check-enabled compact-hash-check-time !enable-lease-checkpoint \
     !enable-lease-checkpoint-persist compaction-batch-limit compaction-sleep-interval !peer-skip-client-san-verification \
     downgrade-check-time !memory-mlock warning-apply-duration !txn-mode-write-with-shared-buffer \
-    bootstrap-defrag-threshold-megabytes !stop-grpc-service-on-defrag";
+    bootstrap-defrag-threshold-megabytes !stop-grpc-service-on-defrag discovery-dial-timeout discovery-request-timeout \
+    discovery-keepalive-time discovery-keepalive-timeout !discovery-insecure-transport !discovery-insecure-skip-tls-verify \
+    discovery-cert discovery-key discovery-cacert discovery-user discovery-password";
+
+/// The flags that turn on discovery. As in etcd, they only matter to a member that has no cluster yet.
+const DISCOVERY: &str =
+    "discovery discovery-proxy discovery-srv discovery-srv-name discovery-token discovery-endpoints";
 
 /// The flags that would change safety or meaning, and why they are refused. After `=` stands the value that changes nothing.
 const REFUSED: &[(&str, &str)] = &[
@@ -171,7 +181,11 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     ("wal-dir", "the log is always in --data-dir: remove this setting"),
     ("!force-new-cluster", "use `raft-meta recover`, which reports what may be lost"),
-    ("discovery discovery-proxy discovery-srv discovery-srv-name", "list the members in --initial-cluster"),
+    // In its file, etcd also takes the names of these fields of its Go struct.
+    (
+        "clienttlsinfo peertlsinfo hostwhitelist",
+        "raft-meta does not read etcd's internal fields: use the documented keys instead",
+    ),
     (
         "enable-v2v3 proxy=off",
         "raft-meta does not serve the v2 API: remove this setting if no client needs it",
@@ -191,6 +205,7 @@ struct Flag {
 enum Kind {
     Used { value: &'static str, help: &'static str },
     Ignored,
+    Discovery,
     Refused { harmless: &'static str, why: &'static str },
 }
 
@@ -212,7 +227,10 @@ fn all() -> impl Iterator<Item = Flag> {
             flag(word, Kind::Refused { harmless, why })
         })
     });
-    used.chain(IGNORED.split_whitespace().map(move |word| flag(word, Kind::Ignored))).chain(refused)
+    let discovery = DISCOVERY.split_whitespace().map(move |word| flag(word, Kind::Discovery));
+    used.chain(discovery)
+        .chain(IGNORED.split_whitespace().map(move |word| flag(word, Kind::Ignored)))
+        .chain(refused)
 }
 
 pub(super) fn declare(command: Command) -> Command {
@@ -238,12 +256,14 @@ pub(super) fn long_name(name: &str) -> Option<&str> {
 }
 
 /// The value of one flag, from wherever it has come.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Setting {
     pub(super) name: String,
     /// How the operator has written it.
     pub(super) source: String,
     pub(super) value: String,
+    /// Whether release 0.4.0 ignored it because of how it is written.
+    pub(super) was_ignored: bool,
 }
 
 fn by_name(settings: impl Iterator<Item = Setting>) -> BTreeMap<String, Setting> {
@@ -257,6 +277,21 @@ fn by_name(settings: impl Iterator<Item = Setting>) -> BTreeMap<String, Setting>
 pub(crate) struct Flags {
     values: BTreeMap<&'static str, String>,
     pub(super) warnings: Vec<String>,
+    /// Why a member must not start with these flags unless it is in a cluster already.
+    pub(super) bootstrap_refusal: Option<String>,
+    /// Where release 0.4.0 kept the data with these flags, if that is not [`data_dir`](Self::data_dir).
+    pub(super) former_data_dir: Option<PathBuf>,
+}
+
+fn data_dir(given: Option<&str>, name: Option<&str>) -> PathBuf {
+    given.map_or_else(|| format!("{}.etcd", name.unwrap_or("default")), str::to_owned).into()
+}
+
+/// Where release 0.4.0 kept the data if its `--config-file` had these settings.
+fn former_data_dir(settings: &[Setting]) -> PathBuf {
+    let read = by_name(settings.iter().filter(|setting| !setting.was_ignored).cloned());
+    let value = |name: &str| read.get(name).map(|setting| &*setting.value);
+    data_dir(value("data-dir"), value("name"))
 }
 
 impl Flags {
@@ -271,6 +306,7 @@ impl Flags {
                 name: source.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"),
                 source,
                 value,
+                was_ignored: false,
             })
         };
         let (mut settings, mut warnings) = (by_name(variables.filter_map(of_variable)), Vec::new());
@@ -279,7 +315,12 @@ impl Flags {
             let Some(value) = matches.get_one::<String>(name).filter(|value| !value.is_empty()) else {
                 continue;
             };
-            let given = Setting { name: name.to_owned(), source: format!("--{name}"), value: value.clone() };
+            let given = Setting {
+                name: name.to_owned(),
+                source: format!("--{name}"),
+                value: value.clone(),
+                was_ignored: false,
+            };
             match settings.insert(name.to_owned(), given) {
                 // It may be from the file, where the operator expects the variable to come first.
                 Some(Setting { source, value: other, .. }) if has_own_file && *value != other => {
@@ -294,14 +335,17 @@ impl Flags {
             }
         }
         let file = settings.remove(CONFIG_FILE);
+        let mut former = None;
         if let Some(Setting { value: file, .. }) = &file {
-            let others =
-                std::mem::replace(&mut settings, by_name(read_file(file)?.into_iter())).into_values();
+            let of_file = read_file(file)?;
+            former = Some(former_data_dir(&of_file));
+            let others = std::mem::replace(&mut settings, by_name(of_file.into_iter())).into_values();
             warnings.extend(
                 others.map(|other| format!("{} is ignored, because --{CONFIG_FILE} is given", other.source)),
             );
         }
-        let flags = Self::of(settings, warnings)?;
+        let mut flags = Self::of(settings, warnings)?;
+        flags.former_data_dir = former.filter(|former| *former != flags.data_dir());
         if flags.values.is_empty() && (has_own_file || file.is_some()) {
             return Err("the configuration file has no settings, so this member would start a new, empty \
                 cluster: set at least data-dir"
@@ -311,7 +355,7 @@ impl Flags {
     }
 
     fn of(mut settings: BTreeMap<String, Setting>, warnings: Vec<String>) -> Result<Self, String> {
-        let mut flags = Self { values: BTreeMap::new(), warnings };
+        let mut flags = Self { warnings, ..Self::default() };
         for Flag { name, is_switch, kind } in all() {
             let Some(Setting { source, mut value, .. }) = settings.remove(name) else { continue };
             if is_switch {
@@ -320,7 +364,20 @@ impl Flags {
                     .to_string();
             }
             match kind {
-                Kind::Used { .. } => drop(flags.values.insert(name, value)),
+                Kind::Used { .. } => {
+                    // This is what a template's `{{ variable }}` means in YAML.
+                    if value == SECTION {
+                        flags.bootstrap_refusal = Some(format!("{source} must be a value, not a section"));
+                    }
+                    flags.values.insert(name, value);
+                }
+                Kind::Discovery => {
+                    flags.warnings.push(format!("{source} is ignored: raft-meta does not support discovery"));
+                    flags.bootstrap_refusal = Some(format!(
+                        "{source} is refused: raft-meta does not support discovery. Remove it, and list the \
+                         members in --initial-cluster"
+                    ));
+                }
                 // Kubespray turns it on for every cluster, so it cannot be refused.
                 Kind::Ignored if name == "enable-v2" => flags.warnings.extend(
                     (value == "true")
@@ -339,6 +396,10 @@ impl Flags {
                 .map(|unknown| format!("{} is ignored: it does not match any flag", unknown.source)),
         );
         Ok(flags)
+    }
+
+    pub(super) fn data_dir(&self) -> PathBuf {
+        data_dir(self.text("data-dir"), self.text("name"))
     }
 
     pub(super) fn is_on(&self, name: &str) -> bool {

@@ -42,6 +42,12 @@ struct Process {
 
 pub(super) async fn run(options: Options, service: &Service) -> Result<(), Failure> {
     let mut stop = if options.stops_with_stdin { Stop::listen()?.with_stdin() } else { Stop::listen()? };
+    if let Some(former) = &options.former_data {
+        directory::check_former(&options.data, former)?;
+    }
+    if let Some(refusal) = options.bootstrap_refusal.clone().filter(|_| directory::is_new(&options.data)) {
+        return Err(Failure::Usage(refusal));
+    }
     directory::prepare(&options.data)?;
     twins::refuse_marked(&options.data)?;
     let (client_tls, peer_tls) = Certificates::open(&options)?;

@@ -19,6 +19,10 @@ pub(super) const USUAL_TOKEN: &str = "etcd-cluster";
 pub(crate) struct Options {
     pub(super) settings: Settings,
     pub(super) data: PathBuf,
+    /// Where release 0.4.0 kept the data with the same settings, if that is another directory.
+    pub(super) former_data: Option<PathBuf>,
+    /// Why the member must not start unless it is in a cluster already.
+    pub(super) bootstrap_refusal: Option<String>,
     pub(super) answer_bytes: u64,
     pub(super) ports: Vec<ClientPort>,
     pub(super) certificates: Certificates,
@@ -135,8 +139,7 @@ impl Options {
             .address;
         let anywhere =
             own.parse::<SocketAddr>().ok().filter(|own| own.ip().is_unspecified() && others.is_empty());
-        let data: PathBuf =
-            flags.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned).into();
+        let data = flags.data_dir();
         let has_encrypted = ports.iter().any(|port| port.encrypted.is_some());
         Ok(Self {
             settings: Settings { peers_use_tls: listen_peers.is_tls, ..settings(flags, name, client_urls)? },
@@ -145,6 +148,8 @@ impl Options {
                 .unwrap_or(Shared::USUAL_ANSWER_BYTES),
             certificates: Certificates::of(flags, &data, has_encrypted, listen_peers.is_tls)?,
             data,
+            former_data: flags.former_data_dir.clone(),
+            bootstrap_refusal: flags.bootstrap_refusal.clone(),
             ports,
             // A member that is alone needs an address only for the operator's commands.
             peer_address: anywhere.map_or(own, |own| format!("{}:{}", Ipv4Addr::LOCALHOST, own.port())),
@@ -279,7 +284,7 @@ fn duration(text: &str) -> Result<Option<Duration>, String> {
 }
 
 /// Templates often leave a comma at the end.
-fn list<T>(text: &str, read: impl FnMut(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+pub(super) fn list<T>(text: &str, read: impl FnMut(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     let items = text
         .split(',')
         .map(str::trim)
@@ -377,11 +382,66 @@ mod tests {
             ("name: a\nname: b", "duplicated key"),
             ("force-new-cluster: true", "force-new-cluster in the file is refused"),
             ("peer-transport-security: {allowed-cn: [a]}", "CA of their own"),
+            ("ClientTLSInfo: {CRLFile: list}", "ClientTLSInfo in the file is refused"),
+            ("Peer-Transport-Security: {Allowed-CN: [a]}", "CA of their own"),
+            ("client-transport-security: {allowed-cn: [a]}", "would protect nothing"),
+            ("client-transport-security: {allowed-cn: ['a,b']}", "a name with a comma"),
             ("a: &a [1]\nb: [*a, *a, *a, *a, *a]", "aliases"),
         ] {
             let refusal = of_file(text).unwrap_err();
             assert!(refusal.contains(words), "{text}: {refusal}");
         }
+    }
+
+    #[test]
+    fn the_case_of_a_key_changes_only_where_release_0_4_0_kept_the_data() {
+        let text = "name: a\ndata-dir: d\ninitial-cluster: a=http://a:1,b=http://b:1\ninitial-cluster-token: t\n\
+                    listen-client-urls: https://a:2\nclient-transport-security:\n  cert-file: c\n  key-file: k\n  \
+                    trusted-ca-file: ca\n  allowed-cn: [x]";
+        let (wanted, mut seed) = (format!("{:?}", of_file(text).unwrap()), 1_u64);
+        for _ in 0..200 {
+            let mut capitalize = |letter: char| {
+                seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                if seed >> 61 == 0 { letter.to_ascii_uppercase() } else { letter }
+            };
+            let lines = text.lines().map(|line| line.split_once(':').unwrap());
+            let changed: String = lines
+                .map(|(key, value)| key.chars().map(&mut capitalize).collect::<String>() + ":" + value + "\n")
+                .collect();
+            let (mut options, warnings) = of_file(&changed).unwrap();
+            let former = match (changed.contains("data-dir"), changed.contains("name")) {
+                (true, _) => None,
+                (false, true) => Some("a.etcd".into()),
+                (false, false) => Some("default.etcd".into()),
+            };
+            assert_eq!(options.former_data.take(), former, "{changed}");
+            assert_eq!(format!("{:?}", (options, warnings)), wanted, "{changed}");
+        }
+        for (text, data, former) in [
+            ("data-dir: a\nData-Dir: b", "a", None),
+            ("Name: a", "a.etcd", Some("default.etcd".into())),
+            ("name: 0", "0.etcd", Some("default.etcd".into())),
+        ] {
+            let options = of_file(text).unwrap().0;
+            assert_eq!((options.data, options.former_data), (data.into(), former), "{text}");
+        }
+    }
+
+    #[test]
+    fn discovery_and_unfilled_templates_are_refused_only_for_a_bootstrap() {
+        for (understood, named) in [
+            (understand("--discovery-srv example.org", &[]), "--discovery-srv"),
+            (understand("--discovery-token t", &[]), "--discovery-token"),
+            (understand("", &[("ETCD_DISCOVERY_ENDPOINTS", "http://a:1")]), "ETCD_DISCOVERY_ENDPOINTS"),
+            (of_file("name: a\nDiscovery-Config: {Token: t}"), "discovery-Token"),
+            (of_file("name: a\ndiscovery-config: {client: {endpoints: [a]}}"), "discovery-endpoints"),
+            (of_file("data-dir: {{ directory }}"), "data-dir"),
+        ] {
+            assert!(understood.unwrap().0.bootstrap_refusal.unwrap().starts_with(named), "{named}");
+        }
+        let unused =
+            "name: a\ndiscovery-config: {token: '', client: {endpoints: [], dial-timeout: 2, auth: {}}}";
+        assert_eq!(of_file(unused).unwrap().0.bootstrap_refusal, None);
     }
 
     #[test]

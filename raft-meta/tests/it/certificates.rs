@@ -17,6 +17,10 @@ const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 /// Members at the host that the certificates name. Both of their ports demand a certificate.
 fn start(count: usize, for_clients: &Files, for_peers: &Files) -> Processes {
+    start_with(count, for_clients, for_peers, &[])
+}
+
+fn start_with(count: usize, for_clients: &Files, for_peers: &Files, more: &[&str]) -> Processes {
     let mut processes = Processes::new(RAFT_META, count as u64);
     processes.scheme = "https";
     processes
@@ -30,7 +34,8 @@ fn start(count: usize, for_clients: &Files, for_peers: &Files) -> Processes {
     });
     // Unoptimized, a handshake with P-521 keeps a member busy. On a loaded machine it outlasts the usual timeout.
     let patience = (count > 1).then_some("--election-timeout=3000");
-    let flags: Vec<_> = flags.iter().flatten().map(String::as_str).chain(patience).collect();
+    let flags: Vec<_> =
+        flags.iter().flatten().map(String::as_str).chain(patience).chain(more.iter().copied()).collect();
     (0..count).for_each(|member| processes.launch(member, &flags));
     processes
 }
@@ -60,6 +65,18 @@ fn members_and_clients_take_sha512_p521_and_a_certificate_that_is_its_own_ca() {
             eventually(&format!("a write with {cert}"), || curl(&processes, &files, "/v3/kv/put", &put));
         }
     }
+}
+
+#[test]
+fn only_clients_with_an_allowed_common_name_are_served() {
+    let (ca, host) = (Ca::new(), HOST.to_string());
+    let member = ca.sign("member", &[&host]);
+    let [ada, eve] = ["ada", "eve"].map(|name| {
+        ca.sign_changed(name, &[], |params| params.distinguished_name.push(rcgen::DnType::CommonName, name))
+    });
+    let processes = start_with(1, &member, &member, &["--client-cert-allowed-cn=root,ada"]);
+    eventually("an answer", || curl(&processes, &ada, "/version", &[]));
+    assert_eq!(curl(&processes, &eve, "/version", &[]), None);
 }
 
 #[test]

@@ -39,6 +39,38 @@ fn a_member_starts_from_etcds_file_among_an_installers_files_with_a_slow_timing_
     assert!(String::from_utf8_lossy(&elsewhere.stderr).contains("use the peer port"), "{elsewhere:?}");
 }
 
+#[tokio::test]
+async fn an_existing_member_keeps_its_data_under_settings_that_release_0_4_0_ignored() {
+    let mut processes = Processes::new(RAFT_META, 1);
+    let ([client, peer], dir) = (processes.addresses[0].clone(), processes.nodes.dir().to_owned());
+    let launch = |processes: &mut Processes, more: &str| {
+        let settings =
+            format!("name: m\nlisten-client-urls: http://{client}\nlisten-peer-urls: http://{peer}\n");
+        std::fs::write(dir.join("config"), settings + more).unwrap();
+        let mut command = processes.command();
+        processes.nodes.start(0, command.arg("--config-file=config"));
+    };
+    let discovery = "discovery-config: {token: t}\n";
+    launch(&mut processes, discovery);
+    assert_eq!(processes.nodes.wait_for_end(0).code(), Some(2));
+    assert!(!dir.join("m.etcd").exists());
+
+    launch(&mut processes, "");
+    processes.wait_for(0);
+    processes.client(0, Form::Grpc).put("a", "kept").await;
+    processes.nodes.stop(0, "TERM");
+    let both = format!("{discovery}Data-Dir: moved\n");
+    launch(&mut processes, &both);
+    assert_eq!(processes.nodes.wait_for_end(0).code(), Some(1));
+    let log = processes.nodes.log(0);
+    assert!(log.contains("/moved, but there is a store in") && log.contains("/m.etcd, which"), "{log}");
+
+    std::fs::rename(dir.join("m.etcd"), dir.join("moved")).unwrap();
+    launch(&mut processes, &both);
+    processes.wait_for(0);
+    assert_eq!(processes.client(0, Form::Grpc).get("a").await, "kept");
+}
+
 #[test]
 fn a_member_that_is_alone_may_name_any_address_and_that_takes_both_families() {
     let mut processes = Processes::new(RAFT_META, 1);

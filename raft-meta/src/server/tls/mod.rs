@@ -41,6 +41,8 @@ pub struct TlsSettings {
 pub struct ClientTls {
     library: ServerTls,
     names_are_users: bool,
+    /// Empty if any common name is accepted.
+    allowed_names: Vec<String>,
 }
 
 impl ClientTls {
@@ -56,7 +58,13 @@ impl ClientTls {
         let options = ServerTlsOptions::new(cert, key).versions(tls12, tls13);
         let options = ca.into_iter().fold(options, ServerTlsOptions::client_ca);
         let options = revocations.into_iter().fold(options, ServerTlsOptions::revocations);
-        Ok(Self { library: ServerTls::open(options).map_err(|error| error.to_string())?, names_are_users })
+        let library = ServerTls::open(options).map_err(|error| error.to_string())?;
+        Ok(Self { library, names_are_users, allowed_names: Vec::new() })
+    }
+
+    /// Accepts only certificates with one of these common names, unless the list is empty.
+    pub(crate) fn allowing_only(self, allowed_names: Vec<String>) -> Self {
+        Self { allowed_names, ..self }
     }
 
     /// Takes changed files into use for new connections, unless clients would refuse them. This blocks.
@@ -88,7 +96,14 @@ impl ClientTls {
         stream: Box<dyn Connection>,
     ) -> Result<(Box<dyn Connection>, Option<Arc<str>>), Option<String>> {
         let stream = self.library.accept(stream).await?;
-        let user = stream.certificate().filter(|_| self.names_are_users).and_then(user_of);
-        Ok((Box::new(stream), user))
+        let name = stream.certificate().and_then(user_of);
+        let is_allowed = |allowed: &String| name.as_deref() == Some(allowed.as_str());
+        if !self.allowed_names.is_empty() && !self.allowed_names.iter().any(is_allowed) {
+            let name = name.as_deref().unwrap_or_default();
+            return Err(Some(format!(
+                "the certificate's common name {name:?} is not among the allowed ones"
+            )));
+        }
+        Ok((Box::new(stream), name.filter(|_| self.names_are_users)))
     }
 }
