@@ -48,8 +48,9 @@ pub const POSTCARD: &str = "application/octet-stream";
 pub const LEADER_HEADER: &str = "openraft-leader";
 /// The response header that names the group that answered. It is absent for group 0.
 pub const GROUP_HEADER: &str = "openraft-group";
-/// The header with the id of the planned group that answered. A client sends back the last id it received, so
-/// that it is never served by a replica whose id a recovery has replaced.
+/// The header with the id of the planned group that answered. A client sends back the last id it received from
+/// that group, so that it is never served by a replica whose id a recovery has replaced. If it lets the node find the
+/// group, it sends those of all groups, separated by commas.
 pub const GROUP_ID_HEADER: &str = "openraft-group-id";
 /// The header with the cluster id, in responses from the application's routes. A client sends back the first
 /// id it received, and nodes of any other cluster refuse to serve it.

@@ -259,7 +259,7 @@ impl<A: Protocol> Client<A> {
     /// The future can safely be dropped at any time.
     pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
         let body = postcard::to_stdvec(listing).unwrap_or_default().into();
-        let answer = self.group(0).look_here("list", body, self.env().now() + self.within).await?;
+        let answer = self.group(0).look(crate::listing::first_slot(listing), "list", body).await?;
         values::decode(&answer).map_err(|reason| ReadError::Refused { reason })
     }
 

@@ -83,6 +83,7 @@ pub use token::{Token, TokenError};
 #[doc(hidden)]
 pub mod shared {
     pub use crate::keys::{Codec, one_slot};
+    pub use crate::listing::first_slot;
     pub use crate::suspects::{SHORT_TRIES, Suspects};
     pub use crate::targets::Targets;
     pub mod attempts {

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::SLOTS;
+
 /// A request for one page from [`Client::list`](crate::Client::list).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -54,4 +56,13 @@ pub struct ListedRow {
     pub key: Vec<u8>,
     /// The row's value.
     pub value: Vec<u8>,
+}
+
+/// The slot in which a page begins, or `None` if its start position is invalid. That position is the stored key of a row.
+pub fn first_slot(listing: &Listing) -> Option<u16> {
+    match listing.from[..] {
+        [] => Some(0),
+        [high, low, ..] => Some(u16::from_be_bytes([high, low])).filter(|slot| *slot < SLOTS),
+        [_] => None,
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use http::Method;
 use openraft_client::api::RECOVER_GROUPS_PATH;
-use openraft_node::{LogId, LostGroup, LostState};
+use openraft_node::{LogId, LostGroup, LostState, SlotSet};
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Answered, CallError, Client};
@@ -91,14 +91,16 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     let (requested, mut left): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| goes_on(group.state));
     left.retain(|group| lost.contains(&group.group));
     let at_risk: Vec<_> = requested.iter().filter(|group| !group.slots.is_empty()).cloned().collect();
-    let (recoverable, others): (Vec<_>, Vec<_>) =
-        requested.into_iter().partition(|group| group.state == LostState::Recoverable);
-    let mut under_way = Vec::new();
-    for (groups, empty) in [(others, empty), (recoverable, false)] {
-        for shown in groups.chunks(IN_A_REQUEST) {
-            under_way.extend(when_read(|| request_recovery(&cluster, shown, empty)).await?);
-        }
+    // Slots that a group lacks return only to a group that is recovered by then. So those that have their rows go first.
+    let missing = requested.iter().fold(SlotSet::default(), |all, group| &all | &group.missing_slots);
+    let (donors, others): (Vec<_>, Vec<_>) =
+        requested.into_iter().partition(|group| !(&group.leftover_slots & &missing).is_empty());
+    let mut under_way = request_all(&cluster, donors, empty).await?;
+    if !others.is_empty() {
+        // If they stall, the others must not wait. The next call reports that.
+        let _ = follow(&cluster, under_way.clone()).await;
     }
+    under_way.extend(request_all(&cluster, others, empty).await?);
     left.extend(follow(&cluster, under_way).await?);
     for LostGroup { group, slots, .. } in &at_risk {
         if left.iter().all(|other| other.group != *group) {
@@ -117,6 +119,22 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
             describe(first).trim_end()
         ))),
     }
+}
+
+async fn request_all(
+    cluster: &Asked,
+    groups: Vec<LostGroup>,
+    empty: bool,
+) -> Result<Vec<LostGroup>, Failure> {
+    let (recoverable, others): (Vec<_>, Vec<_>) =
+        groups.into_iter().partition(|group| group.state == LostState::Recoverable);
+    let mut under_way = Vec::new();
+    for (groups, empty) in [(recoverable, false), (others, empty)] {
+        for shown in groups.chunks(IN_A_REQUEST) {
+            under_way.extend(when_read(|| request_recovery(cluster, shown, empty)).await?);
+        }
+    }
+    Ok(under_way)
 }
 
 /// Repeats `ask` while nodes read their replicas, and returns its last answer.

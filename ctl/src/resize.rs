@@ -91,7 +91,9 @@ fn shortcoming(asked: u16, state: &Resize, slots: &SlotMap) -> Option<String> {
     let lack = |group: u64| (SLOTS / asked).saturating_sub(owners.get(&group).map_or(0, |its| its.len()));
     let lacking: u16 = (1..=u64::from(asked)).map(lack).sum();
     let is_done = lacking <= state.too_large.len() && (state.groups == asked || !state.too_large.is_empty());
-    match (state.goal.filter(|_| !state.is_split), &state.obstacle) {
+    // While slots move, an obstacle belongs to that move. It may be a deletion that waits after the goal was reached.
+    match (state.goal.filter(|_| !state.is_split), state.obstacle.as_ref().filter(|_| state.moving.is_none()))
+    {
         (Some(goal), _) => Some(format!("the resize was superseded by one with a goal of {goal}")),
         // An obstacle is then that of a later split or removal.
         (None, _) if lacking == 0 && state.groups == asked => None,

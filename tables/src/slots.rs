@@ -132,6 +132,27 @@ impl View {
         Ok((slots.len() as u16, sum))
     }
 
+    /// Gives `visit` the table, the routing key, the key and the value of each row in `slots`, until it returns `false`.
+    ///
+    /// # Errors
+    /// If a read fails.
+    pub fn visit_slots(
+        &self,
+        slots: &SlotSet,
+        mut visit: impl FnMut(&str, &[u8], &[u8], &[u8]) -> bool,
+    ) -> Result<(), Error> {
+        for Name(_, table) in self.slotted_names() {
+            for range in slots.ranges() {
+                let take =
+                    |routing_key: &[u8], key: &[u8], value: &[u8]| visit(table, routing_key, key, value);
+                if self.list_slots(table, &range.start().to_be_bytes(), *range.end(), take)?.is_some() {
+                    return Ok(());
+                }
+            }
+        }
+        self.check()
+    }
+
     /// Gives `take` the routing key, the key and the value of each row of a slotted table, from the stored key `from` to the
     /// end of the slot `last`, until it returns `false`. Then this returns the stored key at which to go on.
     ///

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use openraft_client::SlotSet;
 use openraft_client::api::GROUPS_PATH;
 use openraft_engine::{ClusterId, LogId, ServerState, StoreId};
 use serde::{Deserialize, Serialize};
@@ -125,6 +126,9 @@ pub(crate) struct Readable {
     pub(crate) damage: Option<String>,
     pub(crate) is_member: bool,
     pub(crate) is_unsaved: bool,
+    /// The slots whose rows its state has. Release 0.4.0 does not tell them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) copies: Option<SlotSet>,
 }
 
 impl HeldReplica {

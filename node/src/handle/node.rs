@@ -15,6 +15,7 @@ use crate::host::replica::Replica;
 use crate::plan::slots::calls;
 use crate::plan::slots::keyed::routes_by_key;
 use crate::request::submit;
+use crate::routing::Known;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
 use crate::state::keyed::{read_by_key, write_by_key};
@@ -110,7 +111,9 @@ impl<A: Protocol> Node<A> {
     /// If the future is dropped, the write may still take effect.
     pub async fn write(&self, command: A::Command) -> Result<A::Reply, WriteError> {
         match self.by_key() {
-            Some(node) => Box::pin(write_by_key::<A>(node, None, command)).await.map(|(_, reply)| reply),
+            Some(node) => {
+                Box::pin(write_by_key::<A>(node, None, &Known::default(), command)).await.map(|it| it.value)
+            }
             None => self.own.write(command).await,
         }
     }
@@ -160,9 +163,9 @@ impl<A: Protocol> Node<A> {
     /// The future may be dropped at any time.
     pub async fn read(&self, query: A::Query, consistency: Consistency) -> Result<A::Answer, ReadError> {
         match self.by_key() {
-            Some(node) => {
-                Box::pin(read_by_key::<A>(node, None, query, consistency)).await.map(|(_, answer)| answer)
-            }
+            Some(node) => Box::pin(read_by_key::<A>(node, None, &Known::default(), query, consistency))
+                .await
+                .map(|it| it.value),
             None => self.own.read(query, consistency).await,
         }
     }
@@ -177,7 +180,7 @@ impl<A: Protocol> Node<A> {
     /// # Cancellation
     /// The future may be dropped at any time.
     pub async fn list(&self, listing: &Listing) -> Result<Page, ReadError> {
-        calls::list(&self.raft_node().replica, listing.clone()).await
+        calls::list(&self.raft_node().replica, listing.clone(), &Known::default()).await.map(|it| it.value)
     }
 
     /// Waits until this node has applied an entry after `index`. See [`Group::applied_beyond`].

@@ -182,11 +182,6 @@ impl Forwarder {
 
 #[cfg(feature = "routes")]
 impl Forwarder {
-    /// Whether the node at `target` has lately not answered a request that was passed on.
-    pub(crate) fn suspects(&self, target: &str) -> bool {
-        self.suspects.has(target, self.orders.env().now())
-    }
-
     /// Passes the request of a client on; see [`Suspects::ask`]. An error has the effect and the reason.
     pub(crate) async fn pass_on(
         &self,

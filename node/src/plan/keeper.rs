@@ -208,6 +208,7 @@ impl Keeper<'_> {
                     .map(|(id, _)| *id)
                     .collect(),
                 is_open: self.planning.is_open(group),
+                has_slots: self.planning.copies(group).is_none_or(|copies| !copies.slots().is_empty()),
                 is_overdue: now.since(since) >= ADMITTED_WITHIN,
                 members: metrics.membership,
             };
@@ -233,6 +234,9 @@ impl Keeper<'_> {
             let row = view.group(group).unwrap_or_default();
             let step = match locals.get(&group) {
                 Some(Local::Runs(held, _)) if group > last => steps::of_removed_group(view, &row, held),
+                Some(Local::Halted(halted)) if row.abandoned.contains(&halted.group_id) => {
+                    Some(Step::Recover(RecoveryStep::SetAside))
+                }
                 _ if group > last => None,
                 None => steps::without_replica(view, &row, me),
                 Some(Local::Runs(held, _)) => steps::with_replica(view, &row, me, held),

@@ -23,7 +23,7 @@
 // - `balancing` evens out bytes and requests, and `pins` keeps a group where an operator has put it.
 // - `slots`: checks keys, and moves slots between groups.
 // - `own_groups`: which nodes have groups outside the plan.
-// - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: those for clients.
+// - `guards`: what the plan forbids. `drain` and `status`: the calls for operators. `routes`: what routing needs.
 
 mod balancing;
 pub(crate) mod beginning;
@@ -39,7 +39,6 @@ pub(crate) mod pins;
 mod placing;
 pub(crate) mod recovery;
 mod retirement;
-#[cfg(feature = "routes")]
 pub(crate) mod routes;
 mod rows;
 mod silence;
@@ -66,7 +65,7 @@ use parking_lot::Mutex;
 pub use self::drain::Drain;
 pub use self::pins::GroupMove;
 pub use self::rows::NodeState;
-#[cfg(any(feature = "sled", feature = "routes"))]
+#[cfg(feature = "sled")]
 pub(crate) use self::rows::generation;
 pub use self::slots::moves::SlotMove;
 pub use self::slots::orders::Resize;
@@ -76,6 +75,7 @@ use self::slots::keyed::Keyed;
 use crate::host::Host;
 
 use crate::host::replica::Replica;
+use crate::routing::replicas::Failures;
 
 /// The most replicas of one group. More would only make writes slower.
 const MAX_REPLICAS: u8 = 9;
@@ -220,7 +220,8 @@ pub(crate) struct Planning {
     tables: Box<dyn Tables>,
     /// `None` if the application has no keys.
     keyed: Option<Box<dyn Keyed>>,
-    failures: slots::calls::Failures,
+    failures: Failures,
+    groups_of_ids: routes::GroupsOfIds,
     settings: PlanSettings,
     /// Why this node has not begun the plan, as the leader or at the program's call.
     obstacle: Mutex<Option<String>>,
@@ -245,6 +246,7 @@ impl Planning {
             tables: Box::new(tables),
             keyed,
             failures: Default::default(),
+            groups_of_ids: Default::default(),
             settings,
             obstacle: Mutex::default(),
             replaced: Mutex::default(),

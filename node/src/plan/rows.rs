@@ -24,6 +24,8 @@ pub(super) const RECONCILED: u8 = 6;
 pub(super) const PIN: u8 = 7;
 /// While backups write this row, no slots move.
 pub(super) const HOLD: PlanKey = (8, 0);
+/// In the plan, the `Settling` of the group with this number. In a group's own table, its leftovers.
+pub(super) const SETTLING: u8 = 9;
 // Kind 10 is `REHASH`.
 
 /// The id of a group that the plan creates has these low bits. So a replica knows without the plan that it must
@@ -226,6 +228,11 @@ impl GroupRow {
         }
     }
 
+    /// Its id, and the earlier ones that it still records.
+    pub(super) fn ids(&self) -> impl Iterator<Item = ClusterId> {
+        self.abandoned.iter().chain(&self.replaced).copied().chain(self.id())
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         matches!(self.stage, Stage::Complete(_))
     }
@@ -304,7 +311,7 @@ impl GroupRow {
 
     /// An id with the mark, and with a greater generation than all that the group has had.
     pub(super) fn next_id(&self, random: u128) -> ClusterId {
-        let earlier = self.abandoned.iter().chain(&self.replaced).copied().chain(self.id());
+        let earlier = self.ids();
         let next = earlier.map(generation).max().unwrap_or(0).saturating_add(1);
         ClusterId(random << 64 | u128::from(next) << GENERATION_SHIFT | ID_MARK)
     }

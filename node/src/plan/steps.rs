@@ -42,6 +42,8 @@ pub(super) struct Held {
     pub(super) unreachable: Vec<u64>,
     /// Whether it has applied that its group may take data.
     pub(super) is_open: bool,
+    /// Whether its state may have rows of slots.
+    pub(super) has_slots: bool,
     /// Whether it has waited for the log for so long that the nodes which it asks may be gone.
     pub(super) is_overdue: bool,
 }
@@ -158,11 +160,15 @@ pub(super) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> 
     }
 }
 
-/// Only a plan in which slots move gives up a group that was open, and only an empty one.
+/// Only a plan in which slots move gives up a group that was open, and only an empty one. A replica that was down while
+/// its slots left is set aside, because their new group may have lost them since.
 pub(super) fn of_removed_group(view: &View, row: &GroupRow, held: &Held) -> Option<Step> {
-    held.group_id
-        .filter(|id| view.layout.moves.is_some() && row.abandoned.contains(id))
-        .map(Step::DropAbandoned)
+    let id = held.group_id.filter(|id| view.layout.moves.is_some() && row.abandoned.contains(id))?;
+    Some(if held.is_open && held.has_slots {
+        Step::Recover(RecoveryStep::Halt(id))
+    } else {
+        Step::DropAbandoned(id)
+    })
 }
 
 /// A recovery has made this node the only member of a new cluster, and of each group that it had. These have the

@@ -94,7 +94,13 @@ impl View {
         row.seats.iter().filter(|seat| !self.is_void(row, seat)).map(|seat| seat.node).collect()
     }
 
-    /// The same in the order in which they are asked: voters first, and among them the one that should lead.
+    /// The members of the cluster that vote in `group`.
+    pub(super) fn voters(&self, group: u64) -> Vec<u64> {
+        let row = self.group(group).unwrap_or_default();
+        self.holders(&row).into_iter().filter(|node| self.is_in_place(&row, *node)).collect()
+    }
+
+    /// The holders in the order in which they are asked: voters first, and among them the one that should lead.
     pub(super) fn holders_in_order(&self, group: u64, row: &GroupRow) -> Vec<u64> {
         let (mut holders, first) = (self.holders(row), self.leader_of(group, row));
         holders.sort_by_key(|node| (!self.is_in_place(row, *node), Some(*node) != first));

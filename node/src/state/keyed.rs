@@ -1,11 +1,12 @@
 //! The typed ends of requests that find their group by their keys.
 
 use std::any::Any;
+use std::path::PathBuf;
 
 use async_trait::async_trait;
 use openraft_adapters::ClientSession;
 use openraft_client::shared::{one_slot, values};
-use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, WriteError};
+use openraft_client::{Consistency, Key, Keys, Protocol, ReadError, SlotSet, WriteError};
 use openraft_core::WriteReply;
 
 use super::SharedState;
@@ -16,6 +17,8 @@ use crate::plan::slots::calls;
 use crate::plan::slots::keyed::{Keyed, NAMES_NO_GROUP, check_key};
 use crate::plan::slots::messages::Look;
 use crate::request::submit;
+use crate::routing::Known;
+use crate::routing::calls::Answered;
 
 fn keys<A: Protocol>() -> Keys<A> {
     A::keys().expect("only an application with keys gets here")
@@ -33,40 +36,39 @@ pub(crate) async fn write_in<A: Protocol>(
     submit::write::<NodeTypes<A>>(replica, session, command).await
 }
 
-/// Writes `command` in the group of its key, or else of the `named` slot. Also returns that group.
+/// Writes `command` in the group of its key, or else of the `named` slot.
 pub(crate) async fn write_by_key<A: Protocol>(
     node: &Replica,
     named: Option<u16>,
+    known: &Known,
     command: A::Command,
-) -> Result<(u64, A::Reply), WriteError> {
+) -> Result<Answered<A::Reply>, WriteError> {
     let refused = |reason: String| WriteError::Refused { reason };
     let slot = one_slot(named, keys::<A>().of_command(&command)).map_err(refused)?;
     let slot = slot.ok_or_else(|| refused(NAMES_NO_GROUP.to_owned()))?;
     let encoded = postcard::to_stdvec(&command)
         .map_err(|error| refused(format!("the command cannot be encoded: {error}")))?;
-    let (group, reply) = calls::write(node, slot, encoded.into()).await?;
+    let reply = calls::write(node, (slot, known), encoded.into()).await?;
     let unknown =
         |cause: String| WriteError::OutcomeUnknown { reason: values::foreign_reply::<A::Reply>(&cause) };
-    Ok((group, values::decode(&reply).map_err(unknown)?))
+    reply.try_map(|reply| values::decode(&reply).map_err(unknown))
 }
 
 /// The same for a query.
 pub(crate) async fn read_by_key<A: Protocol>(
     node: &Replica,
     named: Option<u16>,
+    known: &Known,
     query: A::Query,
     consistency: Consistency,
-) -> Result<(u64, A::Answer), ReadError> {
+) -> Result<Answered<A::Answer>, ReadError> {
     let (keys, refused) = (keys::<A>(), |reason: String| ReadError::Refused { reason });
     let slot = one_slot(named, keys.of_query(&query)).map_err(refused)?;
     let slot = slot.ok_or_else(|| refused(NAMES_NO_GROUP.to_owned()))?;
     let encoded = (keys.codecs().0.encode)(&query).map_err(refused)?;
-    let (group, answer) = calls::read(node, slot, encoded.into(), consistency).await?;
-    Ok((
-        group,
-        (keys.codecs().1.decode)(&answer)
-            .map_err(|cause| refused(values::unreadable::<A::Answer>(&cause)))?,
-    ))
+    let answer = calls::read(node, (slot, known), encoded.into(), consistency).await?;
+    let unreadable = |cause: String| refused(values::unreadable::<A::Answer>(&cause));
+    answer.try_map(|answer| (keys.codecs().1.decode)(&answer).map_err(unreadable))
 }
 
 impl<A: Protocol> GroupStates<A> {
@@ -114,5 +116,9 @@ impl<A: Protocol> Keyed for GroupStates<A> {
 
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError> {
         self.usable(group)?.look_at_slots(look).await
+    }
+
+    async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
+        self.usable(group)?.set_aside(slots, dir).await
     }
 }

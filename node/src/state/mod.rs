@@ -14,6 +14,7 @@ mod traffic;
 pub(crate) mod watching;
 
 use std::any::Any;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -21,7 +22,7 @@ use async_trait::async_trait;
 use openraft_adapters::{
     Fenced, HistoryCut, PlanKey, PlanTable, RaftStateMachine, SnapshotStore, StateFence,
 };
-use openraft_client::{Key, Protocol, ReadError};
+use openraft_client::{Key, Protocol, ReadError, SlotSet};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -48,6 +49,11 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
 
     async fn look_at_slots(self: Arc<Self>, look: Look) -> Result<Vec<u8>, ReadError> {
         without_tables(&look)
+    }
+
+    /// Writes the rows of these slots to a file in this directory. Only tables have such rows.
+    async fn set_aside(self: Arc<Self>, _: SlotSet, _: PathBuf) -> Result<(), ReadError> {
+        Ok(())
     }
 }
 

@@ -1,24 +1,22 @@
 //! The requests of clients that leave it to the node to find their group, by the keys of the application.
 
-use axum::http::HeaderMap;
 use axum::response::Response;
 use openraft_client::Consistency;
 use openraft_client::api::{GROUP_HEADER, GROUP_ID_HEADER, LEADER_HEADER};
 
-use super::Encoding;
-use super::routing::Named;
+use super::place::Named;
+use super::{Encoding, group_id};
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
 use crate::plan::routes::slot_map;
 use crate::plan::slots::keyed::{routes_by_key, slots_may_move};
+use crate::routing::calls::Answered;
 
 impl Named {
     /// Whether `node` finds the group of a request without a session, and follows its slot. Members with an earlier program take
-    /// no such call, so a named slot goes its old way until slots may move. A client that sends the id of a group knows groups.
-    pub(super) fn is_left_to(&self, node: &Replica, headers: &HeaderMap) -> bool {
-        self.group.is_none()
-            && routes_by_key(node)
-            && (self.slot.is_none() || (slots_may_move(node) && !headers.contains_key(GROUP_ID_HEADER)))
+    /// no such call, so a named slot goes its old way until slots may move.
+    pub(super) fn is_left_to(&self, node: &Replica) -> bool {
+        self.group.is_none() && routes_by_key(node) && (self.slot.is_none() || slots_may_move(node))
     }
 
     /// Where a write goes whose session was opened in the group `opened_in`. Only that session knows what has become of an earlier
@@ -63,10 +61,17 @@ impl Named {
     }
 }
 
-/// The answer of `node`, the replica of the group 0, for `group`.
-pub(super) fn answer(form: Encoding, node: &Replica, (group, encoded): (u64, Vec<u8>)) -> Response {
-    let mut answer = form.answer(node, encoded);
+/// The answer of `node`, which is the replica of group 0, on behalf of another group.
+pub(super) fn answer(
+    form: Encoding,
+    node: &Replica,
+    Answered { group, id, value }: Answered<Vec<u8>>,
+) -> Response {
+    let mut answer = form.answer(node, value);
     answer.headers_mut().remove(LEADER_HEADER);
     answer.headers_mut().insert(GROUP_HEADER, group.into());
+    if let Some(id) = group_id::header(&node.host, id) {
+        answer.headers_mut().insert(GROUP_ID_HEADER, id);
+    }
     answer
 }

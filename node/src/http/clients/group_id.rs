@@ -5,14 +5,11 @@ use axum::http::{HeaderMap, HeaderValue};
 use openraft_client::api::GROUP_ID_HEADER;
 use openraft_engine::ClusterId;
 
+use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::http::admin::error::{AdminError, AdminErrorCode};
-use crate::plan::{Planning, generation};
-
-/// Generations can be compared only within one cluster, so the header has its id too.
-fn cluster_of(replica: &Replica) -> Option<ClusterId> {
-    replica.host.cluster_id()
-}
+use crate::plan::Planning;
+use crate::routing::Known;
 
 /// The id of the group of `replica`, if the plan has it.
 pub(super) fn of(replica: &Replica) -> Option<ClusterId> {
@@ -20,30 +17,36 @@ pub(super) fn of(replica: &Replica) -> Option<ClusterId> {
     Planning::on(&replica.host)?.is_open(group).then(|| replica.cluster_id())?
 }
 
-pub(super) fn header(replica: &Replica) -> Option<HeaderValue> {
-    let id = of(replica)?;
-    format!("{}.{id}", cluster_of(replica)?).parse().ok()
+/// Generations can be compared only within one cluster, so the header has its id too.
+pub(super) fn header(host: &Host, id: ClusterId) -> Option<HeaderValue> {
+    format!("{}.{id}", host.cluster_id()?).parse().ok()
 }
 
 pub(super) fn parse(hex: &str) -> Option<ClusterId> {
     u128::from_str_radix(hex, 16).ok().map(ClusterId)
 }
 
-/// Refuses a client that knows a later id than that of `replica`.
-pub(super) fn check_not_replaced(replica: &Replica, headers: &HeaderMap) -> Result<(), AdminError> {
-    let is_replaced = || {
-        let (cluster, known) = headers.get(GROUP_ID_HEADER)?.to_str().ok()?.split_once('.')?;
-        Some(
-            generation(parse(known)?) > generation(replica.cluster_id()?)
-                && parse(cluster) == cluster_of(replica),
-        )
+/// The ids of groups in the cluster of `host` that a client has sent.
+pub(super) fn known(host: &Host, headers: &HeaderMap) -> Known {
+    let lists = headers.get_all(GROUP_ID_HEADER).into_iter().filter_map(|list| list.to_str().ok());
+    let own = |value: &str| {
+        let (cluster, id) = value.trim().split_once('.')?;
+        parse(id).filter(|_| parse(cluster) == host.cluster_id())
     };
-    match is_replaced() {
-        Some(true) => {
-            Err(AdminError::new(AdminErrorCode::NotReady, "a recovery has replaced this node's replica"))
-        }
-        _ => Ok(()),
-    }
+    Known { ids: lists.flat_map(|list| list.split(',')).filter_map(own).collect(), group: None }
+}
+
+/// Refuses a client that knows a later id of `group` than `serving`.
+pub(super) fn check_not_replaced(
+    host: &Host,
+    headers: &HeaderMap,
+    group: u64,
+    serving: impl FnOnce() -> Option<ClusterId>,
+) -> Result<(), AdminError> {
+    let known = known(host, headers);
+    let Some(planning) = Planning::on(host).filter(|_| !known.ids.is_empty()) else { return Ok(()) };
+    let checked = serving().map_or(Ok(()), |serving| known.check(&**planning, group, serving));
+    checked.map_err(|reason| AdminError::new(AdminErrorCode::NotReady, reason))
 }
 
 /// Ends a session that was opened in a group with the id `opened_in`, if `replica` has another one.

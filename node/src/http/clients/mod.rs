@@ -3,8 +3,9 @@
 
 mod by_key;
 pub(crate) mod cluster_id;
+mod forwarding;
 mod group_id;
-mod routing;
+mod place;
 
 use std::sync::Arc;
 
@@ -26,18 +27,19 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::cluster_id::OfThisCluster;
-use self::routing::{Forwarded, Named};
+use self::place::{Located, Named, Place, note_failure};
 use super::admin::error::{AdminError, AdminErrorCode};
 use super::admin::weak_node::WeakNode;
 use crate::base::deadline;
 
 use crate::host::replica::Replica;
 use crate::observe::status::leader_elsewhere;
-use crate::plan::guards::serving_replica;
 use crate::plan::routes::slot_map;
 use crate::plan::slots::calls;
 use crate::plan::slots::keyed::{NAMES_NO_GROUP, slots_may_move};
 use crate::request::submit;
+use crate::routing::Known;
+use crate::routing::calls::Answered;
 use crate::state::SharedState;
 use crate::state::groups::GroupStates;
 use crate::state::keyed::{read_by_key, write_by_key, write_in};
@@ -65,15 +67,16 @@ pub(crate) trait ServedApp: Send + Sync {
         body: Bytes,
     ) -> Result<Vec<u8>, AdminError>;
 
-    /// A write in the group of its key, or with a `consistency` a read. Also returns that group.
+    /// A write in the group of its key, or with a `consistency` a read.
     async fn by_key(
         &self,
         node: &Replica,
         form: Encoding,
         consistency: Option<Consistency>,
         slot: Option<u16>,
+        known: &Known,
         body: Bytes,
-    ) -> Result<(u64, Vec<u8>), AdminError>;
+    ) -> Result<Answered<Vec<u8>>, AdminError>;
 
     /// Whether clients may list the table with this name.
     fn is_listed(&self, table: &str) -> bool;
@@ -148,20 +151,19 @@ where
         form: Encoding,
         consistency: Option<Consistency>,
         slot: Option<u16>,
+        known: &Known,
         body: Bytes,
-    ) -> Result<(u64, Vec<u8>), AdminError> {
+    ) -> Result<Answered<Vec<u8>>, AdminError> {
         let Some(consistency) = consistency else {
             let command = form.decode(&body)?;
             check_slot::<A>(node, slot, &command)?;
-            let written = write_by_key::<A>(node, slot, command).await;
-            let (group, reply) =
-                written.map_err(|error| AdminError::new(error.code().into(), error.into_reason()))?;
-            return Ok((group, form.encode_reply(&reply)?));
+            let written = write_by_key::<A>(node, slot, known, command).await;
+            let reply = written.map_err(|error| AdminError::new(error.code().into(), error.into_reason()))?;
+            return reply.try_map(|reply| form.encode_reply(&reply));
         };
-        let read = read_by_key::<A>(node, slot, form.decode(&body)?, consistency).await;
-        let (group, answer) =
-            read.map_err(|error| AdminError { leader: None, ..read_failed(node, &error) })?;
-        Ok((group, form.encode_answer(&answer)?))
+        let read = read_by_key::<A>(node, slot, known, form.decode(&body)?, consistency).await;
+        let answer = read.map_err(|error| AdminError { leader: None, ..read_failed(node, &error) })?;
+        answer.try_map(|answer| form.encode_answer(&answer))
     }
 
     fn is_listed(&self, table: &str) -> bool {
@@ -212,56 +214,6 @@ fn refused(reason: String) -> AdminError {
 
 fn no_replica(group: u64) -> AdminError {
     AdminError::new(AdminErrorCode::NotReady, format!("this node has no replica of group {group}"))
-}
-
-/// Where the group of a request is.
-enum Place<'a> {
-    /// The first value keeps the node alive, and the second is its replica.
-    Here(Arc<Replica>, Arc<Replica>),
-    Elsewhere(Forwarded<'a>, Vec<String>),
-}
-
-impl<'a> Place<'a> {
-    fn of(weak: &WeakNode, named: &Named, uri: &'a Uri, headers: &'a HeaderMap) -> Result<Self, AdminError> {
-        let node = weak.node()?;
-        routing::check_cluster(&node, headers)?;
-        let group = named.group(&node)?;
-        if group == 0 {
-            return Ok(Self::Here(node.clone(), node));
-        }
-        let takes_part = |replica: &Replica| {
-            let metrics = replica.raft.metrics();
-            !metrics.is_broken() && !metrics.removed && replica.raft.state_loss().is_none()
-        };
-        let replica = serving_replica(&node.host, group);
-        replica.iter().try_for_each(|replica| group_id::check_not_replaced(replica, headers))?;
-        let replica = match replica {
-            Some(replica) if takes_part(&replica) && !replica.raft.refuses_clients() => {
-                return Ok(Self::Here(node, Arc::new(replica)));
-            }
-            other => other,
-        };
-        let forwarded = Forwarded { node, group, uri, headers };
-        match (forwarded.targets(), replica) {
-            (Ok(targets), _) => Ok(Self::Elsewhere(forwarded, targets)),
-            // It says why it does not serve.
-            (Err(_), Some(replica)) => Ok(Self::Here(forwarded.node, Arc::new(replica))),
-            (Err(error), None) => Err(error),
-        }
-    }
-}
-
-/// Passes a request on, with its body. In a box, so that the futures of all other requests do not grow.
-fn pass_on<'a>(
-    forwarded: Forwarded<'a>,
-    targets: Vec<String>,
-    body: Body,
-    sent: Sent,
-    limit_ms: u64,
-) -> futures::future::BoxFuture<'a, Result<Response, AdminError>> {
-    Box::pin(
-        async move { forwarded.send(targets, whole(&forwarded.node, body).await?, sent, limit_ms).await },
-    )
 }
 
 /// Decodes the query string. `usage` says what it may have besides the group.
@@ -348,7 +300,7 @@ impl Encoding {
         if let Some(group) = node.group() {
             answer.headers_mut().insert(GROUP_HEADER, group.into());
         }
-        if let Some(id) = group_id::header(node) {
+        if let Some(id) = group_id::of(node).and_then(|id| group_id::header(&node.host, id)) {
             answer.headers_mut().insert(GROUP_ID_HEADER, id);
         }
         cluster_id::name(&node.host, &mut answer);
@@ -380,15 +332,24 @@ async fn open_session(
 ) -> Result<Response, AdminError> {
     // It may be repeated like a read: a session that nobody uses expires.
     let (named, SessionQuery {}) = query(&uri, "no query for group 0")?;
-    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
-        Place::Here(alive, replica) => (alive, replica),
-        Place::Elsewhere(forwarded, targets) => {
-            let limit_ms = forwarded.node.host.config.write_timeout_ms;
-            return pass_on(forwarded, targets, Body::empty(), Sent::Read, limit_ms).await;
-        }
+    let own = weak.node()?;
+    let (sent, limit_ms) = (Sent::Read, own.host.config.write_timeout_ms);
+    let request = Located {
+        node: &own,
+        named: &named,
+        uri: &uri,
+        headers: &headers,
+        sent,
+        is_stale_read: false,
+        limit_ms,
+    };
+    let node = match request.find(Body::empty()).await? {
+        Place::Here(replica, _) => replica,
+        Place::Elsewhere(answer) => return Ok(answer),
     };
     let form = Encoding::of(&headers);
-    let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error))?;
+    let opened = submit::open_session(&node).await.map_err(|error| write_failed(&node, error));
+    let opened = opened.inspect_err(|error| note_failure(&node, error))?;
     let mut in_group = group_id::of(&node).map(|id| format!(".{id}")).unwrap_or_default();
     if let Some(group) = node.group().filter(|_| !in_group.is_empty() && slots_may_move(&node)) {
         in_group += &format!(".{group}");
@@ -435,7 +396,7 @@ fn session(uri: &Uri) -> Result<(Named, Option<InSession>), AdminError> {
     parsed.map(|session| (named, session)).ok_or_else(|| not_understood(uri, usage))
 }
 
-/// Serves a request that [is left](Named::is_left_to) to `node`. In a box, like [`pass_on`].
+/// Serves a request that [is left](Named::is_left_to) to `node`. In a box, so that the futures of all other requests do not grow.
 fn serve_by_key<'a>(
     node: Arc<Replica>,
     app: &'a dyn ServedApp,
@@ -445,9 +406,10 @@ fn serve_by_key<'a>(
     body: Body,
 ) -> futures::future::BoxFuture<'a, Result<Response, AdminError>> {
     Box::pin(async move {
-        routing::check_cluster(&node, headers)?;
+        forwarding::check_cluster(&node, headers)?;
+        let known = group_id::known(&node.host, headers);
         let (form, body) = (Encoding::of(headers), whole(&node, body).await?);
-        Ok(by_key::answer(form, &node, app.by_key(&node, form, consistency, slot, body).await?))
+        Ok(by_key::answer(form, &node, app.by_key(&node, form, consistency, slot, &known, body).await?))
     })
 }
 
@@ -465,25 +427,32 @@ async fn write(
     let ((named, session), own) = (session(&uri)?, weak.node()?);
     let slot = named.slot;
     let named = match session {
-        None if named.is_left_to(&own, &headers) => {
+        None if named.is_left_to(&own) => {
             return serve_by_key(own, &*app, &headers, None, slot, body).await;
         }
         None => named,
         Some(session) => named.for_session(&own, session.group).await?,
     };
-    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
-        Place::Here(alive, replica) => (alive, replica),
-        Place::Elsewhere(forwarded, targets) => {
-            let limit_ms = forwarded.node.host.config.write_timeout_ms;
-            return pass_on(forwarded, targets, body, Sent::write(session.is_some(), false), limit_ms).await;
-        }
+    let (sent, limit_ms) = (Sent::write(session.is_some(), false), own.host.config.write_timeout_ms);
+    let request = Located {
+        node: &own,
+        named: &named,
+        uri: &uri,
+        headers: &headers,
+        sent,
+        is_stale_read: false,
+        limit_ms,
+    };
+    let (node, body) = match request.find(body).await? {
+        Place::Here(replica, body) => (replica, body),
+        Place::Elsewhere(answer) => return Ok(answer),
     };
     let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
     group_id::check_session(&node, session.and_then(|session| session.group_id))?;
     match app.write(&node, form, session.map(|session| session.write), slot, body).await {
-        Err(error) if error.code == AdminErrorCode::Moved => Ok(routing::final_refusal(error)),
-        written => Ok(form.answer(&node, written?)),
+        Err(error) if error.code == AdminErrorCode::Moved => Ok(forwarding::final_refusal(error)),
+        written => Ok(form.answer(&node, written.inspect_err(|error| note_failure(&node, error))?)),
     }
 }
 
@@ -526,20 +495,27 @@ async fn read(
     body: Body,
 ) -> Result<Response, AdminError> {
     let ((named, consistency), own) = (consistency(&uri)?, weak.node()?);
-    if named.is_left_to(&own, &headers) {
+    if named.is_left_to(&own) {
         return serve_by_key(own, &*app, &headers, Some(consistency), named.slot, body).await;
     }
-    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
-        Place::Here(alive, replica) => (alive, replica),
-        Place::Elsewhere(forwarded, targets) => {
-            let limit_ms = forwarded.node.host.config.read_timeout_ms;
-            return pass_on(forwarded, targets, body, Sent::Read, limit_ms).await;
-        }
+    let (sent, limit_ms) = (Sent::Read, own.host.config.read_timeout_ms);
+    let request = Located {
+        node: &own,
+        named: &named,
+        uri: &uri,
+        headers: &headers,
+        sent,
+        is_stale_read: consistency == Consistency::Stale,
+        limit_ms,
+    };
+    let (node, body) = match request.find(body).await? {
+        Place::Here(replica, body) => (replica, body),
+        Place::Elsewhere(answer) => return Ok(answer),
     };
     let form = Encoding::of(&headers);
     let body = whole(&node, body).await?;
-    let answer = app.read(&node, form, consistency, named.slot, body).await?;
-    Ok(form.answer(&node, answer))
+    let answer = app.read(&node, form, consistency, named.slot, body).await;
+    Ok(form.answer(&node, answer.inspect_err(|error| note_failure(&node, error))?))
 }
 
 /// The query string of `/applied`.
@@ -556,20 +532,30 @@ async fn applied(
     headers: HeaderMap,
 ) -> Result<Response, AdminError> {
     let (named, AppliedQuery { beyond }) = query(&uri, "?beyond=INDEX")?;
-    let (_alive, node) = match Place::of(&weak, &named, &uri, &headers)? {
-        Place::Here(alive, replica) => (alive, replica),
-        Place::Elsewhere(forwarded, targets) => {
-            return pass_on(forwarded, targets, Body::empty(), Sent::Read, LONG_POLL_MS).await;
-        }
+    let own = weak.node()?;
+    let (sent, limit_ms) = (Sent::Read, LONG_POLL_MS);
+    let request = Located {
+        node: &own,
+        named: &named,
+        uri: &uri,
+        headers: &headers,
+        sent,
+        is_stale_read: false,
+        limit_ms,
+    };
+    let node = match request.find(Body::empty()).await? {
+        Place::Here(replica, _) => replica,
+        Place::Elsewhere(answer) => return Ok(answer),
     };
     let form = Encoding::of(&headers);
-    let encoded = match app.applied(&node, named.slot, beyond).await? {
-        Ok(applied) => form.encode(&applied),
-        Err(cut) => {
-            let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
-            return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
-        }
-    };
+    let encoded =
+        match app.applied(&node, named.slot, beyond).await.inspect_err(|error| note_failure(&node, error))? {
+            Ok(applied) => form.encode(&applied),
+            Err(cut) => {
+                let named = [(HISTORY_CUT_HEADER, format!("{}-{}", cut.last_kept, cut.resumed_at))];
+                return Ok((named, read_failed(&node, &ReadError::HistoryCut(cut))).into_response());
+            }
+        };
     Ok(form.answer(&node, encoded.map_err(|cause| AdminError::new(AdminErrorCode::Refused, cause))?))
 }
 
@@ -587,6 +573,7 @@ async fn slots(
 async fn list(
     State((weak, app)): Serving,
     _: OfThisCluster,
+    uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, AdminError> {
@@ -598,8 +585,11 @@ async fn list(
             listing.table
         )));
     }
-    let page = calls::list(&node, listing).await.map_err(|error| read_failed(&node, &error))?;
-    Ok(form.answer(&node, form.encode_answer(&page)?))
+    // Release 0.4.0 ignores the query, so one that is not valid is not refused.
+    let group = Named::split(uri.query().unwrap_or_default()).and_then(|(named, _)| named.group);
+    let known = Known { group, ..group_id::known(&node.host, &headers) };
+    let page = calls::list(&node, listing, &known).await.map_err(|error| read_failed(&node, &error))?;
+    Ok(by_key::answer(form, &node, page.try_map(|page| form.encode_answer(&page))?))
 }
 
 #[cfg(test)]

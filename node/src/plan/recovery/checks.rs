@@ -100,7 +100,10 @@ pub(crate) async fn check_replicas(node: &Replica, groups: &BTreeSet<u64>) -> BT
             Checked::NotYet => *until = now,
             _ => *until = (*until).min(now + KEPT_BRIEFLY_FOR),
         }
-        let checked = checked.clone();
+        let mut checked = checked.clone();
+        if let Checked::Read(read) = &mut checked {
+            read.copies = planning.copies(group).map(|copies| copies.slots());
+        }
         (group, checked)
     };
     held.iter().map(result).collect()
@@ -160,7 +163,14 @@ async fn ask_to_check(
 fn checked(read: Result<ReplicaCheck<LogId<u64>>, GroupError>) -> Checked {
     match read {
         Ok(ReplicaCheck { store_id, last_log_id, damage, is_member, is_unsaved, .. }) => {
-            Checked::Read(Readable { store_id, last: last_log_id, damage, is_member, is_unsaved })
+            Checked::Read(Readable {
+                store_id,
+                last: last_log_id,
+                damage,
+                is_member,
+                is_unsaved,
+                copies: None,
+            })
         }
         Err(GroupError::Busy { .. } | GroupError::Stopped) => Checked::NotYet,
         Err(GroupError::NoReplica { .. }) => Checked::Unknown,

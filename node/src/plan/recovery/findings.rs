@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_engine::{ClusterId, LogId};
 
+use super::moved;
 use super::order::{LostGroup, LostState};
 use super::ranking::{self, Candidate};
 use super::removed;
@@ -38,7 +39,9 @@ impl Findings<'_> {
             let from = found.partition_point(|it| it.number < group);
             self.judge(group, &found[from..found.partition_point(|it| it.number <= group)], may_be_empty)
         };
-        groups.iter().map(judge).collect()
+        let mut judged: Vec<_> = groups.iter().map(judge).collect();
+        moved::explain(self.view, judged.iter_mut().map(|(lost, _)| lost).collect());
+        judged
     }
 
     /// `found` are the groups with this number that the members have. Also returns the row that notes the order, if one
@@ -72,8 +75,17 @@ impl Findings<'_> {
         let named = best(&survivors).map(|(_, last)| last);
         let is_at_risk = self.view.layout.moves.is_some() && state != LostState::HasMajority;
         let slots = if is_at_risk { self.view.layout.slots_at_risk(group) } else { Default::default() };
+        let (missing_slots, leftover_slots) = match (state, best(&survivors)) {
+            (LostState::Recoverable, Some((node, _))) => {
+                let held = replicas(found).find(|(id, _)| *id == node).and_then(|(_, held)| held.readable());
+                let copies = held.and_then(|read| read.copies.clone());
+                copies.map(|copies| moved::compare(self.view, group, &copies)).unwrap_or_default()
+            }
+            (LostState::NothingLeft, _) => moved::compare(self.view, group, &Default::default()),
+            _ => Default::default(),
+        };
         (
-            LostGroup { group, state, detail, survivors, is_pending, slots },
+            LostGroup { group, state, detail, survivors, is_pending, slots, missing_slots, leftover_slots },
             self.ordered(row, state, may_be_empty, named).filter(|row| *row != stored),
         )
     }

@@ -3,10 +3,11 @@
 //! `findings` judges an operator's `order`, after `checks` has let the survivors read their replicas. The order is noted in
 //! the group's row. The keepers do the rest, by `steps`: all survivors halt their replicas, the best one by `ranking` founds
 //! the group again under a new id, and the others move their files aside. `replaced` tells the keepers of nodes that no
-//! longer get the plan what to halt.
+//! longer get the plan what to halt. `moved` explains what becomes of slots that moved while a survivor was behind.
 
 pub(crate) mod checks;
 pub(super) mod findings;
+mod moved;
 pub(crate) mod order;
 pub(crate) mod ranking;
 mod removed;

@@ -87,6 +87,14 @@ pub struct LostGroup {
     /// empty in a cluster whose slots cannot move.
     #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
     pub slots: SlotSet,
+    /// Those of its slots whose rows its best survivor lacks, because they moved to the group later. They return to a
+    /// recovered group that still has their rows, or else start empty.
+    #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
+    pub missing_slots: SlotSet,
+    /// The slots of other groups whose rows its best survivor still has. They are used if their owner is recovered
+    /// without them, and are set aside if the owner may have lost any.
+    #[serde(default, skip_serializing_if = "SlotSet::is_empty")]
+    pub leftover_slots: SlotSet,
 }
 
 /// Whether a [`LostGroup`] can be recovered.

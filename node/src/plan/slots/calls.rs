@@ -1,26 +1,25 @@
-//! Takes a [`Call`] to a replica of a planned group, on this node or another, and answers it there.
+//! Sends a [`Call`] to a planned group through [`routing`], and answers it on the replica that gets it.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use openraft_adapters::{PlanEdit, SessionError, codec};
-use openraft_client::shared::attempts::{self, Sent};
-use openraft_client::{Consistency, Listing, Page, ReadError, SLOTS, WriteError};
-use openraft_engine::{ClusterId, ClusterVersion, LogId, Timestamp};
-use parking_lot::Mutex;
+use openraft_client::shared::attempts::Sent;
+use openraft_client::shared::first_slot;
+use openraft_client::{Consistency, Listing, Page, ReadError, WriteError};
+use openraft_engine::{ClusterId, ClusterVersion, LogId};
 use serde::de::DeserializeOwned;
 
+use super::copies::LEFTOVERS;
 use super::holdings::{HOLDINGS, Holdings, last_cut};
 use super::keyed::routes_by_key;
 use super::messages::{Call, Look, Survey};
 use super::needs_version;
-use crate::base::deadline::{self, PAUSE};
-use crate::base::message::{Address, LeaderRequest, Outcome};
+use crate::base::deadline;
+use crate::base::message::{LeaderRequest, Outcome};
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::plan::guards::{open_replica, serving_replica};
@@ -28,20 +27,20 @@ use crate::plan::view::View;
 use crate::plan::{Planning, rows};
 use crate::request::carry_out::Calls;
 use crate::request::submit;
+use crate::routing::calls::{Answered, Encoded};
+use crate::routing::{self, Known, Route};
 
-/// For so long, a node that has failed a call is asked last.
-const AVOIDED_FOR: Duration = Duration::from_secs(10);
 /// The most rows that a page of a listing may be asked for.
 const MOST_ROWS: u32 = 10_000;
 
-/// When each node has last failed a call.
-#[derive(Default)]
-pub(in crate::plan) struct Failures(Mutex<BTreeMap<u64, Timestamp>>);
-
 impl Call {
-    fn sent(&self) -> Sent {
-        // An edit fails if it arrives twice.
-        if matches!(self, Self::Write(_)) { Sent::Write } else { Sent::Read }
+    fn encoded(&self) -> Encoded {
+        Encoded {
+            bytes: codec::encode_value(self).into(),
+            // An edit fails if it arrives twice.
+            sent: if matches!(self, Self::Write(_)) { Sent::Write } else { Sent::Read },
+            is_stale_read: matches!(self, Self::Read(Consistency::Stale, _)),
+        }
     }
 
     fn time_limit(&self, host: &Host) -> Duration {
@@ -50,71 +49,56 @@ impl Call {
     }
 }
 
-/// Makes `call` in the group of `slot`, and follows the slot if that moves. Also returns the group that has answered.
-fn by_slot<'a>(
-    node: &'a Replica,
-    slot: u16,
-    call: &'a Call,
-) -> BoxFuture<'a, Result<(u64, Vec<u8>), WriteError>> {
-    Box::pin(async move {
-        let (env, limit) = (&node.host.env, call.time_limit(&node.host));
-        let end = env.now() + limit;
-        loop {
-            let metrics = node.raft.metrics();
-            if let Some(fatal) = node.host.wrong_cluster.get().or(metrics.fatal.as_ref()) {
-                return Err(WriteError::Stopped(node.host.why_stopped(fatal.clone())));
-            }
-            if let Some(reason) = node.why_no_member_by(&metrics) {
-                return Err(WriteError::NoMember { reason });
-            }
-            let reason = match Planning::on(&node.host).and_then(|planning| planning.present_view(node)) {
-                None => "this node has no group plan yet".to_owned(),
-                Some(view) => {
-                    let group = view.layout.slots.group_of(slot);
-                    match attempt(node, &view, group, call, end.since(env.now())).await.into_result() {
-                        Err(WriteError::NotWritten { reason } | WriteError::Moved { reason }) => reason,
-                        done => return done.map(|answer| (group, answer)),
-                    }
-                }
-            };
-            env.sleep(PAUSE.min(end.since(env.now()))).await;
-            if !attempts::has_time(call.sent(), limit, end.since(env.now())) {
-                return Err(WriteError::NotWritten { reason });
-            }
-        }
-    })
+/// A slot, and what the client that asks for it knows.
+type ForSlot<'a> = (u16, &'a Known);
+
+async fn by_slot(node: &Replica, slot: ForSlot<'_>, call: Call) -> Result<Answered<Vec<u8>>, WriteError> {
+    let no_plan = || WriteError::NotWritten { reason: "this node cannot follow a group plan".to_owned() };
+    let planning = Planning::on(&node.host).ok_or_else(no_plan)?;
+    let (limit, encoded) = (call.time_limit(&node.host), call.encoded());
+    drop(call);
+    routing::calls::to_slot(node, &**planning, slot, &encoded, limit).await
 }
 
-/// Writes an encoded command in the group of `slot`. Returns that group, and the encoded reply.
-pub(crate) async fn write(node: &Replica, slot: u16, command: Bytes) -> Result<(u64, Vec<u8>), WriteError> {
-    by_slot(node, slot, &Call::Write(command)).await
+/// Writes an encoded command in the group of `slot`, and returns the encoded reply.
+pub(crate) async fn write(
+    node: &Replica,
+    slot: ForSlot<'_>,
+    command: Bytes,
+) -> Result<Answered<Vec<u8>>, WriteError> {
+    by_slot(node, slot, Call::Write(command)).await
 }
 
 /// The same for a query.
 pub(crate) async fn read(
     node: &Replica,
-    slot: u16,
+    slot: ForSlot<'_>,
     query: Bytes,
     consistency: Consistency,
-) -> Result<(u64, Vec<u8>), ReadError> {
+) -> Result<Answered<Vec<u8>>, ReadError> {
     if consistency == Consistency::Lease && !node.host.config.lease_reads {
         return Err(ReadError::LeasesOff);
     }
-    read_by_slot(node, slot, &Call::Read(consistency, query)).await
+    read_by_slot(node, slot, Call::Read(consistency, query)).await
 }
 
-async fn read_by_slot(node: &Replica, slot: u16, call: &Call) -> Result<(u64, Vec<u8>), ReadError> {
+async fn read_by_slot(node: &Replica, slot: ForSlot<'_>, call: Call) -> Result<Answered<Vec<u8>>, ReadError> {
     let within = call.time_limit(&node.host);
     by_slot(node, slot, call).await.map_err(|error| match error {
         WriteError::Stopped(fatal) => ReadError::Stopped(fatal),
         WriteError::NoMember { reason } => ReadError::NoMember { reason },
         WriteError::Refused { reason } => ReadError::Refused { reason },
+        WriteError::Moved { reason } => ReadError::Moved { reason },
         error => ReadError::NotConfirmed { within, reason: error.into_reason() },
     })
 }
 
 /// See [`Node::list`](crate::Node::list).
-pub(crate) async fn list(node: &Replica, listing: Listing) -> Result<Page, ReadError> {
+pub(crate) async fn list(
+    node: &Replica,
+    listing: Listing,
+    known: &Known,
+) -> Result<Answered<Page>, ReadError> {
     let refused = |reason: String| ReadError::Refused { reason };
     if !routes_by_key(node) {
         return Err(refused("listing rows needs a group plan and an application with keys".to_owned()));
@@ -128,17 +112,8 @@ pub(crate) async fn list(node: &Replica, listing: Listing) -> Result<Page, ReadE
     let slot = first_slot(&listing).ok_or_else(|| {
         refused("the start position is invalid: use one that an earlier page returned".to_owned())
     })?;
-    let (_, page) = read_by_slot(node, slot, &Call::Look(Look::List(listing))).await?;
-    codec::decode_value(&page).map_err(refused)
-}
-
-/// The slot in which a page begins. The beginning is the key of a row as it is stored.
-pub(crate) fn first_slot(listing: &Listing) -> Option<u16> {
-    match listing.from[..] {
-        [] => Some(0),
-        [high, low, ..] => Some(u16::from_be_bytes([high, low])).filter(|slot| *slot < SLOTS),
-        [_] => None,
-    }
+    let page = read_by_slot(node, (slot, known), Call::Look(Look::List(listing))).await?;
+    page.try_map(|page| codec::decode_value(&page).map_err(refused))
 }
 
 /// Makes `call` in the group that has this number and its id in `view`. An error says why it has failed.
@@ -148,9 +123,54 @@ pub(in crate::plan) async fn ask<T: DeserializeOwned>(
     group: u64,
     call: Call,
 ) -> Result<T, String> {
-    let answer = attempt(node, view, group, &call, call.time_limit(&node.host)).await.into_result();
+    ask_along(node, view.route(group), &call, call.time_limit(&node.host)).await
+}
+
+/// Like [`ask`], but only the replica on node `id` may answer.
+pub(super) async fn ask_node<T: DeserializeOwned>(
+    node: &Replica,
+    view: &View,
+    (group, id): (u64, u64),
+    call: Call,
+    within: Duration,
+) -> Result<T, String> {
+    let mut route = view.route(group);
+    route.targets.retain(|target| target.node == id);
+    ask_along(node, route, &call, within).await
+}
+
+async fn ask_along<T: DeserializeOwned>(
+    node: &Replica,
+    route: Route,
+    call: &Call,
+    within: Duration,
+) -> Result<T, String> {
+    let (group, planning) = (route.group, Planning::on(&node.host).ok_or("this node has no group plan")?);
+    let answer =
+        routing::calls::to_group(node, &**planning, route, &call.encoded(), within).await.into_result();
     let decoded = answer.map_err(WriteError::into_reason).and_then(|answer| codec::decode_value(&answer));
     decoded.map_err(|reason| format!("group {group}: {reason}"))
+}
+
+/// A survey that includes the group's leftovers.
+pub(super) async fn inspect(node: &Replica, view: &View, group: u64) -> Result<Survey, String> {
+    let found = survey(node, view, group, Vec::new()).await?;
+    // Only a recovery leaves any.
+    if found.row.is_none() || found.cut == 0 || view.layout.epoch() == 0 {
+        return Ok(found);
+    }
+    Ok(Survey { leftovers: ask(node, view, group, Call::Leftovers).await?, ..found })
+}
+
+/// Like [`inspect`], for a step that a recovery needs. It must succeed on replicas of release 0.4.0 too, which do not tell their
+/// leftovers. If the group has some, they then stay where they are.
+pub(super) async fn inspect_any_release(node: &Replica, view: &View, group: u64) -> Result<Survey, String> {
+    match inspect(node, view, group).await {
+        Err(_) if view.members.membership.version() < ClusterVersion::SAFE_RECOVERY => {
+            survey(node, view, group, Vec::new()).await
+        }
+        found => found,
+    }
 }
 
 /// Writes `edits`, if there are any, and returns what the group says afterwards.
@@ -170,64 +190,6 @@ pub(super) async fn look<T: DeserializeOwned>(
     look: Look,
 ) -> Result<T, String> {
     ask(node, view, group, Call::Look(look)).await
-}
-
-/// Asks each node of the group once at most, this one first.
-fn attempt<'a>(
-    node: &'a Replica,
-    view: &'a View,
-    group: u64,
-    call: &'a Call,
-    within: Duration,
-) -> BoxFuture<'a, Outcome> {
-    Box::pin(async move {
-        let (host, me, row) =
-            (&node.host, node.raft.replica().node_id, view.group(group).unwrap_or_default());
-        let Some((planning, group_id)) = Planning::on(host).zip(row.id().filter(|_| row.is_complete()))
-        else {
-            return Outcome::NotTaken(format!("group {group} has not been fully created yet"));
-        };
-        let (end, failures) = (host.env.now() + within, &planning.failures.0);
-        let mut holders = view.holders_in_order(group, &row);
-        let has_failed =
-            |id: &u64| failures.lock().get(id).is_some_and(|at| host.env.now() < *at + AVOIDED_FOR);
-        holders.sort_by_key(|id| (*id != me, has_failed(id)));
-        let mut outcome =
-            Outcome::NotTaken(format!("no member of the cluster has a replica of group {group}"));
-        let mut may_come_back = None;
-        for (at, id) in holders.iter().enumerate() {
-            let left = end.since(host.env.now());
-            if at > 0 && !attempts::has_time(call.sent(), within, left) {
-                break;
-            }
-            // A node that hangs must leave time for the next.
-            let within = if call.sent() == Sent::Read && at + 1 < holders.len() { left / 2 } else { left };
-            outcome = if *id == me {
-                answer(planning, host, (group, group_id), call.clone(), within).await
-            } else {
-                let request =
-                    codec::encode_value(&LeaderRequest::<()>::ForReplica(codec::encode_value(call).into()));
-                let address = Address { to: *id, cluster_id: group_id, within_ms: within.as_millis() as u64 };
-                host.forwarder
-                    .send(view.address_of(*id).unwrap_or_default(), Some(group), address, &request)
-                    .await
-            };
-            // Until keys are checked, a member may run a release that refuses every call.
-            if matches!(outcome, Outcome::Refused(_)) && *id != me && view.layout.moves.is_none() {
-                continue;
-            }
-            if !matches!(outcome, Outcome::NotTaken(_) | Outcome::Unknown(_)) {
-                return outcome;
-            }
-            failures.lock().insert(*id, host.env.now());
-            match &outcome {
-                Outcome::Unknown(_) if call.sent() == Sent::Write => return outcome,
-                Outcome::Unknown(reason) | Outcome::NotTaken(reason) => may_come_back = Some(reason.clone()),
-                _ => {}
-            }
-        }
-        may_come_back.map_or(outcome, Outcome::NotTaken)
-    })
 }
 
 #[async_trait]
@@ -264,7 +226,7 @@ async fn answer(
     call: Call,
     within: Duration,
 ) -> Outcome {
-    let replica = if matches!(call, Call::Survey(_)) {
+    let replica = if matches!(call, Call::Survey(_) | Call::Leftovers) {
         open_replica(host, group)
     } else {
         serving_replica(host, group)
@@ -288,6 +250,17 @@ async fn answer(
             }
             (Call::Survey(edits), _) => {
                 survey_here(planning, &replica, group, edits).await.map(|survey| codec::encode_value(&survey))
+            }
+            (Call::Leftovers, _) => {
+                replica.confirm(Consistency::Linearizable).await.map_err(unread)?;
+                Ok(codec::encode_value(&planning.tables.table(group).get(LEFTOVERS)))
+            }
+            (Call::SetAside(slots), Some(keyed)) => {
+                let no_directory =
+                    || WriteError::Refused { reason: "the node has no data directory".to_owned() };
+                let dir = host.rejoining.dir.path().ok_or_else(no_directory)?;
+                replica.confirm(Consistency::Linearizable).await.map_err(unread)?;
+                keyed.set_aside(group, slots, dir.to_owned()).await.map(|()| Vec::new()).map_err(unread)
             }
             (Call::Look(look), Some(keyed)) => {
                 replica.confirm(Consistency::Linearizable).await.map_err(unread)?;
@@ -336,5 +309,6 @@ async fn survey_here(
             && members.membership.version() >= ClusterVersion::SLOTS,
         size: planning.tables.size(group),
         has_tables: planning.keyed.as_ref().is_some_and(|keyed| keyed.has_tables(group)),
+        leftovers: None,
     })
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use openraft_adapters::PlanTable;
 use openraft_client::Consistency;
-use openraft_engine::{ClusterVersion, Timestamp};
+use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
 
+use super::calls::survey;
 use super::moves::SlotMove;
 use crate::host::replica::Replica;
 use crate::plan::Planning;
@@ -23,6 +24,8 @@ const HOLDS_FOR: Duration = Duration::from_secs(10);
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 /// How long it waits for the move under way.
 const MOVED_WITHIN: Duration = Duration::from_secs(8);
+/// After this time it no longer waits for a move that has only the deletion left.
+const DELETED_WITHIN: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What the leader of the group 0 has seen of the row: its generation, and since when.
@@ -45,6 +48,8 @@ impl Holds {
 pub(crate) struct Hold {
     consistency: Consistency,
     before: Standing,
+    /// The target of a move whose deletion was waiting, with its id. It had all rows.
+    receiver: Option<(u64, Option<ClusterId>)>,
     /// The task that renews the row ends with this.
     _alive: Arc<()>,
 }
@@ -76,6 +81,17 @@ async fn renew(node: &Replica) {
     }
 }
 
+fn id_of(node: &Replica, group: u64) -> Option<ClusterId> {
+    Planning::on(&node.host)?.present_view(node)?.group(group)?.id()
+}
+
+/// The target of `moving` with its id, if it serves the slots. The plan cannot tell, because a recovery may have lost them.
+async fn receiver(node: &Replica, moving: SlotMove) -> Option<(u64, Option<ClusterId>)> {
+    let view = Planning::on(&node.host)?.present_view(node)?;
+    let holdings = survey(node, &view, moving.to, Vec::new()).await.ok()?.reconciled()?;
+    holdings.served.contains(moving.first).then_some((moving.to, view.group(moving.to)?.id()))
+}
+
 impl Hold {
     /// Waits for the move under way. `None` if no slot can move in this cluster.
     pub(crate) async fn take(node: &Replica, consistency: Consistency) -> Result<Option<Self>, String> {
@@ -83,7 +99,7 @@ impl Hold {
             return Ok(None);
         }
         let (env, alive) = (&node.host.env, Arc::new(()));
-        let (end, is_alive) = (env.now() + MOVED_WITHIN, Arc::downgrade(&alive));
+        let (begun, is_alive) = (env.now(), Arc::downgrade(&alive));
         renew(node).await;
         node.run_until_closing("hold", |node| async move {
             loop {
@@ -95,8 +111,15 @@ impl Hold {
             }
         });
         loop {
-            match standing(node, consistency).await? {
-                (_, Some(_)) if env.now() < end => env.sleep(PAUSE).await,
+            let (before, waited) = (standing(node, consistency).await?, env.now().since(begun));
+            if let (_, Some((moving, owner))) = before
+                && (owner == moving.to && waited >= DELETED_WITHIN && consistency != Consistency::Stale)
+                && let receiver @ Some(_) = Box::pin(receiver(node, moving)).await
+            {
+                return Ok(Some(Self { consistency, before, receiver, _alive: alive }));
+            }
+            match before {
+                (_, Some(_)) if waited < MOVED_WITHIN => env.sleep(PAUSE).await,
                 // A stale backup is for a cluster that cannot finish the move. A restore gives its slots to one side.
                 (_, Some((moving, _))) if consistency != Consistency::Stale => {
                     return Err(format!(
@@ -107,14 +130,19 @@ impl Hold {
                         moving.to
                     ));
                 }
-                before => return Ok(Some(Self { consistency, before, _alive: alive })),
+                _ => return Ok(Some(Self { consistency, before, receiver: None, _alive: alive })),
             }
         }
     }
 
     /// Call this when all groups are taken. Fails if a slot may be in none of them.
     pub(crate) async fn check(self, node: &Replica) -> Result<(), String> {
-        match standing(node, self.consistency).await? == self.before {
+        let after = standing(node, self.consistency).await?;
+        let is_unchanged = match self.receiver {
+            Some((group, id)) => after.0 == self.before.0 && id_of(node, group) == id,
+            None => after == self.before,
+        };
+        match is_unchanged {
             true => Ok(()),
             false => {
                 Err("slots moved or the cluster version was raised during the backup: take it again"

@@ -1,12 +1,14 @@
 //! What a node does for an application with keys, before a request reaches a group's log or state.
 
 use std::any::Any;
+use std::path::PathBuf;
 
 use async_trait::async_trait;
 use openraft_adapters::SessionError;
-use openraft_client::{Consistency, Key, ReadError, WriteError};
+use openraft_client::{Consistency, Key, ReadError, SlotSet, WriteError};
 use openraft_engine::ClusterId;
 
+use super::copies::Copies;
 use super::holdings::HOLDINGS;
 use super::messages::Look;
 use crate::host::replica::Replica;
@@ -34,6 +36,9 @@ pub(crate) trait Keyed: Send + Sync {
 
     /// Looks at the state of `group` as it is now.
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError>;
+
+    /// Writes the rows that `group` has of `slots` to a file in `dir`.
+    async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError>;
 }
 
 /// Whether the requests of this node go to the groups of their keys. That is so from the start if a plan is to come.
@@ -90,6 +95,11 @@ impl Planning {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// What the state of this node's replica has. `None` if it does not check keys.
+    pub(in crate::plan) fn copies(&self, group: u64) -> Option<Copies> {
+        Copies::in_table(&self.tables.table(group))
     }
 
     fn checks_keys(&self, group: u64) -> bool {

@@ -5,9 +5,10 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use openraft_adapters::{PlanEdit, PlanRow, PlanTable, codec};
-use openraft_client::{Consistency, Listing};
+use openraft_client::{Consistency, Listing, SlotSet};
 use serde::{Deserialize, Serialize};
 
+use super::copies::{LEFTOVERS, SlotCopy};
 use super::holdings::{Content, HOLDINGS, Holdings, RowChange};
 use super::losses::Gap;
 
@@ -22,6 +23,10 @@ pub(crate) enum Call {
     Look(Look),
     /// Lets this voter lead.
     Transfer(u64),
+    /// Answered with the row [`LEFTOVERS`], if there is one. Release 0.4.0 does not know this call or the next.
+    Leftovers,
+    /// Has this replica write its rows of these slots to a file.
+    SetAside(SlotSet),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,6 +76,9 @@ pub(super) struct Survey {
     pub(super) size: Option<u64>,
     /// Whether the state of the replica that answers is in tables.
     pub(super) has_tables: bool,
+    /// The answer to [`Call::Leftovers`], if that was asked too.
+    #[serde(skip)]
+    pub(super) leftovers: Option<PlanRow>,
 }
 
 impl Survey {
@@ -81,6 +89,29 @@ impl Survey {
     /// `None` unless they count.
     pub(super) fn reconciled(&self) -> Option<Holdings> {
         self.holdings().filter(|holdings| holdings.cut == self.cut)
+    }
+
+    pub(super) fn leftovers(&self) -> Vec<SlotCopy> {
+        self.leftovers.as_ref().and_then(|row| codec::decode_value(&row.value).ok()).unwrap_or_default()
+    }
+
+    /// Like [`edits`](Self::edits), and they write `leftovers` too. That row never changes without the holdings, so all
+    /// edits take effect or none does.
+    pub(super) fn edits_with(
+        &self,
+        holdings: &Holdings,
+        change: &RowChange,
+        leftovers: &[SlotCopy],
+    ) -> Vec<PlanEdit> {
+        let mut edits = self.edits(holdings, change);
+        if leftovers != self.leftovers() {
+            let table = PlanTable::of(self.row.iter().chain(&self.leftovers).cloned().collect());
+            let table = table.expect("the two rows have different keys");
+            let value = (!leftovers.is_empty()).then(|| codec::encode_value(&leftovers));
+            // It must come before the edit of the holdings, whose effect it would see.
+            edits.insert(edits.len() - 1, table.edit(LEFTOVERS, value).relying_on(&table, HOLDINGS));
+        }
+        edits
     }
 
     /// The edits that write `holdings` and make `change`, or do nothing if the row is no longer that of this survey.

@@ -3,11 +3,15 @@
 //! - `holdings`: the row in which a group keeps its slots, and what `apply` makes of it. `losses`: its part for watchers.
 //!   `moves`: the plan's side.
 //! - `keyed`: what a node checks before it proposes a command. `calls` takes the `messages` to any group.
-//! - On the leader of the group 0, `reconciling` tells each group its slots, at first and after a recovery. `resizing` adds
-//!   and removes groups, and `mover` carries slots. `steps` decides what both write to a group.
+//! - On the leader of group 0, `resizing` adds and removes groups, and `mover` carries slots by `steps`. `redundancy`
+//!   counts the target's voters, and `disposal` saves rows that may be the only copy.
+//! - Also there, `reconciling` tells each group its slots, at first and after a recovery, as `recovered` decides. `settling`
+//!   deals with the `copies` of slots that a recovery has lost or brought back.
 //! - `orders`: the calls for operators. `hold`: no slot moves during a backup.
 
 pub(crate) mod calls;
+pub(crate) mod copies;
+mod disposal;
 pub(crate) mod hold;
 pub(crate) mod holdings;
 pub(crate) mod keyed;
@@ -17,7 +21,10 @@ mod mover;
 pub(crate) mod moves;
 pub(crate) mod orders;
 mod reconciling;
+mod recovered;
+mod redundancy;
 mod resizing;
+mod settling;
 mod steps;
 #[cfg(test)]
 mod tests;

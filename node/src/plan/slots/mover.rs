@@ -8,14 +8,16 @@ use futures::future::join_all;
 use openraft_engine::Timestamp;
 
 use super::calls::{look, survey};
+use super::disposal;
 use super::holdings::{Content, Holdings, RowChange};
 use super::messages::{Look, Part, Survey};
 use super::moves::SlotMove;
+use super::redundancy::{self, Before};
 use super::steps::{self, Shipment, Step};
 use crate::host::replica::Replica;
 use crate::plan::GroupPlan;
 use crate::plan::hindrances::spare_bytes_of;
-use crate::plan::rows::{GROUP, HOLD, Layout};
+use crate::plan::rows::{GROUP, HOLD, Layout, SETTLING};
 use crate::plan::view::{View, submit};
 use crate::safeguards::room::Capacity;
 
@@ -50,6 +52,8 @@ pub(super) struct Mover<'a> {
     checked: Option<(u64, Timestamp)>,
     /// The limit on the rate lets no move begin before this.
     pub(super) rests_until: Timestamp,
+    /// Whether the last step was the deletion in the source. No key waits for that one.
+    pub(super) is_deleting: bool,
 }
 
 /// A group as it has answered.
@@ -67,7 +71,7 @@ impl Side {
 
 impl<'a> Mover<'a> {
     pub(super) fn new(node: &'a Replica, settings: GroupPlan) -> Self {
-        Self { node, settings, checked: None, rests_until: node.host.env.now() }
+        Self { node, settings, checked: None, rests_until: node.host.env.now(), is_deleting: false }
     }
 
     /// Records a move of the first slots of `wish`.
@@ -82,7 +86,9 @@ impl<'a> Mover<'a> {
             (moves.epoch, moves.current, moves.obstacle) = (moves.epoch + 1, Some(moving), None)
         });
         self.checked = Some((layout.epoch(), self.node.host.env.now()));
-        let edit = edit_for(view, &moving, &layout).relying_on(&view.table, HOLD);
+        let unchanged = [HOLD, (SETTLING, wish.from), (SETTLING, wish.to)].into_iter();
+        let edit =
+            unchanged.fold(edit_for(view, &moving, &layout), |edit, key| edit.relying_on(&view.table, key));
         Ok(submit(self.node, vec![edit]).await.map_err(|error| error.to_string())?)
     }
 
@@ -130,7 +136,7 @@ impl<'a> Mover<'a> {
                 "node {id} has no space for more data in group {to}: free some space on its disk"
             )
             .into()),
-            None => Ok(()),
+            None => Ok(redundancy::check(node, view, (from, to), Before::Freeze).await?),
         }
     }
 
@@ -159,7 +165,9 @@ impl<'a> Mover<'a> {
         let (source, target) = futures::join!(self.side(view, from).boxed(), self.side(view, to).boxed());
         let [of_source, of_target] =
             [&source, &target].map(|side| side.as_ref().ok().map(|side| &side.holdings));
-        let Some(step) = steps::next(&view.layout, &moving, of_source, of_target) else {
+        let step = steps::next(&view.layout, &moving, of_source, of_target);
+        self.is_deleting = step == Some(Step::Drop);
+        let Some(step) = step else {
             return source.and(target).map(drop);
         };
         tracing::debug!(slots = %moving.slots(), from, to, ?step, "slots move");
@@ -192,18 +200,42 @@ impl<'a> Mover<'a> {
                     "a recovery lost all rows of these slots"
                 );
                 let (source, target) = (source?, target?);
+                self.save_earlier_rows(view, &moving, &target).await?;
                 let shipment = Shipment::of(epoch, &moving, &source.survey, Content::default());
                 let piece = shipment.piece(&target.survey, &target.holdings, 0, Bytes::new());
                 return self.write(view, to, &target, piece).await.map(drop);
             }
-            Step::Drop => {
-                let source = source?;
-                return self.write(view, from, &source, source.holdings.dropped(&moving)).await.map(drop);
-            }
+            Step::Drop => return self.delete(view, &moving, &source?, &target?).await,
             Step::Record => view.layout.with_owner(&moving),
             Step::Finish => view.layout.with_moves(|moves| (moves.current, moves.obstacle) = (None, None)),
         };
         submit(node, vec![edit_for(view, &moving, &layout)]).await.map_err(|error| error.to_string())
+    }
+
+    /// Deletes the source's rows, once the target has them as safely.
+    async fn delete(
+        &self,
+        view: &View,
+        moving: &SlotMove,
+        source: &Side,
+        target: &Side,
+    ) -> Result<(), String> {
+        let (SlotMove { from, to, .. }, slots) = (*moving, moving.slots());
+        let kept = |reason| format!("group {from} keeps its old copy of slots {slots} for now: {reason}");
+        redundancy::check(self.node, view, (from, to), Before::Deletion).await.map_err(kept)?;
+        if disposal::may_be_the_only_copy(&slots, &source.holdings, &target.holdings) {
+            disposal::set_aside(self.node, view, from, &slots).await?;
+        }
+        self.write(view, from, source, source.holdings.dropped(moving)).await.map(drop)
+    }
+
+    /// The first piece deletes the rows that the target has of its slots. After a recovery, the source may lack those.
+    async fn save_earlier_rows(&self, view: &View, moving: &SlotMove, target: &Side) -> Result<(), String> {
+        let may_have_some = target.holdings.received().is_some() || view.settling(moving.to).is_some();
+        if !may_have_some || !look::<bool>(self.node, view, moving.to, Look::HasRows(moving.range())).await? {
+            return Ok(());
+        }
+        disposal::set_aside(self.node, view, moving.to, &moving.slots()).await
     }
 
     /// Gives the target one part of the frozen rows, which is usually all of them.
@@ -221,6 +253,9 @@ impl<'a> Mover<'a> {
         if offset > 0 && part.content != content {
             // A recovery of the source has lost writes.
             (offset, part) = (0, export(0).await?);
+        }
+        if offset == 0 {
+            self.save_earlier_rows(view, moving, &target).await?;
         }
         let shipment = Shipment::of(epoch, moving, &source.survey, part.content);
         let piece_bytes =

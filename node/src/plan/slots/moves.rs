@@ -129,12 +129,22 @@ impl Layout {
     }
 
     /// 0 while every group has the slots that it began with.
-    pub(super) fn epoch(&self) -> u64 {
+    pub(in crate::plan) fn epoch(&self) -> u64 {
         self.moves.as_ref().map_or(0, |moves| moves.epoch)
     }
 
     pub(super) fn slots_of(&self, group: u64) -> SlotSet {
         self.slots.owners().remove(&group).unwrap_or_default()
+    }
+
+    /// The slots of the move under way.
+    pub(in crate::plan) fn moving_slots(&self) -> SlotSet {
+        self.moves.as_ref().and_then(|moves| moves.current).map(|it| it.slots()).unwrap_or_default()
+    }
+
+    /// The slots of `group`, except those of the move under way.
+    pub(in crate::plan) fn resting_slots_of(&self, group: u64) -> SlotSet {
+        &self.slots_of(group) - &self.moving_slots()
     }
 
     /// What `group` has had before it checked keys.
@@ -161,9 +171,14 @@ impl Layout {
     }
 
     pub(super) fn with_owner(&self, moved: &SlotMove) -> Self {
+        self.with_slots(moved.to, &moved.slots())
+    }
+
+    /// Gives `given` to `owner`.
+    pub(super) fn with_slots(&self, owner: u64, given: &SlotSet) -> Self {
         let mut owners = self.slots.owners();
         for (group, slots) in &mut owners {
-            *slots = if *group == moved.to { &*slots | &moved.slots() } else { &*slots - &moved.slots() };
+            *slots = if *group == owner { &*slots | given } else { &*slots - given };
         }
         Self { slots: SlotMap::of_owners(self.slots.groups, &owners), ..self.clone() }
     }

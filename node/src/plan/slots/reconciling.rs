@@ -1,14 +1,16 @@
 //! Tells each group its slots: when the check of keys is switched on, when it is new, and after a restore or a recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::PlanEdit;
-use openraft_engine::{ClusterId, ClusterVersion};
+use openraft_engine::{ClusterId, ClusterVersion, Timestamp};
 
-use super::calls::survey;
+use super::calls::{inspect_any_release, survey};
+use super::holdings::RowChange;
 use super::messages::Survey;
-use super::{AT_ONCE, RETRY_AFTER, TOLD_AFTER, steps, tell};
+use super::{AT_ONCE, RETRY_AFTER, TOLD_AFTER, disposal, recovered, settling, tell};
 use crate::base::sets::named;
 use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN};
 use crate::host::replica::Replica;
@@ -19,10 +21,11 @@ use crate::plan::view::{View, submit};
 
 pub(super) async fn run(node: &Replica, planning: &Planning) {
     let (env, mut idle_at, mut fails_since) = (&node.host.env, None::<View>, None);
+    let mut waiting_since = BTreeMap::new();
     while let Some(hint) = planning.present_view(node) {
         let mut pause = pause_of_a_round(hint.layout.slots.groups);
         if !idle_at.as_ref().is_some_and(|idle| idle.is_same_as(&hint)) {
-            match round(node, planning, &hint).await {
+            match round(node, planning, &hint, &mut waiting_since).await {
                 Ok(is_done) => idle_at = is_done.then_some(hint),
                 Err(reason) => {
                     tracing::debug!(reason, "not all groups know their slots yet");
@@ -46,11 +49,22 @@ fn unreconciled(view: &View) -> Vec<u64> {
         .collect()
 }
 
-/// Returns whether there is nothing to do.
-async fn round(node: &Replica, planning: &Planning, hint: &View) -> Result<bool, String> {
+fn is_settling(view: &View) -> bool {
+    view.layout.groups().any(|group| view.settling(group).is_some())
+}
+
+/// Returns whether there is nothing to do. `waiting_since` says since when this node has seen each group id unreconciled.
+async fn round(
+    node: &Replica,
+    planning: &Planning,
+    hint: &View,
+    waiting_since: &mut BTreeMap<Option<ClusterId>, Timestamp>,
+) -> Result<bool, String> {
     let cluster = node.cluster_id().ok_or("the node has stopped")?;
     let has_version = |view: &View| view.members.membership.version() >= ClusterVersion::SLOTS;
-    if !has_version(hint) || (hint.agreed_moves(Some(cluster)).is_some() && unreconciled(hint).is_empty()) {
+    let is_done = || unreconciled(hint).is_empty() && !is_settling(hint);
+    if !has_version(hint) || (hint.agreed_moves(Some(cluster)).is_some() && is_done()) {
+        waiting_since.clear();
         return Ok(true);
     }
     let view = planning
@@ -62,18 +76,36 @@ async fn round(node: &Replica, planning: &Planning, hint: &View) -> Result<bool,
         let edits = agree(node, &view, cluster, !planning.tables.cuts(0).is_empty()).await?;
         return submit(node, edits).await.map(|()| false).map_err(|error| error.to_string());
     }
-    let each: Vec<_> =
-        unreconciled(&view).into_iter().map(|group| reconcile(node, &view, group).boxed()).collect();
+    let (now, mut each) = (node.host.env.now(), Vec::new());
+    for (group, row) in view.groups().filter(|(_, row)| row.is_complete()) {
+        if !view.is_reconciled(group) {
+            let waited = now.since(*waiting_since.entry(row.id()).or_insert(now));
+            each.push(reconcile(node, &view, group, waited).boxed());
+        } else if let Some(state) = view.settling(group) {
+            each.push(settling::settle(node, &view, group, state).boxed());
+        }
+    }
     let done: Vec<_> = stream::iter(each).buffer_unordered(AT_ONCE).collect().await;
     done.into_iter().collect::<Result<(), _>>().map(|()| false)
 }
 
 /// The group answers only under the id that `view` has. So `view` is not older than its recovery.
-async fn reconcile(node: &Replica, view: &View, group: u64) -> Result<(), String> {
-    let mut found = survey(node, view, group, Vec::new()).await?;
+async fn reconcile(node: &Replica, view: &View, group: u64, waited: Duration) -> Result<(), String> {
+    let mut found = inspect_any_release(node, view, group).await?;
     if found.reconciled().is_none() && found.may_check_keys {
-        let (holdings, change) = steps::reconciled(&view.layout, group, &found);
-        found = survey(node, view, group, found.edits(&holdings, &change)).await?;
+        if !view.is_decided(group, &found) {
+            return settling::decide(node, view, (group, &found), waited).await;
+        }
+        let floor = view.settling(group).unwrap_or_default().floor;
+        let holdings = recovered::reconciled(&view.layout, group, &found, floor);
+        let (leftovers, deleted) = recovered::sort_out(view.copies_of(group, &found), &holdings);
+        if !deleted.is_empty() {
+            let saved = disposal::set_aside(node, view, group, &deleted).await;
+            saved
+                .inspect_err(|reason| tracing::warn!(group, reason, "a recovered group cannot serve yet"))?;
+        }
+        let edits = found.edits_with(&holdings, &RowChange { deleted, ..RowChange::default() }, &leftovers);
+        found = survey(node, view, group, edits).await?;
         tracing::info!(group, slots = %holdings.served, "the group now checks keys and knows its slots");
     }
     found
@@ -134,7 +166,7 @@ async fn agree(
     let being_created = layout.groups().filter(|_| layout.begun_by == Some(cluster));
     being_created.for_each(|group| _ = surveys.entry(group).or_default());
     let missing: Vec<u64> = layout.groups().filter(|group| !surveys.contains_key(group)).collect();
-    let agreed = steps::agreed(layout, &surveys).with_moves(|moves| moves.agreed_in = Some(cluster));
+    let agreed = recovered::agreed(layout, &surveys).with_moves(|moves| moves.agreed_in = Some(cluster));
     let emptied = agreed.moves.as_ref().map(|moves| &moves.emptied).filter(|slots| !slots.is_empty());
     // A silent node may have what seems to be missing.
     if !silent.is_empty() && (emptied.is_some() || !missing.is_empty()) {
@@ -151,7 +183,7 @@ async fn agree(
 }
 
 async fn survey_all(node: &Replica, view: &View, groups: BTreeSet<u64>) -> BTreeMap<u64, Option<Survey>> {
-    let ask = |group| survey(node, view, group, Vec::new()).map(move |found| (group, found.ok())).boxed();
+    let ask = |group| inspect_any_release(node, view, group).map(move |found| (group, found.ok())).boxed();
     let each: Vec<_> = groups.into_iter().map(ask).collect();
     stream::iter(each).buffer_unordered(AT_ONCE).collect().await
 }

@@ -110,7 +110,10 @@ impl Resizer<'_> {
         let view = self.planning.confirmed_view(node).await?.ok_or("there is no plan")?;
         let moves = view.agreed_moves(Some(cluster)).ok_or("the cluster has changed")?;
         if let Some(moving) = moves.current {
-            return self.mover.advance(&view, moving).await.map(|()| true);
+            return match self.mover.advance(&view, moving).await {
+                Err(reason) if self.mover.is_deleting => self.await_deletion(&view, moves, reason).await,
+                advanced => advanced.map(|()| true),
+            };
         }
         let mut chores = cleared_rows(&view);
         chores.extend(self.holds.has_expired(&view.table, now).then(|| view.table.edit(HOLD, None)));
@@ -134,6 +137,15 @@ impl Resizer<'_> {
             None => {}
         }
         Ok(true)
+    }
+
+    /// A deletion may wait for as long as a node is down. If its move was the last one, the goal is reached anyway.
+    async fn await_deletion(&self, view: &View, moves: &Moves, reason: String) -> Result<bool, String> {
+        if moves.goal.is_some_and(|goal| goal.next(&view.layout.slots, &moves.too_large).is_none()) {
+            self.change(view, |moves| (moves.goal, moves.obstacle) = (None, Some(reason.clone()))).await?;
+        }
+        self.node.host.env.sleep(RETRY_AFTER).await;
+        Err(reason)
     }
 
     /// Reads the plan if it has changed. Returns whether rows are to be cleared.
@@ -227,6 +239,7 @@ impl Resizer<'_> {
         if let Some(group) = [wish.from, wish.to].into_iter().find(|group| !view.is_reconciled(*group)) {
             return Err(format!("group {group} is being created or recovered"));
         }
+        [wish.from, wish.to].into_iter().try_for_each(|group| check_settled(view, group))?;
         match self.mover.begin(view, wish).await {
             Ok(()) => Ok(()),
             Err(Refusal::NotNow(reason)) => Err(reason),
@@ -247,6 +260,7 @@ impl Resizer<'_> {
     async fn remove_last_group(&self, view: &View) -> Result<(), String> {
         let (node, groups) = (self.node, view.layout.slots.groups);
         let group = groups.into();
+        check_settled(view, group)?;
         let found = survey(node, view, group, Vec::new()).await?;
         let holdings = found
             .reconciled()
@@ -334,6 +348,16 @@ impl Resizer<'_> {
 
 fn has_obstacle_to_split(moves: &Moves) -> bool {
     moves.obstacle.as_ref().is_some_and(|obstacle| obstacle.starts_with(NOT_SPLIT))
+}
+
+fn check_settled(view: &View, group: u64) -> Result<(), String> {
+    match view.settling(group) {
+        None => Ok(()),
+        Some(_) => Err(format!(
+            "group {group} may still have old rows from a recovery. It keeps them until their owner serves again, \
+             and it has the disk space to set them aside"
+        )),
+    }
 }
 
 /// From the first change on, a group that does not check keys serves nobody.

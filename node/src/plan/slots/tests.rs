@@ -6,10 +6,12 @@ use bytes::Bytes;
 use openraft_adapters::{HistoryCut, PlanEdit, PlanTable, codec};
 use openraft_client::{SLOTS, SlotMap, SlotSet};
 
+use super::copies::{LEFTOVERS, SlotCopy, Stage};
 use super::holdings::{Clock, Content, HOLDINGS, Holdings, RowChange, Transit};
 use super::losses::{Gap, Losses};
 use super::messages::Survey;
 use super::moves::{Goal, SlotMove};
+use super::recovered;
 use super::steps::{self, Shipment, Step};
 use crate::plan::rows::Layout;
 
@@ -71,6 +73,10 @@ fn versions_rise_over_a_cut_without_counting_its_gap() {
     assert_eq!(passed, (1_003, vec![Gap { kept: 210, resumed: 1_000 }]));
 }
 
+fn reconciled(layout: &Layout, group: u64, survey: &Survey) -> (Holdings, RowChange) {
+    (recovered::reconciled(layout, group, survey, 0), RowChange::default())
+}
+
 /// A group of the model.
 #[derive(Clone, Default)]
 struct Group {
@@ -84,6 +90,7 @@ impl Group {
     fn survey(&self) -> Survey {
         Survey {
             row: self.table.get(HOLDINGS).cloned(),
+            leftovers: self.table.get(LEFTOVERS).cloned(),
             cut: self.id,
             applied: self.applied,
             ..Survey::default()
@@ -118,7 +125,7 @@ impl Cluster {
         let survey = |group: u64| Some(groups[&group].survey()).filter(|it| it.cut == self.groups[&group].id);
         let some = 1 + chance % 3;
         if let Some(found) = survey(some).filter(|found| found.reconciled().is_none()) {
-            return Some(Edit::Group(some, found.clone(), steps::reconciled(layout, some, &found)));
+            return Some(Edit::Group(some, found.clone(), reconciled(layout, some, &found)));
         }
         let plan = |moving: SlotMove, new: Layout| {
             Some(Edit::Plan(
@@ -256,30 +263,82 @@ fn after_a_recovery_of_the_cluster_each_slot_goes_to_the_latest_group_that_has_i
             ),
         ),
     ]);
-    let agreed = steps::agreed(&plan, &surveys);
+    let agreed = recovered::agreed(&plan, &surveys);
     assert_eq!([0, 10, 4_096, 8_192, 12_288].map(|slot| agreed.slots.group_of(slot)), [2, 1, 2, 3, 4]);
     let moves = agreed.moves.clone().unwrap();
     assert_eq!((moves.epoch, moves.emptied.to_string()), (6, "12288-16383".to_owned()));
-    let deleted = [1, 2, 3].map(|group| {
-        steps::reconciled(&agreed, group, surveys[&group].as_ref().unwrap()).1.deleted.to_string()
+    let left_over = [1, 2, 3].map(|group| {
+        let survey = surveys[&group].as_ref().unwrap();
+        let (copies, new) =
+            (SlotCopy::all(&survey.holdings().unwrap(), Vec::new()), reconciled(&agreed, group, survey).0);
+        SlotCopy::slots(&recovered::sort_out(copies, &new).0, |_| true).to_string()
     });
-    assert_eq!(deleted, ["0-9", "none", "4096-4199"]);
+    assert_eq!(left_over, ["0-9", "none", "4096-4199"]);
+}
+
+#[test]
+fn slots_return_to_the_latest_copy_and_only_if_the_owner_has_none_as_new() {
+    use Stage::{Arriving, Frozen, Served};
+    let copy =
+        |epoch, stage, slots: std::ops::RangeInclusive<u16>| SlotCopy { slots: slots.into(), epoch, stage };
+    let moving = SlotMove { first: 0, last: 4, from: 1, to: 3 };
+    let plan = layout(3).with_moves(|moves| (moves.epoch, moves.current) = (9, Some(moving)));
+    let donors = BTreeMap::from([
+        (2, vec![copy(9, Served, 6_000..=7_000), copy(5, Served, 50..=59), copy(8, Arriving, 200..=299)]),
+        (3, vec![copy(5, Frozen, 0..=99)]),
+    ]);
+    for (own, expected) in [
+        (copy(9, Arriving, 0..=99), Some((2, 50..=59))),
+        (copy(5, Frozen, 0..=99), Some((2, 50..=59))),
+        (copy(5, Served, 40..=99), Some((3, 5..=39))),
+        (copy(6, Frozen, 5..=99), None),
+    ] {
+        let expected = expected.map(|(donor, slots)| (donor, SlotSet::from(slots)));
+        assert_eq!(
+            recovered::next_return(&plan, 1, std::slice::from_ref(&own), &donors),
+            expected,
+            "{own:?}"
+        );
+    }
+}
+
+#[test]
+fn a_group_that_is_given_slots_of_which_only_a_part_has_arrived_empties_them() {
+    let transit = Transit::Arriving { slots: (0..=9).into(), content: Content::default(), received: 1 };
+    let copies = SlotCopy::all(&Holdings { transit, ..Holdings::default() }, Vec::new());
+    let (leftovers, emptied) =
+        recovered::sort_out(copies, &Holdings { served: (5..=20).into(), ..Holdings::default() });
+    assert_eq!((SlotCopy::slots(&leftovers, |_| true), emptied), ((0..=4).into(), (5..=9).into()));
+}
+
+#[test]
+fn leftovers_change_only_together_with_the_holdings_and_keep_their_stored_form() {
+    let (mut group, leftovers) =
+        (Group::default(), [SlotCopy { slots: (3..=4).into(), epoch: 5, stage: Stage::Served }]);
+    let (late, unchanged) = (group.survey(), RowChange::default());
+    for (index, written) in [(1, &leftovers[..]), (2, &[SlotCopy { epoch: 6, ..leftovers[0].clone() }])] {
+        group
+            .table
+            .apply(index, &PlanEdit::encode(&late.edits_with(&Holdings::default(), &unchanged, written)));
+        assert_eq!([HOLDINGS, LEFTOVERS].map(|key| group.table.generation(key)), [Some(1); 2]);
+    }
+    assert_eq!(*group.table.get(LEFTOVERS).unwrap().value, [1, 1, 3, 4, 5, 2]);
 }
 
 #[test]
 fn a_group_that_has_begun_without_tables_limits_no_rows_before_its_first_move() {
     let (layout, mut group) = (layout(2), Group::default());
-    let reconciled =
-        |group: &Group, has_tables| steps::reconciled(&layout, 1, &Survey { has_tables, ..group.survey() });
-    assert!(reconciled(&group, true).0.limits_rows);
-    let first = reconciled(&group, false);
+    let of_first =
+        |group: &Group, has_tables| reconciled(&layout, 1, &Survey { has_tables, ..group.survey() });
+    assert!(of_first(&group, true).0.limits_rows);
+    let first = of_first(&group, false);
     group.write(&Survey::default(), &first);
     // A replica that has migrated answers after a recovery.
-    let (holdings, _) = reconciled(&group, true);
+    let (holdings, _) = of_first(&group, true);
     assert!(!holdings.limits_rows);
     let moving = SlotMove { first: 0, last: 0, from: 1, to: 2 };
     assert!(holdings.frozen(1, &moving).limits_rows);
-    assert!(steps::reconciled(&layout.with_owner(&moving), 1, &group.survey()).0.limits_rows);
+    assert!(reconciled(&layout.with_owner(&moving), 1, &group.survey()).0.limits_rows);
     let shipment = Shipment::of(1, &moving, &Survey::default(), Content::default());
     assert!(shipment.piece(&group.survey(), &holdings, 0, Bytes::new()).0.limits_rows);
 }
@@ -289,7 +348,7 @@ fn a_cut_goes_with_its_slots_to_their_next_group() {
     let (moving, mut source, target) =
         (SlotMove { first: 0, last: 9, from: 1, to: 2 }, Group::default(), Group::default());
     let (layout, gaps) = (layout(2), vec![Gap { kept: 50, resumed: 1_000 }]);
-    let first = steps::reconciled(&layout, 1, &Survey { gaps: gaps.clone(), ..source.survey() });
+    let first = reconciled(&layout, 1, &Survey { gaps: gaps.clone(), ..source.survey() });
     source.write(&Survey::default(), &(first.0.frozen(1, &moving), first.1));
     let shipment = Shipment::of(1, &moving, &source.survey(), Content::default());
     let (arrived, _) = shipment.piece(&target.survey(), &Holdings::default(), 0, Bytes::new());
@@ -301,7 +360,7 @@ fn a_cut_goes_with_its_slots_to_their_next_group() {
     let (left, _) = source.survey().holdings().unwrap().dropped(&moving);
     assert_eq!([9, 10].map(|slot| is_lost(&left, slot, 51)), [false, true]);
     // The target is taken back to before it had them.
-    let (emptied, _) = steps::reconciled(&layout.with_owner(&moving), 2, &Survey { gaps, ..target.survey() });
+    let (emptied, _) = reconciled(&layout.with_owner(&moving), 2, &Survey { gaps, ..target.survey() });
     assert_eq!([9, SLOTS - 1].map(|slot| is_lost(&emptied, slot, 1)), [true, false]);
 }
 

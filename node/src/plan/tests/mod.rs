@@ -67,6 +67,7 @@ fn me(id: u64) -> Me {
 fn held(row: &GroupRow, id: u64, leader: u64) -> Held {
     let voters: Vec<u64> = row.seats.iter().filter(|seat| seat.votes).map(|seat| seat.node).collect();
     Held {
+        has_slots: false,
         group_id: Some(GROUP_ID),
         store: store(100 + id),
         members: members(row.stated, row.seats.iter().map(|seat| (seat.node, seat.store.0 as u64)), &voters),
@@ -743,7 +744,14 @@ fn found_with(checked: Checked) -> LostGroup {
 #[test]
 fn no_recovery_is_ordered_while_a_survivor_has_not_read_its_replica() {
     let last = Some(LogId::new(2, 1, 9));
-    let read = Readable { store_id: store(101), last, damage: None, is_member: true, is_unsaved: false };
+    let read = Readable {
+        store_id: store(101),
+        last,
+        damage: None,
+        is_member: true,
+        is_unsaved: false,
+        copies: None,
+    };
     assert_eq!(found_with(Checked::Read(read)).state, LostState::Recoverable);
     for (checked, advice) in [
         (Checked::Failed("too many open files".to_owned()), "(too many open files)"),

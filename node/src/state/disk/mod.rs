@@ -9,7 +9,7 @@
 //! - `outgoing` streams from a read view, and `incoming` into a new database.
 //! - `checkpoint` is what stands in the store in the place of a snapshot.
 //! - `reader` answers queries, `sharing` lets them share a view, and `held` keeps one between them.
-//!   `slots` reads the rows that are listed or moved.
+//!   `slots` reads the rows that are listed or moved, and `set_aside` saves those that a recovery deletes.
 //! - `rehash` gives a hash to tables that have none.
 //! - `offline` reads the state of a node that does not run.
 
@@ -30,6 +30,7 @@ pub(crate) mod records;
 pub(crate) mod rehash;
 pub(crate) mod reporter;
 mod room;
+mod set_aside;
 mod sharing;
 mod site;
 pub(crate) mod slots;

@@ -1,6 +1,7 @@
 //! `DiskReader`: answers queries from read views, beside the writes.
 
 use std::io::Write;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{BoxStream, try_unfold};
 use openraft_adapters::{DurableState, SnapshotSource, StorageError, UNKNOWN_LENGTH};
-use openraft_client::ReadError;
+use openraft_client::{ReadError, SlotSet};
 use tokio::sync::Semaphore;
 
 use super::app::DiskApp;
@@ -36,6 +37,8 @@ pub(crate) struct DiskReader<A: DiskApp> {
     streams: Arc<Semaphore>,
     pub(super) held: Arc<Semaphore>,
     pub(super) shared: SharedReads<A>,
+    /// Held while rows are set aside. That may take longer than its caller waits, who then asks again.
+    setting_aside: Arc<Semaphore>,
 }
 
 impl<A: DiskApp> DiskReader<A> {
@@ -48,6 +51,7 @@ impl<A: DiskApp> DiskReader<A> {
             streams: streams.into(),
             held: Semaphore::new(HELD_AT_ONCE).into(),
             shared: SharedReads::new(),
+            setting_aside: Semaphore::new(1).into(),
         }
     }
 }
@@ -88,6 +92,23 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
             self.state.gauges.check_slot(None)?;
         }
         self.look(move |view| super::slots::look::<A>(view, tables(view), look)).await?
+    }
+
+    async fn set_aside(self: Arc<Self>, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
+        let Some(tables) = A::TABLES else { return Ok(()) };
+        let not_now = |reason: String| ReadError::Unavailable { reason };
+        let turn = self.setting_aside.clone().try_acquire_owned();
+        let turn = turn.map_err(|_| not_now("the file is still being written".to_owned()))?;
+        let written = self.in_turn(move |state| {
+            let (_turn, opened) = (turn, state.current()?);
+            let (rows, spare_bytes) = ((opened.site.owner.group, &slots), opened.site.disk.spare_bytes());
+            let view = opened.database().typed::<A>().view();
+            state.checked(
+                &opened,
+                view.and_then(|view| super::set_aside::write(tables(&view), rows, &dir, spare_bytes)),
+            )
+        });
+        written.await?.map_err(not_now)
     }
 }
 

@@ -3,13 +3,13 @@
 use std::io::{self, Write};
 
 use openraft_adapters::codec::{decode_value, encode_value};
+use openraft_client::shared::first_slot;
 use openraft_client::{ListedRow, Listing, Page, ReadError, SLOTS};
 use openraft_tables::View;
 
 use super::app::DiskApp;
 use super::error::StateError;
 use super::records::{RECORDS, key_of_row, row_in};
-use crate::plan::slots::calls::first_slot;
 use crate::plan::slots::holdings::{Content, HOLDINGS, Holdings, Transit};
 use crate::plan::slots::keyed::moved;
 use crate::plan::slots::messages::{Look, Part};

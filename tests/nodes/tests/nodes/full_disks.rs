@@ -21,7 +21,7 @@ fn telling(builder: Builder) -> Builder {
 }
 
 /// Leaves a disk room for checkpoints and deletions, and none for new data.
-fn use_up_spare_room(cluster: &Cluster, id: u64) {
+pub(crate) fn use_up_spare_room<A: Protocol>(cluster: &TestCluster<A>, id: u64) {
     let disk = cluster.look(id, |node| node.status().disk).unwrap().unwrap();
     cluster.machine(id).disk().tell_room(Some(2 * disk.needed_bytes));
 }

@@ -2,8 +2,8 @@
 
 use openraft_adapters::simulation::sleep;
 use openraft_node::{
-    Consistency, Examination, GroupPlan, GroupRecovery, LostGroup, LostState, Node, ReadPolicy, Removal,
-    Verdict,
+    Consistency, Examination, GroupPlan, GroupRecovery, LostGroup, LostState, Node, Protocol, ReadPolicy,
+    Removal, TestCluster, Verdict,
 };
 use openraft_node_simulation::{Ledger, Write};
 
@@ -42,7 +42,7 @@ pub(crate) async fn until_recovered(cluster: &Cluster, id: u64, group: u64) {
     panic!("{:?}", look(cluster, id, group).await);
 }
 
-pub(crate) async fn remove(cluster: &Cluster, asked: u64, id: u64, despite_groups: bool) {
+pub(crate) async fn remove<A: Protocol>(cluster: &TestCluster<A>, asked: u64, id: u64, despite_groups: bool) {
     let mut how = Removal::of(id);
     how.despite_groups = despite_groups;
     cluster.on(asked, async move |node| node.raft_node().remove(how).await).await.unwrap().unwrap();

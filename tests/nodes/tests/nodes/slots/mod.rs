@@ -1,5 +1,8 @@
 //! Applications with keys, and slots that move between groups.
 
+mod last_copies;
+mod routing;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

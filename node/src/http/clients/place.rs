@@ -1,0 +1,207 @@
+//! Finds the group that a client's request names, and decides whether this node's replica or another one serves it.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use openraft_client::api::Effect;
+use openraft_client::shared::attempts::Sent;
+use openraft_client::{SLOTS, slot_of};
+
+use super::forwarding::{FORWARDED_HEADER, Forwarded, check_cluster};
+use super::{group_id, no_replica, whole};
+use crate::host::replica::Replica;
+use crate::http::admin::error::{AdminError, AdminErrorCode};
+use crate::plan::Planning;
+use crate::plan::guards::serving_replica;
+use crate::plan::routes::slot_map;
+use crate::routing::Directory;
+
+/// What the query of a request says about its group.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Named {
+    pub(super) group: Option<u64>,
+    pub(super) slot: Option<u16>,
+}
+
+impl Named {
+    /// Also returns the rest of the query. `None` if a value is not valid, or is there twice.
+    pub(super) fn split(query: &str) -> Option<(Self, String)> {
+        let (mut named, mut rest) = (Self::default(), Vec::new());
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let was_there = match pair.split_once('=') {
+                Some(("group", group)) => named.group.replace(group.parse().ok()?).is_some(),
+                Some(("slot", slot)) => {
+                    named.slot.replace(slot.parse().ok().filter(|slot| *slot < SLOTS)?).is_some()
+                }
+                // A key need not be text.
+                Some(("key", key)) => {
+                    let key: Vec<u8> = percent_encoding::percent_decode_str(&key.replace('+', " ")).collect();
+                    named.slot.replace(slot_of(&key)).is_some()
+                }
+                _ => {
+                    rest.push(pair);
+                    false
+                }
+            };
+            if was_there {
+                return None;
+            }
+        }
+        Some((named, rest.join("&")))
+    }
+
+    /// The group, according to the plan on `node`.
+    pub(super) fn group(&self, node: &Replica) -> Result<u64, AdminError> {
+        let Some(slot) = self.slot else { return Ok(self.group.unwrap_or(0)) };
+        match (self.group, slot_map(node).map(|slots| slots.group_of(slot))) {
+            (Some(named), Ok(planned)) if named != planned => {
+                let message = format!("slot {slot} belongs to group {planned}, not to group {named}");
+                Err(AdminError::new(AdminErrorCode::Moved, message))
+            }
+            // Groups serve without the group 0.
+            (Some(group), _) | (None, Ok(group)) => Ok(group),
+            (None, Err(error)) => Err(AdminError::new(error.code.into(), error.message)),
+        }
+    }
+}
+
+/// A request that names its group.
+pub(super) struct Located<'a> {
+    pub(super) node: &'a Arc<Replica>,
+    pub(super) named: &'a Named,
+    pub(super) uri: &'a Uri,
+    pub(super) headers: &'a HeaderMap,
+    pub(super) sent: Sent,
+    /// It needs no leader, so the local replica serves it even if that has just failed another request.
+    pub(super) is_stale_read: bool,
+    /// How long other nodes may take.
+    pub(super) limit_ms: u64,
+}
+
+pub(super) enum Place {
+    /// This replica serves the request, which has this body.
+    Here(Arc<Replica>, Body),
+    /// Another node has answered.
+    Elsewhere(Response),
+}
+
+impl Located<'_> {
+    pub(super) async fn find(self, body: Body) -> Result<Place, AdminError> {
+        let (node, host) = (self.node, &self.node.host);
+        check_cluster(node, self.headers)?;
+        let group = self.named.group(node)?;
+        if group == 0 {
+            return Ok(Place::Here(node.clone(), body));
+        }
+        let local = serving_replica(host, group).map(Arc::new);
+        group_id::check_not_replaced(host, self.headers, group, || local.as_ref()?.cluster_id())?;
+        let me = node.raft.replica().node_id;
+        let is_preferred = |planning: &Planning| {
+            local.as_deref().is_some_and(takes_part)
+                && (self.is_stale_read || planning.failures().of(me, Some(group), host.env.now()).is_none())
+        };
+        match Planning::on(host)
+            .filter(|it| !is_preferred(it) && !self.headers.contains_key(FORWARDED_HEADER))
+        {
+            // In a box, so that the futures of all other requests do not grow.
+            Some(planning) => Box::pin(self.try_others(planning, group, local, body)).await,
+            // A replica that does not serve says why.
+            None => Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body)),
+        }
+    }
+
+    /// Tries the replicas that come before the `local` one.
+    async fn try_others(
+        &self,
+        planning: &Planning,
+        group: u64,
+        local: Option<Arc<Replica>>,
+        body: Body,
+    ) -> Result<Place, AdminError> {
+        let Self { node, uri, headers, sent, .. } = *self;
+        let (me, mut route) = (node.raft.replica().node_id, planning.route(node, group).unwrap_or_default());
+        planning.failures().sort(&mut route, me, node.host.env.now());
+        let is_usable = local.as_deref().is_some_and(takes_part);
+        if let Some(at) = route.targets.iter().position(|target| target.node == me).filter(|_| is_usable) {
+            route.targets.truncate(at);
+        }
+        route.targets.retain(|target| target.node != me);
+        if route.targets.is_empty() {
+            return Ok(Place::Here(local.ok_or_else(|| no_replica(group))?, body));
+        }
+        group_id::check_not_replaced(&node.host, headers, group, || route.id)?;
+        let forwarded = Forwarded { node, route: &route, uri, headers, body: whole(node, body).await?, sent };
+        match (forwarded.send(planning.failures(), self.limit_ms).await, local) {
+            (Err(error), Some(local)) if is_usable && effect_of(&error) == Effect::NotTaken => {
+                Ok(Place::Here(local, forwarded.body.into()))
+            }
+            (answer, _) => answer.map(Place::Elsewhere),
+        }
+    }
+}
+
+fn takes_part(replica: &Replica) -> bool {
+    let metrics = replica.raft.metrics();
+    !metrics.is_broken()
+        && !metrics.removed
+        && replica.raft.state_loss().is_none()
+        && !replica.raft.refuses_clients()
+}
+
+fn effect_of(error: &AdminError) -> Effect {
+    match error.code {
+        AdminErrorCode::NotProposed | AdminErrorCode::NotReady | AdminErrorCode::Stopped => Effect::NotTaken,
+        AdminErrorCode::OutcomeUnknown => Effect::Unknown,
+        _ => Effect::Refused,
+    }
+}
+
+/// Lets later requests try other replicas first, if `error` is a failure of the `local` one.
+pub(super) fn note_failure(local: &Replica, error: &AdminError) {
+    if let Some((planning, group)) = Planning::on(&local.host).zip(local.group()) {
+        let me = local.raft.replica().node_id;
+        planning.failures().note(me, (me, group), effect_of(error), local.host.env.now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
+    use super::*;
+
+    #[test]
+    fn any_bytes_are_a_key_and_leave_the_rest_of_the_query_as_it_is() {
+        let mut state = 1_u64;
+        for length in 0..300 {
+            let mut byte = || {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                (state >> 56) as u8
+            };
+            let key: Vec<u8> = (0..length).map(|_| byte()).collect();
+            let named = || Named { group: None, slot: Some(slot_of(&key)) };
+            let encoded = percent_encode(&key, NON_ALPHANUMERIC).to_string();
+            for encoded in [encoded.replace("%20", "+"), encoded] {
+                assert_eq!(
+                    Named::split(&format!("a=1&key={encoded}&b")),
+                    Some((named(), "a=1&b".to_owned()))
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_group_or_a_slot_that_is_not_valid_or_is_named_twice_is_refused() {
+        for query in
+            ["group=x", "group=1&group=1", "slot=16384", "slot=-1", "slot=", "slot=1&key=a", "key=a&key=a"]
+        {
+            assert_eq!(Named::split(query), None, "{query}");
+        }
+        assert_eq!(
+            Named::split("slot=16383&group=7").unwrap().0,
+            Named { group: Some(7), slot: Some(16_383) }
+        );
+    }
+}

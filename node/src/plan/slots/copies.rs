@@ -1,0 +1,79 @@
+//! The slots whose rows a replica has, whether or not it serves them. Recoveries compare them across groups.
+
+use openraft_adapters::{PlanKey, PlanTable};
+use openraft_client::SlotSet;
+use serde::{Deserialize, Serialize};
+
+use super::holdings::{HOLDINGS, Holdings};
+use crate::plan::rows;
+
+/// The row in a group's own table that lists its *leftovers*: the rows that a recovery brought back, although the plan gives
+/// their slots to another group. It changes only together with the holdings.
+pub(super) const LEFTOVERS: PlanKey = (rows::SETTLING, 0);
+
+/// The rows that a group has of some slots. This is a stored format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SlotCopy {
+    pub(super) slots: SlotSet,
+    /// The group's epoch when it last owned or received them.
+    pub(super) epoch: u64,
+    pub(super) stage: Stage,
+}
+
+/// What the group last did with the rows. Within one epoch, a later stage has everything that an earlier one has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Stage {
+    /// Only some of them are there.
+    Arriving,
+    Frozen,
+    Served,
+}
+
+impl SlotCopy {
+    /// All rows of a group with these `holdings` and `leftovers`.
+    pub(super) fn all(holdings: &Holdings, leftovers: Vec<Self>) -> Vec<Self> {
+        let (frozen, arriving) = (&holdings.whole() - &holdings.served, holdings.arriving());
+        // The first piece of a move has deleted the leftovers of its slots.
+        let mut all = Self::without(leftovers, &arriving);
+        let own =
+            [(Stage::Arriving, arriving), (Stage::Frozen, frozen), (Stage::Served, holdings.served.clone())];
+        all.extend(own.map(|(stage, slots)| Self { slots, epoch: holdings.epoch, stage }));
+        all
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        self.stage != Stage::Arriving
+    }
+
+    /// Of two whole copies of one slot, the one with the greater rank descends from the other.
+    pub(super) fn rank(&self) -> (u64, Stage) {
+        (self.epoch, self.stage)
+    }
+
+    pub(super) fn slots(copies: &[Self], counts: impl Fn(&Self) -> bool) -> SlotSet {
+        copies.iter().filter(|copy| counts(copy)).flat_map(|copy| copy.slots.ranges()).collect()
+    }
+
+    pub(super) fn without(mut copies: Vec<Self>, slots: &SlotSet) -> Vec<Self> {
+        copies.iter_mut().for_each(|copy| copy.slots = &copy.slots - slots);
+        copies.retain(|copy| !copy.slots.is_empty());
+        copies
+    }
+}
+
+/// The whole copies of a replica, each with its epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Copies(pub(crate) Vec<(u64, SlotSet)>);
+
+impl Copies {
+    /// The copies that a group's own table records. `None` if the group does not check keys.
+    pub(crate) fn in_table(table: &PlanTable) -> Option<Self> {
+        let all =
+            SlotCopy::all(&rows::read(table, HOLDINGS)?, rows::read(table, LEFTOVERS).unwrap_or_default());
+        Some(Self(all.into_iter().filter(SlotCopy::is_whole).map(|copy| (copy.epoch, copy.slots)).collect()))
+    }
+
+    pub(crate) fn slots(&self) -> SlotSet {
+        self.0.iter().flat_map(|(_, slots)| slots.ranges()).collect()
+    }
+}
