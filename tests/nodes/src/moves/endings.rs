@@ -10,6 +10,7 @@ use openraft_node::{
     StateOpener, Survivor,
 };
 
+use super::copies::{check_kept, surviving_writes};
 use super::operator::{progress, raise_version};
 use super::registers::Registers;
 use super::site::{Cluster, Site};
@@ -23,6 +24,7 @@ fn directory() -> &'static Path {
 /// Cuts the power of these nodes, and lets nobody start them.
 fn lose(site: &Site, ids: &[u64]) {
     site.tell(format_args!("the nodes {ids:?} are lost"));
+    site.census.end();
     site.members.borrow_mut().retain(|id| !ids.contains(id));
     ids.iter().for_each(|id| site.cluster.crash(*id));
 }
@@ -122,11 +124,19 @@ pub(super) async fn recover_groups(site: &Site, moving: SlotMove) -> Result<Slot
         row.map(|row| row.voters).ok_or_else(|| "it has fewer than three".to_owned())
     };
     let mut lost = site.until("finding the voters of a group", voters).await?;
+    let mut spared = Vec::new();
     while lost.len() > 2 {
-        lost.remove(site.below(lost.len() as u64) as usize);
+        spared.push(lost.remove(site.below(lost.len() as u64) as usize));
+    }
+    if !site.chance.one_in(3) {
+        site.tell(format_args!("the nodes {spared:?} miss the next moves"));
+        site.cluster.partition(&spared[..1]);
+        sleep(site.millis(0, 12_000)).await;
     }
     lose(site, &lost);
+    site.cluster.heal();
     sleep(5 * SECOND).await;
+    let surviving = surviving_writes(site).await?;
     for id in lost {
         let remove = async || {
             let mut how = Removal::of(id);
@@ -151,6 +161,7 @@ pub(super) async fn recover_groups(site: &Site, moving: SlotMove) -> Result<Slot
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     };
     site.until("the recovery of groups", recover).await?;
+    check_kept(site, &surviving).await?;
     if !groups.is_empty() {
         site.count(Event::GroupRecovery);
     }

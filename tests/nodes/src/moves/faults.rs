@@ -42,11 +42,13 @@ enum Fault {
     /// The target is cut off just when it has begun to serve, and the source still has the rows.
     SilentTarget,
     FullDisk,
+    /// All disks but one have space only for deletions, so a new group gets one voter.
+    NearlyFullDisks,
     /// Bits change in the tables of a node that has lost power.
     DamagedTables,
 }
 
-const ALL: [Fault; 13] = [
+const ALL: [Fault; 14] = [
     Fault::PowerFailure,
     Fault::PowerFailureEverywhere,
     Fault::Kill,
@@ -59,6 +61,7 @@ const ALL: [Fault; 13] = [
     Fault::LateSteps,
     Fault::SilentTarget,
     Fault::FullDisk,
+    Fault::NearlyFullDisks,
     Fault::DamagedTables,
 ];
 
@@ -179,6 +182,13 @@ async fn cause(site: &Site, number: u64, fault: Fault, is_aimed: bool) -> Option
             sleep(long).await;
             machine.disk().set_full(false);
         }
+        Fault::NearlyFullDisks => {
+            let reserve = cluster.look(id, |node| node.status().disk).ok()??.needed_bytes;
+            let others: Vec<_> = site.members().into_iter().filter(|other| *other != id).collect();
+            others.iter().for_each(|other| cluster.machine(*other).disk().tell_room(Some(2 * reserve)));
+            sleep(3 * long).await;
+            others.iter().for_each(|other| cluster.machine(*other).disk().tell_room(None));
+        }
         Fault::DamagedTables => {
             damage_tables(site, site.rotting?);
             let _lasting = site.during(During::Damage);
@@ -283,6 +293,7 @@ pub(super) fn heal(site: &Site) {
     site.cluster.heal();
     for machine in site.members().into_iter().map(|id| site.cluster.machine(id)) {
         machine.disk().set_full(false);
+        machine.disk().tell_room(None);
         machine.program().inspect(|program| program.resume());
     }
 }

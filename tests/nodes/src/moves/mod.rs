@@ -2,21 +2,23 @@
 //!
 //! - `registers`: the application. `users`: who writes, reads and lists. `record`: what they were told.
 //! - `site`: what all parts share. `faults`: what happens to processes and lines. `operator`: resizes, and takes backups.
-//! - `endings`: a restore, and recoveries. `verdict`: the checks at the end.
+//! - `endings`: a restore, and recoveries. `verdict`: the checks at the end. `copies`: which disks have which rows.
 //!
 //! Three to five nodes keep 200 compare-and-set registers in slotted tables. The operator resizes to
 //! between one and five groups. In a quarter of the seeds the plan also splits large groups. Another
 //! quarter start at the cluster version of release 0.3.0, which must refuse a resize until it is raised.
 //!
 //! Throughout a run, reads show every acknowledged write, no write is applied twice or after a refusal, the
-//! versions of a key rise, a listing has each key exactly once, and no node stops on its own. Histories
+//! versions of a key rise, a listing has each key exactly once, and no node stops on its own. No replica
+//! deletes rows before three nodes have them in another group. Histories, which include listed values,
 //! must be linearizable until the ending, which the seed modulo 4 selects:
 //!
 //! - 0: a resize under load. Nothing may be lost.
 //! - 1: a backup taken during a resize is restored. Writes that were not acknowledged when the backup began
 //!   may be lost.
 //! - 2: the source or target of a move loses two nodes, and the groups without a majority are recovered.
-//!   Writes in the slots that `recover-groups` names may be lost.
+//!   Writes in the slots that `recover-groups` names may be lost, unless a survivor has applied them. Those
+//!   must be served, or be set aside in a file.
 //! - 3: all nodes lose power during a move, and the cluster is recovered. With four or five nodes, all
 //!   directories are combined and nothing may be lost. With three, one directory is used, which may lose
 //!   the writes since shortly after the faults and the slots reported as emptied.
@@ -25,6 +27,7 @@
 //! minutes without losing a write or reviving a lost one. A watcher that saw a lost write must be told of
 //! the cut, the cluster must be healthy, and no replica may differ.
 
+mod copies;
 mod endings;
 mod faults;
 mod operator;

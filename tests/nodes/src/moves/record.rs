@@ -9,6 +9,9 @@ use openraft_simulation::history::{self, Op, Operation, Outcome};
 use super::Checked;
 use super::registers::{Done, Register, Set};
 
+/// The client that listings have in the history.
+const LISTER: u64 = 99;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Unknown,
@@ -114,6 +117,13 @@ impl Record {
     /// Returns its place in the history.
     pub(super) fn begin_read(&mut self, client: u64, key: &str) -> usize {
         self.call(client, Op::Get, key)
+    }
+
+    /// A page that was asked for at the instant `begun` had this `value`.
+    pub(super) fn note_listed(&mut self, begun: u64, key: &str, value: Option<u64>) {
+        let at = self.call(LISTER, Op::Get, key);
+        self.history[at].call_ns = begun;
+        self.finish_as_read(at, value);
     }
 
     pub(super) fn end_read(&mut self, at: usize, register: Option<&Register>) -> Checked {

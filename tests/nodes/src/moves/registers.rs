@@ -4,18 +4,21 @@ use openraft_node::tables::{SlottedTable, Store, Table, TableApp, View, Writer};
 use openraft_node::{Key, Keys, LogId, Opening, Protocol, SlotSet, StateError};
 use serde::{Deserialize, Serialize};
 
+use super::copies::Counter;
+
 /// The table that clients may list.
 pub(super) const LISTED: &str = "registers";
 /// One row for each key: its value, which is repeated as ballast.
 const VALUES: SlottedTable = Table::slotted(LISTED);
 /// One row for each time that a write was applied, in their order: its name and its version.
-const WRITES: SlottedTable = Table::slotted("writes");
+const WRITES: SlottedTable = Table::slotted(WRITES_TABLE);
+pub(super) const WRITES_TABLE: &str = "writes";
 const PLAIN: Table = Table::new("plain");
 const VALUE: &str = "value";
 
 /// Registers with compare-and-set. Each keeps all writes that were applied to it, so a lost or a repeated one shows.
 #[derive(Debug)]
-pub struct Registers;
+pub struct Registers(pub(super) Option<Counter>);
 
 /// Sets a register to the name of this write.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -74,7 +77,7 @@ impl Registers {
     /// # Errors
     /// Like [`Store::of`].
     pub fn open(opening: &Opening) -> Result<Store<Self>, StateError> {
-        Store::of(Self, opening)
+        Store::of(Self(None), opening)
     }
 }
 
@@ -100,11 +103,11 @@ impl Protocol for WithoutKeys {
     type Answer = Register;
 }
 
-fn numbers(bytes: &[u8]) -> Vec<u64> {
+pub(super) fn numbers(bytes: &[u8]) -> Vec<u64> {
     bytes.as_chunks::<8>().0.iter().map(|number| u64::from_be_bytes(*number)).collect()
 }
 
-fn read(tables: &View, key: &str) -> Result<Register, StateError> {
+pub(super) fn read(tables: &View, key: &str) -> Result<Register, StateError> {
     let copies = numbers(&tables.get(VALUES.of(key), VALUE)?.unwrap_or_default());
     assert!(copies.iter().all(|copy| *copy == copies[0]), "the value of {key} is mixed: {copies:?}");
     let mut writes = Vec::new();
@@ -131,6 +134,10 @@ impl TableApp for Registers {
             None => {}
         }
         Ok(Done { found: before.value, version })
+    }
+
+    fn published(&self, tables: &View) -> Result<(), StateError> {
+        self.0.iter().try_for_each(|counter| counter.count(tables))
     }
 
     fn query(tables: &View, key: Option<String>) -> Result<Register, StateError> {

@@ -13,6 +13,7 @@ use openraft_node::tables::Store;
 use openraft_node::{Client, ClusterVersion, GroupPlan, Node, PlanStatus, Protocol, SlotMap, TestCluster};
 use rand::Rng;
 
+use super::copies::{Census, Counter};
 use super::record::Record;
 use super::registers::Registers;
 use super::{Checked, SECOND};
@@ -22,6 +23,7 @@ use crate::meetings::{During, Event, Meetings};
 pub(super) type State = Store<Registers>;
 pub(super) type Cluster = TestCluster<State>;
 
+pub(super) const REPLICAS: u8 = 3;
 /// How long anything may take without faults.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// How long one call of a node may take.
@@ -39,6 +41,7 @@ pub(super) struct Site {
     credentials: Arc<Credentials>,
     /// The nodes that should run.
     pub(super) members: RefCell<Vec<u64>>,
+    pub(super) census: Arc<Census>,
     pub(super) record: RefCell<Record>,
     pub(super) story: RefCell<Vec<String>>,
     /// The numbers of the faults that were carried out.
@@ -59,7 +62,7 @@ impl Site {
         conditions.lose_one_in = if chance.one_in(3) { 1_000 } else { 0 };
         // The rate spreads the moves over the run: about one in a second.
         let (nodes, move_bytes, splits) = (between(least_nodes, 5), between(3_000, 5_000), chance.one_in(4));
-        let plan = GroupPlan::new(between(1, 3) as u16, 3)
+        let plan = GroupPlan::new(between(1, 3) as u16, REPLICAS)
             .move_at_once(move_bytes)
             .move_rate(move_bytes)
             .keep_empty_for(Duration::from_secs(between(1, 8)));
@@ -74,10 +77,17 @@ impl Site {
         let lasting = [Some(During::Anything), guarded, is_upgraded.then_some(During::Upgraded)];
         let rotting = has_damage.then(|| between(1, nodes));
         let (of_nodes, given) = (chance.clone(), credentials.clone());
+        let census = Arc::<Census>::default();
+        let counted = census.clone();
         let cluster = Cluster::of_builders(
             World::new(seed, conditions),
             1..=nodes,
-            |id| Node::builder_on_tables(id, Cluster::DIRECTORY, |_| Registers),
+            move |id| {
+                let census = counted.clone();
+                Node::builder_on_tables(id, Cluster::DIRECTORY, move |group| {
+                    Registers(Some(Counter::new(&census, id, group)))
+                })
+            },
             move |_, builder| {
                 let builder = given.give_to_node(builder).first_version(version);
                 builder.serve_clients().plan(plan).compare_states_every(3 * SECOND).config(|config| {
@@ -98,6 +108,7 @@ impl Site {
             rotting,
             credentials,
             members: RefCell::new((1..=nodes).collect()),
+            census,
             record: RefCell::default(),
             story: RefCell::default(),
             faults: RefCell::default(),
@@ -197,9 +208,10 @@ impl Site {
         }
     }
 
-    /// Starts the members that do not run, as systemd would. Returns only if one stops by itself.
+    /// Starts the members that do not run, as systemd would. Returns only if one stops by itself, or deletes rows too early.
     pub(super) async fn supervise(&self) -> Checked {
         loop {
+            self.census.check()?;
             for id in self.members() {
                 match self.cluster.look(id, |_| ()) {
                     Err(down) if down.cause.is_some() => return Err(down.to_string()),

@@ -7,17 +7,17 @@ use futures::{StreamExt, TryStreamExt, stream};
 use openraft_adapters::simulation::sleep;
 use openraft_node::{Client, Consistency, Listing, SlotMap, WriteError, slot_of};
 
-use super::registers::{Done, LISTED, Register, Set, WithoutKeys};
+use super::registers::{Done, LISTED, Register, Set, WithoutKeys, numbers};
 use super::site::{Site, State};
 use super::{Checked, SECOND};
 use crate::meetings::Event;
 
-const KEYS: u64 = 200;
+pub(super) const KEYS: u64 = 200;
 /// Half of the calls are for so many keys, so that clients meet.
-const HOT_KEYS: u64 = 16;
+pub(super) const HOT_KEYS: u64 = 16;
 const BALLAST_BYTES: u64 = 400;
 
-fn key_of(number: u64) -> String {
+pub(super) fn key_of(number: u64) -> String {
     format!("key {number}")
 }
 
@@ -124,7 +124,7 @@ pub(super) async fn work(site: &Site, user: u64) -> Checked {
     }
 }
 
-/// Lists all registers, with pauses in which slots move. Each key must be there once.
+/// Lists all registers, with pauses in which slots move. Each key must be there once, and each row counts as a read.
 pub(super) async fn list(site: &Site, client: &Client<State>) -> Checked {
     let mut counts: BTreeMap<String, u32> = (0..KEYS).map(|number| (key_of(number), 0)).collect();
     let mut next = Some(Listing::of(LISTED).at_most(10 + site.below(60) as u32));
@@ -136,10 +136,12 @@ pub(super) async fn list(site: &Site, client: &Client<State>) -> Checked {
             let listing = listing.clone();
             site.ask(async move |node| node.list(&listing).await).await
         };
+        let begun = site.instant();
         let page = site.until("a page of a listing", fetch).await?;
         for row in &page.rows {
             let key = String::from_utf8_lossy(&row.routing_key).into_owned();
             *counts.get_mut(&key).ok_or_else(|| format!("a listing has {key}, which nobody wrote"))? += 1;
+            site.record.borrow_mut().note_listed(begun, &key, numbers(&row.value).first().copied());
         }
         next = page.next;
         sleep(site.millis(0, 400)).await;
