@@ -7,6 +7,7 @@ use openraft_engine::{ClusterId, LogId};
 use openraft_storage_sled::StateOwner;
 use serde::Serialize;
 
+use super::history::PlanHistory;
 use crate::base::status::MemberStatus;
 
 /// What a node's directory holds for one group.
@@ -74,6 +75,8 @@ pub struct GroupExamination {
     /// The two sets of voters, while the members change.
     #[serde(skip)]
     pub(crate) joint_voters: Vec<BTreeSet<u64>>,
+    #[serde(skip)]
+    pub(crate) history: PlanHistory,
 }
 
 /// What a node's directory holds of a state on disk.

@@ -1,8 +1,9 @@
 //! `Examination`: everything that the directory of a stopped node holds. `reading` reads it once, and
-//! `state` a state on disk. `entries` lists a log.
+//! `state` a state on disk. `history` notes how the plan table changes on the way. `entries` lists a log.
 
 pub(crate) mod entries;
 pub(crate) mod group;
+pub(crate) mod history;
 pub(crate) mod reading;
 pub(crate) mod state;
 

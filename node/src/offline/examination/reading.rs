@@ -9,6 +9,7 @@ use openraft_adapters::{
 use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry};
 
 use super::group::{GroupExamination, LogFault};
+use super::history::Replay;
 use crate::base::any_types::{AnyTypes, Store};
 use crate::base::pipe::CHUNK_BYTES;
 use crate::base::requirements::GROUP;
@@ -50,6 +51,9 @@ pub(crate) async fn examine(
         Some(snapshot) => found.take_snapshot(snapshot).await,
         None if snapshots.is_lost() => found.note_damaged_snapshot("the snapshot cannot be read".to_owned()),
         None => {}
+    }
+    if let Some(snapshot) = snapshots.current().filter(|_| !found.snapshot_is_damaged) {
+        found.history.base = Replay::in_snapshot(snapshot).await;
     }
     let store_id =
         if group == GROUP { Some(store.identity().replica.store_id) } else { record.map(|it| it.store_id) };
@@ -178,6 +182,7 @@ impl GroupExamination {
         // Taken before the first read, because a failed read also marks sound entries around the damage.
         let (known, reader) = (log.damaged(), log.reader());
         let mut count = READ_ENTRIES;
+        self.history.no_writes_from = next;
         while next < end {
             match reader.read(next..end.min(next + count), READ_BYTES).await {
                 Ok(entries) if entries.first_index() == Some(next) => {
@@ -193,7 +198,7 @@ impl GroupExamination {
                     let after =
                         known.iter().find(|known| known.contains(&next)).map_or(next + 1, |known| known.end);
                     self.note_damaged_entries(next..after.min(end), said);
-                    next = after;
+                    (next, self.history.no_writes_from) = (after, after);
                 }
             }
         }
@@ -213,6 +218,7 @@ impl GroupExamination {
     fn count(&mut self, entries: &EntryRange<AnyTypes>) {
         for entry in entries.iter() {
             let size = entry.size();
+            self.history.note(entry);
             self.entries += 1;
             self.writes += u64::from(matches!(entry.payload, EntryPayload::Normal(_)));
             self.bytes += size;

@@ -6,6 +6,7 @@ use openraft_engine::StoreId;
 use openraft_storage_sled::{StateOwner, StatePlace};
 
 use super::group::{GroupExamination, LogFault, StateExamination};
+use super::history::Replay;
 use crate::base::any_types::{AnyTypes, Store};
 use crate::state::disk::checkpoint;
 use crate::state::disk::database::StateOpener;
@@ -30,6 +31,21 @@ fn newest(place: &StatePlace) -> Result<Option<u64>, StorageError> {
 
 fn reading(place: &StatePlace) -> String {
     format!("reading the state in {}", place.dir().display())
+}
+
+/// Reads only the plan table of a state that is not examined. That needs no application if the state is in tables.
+async fn peek(
+    place: StatePlace,
+    number: u64,
+    owner: Option<StateOwner>,
+    surroundings: &Surroundings,
+) -> Option<Replay> {
+    let opener = Some(StateOpener::of_any_tables()).filter(|opener| opener.can_open(&place.state(number)))?;
+    let on_disk = StoredState { opener, place, number };
+    let (position, plan) = spawn_blocking(move || on_disk.records(owner)).await.ok()?.ok()?;
+    let verdict = surroundings.judge(Some(position.applied));
+    matches!(verdict, Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp)
+        .then(|| Replay::at(position.applied, plan))
 }
 
 impl GroupExamination {
@@ -82,12 +98,13 @@ impl GroupExamination {
                 Err(error) => return Err(StorageError::message(reading(&place), error)),
             }
         }
+        let surroundings = Surroundings::new(log, stored);
         if state.examined {
-            let surroundings = Surroundings::new(log, stored);
-            let verdict = surroundings.judge(position.as_ref().map(|position| position.applied));
+            let verdict = surroundings.judge(position.as_ref().map(|(position, _)| position.applied));
             match (verdict, position) {
                 (Verdict::Import, _) => {}
-                (Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp, Some(position)) => {
+                (Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp, Some((position, plan))) => {
+                    self.history.base = Some(Replay::at(position.applied, plan));
                     if position.applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
                         self.take_members(&position.membership.membership);
                     }
@@ -108,6 +125,9 @@ impl GroupExamination {
                     self.note_damaged_snapshot(format!("the state on disk cannot be used: {why}"));
                 }
             }
+        } else if let Some(number) = number {
+            self.history.base =
+                peek(place, number, state.owner, &surroundings).await.or(self.history.base.take());
         }
         self.damage.extend(damage);
         self.state = Some(state);

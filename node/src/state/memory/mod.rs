@@ -6,4 +6,4 @@ pub(crate) mod machine;
 #[cfg(feature = "sled")]
 mod room;
 pub(crate) mod shared;
-mod snapshots;
+pub(crate) mod snapshots;

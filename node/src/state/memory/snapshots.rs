@@ -52,7 +52,7 @@ pub(super) fn store(
 }
 
 /// Calls `restore` with the content of the snapshot `id`.
-pub(super) async fn load<T: Send + 'static>(
+pub(crate) async fn load<T: Send + 'static>(
     id: &str,
     source: &dyn SnapshotSource,
     restore: impl FnOnce(&mut dyn Read) -> io::Result<T> + Send + 'static,
