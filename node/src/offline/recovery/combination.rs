@@ -1,21 +1,22 @@
 //! A recovery from several directories: one becomes the node, and gets each group from the directory that has most of
-//! it. This only computes.
+//! it, unless an older replica has rows that would otherwise be lost. This only computes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use openraft_client::SlotSet;
 use openraft_engine::{ClusterId, LogId};
 use serde::Serialize;
 
 use super::comparison::{Choice, Comparison};
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
+use super::slots::{Replica, Replicas, SlotInventory};
 use super::{RecoveryError, Survivor};
 use crate::base::requirements::GROUP;
 use crate::base::sets::{is_quorum, named};
 use crate::base::status::MemberStatus;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
-use crate::plan::generation;
 use crate::plan::recovery::ranking::{self, Candidate};
 
 /// What [`Survivor::combine`] would keep and lose.
@@ -31,17 +32,23 @@ pub struct Combination {
     pub losses: Vec<String>,
     /// Warnings about other data that the new cluster may lack.
     pub cautions: Vec<String>,
+    /// The slots whose rows some directory has, but which the new cluster would lack or may have only in an older
+    /// form. `losses` says where those rows are.
+    pub lost_slots: SlotSet,
+    /// The slots whose rows no directory has.
+    pub missing_slots: SlotSet,
     /// The index of `dir`.
     #[serde(skip)]
     pub(super) target: usize,
+    /// The groups for which it overrides the plan of `dir`.
     #[serde(skip)]
-    pub(super) taken: BTreeMap<u64, Taken>,
+    pub(super) taken: BTreeMap<u64, GroupPlan>,
     /// The last entry of each group.
     #[serde(skip)]
     kept: BTreeMap<u64, LogId<u64>>,
-    /// Whether a replica in `dir` gives way to one with another id. `losses` does not compare those.
+    /// Whether a replica in `dir` gives way to an older one, or to one with another id. `losses` has neither case.
     #[serde(skip)]
-    replaces_other_id: bool,
+    replaces_more: bool,
 }
 
 /// A group that comes from another directory. Sources are indexes into the other directories, and the
@@ -55,16 +62,14 @@ pub(super) struct Taken {
     pub(super) kept: KeptState,
 }
 
-fn generation_of(replica: &GroupExamination) -> usize {
-    replica.id.map_or(0, generation).into()
-}
-
 fn refused(reason: String) -> RecoveryError {
     RecoveryError::NotCombined { reason }
 }
 
 impl Combination {
-    /// Chooses the best replica of each group, without changing anything.
+    /// Chooses the best replica of each group, without changing anything. That is the most advanced one, unless
+    /// it has deleted rows that the target of their move lacks, and an older replica has those rows and all its
+    /// application writes.
     ///
     /// # Errors
     /// Fails if the directories cannot be compared, or none of them has group 0.
@@ -81,10 +86,12 @@ impl Combination {
                 cautions: vec![
                     "this finishes an interrupted recovery, with the losses that it reported".to_owned(),
                 ],
+                lost_slots: SlotSet::default(),
+                missing_slots: SlotSet::default(),
                 target,
                 taken: BTreeMap::new(),
                 kept: BTreeMap::new(),
-                replaces_other_id: false,
+                replaces_more: false,
             });
         }
         let found: Vec<_> = survivors.iter().map(|survivor| &survivor.examination).collect();
@@ -99,14 +106,15 @@ impl Combination {
         })
     }
 
-    /// Whether it keeps later entries of some group than `other`.
+    /// Whether it keeps later entries of some group than `other`, or rows that `other` loses.
     pub(super) fn keeps_more_than(&self, other: &Self) -> bool {
         self.kept.iter().any(|(group, last)| Some(last) > other.kept.get(group))
+            || !(&other.lost_slots - &self.lost_slots).is_empty()
     }
 
     /// Whether a replica that is replaced may have something that the new cluster lacks.
     pub(super) fn needs_a_copy(&self) -> bool {
-        self.replaces_other_id || !self.losses.is_empty()
+        self.replaces_more || !self.losses.is_empty()
     }
 
     pub(super) fn of_examined(found: &[&Examination]) -> Result<Self, RecoveryError> {
@@ -129,9 +137,11 @@ impl Combination {
         let (own, others) = (found[target], without(target));
         let sources = [&others[..], &[own]].concat();
         let plans: Vec<_> = others.iter().map(|source| RecoveryPlan::of(source, &sources)).collect();
-        let (groups, losses, cautions, taken, kept, replaces_other_id) = Default::default();
-        let mut combination =
-            Self { dir: own.dir.clone(), groups, losses, cautions, target, taken, kept, replaces_other_id };
+        // The replicas that each source offers, and for each group the source and the plan that it comes from.
+        let mut offered: Vec<_> =
+            others.iter().zip(&plans).map(|(source, plan)| Replica::all(source, &sources, plan)).collect();
+        offered.push(Replica::all(own, &others, &own_plan));
+        let (mut replicas, mut origins) = (Replicas::new(), BTreeMap::new());
         let (mut choice, mut doubtful, mut outdated) =
             (Choice::of(own, &own_plan), BTreeSet::new(), BTreeSet::new());
         // A recovery of a group removes the lost nodes first. Their directories may hold that group under its old id.
@@ -148,34 +158,25 @@ impl Combination {
                     .iter()
                     .any(|member| member.id == one.id && member.store_id == replica.store_id);
                 let has_caught_up = is_named && Some(last) >= replica.last_log_id;
-                Some(Candidate { generation: generation_of(replica), last, has_caught_up })
+                Some(Candidate { generation: replica.generation(), last, has_caught_up })
             };
             // Of equal replicas, the one that is in place already comes first.
             let others = (0..plans.len()).filter(|_| group != GROUP);
             let others = others.filter_map(|at| Some((Some(at), candidate(sources[at], &plans[at])?)));
             let best = ranking::best(others.chain(candidate(own, &own_plan).map(|own| (None, own))));
-            let (from, plan) = match best.and_then(|(at, _)| at) {
-                Some(at) => {
-                    let is_other =
-                        |mine: &GroupExamination| sources[at].group(group).is_some_and(|it| it.id != mine.id);
-                    combination.replaces_other_id |=
-                        own.group(group).is_some_and(|mine| !mine.has_ended && is_other(mine));
-                    combination.taken.insert(group, Taken::of(group, at, &sources, &plans[at])?);
-                    (sources[at], &plans[at])
-                }
-                None => (own, &own_plan),
-            };
-            let (replica, kept) = (from.group(group), plan.last_kept(group));
-            combination.kept.extend(kept.map(|last| (group, last)));
+            let (at, plan) =
+                best.and_then(|(at, _)| at).map_or((plans.len(), &own_plan), |at| (at, &plans[at]));
+            let (replica, kept) = (sources[at].group(group), plan.last_kept(group));
             let counts = |one: &&&Examination| {
                 // The plan has given an earlier generation up.
                 one.group(group).is_some_and(|it| {
-                    !has_ended(&it.id) && Some(generation_of(it)) >= replica.map(generation_of)
+                    !has_ended(&it.id) && Some(it.generation()) >= replica.map(GroupExamination::generation)
                 })
             };
             found.iter().filter(counts).for_each(|other| choice.compare(group, replica, kept, other));
             if let Some(replica) = replica.filter(|_| kept.is_some()) {
-                combination.groups.extend((group != GROUP).then(|| (group, from.dir.clone())));
+                replicas.extend(offered[at].remove_entry(&group));
+                origins.insert(group, (at, plan));
                 doubtful.extend((!has_majority(replica, &members)).then_some(group));
                 let has_it = |one: &&Examination| {
                     one.group(group).is_some_and(|it| it.is_of_same_group(replica) && !it.has_ended)
@@ -183,8 +184,43 @@ impl Combination {
                 outdated.extend((!members.iter().any(has_it)).then_some(group));
             }
         }
-        combination.cautions.extend(choice.doubt());
-        combination.losses = choice.losses;
+        let inventory = SlotInventory::of(&sources);
+        let older = inventory.prefer_older(own, &mut replicas);
+        origins.extend(older.iter().map(|(group, at)| (*group, (*at, &inventory.plans[*at]))));
+        origins.remove(&GROUP);
+        let mut taken = BTreeMap::new();
+        for (&group, &(at, plan)) in &origins {
+            if at < others.len() {
+                taken.insert(group, GroupPlan::Taken(Taken::of(group, at, &sources, plan)?));
+            } else if plan.groups[&group] != own_plan.groups[&group] {
+                taken.insert(group, plan.groups[&group].clone());
+            }
+        }
+        let replaces_more = taken.keys().any(|group| {
+            let mine = own.group(*group).filter(|mine| !mine.has_ended);
+            mine.is_some_and(|mine| mine.id != replicas[group].found.id || older.contains_key(group))
+        });
+        let taken_older = older.iter().map(|(group, at)| {
+            format!(
+                "group {group} is taken from an older replica, in {}, to keep rows that the target of their move \
+                 lacks. Its later entries contain no application writes",
+                sources[*at].dir.display()
+            )
+        });
+        choice.cautions = taken_older.chain(choice.doubt()).collect();
+        choice.add_slots(inventory.report(own, &replicas));
+        let mut combination = Self {
+            dir: own.dir.clone(),
+            groups: origins.iter().map(|(group, (at, _))| (*group, sources[*at].dir.clone())).collect(),
+            losses: choice.losses,
+            cautions: choice.cautions,
+            lost_slots: choice.lost_slots,
+            missing_slots: choice.missing_slots,
+            target,
+            taken,
+            kept: replicas.iter().map(|(group, replica)| (*group, replica.last)).collect(),
+            replaces_more,
+        };
         let missing = missing(&combination.groups);
         let cautions = [
             (

@@ -1,13 +1,17 @@
 //! Which of the surviving directories to recover: the one that loses nothing that another has, in any group.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use openraft_client::SlotSet;
 use openraft_engine::{LogId, LogIdOptionExt};
 use serde::Serialize;
 
 use super::Survivor;
 use super::plan::{RecoveryPlan, entries};
+use super::slots::{Replica, SlotInventory, SlotReport};
+use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault};
@@ -23,7 +27,8 @@ pub struct Comparison {
     /// Why the directories cannot be compared. `None` if they can.
     pub incomparable: Option<String>,
     /// The index of the choice that loses nothing that another directory has. If several qualify, this is the
-    /// least corrupt one. `None` if every choice loses something.
+    /// least corrupt one. If none does and slots have moved, it is a choice that loses only entries without
+    /// application writes, and no rows. `None` if there is no such choice either.
     pub best: Option<usize>,
 }
 
@@ -44,6 +49,14 @@ pub struct Choice {
     pub losses: Vec<String>,
     /// Warnings about other data that the new cluster may lack.
     pub cautions: Vec<String>,
+    /// The slots whose rows some directory has, but which the new cluster would lack or may have only in an older
+    /// form. `losses` says where those rows are.
+    pub lost_slots: SlotSet,
+    /// The slots whose rows no directory has.
+    pub missing_slots: SlotSet,
+    /// False if `losses` has only entries without application writes.
+    #[serde(skip)]
+    may_lose_data: bool,
     /// The groups in which it has purged all that another directory has.
     #[serde(skip)]
     uncompared: BTreeSet<u64>,
@@ -89,7 +102,7 @@ impl Comparison {
             found.iter().flat_map(|one| &one.groups).map(|group| group.group).collect();
         let mut groups: Vec<_> =
             numbers.into_iter().map(|group| GroupComparison { group, holds_most: Vec::new() }).collect();
-        let mut choices = Vec::new();
+        let (mut choices, inventory) = (Vec::new(), SlotInventory::of(found));
         for (at, own) in found.iter().enumerate() {
             let others = [&found[..at], &found[at + 1..]].concat();
             let plan = RecoveryPlan::of(own, &others);
@@ -104,12 +117,28 @@ impl Comparison {
                     holds_most.push(own.dir.clone());
                 }
             }
+            choice.add_slots(inventory.report(own, &Replica::all(own, &others, &plan)));
             choice.cautions.extend(choice.doubt());
             choices.push(choice);
         }
-        let whole =
-            (0..choices.len()).filter(|at| choices[*at].obstacle.is_none() && choices[*at].losses.is_empty());
-        let best = whole.min_by_key(|at| (found[*at].is_damaged(), choices[*at].changes.len()));
+        let qualifies = |choice: &Choice| {
+            choice.obstacle.is_none()
+                && (choice.losses.is_empty() || (inventory.have_slots_moved() && !choice.may_lose_data))
+        };
+        let best = (0..choices.len()).filter(|at| qualifies(&choices[*at])).min_by_key(|at| {
+            let (choice, own) = (&choices[*at], found[*at]);
+            // Of the choices that lose entries, the one with the latest members and settings is best.
+            let lag =
+                (!choice.losses.is_empty()).then(|| Reverse(own.group(GROUP).map(GroupExamination::reach)));
+            (lag, own.is_damaged(), choice.changes.len())
+        });
+        if let Some(choice) = best.map(|at| &mut choices[at]).filter(|choice| !choice.losses.is_empty()) {
+            choice.cautions.push(
+                "the lost entries contain no application writes. If they include a `raise-version` or \
+                 `require-token`, rerun that command"
+                    .to_owned(),
+            );
+        }
         Self { choices, groups, incomparable: None, best }
     }
 
@@ -135,8 +164,19 @@ impl Choice {
             changes: plan.describe(),
             losses: Vec::new(),
             cautions: learners.map(caution).collect(),
+            lost_slots: SlotSet::default(),
+            missing_slots: SlotSet::default(),
+            may_lose_data: false,
             uncompared: BTreeSet::new(),
         }
+    }
+
+    /// The slots come first, because long lists are abridged for display.
+    pub(super) fn add_slots(&mut self, report: SlotReport) {
+        self.may_lose_data |= !report.lost.is_empty() || !report.unread.is_empty();
+        self.losses.splice(..0, report.losses);
+        self.cautions.splice(..0, report.cautions);
+        (self.lost_slots, self.missing_slots) = (report.lost, report.missing);
     }
 
     /// What [`compare`](Self::compare) could not find out, if there is something.
@@ -161,12 +201,13 @@ impl Choice {
     ) {
         let Some(theirs) = other.group(group).filter(|theirs| !theirs.has_ended) else { return };
         let Some(last) = theirs.last_readable() else { return };
-        let dir = other.dir.display();
+        let (dir, may_have_writes) = (other.dir.display(), !theirs.adds_no_writes(own, kept));
         let (Some(own), Some(kept)) = (own, kept) else {
             let why =
                 if own.is_some() { "this node's replica is unusable" } else { "this node has no replica" };
             self.losses
                 .push(format!("group {group}: everything in {dir}, up to entry {}; {why}", last.index));
+            self.may_lose_data |= may_have_writes;
             return;
         };
         // Entries that `own` has purged were committed, and count as equal unless their ids are out of order.
@@ -205,5 +246,6 @@ impl Choice {
             return;
         };
         self.losses.push(format!("group {group}: {loss}"));
+        self.may_lose_data |= may_have_writes;
     }
 }

@@ -2,14 +2,15 @@
 //! from one.
 //!
 //! `plan` decides what becomes of each group of a directory, `comparison` which directory to take, and
-//! `combination` which to take each group from. They only compute. `keep` copies a damaged directory, and then `mend` carries out the plan, with `states`
-//! for those on disk.
+//! `combination` which to take each group from. `slots` finds the rows that a choice loses. They only compute. `keep`
+//! copies a damaged directory, and then `mend` carries out the plan, with `states` for those on disk.
 
 pub(crate) mod combination;
 pub(crate) mod comparison;
 mod keep;
 mod mend;
 mod plan;
+mod slots;
 mod states;
 #[cfg(test)]
 mod tests;
@@ -24,8 +25,9 @@ use openraft_engine::{BasicNode, LogId};
 use openraft_network_http::Dialer;
 use openraft_storage_sled::{OpenError, SledStore};
 
-use self::combination::{Combination, Taken};
-use self::plan::RecoveryPlan;
+use self::combination::Combination;
+use self::plan::{GroupPlan, RecoveryPlan};
+use self::slots::{Replica, SlotInventory};
 use super::examination::{Examination, open};
 use crate::base::any_types::Store;
 use crate::base::check;
@@ -297,7 +299,16 @@ impl Survivor {
     /// # Errors
     /// See [`RecoveryError`]. Returns `Damaged` if group 0 has no usable data.
     pub async fn prepare(self, address: Option<&str>, sources: Vec<Self>) -> Result<Recovery, RecoveryError> {
-        self.prepare_with(address, sources, BTreeMap::new()).await
+        let mut recovery = self.prepare_with(address, sources, BTreeMap::new()).await?;
+        if !recovery.survivor.unfinished {
+            let all = recovery.sources.iter().chain([&recovery.survivor]);
+            let (dirs, own): (Vec<_>, _) =
+                (all.map(|it| &it.examination).collect(), &recovery.survivor.examination);
+            let report = SlotInventory::of(&dirs).report(own, &Replica::all(own, &dirs, &recovery.plan));
+            recovery.slot_warnings = [report.losses, report.cautions].concat();
+            recovery.copy = recovery.copy.or_else(|| report.needs_a_copy.then(|| keep::free_place(&own.dir)));
+        }
+        Ok(recovery)
     }
 
     /// Like [`prepare`](Self::prepare), but takes each group from the directory that is most advanced in it.
@@ -347,7 +358,7 @@ impl Survivor {
         self,
         address: Option<&str>,
         sources: Vec<Self>,
-        taken: BTreeMap<u64, Taken>,
+        taken: BTreeMap<u64, GroupPlan>,
     ) -> Result<Recovery, RecoveryError> {
         if self.needs_no_recovery() && taken.is_empty() {
             return Err(RecoveryError::OnlyVoter { id: self.id });
@@ -361,7 +372,7 @@ impl Survivor {
         }
         // The recovery rewrites the records, and could not be finished without them.
         GroupStore::records(&*self.store)?;
-        let make_plan = if self.unfinished { RecoveryPlan::to_finish } else { RecoveryPlan::of };
+        let make_plan = if self.unfinished { RecoveryPlan::within_own_logs } else { RecoveryPlan::of };
         let mut plan = make_plan(&self.examination, &examined);
         plan.take(taken, &self.dir);
         if let Some(reason) = plan.needs_application() {
@@ -391,6 +402,7 @@ impl Survivor {
             address,
             last_log_id,
             changes,
+            slot_warnings: Vec::new(),
             copy,
             plan,
             survivor: self,
@@ -433,8 +445,11 @@ pub struct Recovery {
     /// Human-readable descriptions of what will be repaired, truncated or abandoned. Empty if the directory
     /// is used as it is.
     pub changes: Vec<String>,
+    /// Human-readable descriptions of the slots that lose rows. Empty after [`Survivor::combine`], because the
+    /// [`Combination`] reports them.
+    pub slot_warnings: Vec<String>,
     /// Where the whole directory is copied before anything is changed. A copy is made if the directory is
-    /// corrupt or a group is abandoned.
+    /// corrupt, or has data that the new cluster may lack.
     pub copy: Option<PathBuf>,
     plan: RecoveryPlan,
     survivor: Survivor,

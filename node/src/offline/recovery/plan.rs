@@ -17,6 +17,7 @@ use crate::base::sets::named;
 use crate::base::status::MemberStatus;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::{GroupExamination, LogFault, StateExamination};
+use crate::plan::generation;
 
 type Id = LogId<u64>;
 
@@ -36,7 +37,7 @@ pub(super) struct RecoveryPlan {
     unexamined: Option<u64>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum GroupPlan {
     Kept(KeptState),
     /// The replica has received nothing. It would wait for the old members for ever, so it is removed.
@@ -79,9 +80,9 @@ impl RecoveryPlan {
         Self::new(own, sources, own.is_incomplete() && fork_among(own, sources).is_none())
     }
 
-    /// The plan for a directory whose recovery was interrupted after it had begun the new cluster. That step
-    /// erases the marks of contradictions, so this plan takes nothing from beyond the end of a log.
-    pub(super) fn to_finish(own: &Examination, sources: &[&Examination]) -> Self {
+    /// A plan that takes nothing from beyond the end of a log. It also finishes a recovery that was interrupted
+    /// after it had begun the new cluster, because that step erases the marks of contradictions.
+    pub(super) fn within_own_logs(own: &Examination, sources: &[&Examination]) -> Self {
         Self::new(own, sources, false)
     }
 
@@ -176,11 +177,12 @@ impl RecoveryPlan {
         self.fork.is_some() && (self.is_incomplete || self.sets_back())
     }
 
-    /// Lets these groups come from other directories. The directory `own` is their last source.
-    pub(super) fn take(&mut self, taken: BTreeMap<u64, Taken>, own: &Path) {
-        self.fills_from_itself = taken.values().any(|taken| taken.uses(self.sources.len()));
+    /// Adopts what a combination has chosen for these groups. The directory `own` is their last source.
+    pub(super) fn take(&mut self, taken: BTreeMap<u64, GroupPlan>, own: &Path) {
+        self.fills_from_itself =
+            taken.values().any(|it| matches!(it, GroupPlan::Taken(taken) if taken.uses(self.sources.len())));
         self.sources.extend(self.fills_from_itself.then(|| own.to_owned()));
-        self.groups.extend(taken.into_iter().map(|(group, taken)| (group, GroupPlan::Taken(taken))));
+        self.groups.extend(taken);
     }
 
     /// The directories from which something is taken.
@@ -427,6 +429,24 @@ impl GroupExamination {
     /// Whether two replicas of one group are of different histories, as far as they show that.
     pub(super) fn contradicts(&self, other: &Self) -> bool {
         self.denies_committed_of(other) || other.denies_committed_of(self)
+    }
+
+    pub(super) fn generation(&self) -> usize {
+        self.id.map_or(0, generation).into()
+    }
+
+    /// Whether this log continues a state that is made from `own` and ends with `kept`, with entries that are all
+    /// known not to be application writes.
+    pub(super) fn adds_no_writes(&self, own: Option<&Self>, kept: Option<Id>) -> bool {
+        let agrees = |own: &Self| {
+            let is_contradicted = [own, self].iter().any(|one| one.fault == Some(LogFault::Contradicted));
+            self.is_of_same_group(own) && !is_contradicted && !self.contradicts(own)
+        };
+        !self.has_ended
+            && own.is_none_or(agrees)
+            && kept.is_none_or(|kept| self.holds(kept))
+            && self.reach() == self.last_log_id
+            && self.history.no_writes_from <= kept.next_index()
     }
 
     /// Whether `other` ends before the first entry of which this replica still knows the id.

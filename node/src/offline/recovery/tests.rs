@@ -1,5 +1,7 @@
 //! Plans and comparisons, for directories that are only described.
 
+mod slots;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -353,7 +355,7 @@ fn a_contradiction_in_one_group_holds_for_all_groups_of_the_two_directories() {
 #[test]
 fn a_recovery_that_has_begun_the_new_cluster_fills_damage_and_continues_no_log() {
     let own = dir("a", [GroupExamination { fault: Some(LogFault::SetBack), ..log(0, 9).damaged(5..6) }]);
-    let plan = RecoveryPlan::to_finish(&own, &[&dir("b", [log(0, 20).with_snapshot(15)])]);
+    let plan = RecoveryPlan::within_own_logs(&own, &[&dir("b", [log(0, 20).with_snapshot(15)])]);
     assert_eq!(
         plan.groups[&0],
         GroupPlan::Kept(KeptState { fills: vec![(5..6, 0)], cut: 10..10, ..upto(9) })

@@ -1,0 +1,390 @@
+//! Which slots a recovery loses. Rows move between groups, so the most advanced replica of each group can lack rows that
+//! an older one has: the source of a move may have deleted them, while no surviving replica of the target has received
+//! them. This module only computes.
+//!
+//! The new cluster gives each slot to the group that has it whole at the latest epoch. A copy that the cluster does not
+//! get is lost if it is from a later epoch or may have later writes, unless the logs show that the rows have only moved.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft_adapters::{PlanTable, codec};
+use openraft_client::{SLOTS, SlotSet};
+use openraft_engine::{LogId, LogIdOptionExt};
+
+use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
+use crate::base::requirements::GROUP;
+use crate::base::sets::named;
+use crate::offline::examination::Examination;
+use crate::offline::examination::group::GroupExamination;
+use crate::offline::examination::history::Replay;
+use crate::plan::slots::copies::{Copies, first_slots};
+use crate::plan::slots::holdings::{HOLDINGS, Holdings};
+
+/// A replica as a recovery would leave it.
+#[derive(Clone)]
+pub(super) struct Replica<'a> {
+    pub(super) found: &'a GroupExamination,
+    pub(super) last: LogId<u64>,
+    /// Its plan table at `last`, unless only the application can read that.
+    replay: Option<Replay>,
+}
+
+/// At most one replica of each group.
+pub(super) type Replicas<'a> = BTreeMap<u64, Replica<'a>>;
+
+impl<'a> Replica<'a> {
+    /// The replicas that `plan` keeps of `own`. It was made with these `sources`.
+    pub(super) fn all(own: &'a Examination, sources: &[&Examination], plan: &RecoveryPlan) -> Replicas<'a> {
+        let replica = |found: &'a GroupExamination| match plan.groups.get(&found.group)? {
+            GroupPlan::Kept(kept) => {
+                Some((found.group, Self { found, last: kept.last, replay: replay(found, sources, kept) }))
+            }
+            _ => None,
+        };
+        own.groups.iter().filter_map(replica).collect()
+    }
+
+    fn table(&self) -> Option<&PlanTable> {
+        self.replay.as_ref().map(Replay::table)
+    }
+}
+
+fn replay(own: &GroupExamination, sources: &[&Examination], kept: &KeptState) -> Option<Replay> {
+    let history = |source: usize| sources[source].group(own.group).map(|theirs| &theirs.history);
+    let base = match kept.snapshot {
+        SnapshotStep::Keep => own.history.base.clone(),
+        SnapshotStep::Remove => None,
+        SnapshotStep::TakeFrom(source) => history(source)?.base.clone(),
+    };
+    let end = kept.last.index + 1;
+    let has_whole_log = own.purged.is_none() && kept.purge.is_none() && kept.replaced_from.is_none();
+    let mut replay = base.filter(|base| base.next <= end).or_else(|| has_whole_log.then(Replay::empty))?;
+    let mut changes: Vec<_> = own.history.changes(replay.next..end).collect();
+    for (indexes, source) in &kept.fills {
+        changes.extend(history(*source)?.changes(indexes.start.max(replay.next)..indexes.end));
+    }
+    changes.sort_by_key(|change| change.index);
+    changes.into_iter().for_each(|change| replay.apply(change));
+    Some(replay)
+}
+
+/// The slots of one replica at one entry.
+#[derive(PartialEq)]
+struct Held {
+    epoch: u64,
+    served: SlotSet,
+    copies: Copies,
+    checks_keys: bool,
+}
+
+impl Held {
+    fn in_table(table: &PlanTable) -> Option<Self> {
+        let Holdings { epoch, served, .. } = codec::decode_value(&table.get(HOLDINGS)?.value).ok()?;
+        Some(Self { epoch, served, copies: Copies::in_table(table)?, checks_keys: true })
+    }
+}
+
+/// For each slot, the latest epoch at which some copy is whole.
+#[derive(Clone)]
+struct Epochs(Vec<Option<u64>>);
+
+impl Epochs {
+    /// Adds `copies`, apart from the `excluded` slots. Returns whether that changes anything.
+    fn add(&mut self, copies: &Copies, excluded: &SlotSet) -> bool {
+        let mut has_changed = false;
+        for (epoch, slots) in &copies.0 {
+            for slot in (slots - excluded).ranges().flatten() {
+                let latest = &mut self.0[usize::from(slot)];
+                has_changed |= *latest < Some(*epoch);
+                *latest = (*latest).max(Some(*epoch));
+            }
+        }
+        has_changed
+    }
+
+    /// Those of `slots` that have no copy from `epoch` or later.
+    fn before(&self, epoch: u64, slots: &SlotSet) -> SlotSet {
+        let is_before = |slot: &u16| self.0[usize::from(*slot)] < Some(epoch);
+        slots.ranges().flatten().filter(is_before).map(|slot| slot..=slot).collect()
+    }
+}
+
+/// What a recovery does to the slots. It is empty for an application without keys.
+#[derive(Default)]
+pub(super) struct SlotReport {
+    /// Some directory has rows of these that the new cluster lacks, or may have only in an older form.
+    pub(super) lost: SlotSet,
+    /// The part of `lost` that starts empty.
+    emptied: SlotSet,
+    /// No directory has their rows.
+    pub(super) missing: SlotSet,
+    /// Whether some of the lost rows are in the directory that the recovery changes.
+    pub(super) needs_a_copy: bool,
+    /// The groups of which some replica's slots are unknown.
+    pub(super) unread: BTreeSet<u64>,
+    pub(super) losses: Vec<String>,
+    pub(super) cautions: Vec<String>,
+}
+
+impl SlotReport {
+    /// Whether this saves some rows that `other` loses, and loses none that it keeps.
+    fn improves_on(&self, other: &Self) -> bool {
+        let (own, theirs) = ([&self.lost, &self.emptied], [&other.lost, &other.emptied]);
+        own != theirs && own.into_iter().zip(theirs).all(|(own, theirs)| (own - theirs).is_empty())
+    }
+
+    fn note_loss(
+        &mut self,
+        dir: &Examination,
+        is_target: bool,
+        lost: &BTreeMap<u64, SlotSet>,
+        kept: &Epochs,
+    ) {
+        let (slots, groups) =
+            (lost.values().flat_map(SlotSet::ranges).collect(), lost.keys().copied().collect());
+        let (emptied, groups, path) = (kept.before(0, &slots), named("group", &groups), dir.dir.display());
+        let place = match is_target {
+            true => "the recovery first copies them to set-aside-before-recovery-N in that directory",
+            false => "they stay in that directory, so keep it",
+        };
+        if !emptied.is_empty() {
+            self.losses.push(format!(
+                "slots {emptied} would start empty, although {path} has their rows in {groups}; {place}"
+            ));
+        }
+        if emptied != slots {
+            let older = &slots - &emptied;
+            self.losses.push(format!("slots {older}: {path} may have newer rows in {groups}; {place}"));
+        }
+        (self.lost, self.emptied) = (&self.lost | &slots, &self.emptied | &emptied);
+        self.needs_a_copy |= is_target;
+    }
+}
+
+/// The rows that all directories have.
+pub(super) struct SlotInventory<'a> {
+    dirs: &'a [&'a Examination],
+    /// For each directory, the plan that keeps its own logs, with `dirs` as the sources.
+    pub(super) plans: Vec<RecoveryPlan>,
+    /// What each of those plans keeps.
+    replicas: Vec<Replicas<'a>>,
+    /// What each group has until it checks keys. Empty if no directory says.
+    first_slots: BTreeMap<u64, SlotSet>,
+    /// The latest epoch in any directory. `None` if none of them knows of keys.
+    epoch: Option<u64>,
+}
+
+impl<'a> SlotInventory<'a> {
+    pub(super) fn of(dirs: &'a [&'a Examination]) -> Self {
+        let plans: Vec<_> = dirs.iter().map(|dir| RecoveryPlan::within_own_logs(dir, dirs)).collect();
+        let replicas: Vec<_> =
+            dirs.iter().zip(&plans).map(|(dir, plan)| Replica::all(dir, dirs, plan)).collect();
+        let layouts: Vec<_> =
+            replicas.iter().filter_map(|own| first_slots(own.get(&GROUP)?.table()?)).collect();
+        let held = replicas.iter().flat_map(Replicas::values).filter_map(|it| Held::in_table(it.table()?));
+        let epoch = held.map(|held| held.epoch).chain(layouts.iter().map(|(_, epoch)| *epoch)).max();
+        let first_slots = layouts.into_iter().next().map(|(slots, _)| slots).unwrap_or_default();
+        Self { dirs, plans, replicas, first_slots, epoch }
+    }
+
+    pub(super) fn have_slots_moved(&self) -> bool {
+        self.epoch > Some(0)
+    }
+
+    /// `None` if the table is unknown, and slots may have moved.
+    fn held(&self, group: u64, table: Option<&PlanTable>) -> Option<Held> {
+        table.and_then(Held::in_table).or_else(|| {
+            let served = self.first_slots.get(&group).cloned().unwrap_or_default();
+            let copies = Copies(vec![(0, served.clone())]);
+            let is_known = table.is_some() || group == GROUP || !self.have_slots_moved();
+            is_known.then_some(Held { epoch: 0, served, copies, checks_keys: false })
+        })
+    }
+
+    /// The longest log of `group` that continues `kept` without an application write.
+    fn continuation(&self, group: u64, kept: Option<&Replica<'_>>) -> Option<&'a GroupExamination> {
+        let (own, last) = (kept.map(|kept| kept.found), kept.map(|kept| kept.last));
+        let logs = self.dirs.iter().filter_map(|dir| dir.group(group));
+        logs.filter(|theirs| theirs.adds_no_writes(own, last)).max_by_key(|theirs| theirs.last_log_id)
+    }
+
+    /// Whether `theirs` may have writes up to `last` that `kept` lacks.
+    fn may_add_writes(
+        &self,
+        kept: Option<&Replica<'_>>,
+        theirs: &GroupExamination,
+        last: LogId<u64>,
+    ) -> bool {
+        let covers = |log: &GroupExamination| log.is_of_same_group(theirs) && log.last_log_id >= Some(last);
+        match kept {
+            // The plan has given up an earlier generation.
+            Some(kept) if !kept.found.is_of_same_group(theirs) => {
+                theirs.generation() >= kept.found.generation()
+            }
+            Some(kept) if kept.found.contradicts(theirs) => true,
+            Some(kept) if kept.last >= last => false,
+            _ => !self.continuation(theirs.group, kept).is_some_and(covers),
+        }
+    }
+
+    /// The copies from which the new cluster chooses, if it has these groups.
+    fn kept_epochs(kept: &Replicas<'_>, held: &BTreeMap<u64, Held>) -> Epochs {
+        // Under a plan from before the first move, a group that does not check keys yet keeps its first slots.
+        let plan = kept.get(&GROUP).and_then(Replica::table);
+        let knows_no_move = plan.is_some_and(|plan| first_slots(plan).is_none_or(|(_, epoch)| epoch == 0));
+        let unchecked = held.values().filter(|held| knows_no_move && !held.checks_keys);
+        let fixed: SlotSet = unchecked.flat_map(|held| held.served.ranges()).collect();
+        let mut epochs = Epochs(vec![None; SLOTS.into()]);
+        epochs.add(&Copies(vec![(0, fixed.clone())]), &SlotSet::default());
+        held.values().for_each(|held| _ = epochs.add(&held.copies, &fixed));
+        epochs
+    }
+
+    /// The slots of `group` from the end of `kept` on, after each change in its continuation.
+    fn later_steps(&self, group: u64, kept: Option<&Replica<'_>>) -> Option<Vec<Held>> {
+        let mut replay = kept.map_or(Some(Replay::empty()), |kept| kept.replay.clone())?;
+        let (log, next) = (self.continuation(group, kept)?, kept.map(|kept| kept.last).next_index());
+        let mut steps = vec![self.held(group, Some(replay.table()))?];
+        for change in log.history.changes(next..u64::MAX) {
+            replay.apply(change);
+            steps.push(self.held(group, Some(replay.table()))?);
+        }
+        steps.dedup();
+        Some(steps)
+    }
+
+    /// Raises `epochs` for the kept rows that later entries have only moved, or left alone.
+    fn with_later_moves(&self, kept: &Replicas<'_>, mut epochs: Epochs) -> Epochs {
+        let groups: BTreeSet<u64> = self.replicas.iter().flat_map(Replicas::keys).copied().collect();
+        let logs = groups.into_iter().filter(|group| *group != GROUP);
+        let logs: Vec<_> = logs.filter_map(|group| self.later_steps(group, kept.get(&group))).collect();
+        // Each round follows the rows into at least one more group.
+        let mut has_changed = true;
+        while std::mem::take(&mut has_changed) {
+            for steps in &logs {
+                // The slots whose rows came from a state that may have had more writes.
+                let (mut before, mut newer) = (SlotSet::default(), SlotSet::default());
+                for step in steps {
+                    let slots = step.copies.slots();
+                    newer = &(&newer & &slots) | &epochs.before(step.epoch, &(&slots - &before));
+                    has_changed |= epochs.add(&step.copies, &newer);
+                    before = slots;
+                }
+            }
+        }
+        epochs
+    }
+
+    /// What is lost if the directory `target` becomes a cluster with the replicas `kept`.
+    pub(super) fn report(&self, target: &Examination, kept: &Replicas<'_>) -> SlotReport {
+        let mut report = SlotReport::default();
+        if self.epoch.is_none() {
+            return report;
+        }
+        let held_by =
+            |(group, replica): (&u64, &Replica<'_>)| Some((*group, self.held(*group, replica.table())?));
+        let unread = self.replicas.iter().flatten().filter(|it| held_by(*it).is_none());
+        report.unread.extend(unread.map(|(group, _)| *group));
+        let held: BTreeMap<_, _> = kept.iter().filter_map(held_by).collect();
+        report.unread.extend(kept.keys().filter(|group| !held.contains_key(*group)));
+        if !report.unread.is_empty() {
+            report.cautions.push(format!(
+                "the slots of {} cannot be read, so slots that are not named here may lose rows too",
+                named("group", &report.unread)
+            ));
+        }
+        if held.len() < kept.len() {
+            return report;
+        }
+        let epochs = Self::kept_epochs(kept, &held);
+        let moved_on = self.with_later_moves(kept, epochs.clone());
+        for (dir, replicas) in self.dirs.iter().zip(&self.replicas) {
+            let lost_of = |(group, theirs): (&u64, &Replica<'_>)| {
+                let Held { epoch, served, copies, .. } = self.held(*group, theirs.table())?;
+                let mut lost: Vec<_> =
+                    copies.0.iter().map(|(at, slots)| moved_on.before(*at, slots)).collect();
+                if self.may_add_writes(kept.get(group), theirs.found, theirs.last) {
+                    lost.push(epochs.before(epoch + 1, &served));
+                }
+                Some((*group, lost.iter().flat_map(SlotSet::ranges).collect::<SlotSet>()))
+            };
+            let lost = replicas.iter().filter_map(lost_of).filter(|(_, slots)| !slots.is_empty()).collect();
+            report.note_loss(dir, dir.dir == target.dir, &lost, &epochs);
+        }
+        if !self.first_slots.is_empty() || held.iter().all(|(group, it)| it.checks_keys || *group == GROUP) {
+            report.missing = &epochs.before(0, &SlotSet::all()) - &report.lost;
+        }
+        if !report.missing.is_empty() {
+            report
+                .cautions
+                .push(format!("no directory has the rows of slots {}: they are lost", report.missing));
+        }
+        let unapplied = &self.with_unapplied_writes(kept, &held, &epochs) - &report.lost;
+        if !unapplied.is_empty() {
+            report
+                .cautions
+                .push(format!("slots {unapplied} may lose writes from log entries that are not kept"));
+        }
+        report
+    }
+
+    /// The slots that some log may write to after the kept entries. Those entries may follow corruption, or precede a
+    /// move whose target is lost, so no directory needs to have the resulting rows.
+    fn with_unapplied_writes(
+        &self,
+        kept: &Replicas<'_>,
+        held: &BTreeMap<u64, Held>,
+        epochs: &Epochs,
+    ) -> SlotSet {
+        let is_behind = |group: u64| {
+            let mut logs = self.dirs.iter().filter_map(|dir| dir.group(group)).filter(|log| !log.has_ended);
+            logs.any(|log| log.reach().is_some_and(|last| self.may_add_writes(kept.get(&group), log, last)))
+        };
+        let behind = held.iter().filter(|(group, _)| is_behind(**group));
+        let slots: Vec<_> = behind.map(|(_, held)| epochs.before(held.epoch + 1, &held.served)).collect();
+        slots.iter().flat_map(SlotSet::ranges).collect()
+    }
+
+    /// Replaces replicas in `kept` by older ones that still have lost rows, if the entries in between have no writes.
+    /// Returns the groups that it has changed, each with the index of its new directory.
+    ///
+    /// Old rows cannot displace newer ones this way: they only count for slots that no later epoch claims.
+    pub(super) fn prefer_older(&self, target: &Examination, kept: &mut Replicas<'a>) -> BTreeMap<u64, usize> {
+        let (mut report, mut chosen) = (self.report(target, kept), BTreeMap::new());
+        while let Some((at, older, better)) = self.next_older(target, kept, &report) {
+            chosen.insert(older.found.group, at);
+            kept.insert(older.found.group, older);
+            report = better;
+        }
+        chosen
+    }
+
+    fn next_older(
+        &self,
+        target: &Examination,
+        kept: &Replicas<'a>,
+        report: &SlotReport,
+    ) -> Option<(usize, Replica<'a>, SlotReport)> {
+        let may_help = |older: &Replica<'_>| {
+            let (group, found) = (older.found.group, older.found);
+            let has_lost_rows = |held: Held| !(&held.copies.slots() & &report.lost).is_empty();
+            let loses_no_write = |later: &Replica<'_>| {
+                later.last > older.last
+                    && later.found.is_of_same_group(found)
+                    && !self.may_add_writes(Some(older), later.found, later.last)
+            };
+            self.held(group, older.table()).is_some_and(has_lost_rows)
+                && kept.get(&group).is_some_and(loses_no_write)
+        };
+        let all = self.replicas.iter().enumerate().flat_map(|(at, own)| own.values().map(move |it| (at, it)));
+        let mut candidates: Vec<_> = all.filter(|(_, older)| may_help(older)).collect();
+        // The latest comes first, and of equal ones that which is already in place.
+        candidates.sort_by_key(|(at, older)| (older.last, self.dirs[*at].dir == target.dir));
+        candidates.into_iter().rev().find_map(|(at, older)| {
+            let mut with = kept.clone();
+            with.insert(older.found.group, older.clone());
+            let better = self.report(target, &with);
+            better.improves_on(report).then(|| (at, older.clone(), better))
+        })
+    }
+}

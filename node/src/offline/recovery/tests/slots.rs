@@ -1,0 +1,218 @@
+//! Directories that have seen different parts of a move. Group 1 starts with the `LOW` slots, and group 2 with the rest.
+
+use std::ops::RangeInclusive;
+
+use openraft_adapters::{Entry, EntryPayload, PlanEdit, PlanTable, codec};
+use openraft_client::SlotSet;
+
+use super::*;
+use crate::offline::examination::history::Replay;
+use crate::plan::slots::holdings::{HOLDINGS, Holdings, Transit};
+
+type Slots = RangeInclusive<u16>;
+
+const LOW: Slots = 0..=999;
+const HIGH: Slots = 1000..=16_383;
+/// The part of `HIGH` that moves, and the part that stays.
+const MOVED: Slots = 1000..=1999;
+const STAYING: Slots = 2000..=16_383;
+
+/// A replica's log, and the table to which it leads.
+#[derive(Clone)]
+struct Log(GroupExamination, PlanTable, Holdings);
+
+impl Log {
+    fn serving(group: u64, slots: SlotSet) -> Self {
+        let start = Self(log(group, 0).named(&group.to_string()), PlanTable::default(), Holdings::default());
+        start.edit(|holdings| holdings.served = slots)
+    }
+
+    fn next(&mut self) -> LogId<u64> {
+        *self.0.last_log_id.insert(id(1, self.0.last_log_id.unwrap().index + 1))
+    }
+
+    fn edit(mut self, change: impl FnOnce(&mut Holdings)) -> Self {
+        change(&mut self.2);
+        let edits = PlanEdit::encode(&[self.1.edit(HOLDINGS, Some(codec::encode_value(&self.2)))]);
+        let log_id = self.next();
+        self.1.apply(log_id.index, &edits);
+        self.0.history.note(&Entry::changing_plan(log_id, edits.into()));
+        self
+    }
+
+    fn write(mut self) -> Self {
+        let entry = Entry::new(self.next(), EntryPayload::Normal(codec::decode_value(&[]).unwrap()));
+        self.0.history.note(&entry);
+        self
+    }
+
+    fn freeze(self, epoch: u64) -> Self {
+        let moved = SlotSet::from(MOVED);
+        self.edit(|it| {
+            (it.epoch, it.served, it.transit) = (epoch, &it.served - &moved, Transit::Leaving(moved))
+        })
+    }
+
+    fn give(self, epoch: u64) -> Self {
+        self.freeze(epoch).edit(|it| it.transit = Transit::None)
+    }
+
+    fn receive(self, epoch: u64) -> Self {
+        self.edit(|it| (it.epoch, it.served) = (epoch, &it.served | &MOVED.into()))
+    }
+
+    /// A snapshot replaces all its entries.
+    fn compact(mut self) -> Self {
+        let last = self.0.last_log_id.unwrap().index;
+        self.0 = self.0.with_snapshot(last).purged(last);
+        self.0.history = Default::default();
+        (self.0.history.base, self.0.history.no_writes_from) =
+            (Some(Replay::at(self.0.snapshot, self.1.clone())), last + 1);
+        self
+    }
+
+    fn damaged(mut self, entries: Range<u64>) -> Self {
+        self.0.history.no_writes_from = self.0.history.no_writes_from.max(entries.end);
+        Self(self.0.damaged(entries), self.1, self.2)
+    }
+}
+
+fn target() -> Log {
+    Log::serving(1, LOW.into()).write()
+}
+
+fn source() -> Log {
+    Log::serving(2, HIGH.into()).write()
+}
+
+fn third() -> Log {
+    Log::serving(3, SlotSet::default())
+}
+
+/// Its group 0 ends with the entry `plan`.
+fn node<const N: usize>(name: &str, plan: u64, logs: [Log; N]) -> Examination {
+    dir(name, [log(0, plan)].into_iter().chain(logs.map(|log| log.0)).collect::<Vec<_>>())
+}
+
+fn before() -> Examination {
+    node("a", 5, [target(), source()])
+}
+
+fn both(dirs: &[Examination]) -> (Comparison, Combination) {
+    let dirs: Vec<_> = dirs.iter().collect();
+    (Comparison::of_examined(&dirs), Combination::of_examined(&dirs).unwrap())
+}
+
+#[test]
+fn a_directory_from_before_a_move_is_recommended_if_nothing_was_written_since() {
+    let (compared, _) = both(&[before(), node("b", 9, [source().give(1)])]);
+    assert_eq!(compared.best, Some(0), "{compared:#?}");
+    let [older, later] = &compared.choices[..] else { panic!() };
+    assert!(older.lost_slots.is_empty() && older.cautions.concat().contains("no application writes"));
+    assert_eq!(later.lost_slots, (0..=1999).into());
+    assert!(later.losses[0].starts_with("slots 0-1999 would start empty, although a has their rows"));
+}
+
+#[test]
+fn a_directory_that_is_ahead_in_every_group_is_not_recommended_if_it_lacks_the_moved_rows() {
+    let (compared, _) = both(&[node("b", 9, [target(), source().give(1)]), before()]);
+    assert_eq!((compared.best, &compared.choices[0].lost_slots), (Some(1), &MOVED.into()));
+}
+
+#[test]
+fn a_combination_takes_the_latest_source_that_still_has_the_rows() {
+    let frozen = node("c", 7, [source().freeze(1)]);
+    let dirs = [before(), node("b", 9, [source().give(1)]), frozen];
+    assert_eq!(combined(&dirs[..2]), ("baa".to_owned(), Vec::new()));
+    assert_eq!(combined(&dirs), ("bac".to_owned(), Vec::new()));
+    let (_, combination) = both(&dirs);
+    assert!(combination.needs_a_copy() && combination.cautions[0].starts_with("group 2 is taken from"));
+}
+
+#[test]
+fn a_combination_takes_the_later_source_if_the_target_has_the_rows() {
+    let dirs = [before(), node("b", 9, [source().give(1)]), node("c", 7, [target().receive(1).write()])];
+    assert_eq!(combined(&dirs), ("bcb".to_owned(), Vec::new()));
+}
+
+#[test]
+fn an_older_source_never_replaces_entries_that_may_be_writes() {
+    for later in [source().write().give(1), source().give(1).write(), source().give(1).compact()] {
+        let (compared, combination) = both(&[before(), node("b", 9, [later])]);
+        assert_eq!((compared.best, &combination.groups[&2]), (None, &"b".into()));
+        assert_eq!(combination.lost_slots, MOVED.into());
+        assert!(combination.losses[0].ends_with("they stay in that directory, so keep it"));
+        let older = &compared.choices[0];
+        assert!(
+            older.lost_slots == STAYING.into() && older.cautions.concat().contains("slots 1000-1999 may")
+        );
+    }
+}
+
+#[test]
+fn lost_rows_in_the_directory_that_becomes_the_node_are_copied_aside() {
+    let (_, combination) = both(&[before(), node("b", 4, [source().give(1).write()])]);
+    assert!(combination.needs_a_copy() && combination.losses[0].contains("set-aside-before-recovery"));
+}
+
+#[test]
+fn an_older_source_is_not_taken_if_that_loses_rows_which_arrived_later() {
+    let later = source().give(1).edit(|it| (it.epoch, it.served) = (2, &it.served | &LOW.into()));
+    let (_, combination) = both(&[node("a", 5, [source()]), node("b", 9, [later])]);
+    assert_eq!((&combination.groups[&2], combination.lost_slots), (&"b".into(), MOVED.into()));
+}
+
+#[test]
+fn rows_that_arrived_count_as_newer_unless_every_log_on_their_way_shows_no_write() {
+    let lost = |others: &[Examination]| both(&[&[before()], others].concat()).0.choices[0].lost_slots.clone();
+    let (arrived, gone) = (node("b", 9, [target().receive(2)]), node("c", 9, [source().give(1)]));
+    let via = |log: Log| node("d", 9, [log.give(2)]);
+    assert_eq!(lost(std::slice::from_ref(&arrived)), MOVED.into());
+    assert_eq!(lost(&[arrived.clone(), gone.clone()]), MOVED.into());
+    assert_eq!(lost(&[arrived.clone(), gone.clone(), via(third().receive(1).write())]), MOVED.into());
+    assert_eq!(lost(&[arrived, gone, via(third().receive(1))]), SlotSet::default());
+}
+
+#[test]
+fn the_writes_of_a_target_are_newer_than_the_frozen_rows_of_the_same_move() {
+    let frozen = || node("a", 5, [target(), source().freeze(1)]);
+    let lost = |later: Log| both(&[frozen(), node("b", 9, [later])]).0.choices[0].lost_slots.clone();
+    assert_eq!(lost(target().receive(1)), SlotSet::default());
+    assert_eq!(lost(target().receive(1).write()), (0..=1999).into());
+}
+
+#[test]
+fn slots_that_no_directory_has_are_named() {
+    let (compared, combination) = both(&[node("a", 9, [target(), source().give(1).compact()])]);
+    assert_eq!([&compared.choices[0].missing_slots, &combination.missing_slots], [&MOVED.into(); 2]);
+    assert!(compared.choices[0].cautions[0].starts_with("no directory has the rows of slots 1000-1999"));
+}
+
+#[test]
+fn a_truncated_log_has_the_slots_of_its_last_kept_entry() {
+    let cut = || node("a", 9, [target().write().receive(1).damaged(3..4), source().give(1)]);
+    let alone = both(&[cut()]).0.choices.remove(0);
+    assert!(alone.missing_slots == MOVED.into() && alone.cautions.concat().contains("slots 0-999 may lose"));
+    let (compared, _) = both(&[cut(), node("b", 5, [target().write()])]);
+    assert!(compared.best == Some(0) && compared.choices[0].cautions.is_empty(), "{compared:#?}");
+}
+
+#[test]
+fn a_repeated_combination_does_not_continue_its_older_source_from_a_later_snapshot() {
+    let (mut own, mut later) = (before(), source().give(1));
+    own.groups[0].fault = Some(LogFault::SetBack);
+    later.0.snapshot = later.0.last_log_id;
+    later.0.history.base = Some(Replay::at(later.0.snapshot, later.1.clone()));
+    let (compared, combination) = both(&[own, node("b", 4, [later])]);
+    assert_eq!(compared.choices[0].lost_slots, MOVED.into());
+    assert!(combination.losses.is_empty(), "{combination:#?}");
+    assert!(matches!(&combination.taken[&2], GroupPlan::Kept(kept) if kept.snapshot == SnapshotStep::Keep));
+}
+
+#[test]
+fn slots_that_cannot_be_read_are_not_reported_as_safe() {
+    let mut unread = target().compact();
+    unread.0.history.base = None;
+    let (compared, _) = both(&[node("a", 5, [unread, source()]), node("b", 9, [source().give(1)])]);
+    assert!(compared.best.is_none() && compared.choices[0].cautions[0].contains("group 1 cannot be read"));
+}
