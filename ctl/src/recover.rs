@@ -109,6 +109,7 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
             "holds_most": holds_most, "recommended": compared.best == Some(at), "cluster_id": examination.cluster_id,
             "damage": examination.damage, "groups": examination.groups, "obstacle": choice.obstacle, "fill_from": fill_from,
             "changes": choice.changes, "losses": choice.losses, "cautions": choice.cautions,
+            "lost_slots": choice.lost_slots, "missing_slots": choice.missing_slots,
         });
         said.extend(options.output.form(&found, describe(survivor, &answering))?);
     }
@@ -209,15 +210,21 @@ async fn carry_out(
     } else {
         say(announced)?;
     }
-    let Recovery { address, last_log_id, changes, copy, .. } = &recovery;
+    let Recovery { address, last_log_id, changes, slot_warnings, copy, .. } = &recovery;
     let last = last_log_id.map_or(0, |last| last.index);
     let copy = copy.as_ref().map(|copy| copy.display().to_string());
     let mut result =
         json!({ "node": id, "address": address, "last_log_index": last, "changes": changes, "copy": copy });
-    if let Some(Combination { groups, losses, cautions, .. }) = combination {
+    if !slot_warnings.is_empty() {
+        result["slot_warnings"] = json!(slot_warnings);
+    }
+    if let Some(Combination { groups, losses, cautions, lost_slots, missing_slots, .. }) = combination {
         let groups: BTreeMap<_, _> =
             groups.iter().map(|(group, from)| (group, from.display().to_string())).collect();
-        result["combination"] = json!({ "dir": dir.display().to_string(), "groups": groups, "losses": losses, "cautions": cautions });
+        result["combination"] = json!({
+            "dir": dir.display().to_string(), "groups": groups, "losses": losses, "cautions": cautions,
+            "lost_slots": lost_slots, "missing_slots": missing_slots,
+        });
     }
     let of_groups = if has_groups {
         "It is also the only member of its other groups. Groups that only other nodes\n\
@@ -263,11 +270,14 @@ fn has_purged_without_snapshots(survivor: &Survivor) -> bool {
 }
 
 /// What the operator is told before anything is changed. Nothing, if the directory is taken as it is.
-fn announce(dir: &Path, Recovery { changes, copy, .. }: &Recovery) -> String {
+fn announce(dir: &Path, Recovery { changes, slot_warnings, copy, .. }: &Recovery) -> String {
     let mut text = String::new();
     if !changes.is_empty() {
         let _ =
             write!(text, "{} must be changed before it can be used:\n{}", dir.display(), list("", changes));
+    }
+    if !slot_warnings.is_empty() {
+        let _ = write!(text, "Some slots may lose data:\n{}", list("", slot_warnings));
     }
     if let Some(copy) = copy {
         let _ = writeln!(text, "The directory is first copied to {}.", copy.display());

@@ -29,7 +29,12 @@ pub(super) fn advice(
     };
     let (survivor, choice) = (&survivors[best], &compared.choices[best]);
     let dir = shell_word(&choice.dir);
-    if survivors.len() > 1 {
+    if !choice.losses.is_empty() {
+        let _ = writeln!(
+            text,
+            "No other directory holds more application data than {dir}: if you recover, use it."
+        );
+    } else if survivors.len() > 1 {
         let _ = writeln!(text, "No other directory holds more than {dir}: if you recover, use this one.");
     }
     if survivor.needs_no_recovery() {
@@ -40,8 +45,9 @@ pub(super) fn advice(
         );
         return text;
     }
-    if !choice.changes.is_empty() || !choice.cautions.is_empty() {
-        let _ = write!(text, "If you recover {dir}:\n{}", consequences(choice));
+    let consequences = consequences(choice);
+    if !consequences.is_empty() {
+        let _ = write!(text, "If you recover {dir}:\n{consequences}");
     }
     if survivor.examination.is_damaged() {
         text += "The directory is corrupt, so a backup may hold more: compare its log index.\n";
