@@ -61,6 +61,14 @@ impl SlotCopy {
     }
 }
 
+/// The slots that each group has until it checks keys, and the plan's epoch, from group 0's `table`. `None` unless the
+/// cluster checks keys.
+#[cfg(feature = "sled")]
+pub(crate) fn first_slots(table: &PlanTable) -> Option<(std::collections::BTreeMap<u64, SlotSet>, u64)> {
+    let layout = rows::Layout::of(table).filter(|layout| layout.moves.is_some())?;
+    Some((openraft_client::SlotMap::even(layout.first_groups()).owners(), layout.epoch()))
+}
+
 /// The whole copies of a replica, each with its epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Copies(pub(crate) Vec<(u64, SlotSet)>);

@@ -16,6 +16,7 @@ mod older_programs;
 mod on_disk;
 mod orders;
 mod plans;
+mod recovered_moves;
 mod recovered_plans;
 mod repairs;
 mod services;
