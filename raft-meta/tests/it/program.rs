@@ -253,6 +253,15 @@ async fn an_imported_first_member_that_loses_its_directory_waits_until_it_is_add
     crate::moving::save(&client, &processes.nodes.dir().join("saved")).await;
     processes.nodes.stop(0, "TERM");
     processes.ok(&format!("import saved --data first --id 1 --address {}", processes.addresses[0][1]));
+    let alone = format!("--initial-cluster=m0=http://{}", processes.addresses[0][1]);
+    let other_token = [alone.as_str(), "--data-dir=first", "--initial-cluster-token=shop"];
+    processes.launch(0, &other_token);
+    assert_eq!(processes.nodes.wait_for_end(0).code(), Some(2));
+    assert!(processes.nodes.log(0).contains("would bootstrap a second cluster"));
+    processes.launch(0, &[other_token.as_slice(), &["--initial-cluster-state=existing"]].concat());
+    processes.wait_for(0);
+    processes.nodes.stop(0, "TERM");
+
     launch_alone(&mut processes, "first");
     grow_to_three(&mut processes).await;
     wait_for_origin(&processes, "m2.etcd", "imported");
