@@ -66,6 +66,10 @@ fn add_section(keys: &Yaml, section: Section<'_>, settings: &mut Vec<Setting>) -
         let inner = |prefix| Section { file, prefix, has_capitals };
         match (prefix, &*key, value) {
             (_, _, Yaml::Null) => {}
+            // A file that was written from etcd's Go struct has these defaults, which restrict nothing.
+            ("", "clienttlsinfo" | "peertlsinfo", _) if is_zero_value(value) => {}
+            ("", "cors" | "hostwhitelist" | "host-whitelist", Yaml::Hash(allowed))
+                if allowed.is_empty() || allowed.keys().any(|name| name.as_str() == Some("*")) => {}
             // A merge: the section's own keys come later, and so count.
             (_, "<<", _) => add_section(value, section, settings)?,
             (_, "client-transport-security", _) => add_section(value, inner(""), settings)?,
@@ -100,6 +104,16 @@ fn add_section(keys: &Yaml, section: Section<'_>, settings: &mut Vec<Setting>) -
         }
     }
     Ok(())
+}
+
+/// Whether Go would read this as the zero value of its type.
+fn is_zero_value(value: &Yaml) -> bool {
+    match value {
+        Yaml::Hash(fields) => fields.values().all(is_zero_value),
+        Yaml::Array(items) => items.is_empty(),
+        Yaml::String(text) => text.is_empty(),
+        _ => matches!(value, Yaml::Null | Yaml::Boolean(false) | Yaml::Integer(0)),
+    }
 }
 
 fn has_comma(value: &Yaml) -> bool {

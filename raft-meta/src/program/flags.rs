@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Command};
 
+use super::Options;
+
 const CONFIG_FILE: &str = "config-file";
 /// Stands for the value of a key that has a section instead.
 pub(super) const SECTION: &str = "{…}";
@@ -193,6 +195,12 @@ const REFUSED: &[(&str, &str)] = &[
     ("!enable-grpc-gateway=true", "the gateway cannot be turned off: remove this setting"),
 ];
 
+/// The used and refused flags that affect neither who may connect nor where an existing member finds its store.
+const SAFE_TO_IGNORE: &str = "advertise-client-urls initial-cluster-state self-signed-cert-validity heartbeat-interval \
+    election-timeout max-request-bytes max-answer-bytes max-txn-ops quota-backend-bytes auto-compaction-mode \
+    auto-compaction-retention watch-progress-notify-interval log-level wal-dir force-new-cluster enable-v2v3 proxy \
+    enable-grpc-gateway";
+
 /// etcd has many flags with and without this before their names.
 const EXPERIMENTAL: &str = "experimental-";
 
@@ -200,6 +208,12 @@ struct Flag {
     name: &'static str,
     is_switch: bool,
     kind: Kind,
+}
+
+impl Flag {
+    fn is_safe_to_ignore(&self) -> bool {
+        matches!(self.kind, Kind::Ignored) || SAFE_TO_IGNORE.split_whitespace().any(|name| name == self.name)
+    }
 }
 
 enum Kind {
@@ -356,39 +370,18 @@ impl Flags {
 
     fn of(mut settings: BTreeMap<String, Setting>, warnings: Vec<String>) -> Result<Self, String> {
         let mut flags = Self { warnings, ..Self::default() };
-        for Flag { name, is_switch, kind } in all() {
-            let Some(Setting { source, mut value, .. }) = settings.remove(name) else { continue };
-            if is_switch {
-                value = truth_of(&value)
-                    .ok_or_else(|| format!("{source} must be true or false, not {value:?}"))?
-                    .to_string();
+        let mut optional = Vec::new();
+        for flag in all() {
+            match settings.remove(flag.name) {
+                Some(setting) if setting.was_ignored && flag.is_safe_to_ignore() => {
+                    optional.push((flag, setting))
+                }
+                Some(setting) => flags.set(flag, setting)?,
+                None => {}
             }
-            match kind {
-                Kind::Used { .. } => {
-                    // This is what a template's `{{ variable }}` means in YAML.
-                    if value == SECTION {
-                        flags.bootstrap_refusal = Some(format!("{source} must be a value, not a section"));
-                    }
-                    flags.values.insert(name, value);
-                }
-                Kind::Discovery => {
-                    flags.warnings.push(format!("{source} is ignored: raft-meta does not support discovery"));
-                    flags.bootstrap_refusal = Some(format!(
-                        "{source} is refused: raft-meta does not support discovery. Remove it, and list the \
-                         members in --initial-cluster"
-                    ));
-                }
-                // Kubespray turns it on for every cluster, so it cannot be refused.
-                Kind::Ignored if name == "enable-v2" => flags.warnings.extend(
-                    (value == "true")
-                        .then(|| format!("{source} is ignored: v2 API requests get a 404 response")),
-                ),
-                Kind::Ignored => {
-                    flags.warnings.push(format!("{source} is ignored: raft-meta has no such setting"))
-                }
-                Kind::Refused { harmless, .. } if value == harmless => {}
-                Kind::Refused { why, .. } => return Err(format!("{source} is refused: {why}")),
-            }
+        }
+        for (flag, setting) in optional {
+            flags.set_if_valid(flag, setting);
         }
         flags.warnings.extend(
             settings
@@ -396,6 +389,52 @@ impl Flags {
                 .map(|unknown| format!("{} is ignored: it does not match any flag", unknown.source)),
         );
         Ok(flags)
+    }
+
+    fn set(&mut self, flag: Flag, setting: Setting) -> Result<(), String> {
+        let (Flag { name, is_switch, kind }, Setting { source, mut value, .. }) = (flag, setting);
+        if is_switch {
+            value = truth_of(&value)
+                .ok_or_else(|| format!("{source} must be true or false, not {value:?}"))?
+                .to_string();
+        }
+        match kind {
+            Kind::Used { .. } => {
+                // This is what a template's `{{ variable }}` means in YAML.
+                if value == SECTION {
+                    self.bootstrap_refusal = Some(format!("{source} must be a value, not a section"));
+                }
+                self.values.insert(name, value);
+            }
+            Kind::Discovery => {
+                self.warnings.push(format!("{source} is ignored: raft-meta does not support discovery"));
+                self.bootstrap_refusal = Some(format!(
+                    "{source} is refused: raft-meta does not support discovery. Remove it, and list the \
+                     members in --initial-cluster"
+                ));
+            }
+            // Kubespray turns it on for every cluster, so it cannot be refused.
+            Kind::Ignored if name == "enable-v2" => self.warnings.extend(
+                (value == "true").then(|| format!("{source} is ignored: v2 API requests get a 404 response")),
+            ),
+            Kind::Ignored => {
+                self.warnings.push(format!("{source} is ignored: raft-meta has no such setting"))
+            }
+            Kind::Refused { harmless, .. } if value == harmless => {}
+            Kind::Refused { why, .. } => return Err(format!("{source} is refused: {why}")),
+        }
+        Ok(())
+    }
+
+    /// A member that ran with this setting on release 0.4.0 must survive the upgrade, so an error only stops a new one.
+    fn set_if_valid(&mut self, flag: Flag, setting: Setting) {
+        let (name, source) = (flag.name, setting.source.clone());
+        let checked = self.set(flag, setting).and_then(|()| Options::of(self, |_, _| false));
+        if let Err(wrong) = checked {
+            self.values.remove(name);
+            self.warnings.push(format!("{source} is ignored, and would stop a new member: {wrong}"));
+            self.bootstrap_refusal = Some(wrong);
+        }
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {

@@ -383,6 +383,9 @@ mod tests {
             ("force-new-cluster: true", "force-new-cluster in the file is refused"),
             ("peer-transport-security: {allowed-cn: [a]}", "CA of their own"),
             ("ClientTLSInfo: {CRLFile: list}", "ClientTLSInfo in the file is refused"),
+            ("HostWhitelist: {a: {}}", "HostWhitelist in the file is refused"),
+            ("CORS: {a: {}}", "CORS in the file is refused"),
+            ("log-level: INFO", "expected one of"),
             ("Peer-Transport-Security: {Allowed-CN: [a]}", "CA of their own"),
             ("client-transport-security: {allowed-cn: [a]}", "would protect nothing"),
             ("client-transport-security: {allowed-cn: ['a,b']}", "a name with a comma"),
@@ -442,6 +445,27 @@ mod tests {
         let unused =
             "name: a\ndiscovery-config: {token: '', client: {endpoints: [], dial-timeout: 2, auth: {}}}";
         assert_eq!(of_file(unused).unwrap().0.bootstrap_refusal, None);
+    }
+
+    #[test]
+    fn harmless_keys_that_release_0_4_0_ignored_do_not_stop_an_existing_member() {
+        let understood = |line: &str| of_file(&format!("name: a\n{line}")).unwrap();
+        for line in [
+            "ClientTLSInfo: {}",
+            "PeerTLSInfo: {CertFile: '', ClientCertAuth: false, CipherSuites: null}",
+            "HostWhitelist: {'*': {}}",
+            "CORS: {'*': {}}",
+            "CORS: {}",
+        ] {
+            assert_eq!(understood(line).0.bootstrap_refusal, None, "{line}");
+        }
+        for line in ["Wal-Dir: w", "Force-New-Cluster: true", "Log-Level: INFO", "Pre-Vote: maybe"] {
+            let ((options, warnings), key) = (understood(line), line.split_once(':').unwrap().0);
+            assert!(options.bootstrap_refusal.is_some(), "{line}");
+            assert!(warnings.iter().any(|warning| warning.starts_with(key)), "{warnings:?}");
+        }
+        let options = understood("Log-Level: debug").0;
+        assert_eq!((options.log_level, options.bootstrap_refusal), ("debug", None));
     }
 
     #[test]
