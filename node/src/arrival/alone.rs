@@ -60,8 +60,9 @@ impl FirstStart {
             return Some(format!(
                 "to be replaced, because cluster {cluster_id} expects node {member} at this address: that \
                  member's directory was lost or is not mounted. Put the original directory back, or run \
-                 `raftctl member remove {member}` and let this node join as a new member. To bootstrap a new \
-                 cluster instead, remove that member or choose another cluster name, and {afresh}"
+                 {}. To bootstrap a new cluster instead, remove that member or choose another cluster name, \
+                 and {afresh}",
+                remedy(id, member)
             ));
         }
         Some(format!(
@@ -71,6 +72,18 @@ impl FirstStart {
              old cluster's nodes and {afresh}"
         ))
     }
+}
+
+/// How to give the place of `member` to the duplicate `id`. It continues "run". A replacement would keep the member's id.
+pub(crate) fn remedy(id: u64, member: u64) -> String {
+    if id == member {
+        return format!("`raftctl member replace {member}`");
+    }
+    format!(
+        "`raftctl member remove {member}`, then restart the node with join settings, because it never joins \
+         while it lists only itself (raft-meta: run `etcdctl member add`, list the other members in \
+         --initial-cluster, and pass --initial-cluster-state existing)"
+    )
 }
 
 #[derive(Default)]

@@ -1,8 +1,8 @@
 //! Stops a duplicate: a node that has lost its directory, and has formed a second cluster on a new one.
 //!
 //! The leader of the first cluster asks each member that does not answer its messages who it is. If the node at
-//! that address has formed a cluster of the same name alone, under whatever node id, the leader confirms its own
-//! membership, and sends a [`Claim`].
+//! that address has formed a cluster of the same name alone, the leader confirms its own membership, and sends a
+//! [`Claim`]. The node may have another id, unless the member is a founder.
 //! The duplicate stops serving, writes a [`RejoinNote`], and ends. Its next start moves its files aside, and waits for `member replace`.
 //!
 //! A node takes a claim only if it has formed its cluster alone on an empty directory, and is still the only voter.
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::dials::knowledge::Dials;
 use super::dials::report::place_if_alone;
 use super::shutdown::stop_all_replicas;
-use crate::arrival::alone::FirstStart;
+use crate::arrival::alone::{FirstStart, remedy};
 use crate::arrival::rejoining::RejoinNote;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
@@ -68,6 +68,9 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
         return None;
     };
     let found = report.alone.filter(|found| found.is_duplicate_of(&member))?;
+    if found.id != id && is_founder(&replica.raft.metrics(), id) {
+        return None;
+    }
     let within = Duration::from_millis(host.config.read_timeout_ms);
     let claim = host.env.timeout(within, confirmed_claim(replica, id)).await.ok()??;
     if found.is_duplicate_of(&claim.member) {
@@ -77,7 +80,7 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
             Found::Node(answer) if answer.is_ok() => tracing::warn!(
                 node = id,
                 "a member is running on a new directory and waiting to be replaced: put its original \
-                 directory back, or run `{}`",
+                 directory back, or run {}",
                 remedy(found.id, id)
             ),
             _ => {
@@ -88,9 +91,10 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
     Some(())
 }
 
-/// The command that frees the place of `member` for the duplicate `id`. A replacement would keep the member's id.
-fn remedy(id: u64, member: u64) -> String {
-    format!("raftctl member {} {member}", if id == member { "replace" } else { "remove" })
+/// Whether the member `id` took part in the bootstrap. Its id then comes from its settings and survives the loss of its
+/// directory, so a node with another id is a stranger. A restore, import or recovery admits its node after index 0.
+fn is_founder(metrics: &Metrics, id: u64) -> bool {
+    metrics.membership.membership.nodes().get(&id).is_some_and(|member| member.admitted.index == 0)
 }
 
 /// What a committed membership that is at least as new as this call says of the node `id`.
@@ -156,7 +160,7 @@ async fn give_way(node: &Replica, Claim { cluster_id, member, others }: Claim) -
         id, %cluster_id,
         "this node bootstrapped a second cluster on a new directory, but the original cluster knows it with \
          a different store id: stopping. Its files are kept, and hold the only copy of the writes that it \
-         accepted. Put its original directory back, or run `{}` on the original cluster",
+         accepted. Put its original directory back, or on the original cluster run {}",
         remedy(id, member.id)
     );
     // Without the note, the next start would serve again. So the program must not start the node by itself.

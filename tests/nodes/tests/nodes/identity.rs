@@ -169,8 +169,15 @@ async fn a_twin_is_stopped_for_good_in_all_its_groups_and_keeps_its_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restored_first_node_that_loses_its_directory_and_its_id_starts_no_second_cluster() {
-    for (nodes, is_cut_off) in [(3, false), (3, true), (2, true)] {
+async fn a_lone_node_with_another_id_is_a_duplicate_of_a_restored_or_recovered_first_node_but_not_of_a_founder()
+ {
+    for (origin, nodes, is_cut_off) in [
+        ("restore", 3, false),
+        ("restore", 3, true),
+        ("restore", 2, true),
+        ("recovery", 3, true),
+        ("bootstrap", 3, true),
+    ] {
         // Once this is set, the machine of node 1 runs a node 9 that lists only itself.
         let own_address = Arc::new(OnceLock::<String>::new());
         let (of_create, of_build) = (own_address.clone(), own_address.clone());
@@ -187,7 +194,12 @@ async fn a_restored_first_node_that_loses_its_directory_and_its_id_starts_no_sec
         );
         cluster.restart(1).await.unwrap();
         cluster.on(1, async |node| node.write(Write::named(7)).await).await.unwrap().unwrap();
-        restore(&cluster, 1, backup_of(&cluster, 1).await).await;
+        if origin == "restore" {
+            restore(&cluster, 1, backup_of(&cluster, 1).await).await;
+        } else if origin == "recovery" {
+            cluster.crash(1);
+            recover(&cluster, 1).await;
+        }
         for id in 2..=nodes {
             cluster.join(id).await.unwrap();
         }
@@ -204,6 +216,10 @@ async fn a_restored_first_node_that_loses_its_directory_and_its_id_starts_no_sec
         assert_eq!(written.is_ok(), is_cut_off, "{written:?}");
         cluster.heal();
         sleep(20 * SECOND).await;
+        if origin == "bootstrap" {
+            assert!(status(&cluster, 1).cluster_id.is_some() && !says(&cluster, 1, "to be replaced"));
+            continue;
+        }
         if nodes == 2 {
             // No leader is left to stop it.
             assert!(verdict_names_a_second_cluster(&cluster, 2).await);
@@ -211,6 +227,7 @@ async fn a_restored_first_node_that_loses_its_directory_and_its_id_starts_no_sec
         }
         for _ in 0..2 {
             assert!(says(&cluster, 1, "member remove 1"), "{:?}", status(&cluster, 1));
+            assert!(says(&cluster, 1, "with join settings"));
             assert_eq!(status(&cluster, 1).cluster_id, None);
             cluster.crash(1);
             cluster.partition(&[1]);
