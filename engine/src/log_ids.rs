@@ -66,6 +66,14 @@ impl<NID: NodeId> LogIds<NID> {
         })
     }
 
+    /// Whether this log has an entry of another leader in the term of `log_id`, at whatever index. Of the purged
+    /// entries, only the last one counts.
+    pub(crate) fn has_rival_of(&self, log_id: &LogId<NID>) -> bool {
+        let theirs = log_id.leader_id;
+        let mut leaders = self.starts.iter().rev().chain(&self.purged).map(|held| held.leader_id);
+        leaders.find(|ours| ours.term <= theirs.term).is_some_and(|ours| !ours.may_precede(&theirs))
+    }
+
     /// Of a leader's `count` entries from `first` on, how many this log has, counted from the first without a
     /// gap. Purged entries count too: they were committed, so every leader's log has them (paper, 5.4.3).
     /// Only the log id of the last purged one is still known, so the others count if they [can come before

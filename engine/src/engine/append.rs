@@ -47,7 +47,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     ///
     /// The driver keeps the entries. [`Command::AppendInputEntries`] names those that are accepted. The whole
     /// message is refused if its entries do not follow `prev_log_id` without a gap, have a greater leader id
-    /// than the vote, contain an invalid membership, or contradict an entry that is committed here.
+    /// than the vote, contain an invalid membership, contradict an entry that is committed here, or show a second
+    /// leader of a term of this log.
     pub fn handle_append<E: RaftEntry<NID, N>>(
         &mut self,
         now: Timestamp,
@@ -71,6 +72,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.state.installing.is_some() {
             let promised = self.binding_at_once(promised);
             return self.send_append_reply(token, position, AppendResult::Busy, promised);
+        }
+        let is_rival = |log_id: LogId<NID>| self.state.log.has_rival_of(&log_id);
+        if header.prev_log_id.is_some_and(is_rival) || entries.clone().any(|run| is_rival(run.log_id())) {
+            self.note_rival_entries(now);
+            return self.refuse_append(token, position, AppendResult::Refused);
         }
         if let Some(prev) = header.prev_log_id
             && !self.matches(&prev)

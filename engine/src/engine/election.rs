@@ -250,6 +250,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !self.membership().membership.knows(&reply.from) {
             return;
         }
+        // A committed vote is incomparable only to that of another leader of its term.
+        if reply.vote.committed && reply.vote.partial_cmp(&self.state.vote).is_none() {
+            if !self.state.set_back {
+                self.note_second_leader(now);
+            }
+            return;
+        }
         if is_believable(&reply.vote) {
             self.state.seen_term = self.state.seen_term.max(reply.vote.term);
             self.skip_terms(&reply);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Engine;
 use super::append::Envelope;
-use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, vote};
+use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, Vote, vote};
 
 /// Why a member is quarantined: its directory is not the one that the cluster counts on. It
 /// grants no vote, acknowledges nothing and does not campaign. Except for [`OtherStore`](Misfit::OtherStore),
@@ -71,7 +71,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.quarantine_durably(now, if contradicted { vote::CONTRADICTED } else { vote::ROLLED_BACK });
     }
 
-    /// Called when a leader sends a message in a term that this node knows another node to have won. No delay,
+    /// Called when a message names a leader of a term that this node knows another node to have won. No delay,
     /// crash or reordering can cause that (paper, 5.2): a voter has forgotten its vote. The first leader may have
     /// acknowledged any entry of this log, whether or not this node knows it to be committed, so the log is kept.
     ///
@@ -86,6 +86,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !is_led && self.is_initialized() {
             self.quarantine_durably(now, vote::CONTRADICTED);
         }
+    }
+
+    /// Called when a peer's log has entries of one leader of a term, and this log has entries of another. This node's
+    /// may be the only copy of acknowledged writes, even if a restart has made it forget that they are committed.
+    pub(super) fn note_rival_entries(&mut self, now: Timestamp) {
+        self.quarantine_durably(now, vote::CONTRADICTED);
+    }
+
+    /// The vote that this node states in a vote reply. A contradicted node has raised the alarm already, so it does
+    /// not name its leader as elected: that would quarantine every candidate on the other side.
+    pub(super) fn stated_vote(&self) -> Vote<NID> {
+        let is_contradicted = self.state.promise_cap == vote::CONTRADICTED;
+        Vote { committed: self.state.vote.committed && !is_contradicted, ..self.state.vote }
     }
 
     /// Saves the reason for the quarantine with the vote. After a restart, the node could otherwise help to elect

@@ -108,7 +108,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let reply = VoteReply {
             pre_vote: round == Round::PreVote,
             from: self.config.replica,
-            vote: self.state.vote,
+            vote: self.stated_vote(),
             granted: answer == VoteAnswer::Granted,
             last_log_id: self.state.log.last(),
             removed: answer == VoteAnswer::Removed,

@@ -212,6 +212,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.state.installing.is_some() {
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
         }
+        if self.state.log.has_rival_of(&last) {
+            self.note_rival_entries(now);
+            return self.send_snapshot_reply(token, position, AppendResult::Refused);
+        }
         if self.is_of_another_history(&last) {
             // Otherwise a later snapshot of this leader, which reaches further, would replace the log and the
             // state.
@@ -248,6 +252,10 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let replaces_damage = |last: LogId<NID>| is_sound(&meta, &last) && self.is_mended_by(&last);
         let is_free = !self.is_leader() && !self.state.set_back && self.state.installing.is_none();
         if !is_free || !meta.last_log_id.is_some_and(replaces_damage) || self.contradicts_commit(&meta) {
+            return self.send_snapshot_reply(token, 0, AppendResult::Refused);
+        }
+        if meta.last_log_id.is_some_and(|last| self.state.log.has_rival_of(&last)) {
+            self.note_rival_entries(now);
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);
         }
         // A campaign that began before the damage was found must not succeed while the log is replaced.

@@ -3,7 +3,7 @@
 use super::bench::{Bench, Entry, at, config, entries, found, origin, replica, title};
 use crate::{
     AppendHeader, AppendResult, Command, HeartbeatRequest, LogId, Misfit, RestartState, ServerState,
-    SnapshotHeader, SnapshotMeta, StoreId, Vote,
+    SnapshotHeader, SnapshotMeta, StoreId, Vote, VoteReply,
 };
 
 /// Checks that the node grants no vote, acknowledges nothing and never campaigns.
@@ -197,6 +197,72 @@ fn a_later_leader_cannot_pass_off_the_entries_of_a_second_leader_as_this_nodes_h
             true => node.snapshot(12, after, membership),
         };
         assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted), "snapshot: {is_snapshot}");
+    }
+}
+
+#[test]
+fn entries_that_are_not_known_to_be_committed_are_kept_if_their_term_had_a_second_leader() {
+    // This node has the entries 1 to 3 of node 2 in term 2.
+    for (message, second) in (0..5).flat_map(|message| [(message, 1), (message, 3)]) {
+        let mut node = with_vote(title(2));
+        let membership = node.engine.membership().clone();
+        let rival = |index| LogId::new(2, second, index);
+        let entry = |log_id| Entry { log_id, membership: None, value: 0 };
+        match message {
+            0 => _ = node.append(13, Some(origin()), &[entry(rival(1))], None),
+            1 => _ = node.append(13, Some(origin()), &[entry(at(1, 1)), entry(rival(2))], None),
+            2 => _ = node.append(13, Some(rival(9)), &[], None),
+            3 => _ = node.snapshot(13, rival(9), membership),
+            _ => {
+                let snapshot_id = "s".to_owned();
+                let meta = SnapshotMeta { last_log_id: Some(rival(9)), membership, snapshot_id };
+                let token = node.token();
+                node.engine.handle_state_lost(true);
+                node.engine.handle_fetched_snapshot(node.now, token, meta);
+            }
+        }
+        node.flush_all();
+        assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted), "message {message} of node {second}");
+        assert_eq!(node.engine.last_log_id(), Some(at(2, 3)));
+        assert!(!node.orders.iter().any(|order| matches!(order, Command::InstallSnapshot { .. })));
+        assert_eq!(restarted(&node).engine.misfit(), Some(Misfit::Contradicted));
+    }
+}
+
+/// Node 1 with the vote `own`, after node 3 has refused its pre-vote and has stated `theirs`.
+fn after_pre_vote(own: Vote<u64>, theirs: Vote<u64>) -> Bench {
+    let mut node = with_vote(own);
+    node.engine.config.pre_vote = true;
+    node.deadline();
+    let reply = VoteReply { pre_vote: true, from: replica(3), vote: theirs, ..VoteReply::default() };
+    node.engine.handle_vote_reply(node.now, Vote::new(own.term + 1, 1), reply);
+    node.flush_all();
+    node
+}
+
+#[test]
+fn a_vote_reply_that_names_a_second_leader_of_the_term_quarantines_the_candidate() {
+    let second = Vote::new_committed(11, 2);
+    let mut node = after_pre_vote(title(11), second);
+    assert_eq!(node.engine.misfit(), Some(Misfit::Contradicted));
+    assert_eq!(restarted(&node).engine.misfit(), Some(Misfit::Contradicted));
+
+    // The alarm is raised, so the other side may still elect a leader.
+    let token = node.vote_request(12, Some(at(2, 3)));
+    let stated = node.vote_answer(token).unwrap().vote;
+    assert_eq!(after_pre_vote(second, stated).engine.misfit(), None);
+}
+
+#[test]
+fn no_vote_reply_of_a_correct_cluster_quarantines_the_candidate() {
+    for (own, theirs) in [
+        (title(11), title(11)),
+        (title(11), title(12)),
+        (title(11), Vote::new(11, 2)),
+        (Vote::new(12, 1), title(12)),
+        (Vote::new(12, 1), Vote::new(12, 2)),
+    ] {
+        assert_eq!(after_pre_vote(own, theirs).engine.misfit(), None, "{own} and {theirs}");
     }
 }
 
