@@ -104,12 +104,13 @@ impl Device {
     }
 
     /// A source that shows what the device holds now. Where direct reads are not possible, this costs the file its
-    /// cached pages.
-    pub(super) fn bypass_cache(&self) -> Source {
-        self.file.real().and_then(Direct::of).map(Source::Direct).unwrap_or_else(|| {
+    /// cached pages. Where they may be served from the cache, it does so once in each pass over the file.
+    pub(super) fn bypass_cache(&self, begins_pass: bool) -> Source {
+        let direct = self.file.real().and_then(Direct::of);
+        if direct.as_ref().is_none_or(|direct| begins_pass && !direct.is_confirmed()) {
             self.drop_cached();
-            Source::Cache
-        })
+        }
+        direct.map_or(Source::Cache, Source::Direct)
     }
 
     pub(super) fn unlock(&self) {

@@ -30,6 +30,24 @@ impl Direct {
         None
     }
 
+    /// Whether the reads are known to reach the device. Some file systems accept `O_DIRECT` and still read through the
+    /// cache: ext4 with `data=journal` or encryption, and btrfs where it compresses. Linux tells since 6.1.
+    #[cfg(target_os = "linux")]
+    pub(super) fn is_confirmed(&self) -> bool {
+        use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
+
+        const BTRFS: u32 = 0x9123_683E;
+        // The alignment is zero if the file has no direct reads, and also if the kernel does not report it.
+        let found = statx(&self.0, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
+        found.is_ok_and(|found| found.stx_dio_offset_align != 0)
+            && fstatfs(&self.0).is_ok_and(|found| found.f_type as u32 != BTRFS)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn is_confirmed(&self) -> bool {
+        false
+    }
+
     /// Fills `bytes` from position `at`. Fails unless the file has all of each block that this touches.
     pub(super) fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         let skipped = (at % ALIGNMENT as u64) as usize;

@@ -83,7 +83,8 @@ impl Walk<'_> {
 impl Database {
     /// Verifies about `bytes` more, from the device. Clients keep their cached pages. Returns whether the pass is complete.
     pub(crate) fn scrub(&self, place: &mut Scrub, bytes: u64) -> Result<bool, Error> {
-        self.verify_slice(self.pages.device.bypass_cache(), place, bytes)
+        let source = self.pages.device.bypass_cache(place.0.is_none());
+        self.verify_slice(source, place, bytes)
     }
 
     /// Like [`scrub`](Self::scrub), for a caller that waits for the whole pass. It empties the file's cache and reads
