@@ -191,7 +191,7 @@ impl StatePlace {
     }
 
     fn former_owners(&self) -> io::Result<String> {
-        match fs::read(&self.dir().join(FORMER_OWNERS)) {
+        match fs::read_uncached(&self.dir().join(FORMER_OWNERS)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
             read => Ok(String::from_utf8_lossy(&read?).into_owned()),
         }
