@@ -185,13 +185,25 @@ impl Combination {
             }
         }
         let inventory = SlotInventory::of(&sources);
-        let older = inventory.prefer_older(own, &mut replicas);
+        let most_advanced = inventory.report(own, &replicas);
+        let older = inventory.prefer_older(own, &mut replicas, 0);
+        let report = inventory.report(own, &replicas);
         origins.extend(older.iter().map(|(group, at)| (*group, (*at, &inventory.plans[*at]))));
         origins.remove(&GROUP);
         let mut taken = BTreeMap::new();
         for (&group, &(at, plan)) in &origins {
             if at < others.len() {
-                taken.insert(group, GroupPlan::Taken(Taken::of(group, at, &sources, plan)?));
+                let replica = Taken::of(group, at, &sources, plan).map_err(|error| match error {
+                    RecoveryError::NotCombined { reason } if older.contains_key(&group) => refused(format!(
+                        "{reason}. Only older replicas such as this one keep the rows of slots {}. Alternatively, \
+                         recover {} without --combine, or leave it out and lose those rows. Run `recover` without \
+                         --new-cluster to see what each directory would lose",
+                        report.saved_from(&most_advanced),
+                        sources[at].dir.display()
+                    )),
+                    error => error,
+                })?;
+                taken.insert(group, GroupPlan::Taken(replica));
             } else if plan.groups[&group] != own_plan.groups[&group] {
                 taken.insert(group, plan.groups[&group].clone());
             }
@@ -200,20 +212,13 @@ impl Combination {
             let mine = own.group(*group).filter(|mine| !mine.has_ended);
             mine.is_some_and(|mine| mine.id != replicas[group].found.id || older.contains_key(group))
         });
-        let taken_older = older.iter().map(|(group, at)| {
-            format!(
-                "group {group} is taken from an older replica, in {}, to keep rows that the target of their move \
-                 lacks. Its later entries contain no application writes",
-                sources[*at].dir.display()
-            )
-        });
-        choice.cautions = taken_older.chain(choice.doubt()).collect();
-        choice.add_slots(inventory.report(own, &replicas));
+        choice.cautions = choice.doubt().into_iter().collect();
+        choice.add_slots(report);
         let mut combination = Self {
             dir: own.dir.clone(),
             groups: origins.iter().map(|(group, (at, _))| (*group, sources[*at].dir.clone())).collect(),
             losses: choice.losses,
-            cautions: choice.cautions,
+            cautions: [describe_older(&older, &sources), choice.cautions].concat(),
             lost_slots: choice.lost_slots,
             missing_slots: choice.missing_slots,
             target,
@@ -245,6 +250,28 @@ impl Combination {
             .push(format!("any group not listed here is lost, including any numbered above {last}"));
         Ok(combination)
     }
+}
+
+/// One sentence for each of the `sources` that provides `older` replicas.
+fn describe_older(older: &BTreeMap<u64, usize>, sources: &[&Examination]) -> Vec<String> {
+    let mut by_source = BTreeMap::<usize, BTreeSet<u64>>::new();
+    for (group, at) in older {
+        by_source.entry(*at).or_default().insert(*group);
+    }
+    let describe = |(at, groups): (usize, BTreeSet<u64>)| {
+        let taken = if groups.len() == 1 {
+            "is taken from an older replica"
+        } else {
+            "are taken from older replicas"
+        };
+        format!(
+            "{} {taken}, in {}, to keep rows that the target of their move lacks. The source's own later entries \
+             contain no application writes",
+            named("group", &groups),
+            sources[at].dir.display()
+        )
+    };
+    by_source.into_iter().map(describe).collect()
 }
 
 /// The gaps in the numbers of the groups, if these seem to be all from 1 on, as those of a plan are.

@@ -27,7 +27,7 @@ use openraft_storage_sled::{OpenError, SledStore};
 
 use self::combination::Combination;
 use self::plan::{GroupPlan, RecoveryPlan};
-use self::slots::{Replica, SlotInventory};
+use self::slots::{Replica, SlotInventory, plans_that_keep_rows};
 use super::examination::{Examination, open};
 use crate::base::any_types::Store;
 use crate::base::check;
@@ -299,7 +299,13 @@ impl Survivor {
     /// # Errors
     /// See [`RecoveryError`]. Returns `Damaged` if group 0 has no usable data.
     pub async fn prepare(self, address: Option<&str>, sources: Vec<Self>) -> Result<Recovery, RecoveryError> {
-        let mut recovery = self.prepare_with(address, sources, BTreeMap::new()).await?;
+        let older = if self.unfinished {
+            BTreeMap::new()
+        } else {
+            let examined: Vec<_> = sources.iter().map(|source| &source.examination).collect();
+            plans_that_keep_rows(&self.examination, &examined)
+        };
+        let mut recovery = self.prepare_with(address, sources, older).await?;
         if !recovery.survivor.unfinished {
             let all = recovery.sources.iter().chain([&recovery.survivor]);
             let (dirs, own): (Vec<_>, _) =

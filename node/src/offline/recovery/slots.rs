@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_adapters::{PlanTable, codec};
-use openraft_client::{SLOTS, SlotSet};
+use openraft_adapters::{PlanKey, PlanTable, codec};
+use openraft_client::{SLOTS, SlotMap, SlotSet};
 use openraft_engine::{LogId, LogIdOptionExt};
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
@@ -19,6 +19,9 @@ use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::Replay;
 use crate::plan::slots::copies::{Copies, first_slots};
 use crate::plan::slots::holdings::{HOLDINGS, Holdings};
+
+/// The row of group 0's table that starts with the slot map. This is a stored format.
+pub(super) const LAYOUT: PlanKey = (0, 0);
 
 /// A replica as a recovery would leave it.
 #[derive(Clone)]
@@ -66,6 +69,32 @@ fn replay(own: &GroupExamination, sources: &[&Examination], kept: &KeptState) ->
     changes.sort_by_key(|change| change.index);
     changes.into_iter().for_each(|change| replay.apply(change));
     Some(replay)
+}
+
+/// The table after all readable entries of `log`, including those that a recovery cannot keep.
+fn at_end(log: &GroupExamination) -> Replay {
+    let mut replay = log.history.base.clone().unwrap_or_else(Replay::empty);
+    let next = replay.next;
+    log.history.changes(next..u64::MAX).for_each(|change| replay.apply(change));
+    replay
+}
+
+/// The epoch of the plan in group 0's `table`, and the slots that it assigns to each group.
+fn planned_slots(table: &PlanTable) -> Option<(u64, BTreeMap<u64, SlotSet>)> {
+    let (_, epoch) = first_slots(table)?;
+    let (map, _) = postcard::take_from_bytes::<SlotMap>(&table.get(LAYOUT)?.value).ok()?;
+    Some((epoch, map.owners()))
+}
+
+/// The plans for those groups of `own` that would lose rows if a snapshot of `sources` continued their logs. That can
+/// happen if `own` is marked as rolled back, for example by an interrupted recovery.
+pub(super) fn plans_that_keep_rows(own: &Examination, sources: &[&Examination]) -> BTreeMap<u64, GroupPlan> {
+    let mut dirs = sources.to_vec();
+    dirs.push(own);
+    let inventory = SlotInventory::of(&dirs);
+    let mut kept = Replica::all(own, sources, &RecoveryPlan::of(own, sources));
+    let older = inventory.prefer_older(own, &mut kept, sources.len());
+    older.into_iter().map(|(group, at)| (group, inventory.plans[at].groups[&group].clone())).collect()
 }
 
 /// The slots of one replica at one entry.
@@ -133,6 +162,11 @@ impl SlotReport {
         own != theirs && own.into_iter().zip(theirs).all(|(own, theirs)| (own - theirs).is_empty())
     }
 
+    /// The slots of which this keeps rows that `other` loses.
+    pub(super) fn saved_from(&self, other: &Self) -> SlotSet {
+        &(&other.lost - &self.lost) | &(&other.emptied - &self.emptied)
+    }
+
     fn note_loss(
         &mut self,
         dir: &Examination,
@@ -172,6 +206,8 @@ pub(super) struct SlotInventory<'a> {
     first_slots: BTreeMap<u64, SlotSet>,
     /// The latest epoch in any directory. `None` if none of them knows of keys.
     epoch: Option<u64>,
+    /// The slots that may have been written in a group whose usable replicas do not show that.
+    handed_over: SlotSet,
 }
 
 impl<'a> SlotInventory<'a> {
@@ -184,7 +220,57 @@ impl<'a> SlotInventory<'a> {
         let held = replicas.iter().flat_map(Replicas::values).filter_map(|it| Held::in_table(it.table()?));
         let epoch = held.map(|held| held.epoch).chain(layouts.iter().map(|(_, epoch)| *epoch)).max();
         let first_slots = layouts.into_iter().next().map(|(slots, _)| slots).unwrap_or_default();
-        Self { dirs, plans, replicas, first_slots, epoch }
+        let mut inventory =
+            Self { dirs, plans, replicas, first_slots, epoch, handed_over: SlotSet::default() };
+        inventory.handed_over = inventory.find_handed_over();
+        inventory
+    }
+
+    /// Every assignment of slots that the directories know, with its epoch.
+    fn assignments(&self) -> Vec<(u64, BTreeMap<u64, SlotSet>)> {
+        let mut all = Vec::new();
+        for (dir, replicas) in self.dirs.iter().zip(&self.replicas) {
+            // An intact only voter has missed nothing, and its plan is outdated if it was just recovered.
+            if dir.is_damaged() || !dir.is_only_voter() {
+                all.extend(replicas.get(&GROUP).and_then(Replica::table).and_then(planned_slots));
+                all.extend(dir.group(GROUP).and_then(|log| planned_slots(at_end(log).table())));
+            }
+        }
+        all
+    }
+
+    /// The slots that have left the last group in which a usable replica serves them. If a usable replica of the target
+    /// has received them, its log shows whether they were written.
+    fn find_handed_over(&self) -> SlotSet {
+        let (mut usable, mut served) = (Vec::new(), Epochs(vec![None; SLOTS.into()]));
+        for (group, replica) in self.replicas.iter().flatten() {
+            if let Some(held) = self.held(*group, replica.table()) {
+                served.add(&Copies(vec![(held.epoch, held.served.clone())]), &SlotSet::default());
+                usable.push((*group, held));
+            }
+        }
+        let logs = self.dirs.iter().flat_map(|dir| &dir.groups);
+        let ends: Vec<(u64, Held)> =
+            logs.filter_map(|log| Some((log.group, Held::in_table(at_end(log).table())?))).collect();
+        let (assignments, none) = (self.assignments(), SlotSet::default());
+        let (mut gone, mut last_served) = (Vec::<SlotSet>::new(), BTreeMap::<u64, SlotSet>::new());
+        for (group, held) in &usable {
+            // Frozen rows and leftovers.
+            gone.extend(held.copies.0.iter().map(|(at, slots)| served.before(*at, slots)));
+            // Slots that a later log of the group gives away, or a later plan assigns elsewhere.
+            let last = served.before(held.epoch + 1, &held.served);
+            let later = usable.iter().chain(&ends).filter(|(of, it)| of == group && it.epoch > held.epoch);
+            gone.extend(later.map(|(_, it)| &last - &it.served));
+            let later = assignments.iter().filter(|(epoch, _)| *epoch > held.epoch);
+            gone.extend(later.map(|(_, owners)| &last - owners.get(group).unwrap_or(&none)));
+            let all = last_served.entry(*group).or_default();
+            *all = &*all | &last;
+        }
+        // Slots that arrive in entries that cannot be kept.
+        for (group, end) in &ends {
+            gone.push(&served.before(end.epoch, &end.served) - last_served.get(group).unwrap_or(&none));
+        }
+        gone.iter().flat_map(SlotSet::ranges).collect()
     }
 
     pub(super) fn have_slots_moved(&self) -> bool {
@@ -319,6 +405,13 @@ impl<'a> SlotInventory<'a> {
                 .cautions
                 .push(format!("no directory has the rows of slots {}: they are lost", report.missing));
         }
+        let stale = &(&self.handed_over - &epochs.before(0, &self.handed_over)) - &report.lost;
+        if !stale.is_empty() {
+            report.cautions.push(format!(
+                "slots {stale} were handed to another group, and any writes there are lost: they may return \
+                 stale values and deleted keys"
+            ));
+        }
         let unapplied = &self.with_unapplied_writes(kept, &held, &epochs) - &report.lost;
         if !unapplied.is_empty() {
             report
@@ -346,12 +439,18 @@ impl<'a> SlotInventory<'a> {
     }
 
     /// Replaces replicas in `kept` by older ones that still have lost rows, if the entries in between have no writes.
-    /// Returns the groups that it has changed, each with the index of its new directory.
+    /// It takes them only from the directories from index `first` on. Returns the groups that it has changed, each with
+    /// the index of its new directory.
     ///
     /// Old rows cannot displace newer ones this way: they only count for slots that no later epoch claims.
-    pub(super) fn prefer_older(&self, target: &Examination, kept: &mut Replicas<'a>) -> BTreeMap<u64, usize> {
+    pub(super) fn prefer_older(
+        &self,
+        target: &Examination,
+        kept: &mut Replicas<'a>,
+        first: usize,
+    ) -> BTreeMap<u64, usize> {
         let (mut report, mut chosen) = (self.report(target, kept), BTreeMap::new());
-        while let Some((at, older, better)) = self.next_older(target, kept, &report) {
+        while let Some((at, older, better)) = self.next_older(target, kept, &report, first) {
             chosen.insert(older.found.group, at);
             kept.insert(older.found.group, older);
             report = better;
@@ -359,11 +458,33 @@ impl<'a> SlotInventory<'a> {
         chosen
     }
 
+    /// Whether some copy in the replica of `group` in `kept` has only older rows in `with`. Reports do not show that for a
+    /// slot that is lost either way.
+    fn makes_rows_older(&self, group: u64, kept: &Replicas<'_>, with: &Replicas<'_>) -> bool {
+        let Some(displaced) = kept.get(&group).and_then(|it| self.held(group, it.table())) else {
+            return true;
+        };
+        let (old, new) = (self.reached_epochs(kept), self.reached_epochs(with));
+        displaced
+            .copies
+            .0
+            .iter()
+            .any(|(at, slots)| !(&new.before(*at, slots) - &old.before(*at, slots)).is_empty())
+    }
+
+    /// For each slot, the latest epoch at which it had the rows that `kept` has.
+    fn reached_epochs(&self, kept: &Replicas<'_>) -> Epochs {
+        let held: BTreeMap<u64, Held> =
+            kept.iter().filter_map(|(group, it)| Some((*group, self.held(*group, it.table())?))).collect();
+        self.with_later_moves(kept, Self::kept_epochs(kept, &held))
+    }
+
     fn next_older(
         &self,
         target: &Examination,
         kept: &Replicas<'a>,
         report: &SlotReport,
+        first: usize,
     ) -> Option<(usize, Replica<'a>, SlotReport)> {
         let may_help = |older: &Replica<'_>| {
             let (group, found) = (older.found.group, older.found);
@@ -377,14 +498,16 @@ impl<'a> SlotInventory<'a> {
                 && kept.get(&group).is_some_and(loses_no_write)
         };
         let all = self.replicas.iter().enumerate().flat_map(|(at, own)| own.values().map(move |it| (at, it)));
-        let mut candidates: Vec<_> = all.filter(|(_, older)| may_help(older)).collect();
+        let mut candidates: Vec<_> = all.filter(|(at, older)| *at >= first && may_help(older)).collect();
         // The latest comes first, and of equal ones that which is already in place.
         candidates.sort_by_key(|(at, older)| (older.last, self.dirs[*at].dir == target.dir));
         candidates.into_iter().rev().find_map(|(at, older)| {
             let mut with = kept.clone();
             with.insert(older.found.group, older.clone());
             let better = self.report(target, &with);
-            better.improves_on(report).then(|| (at, older.clone(), better))
+            let is_better =
+                better.improves_on(report) && !self.makes_rows_older(older.found.group, kept, &with);
+            is_better.then(|| (at, older.clone(), better))
         })
     }
 }

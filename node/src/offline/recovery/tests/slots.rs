@@ -3,10 +3,11 @@
 use std::ops::RangeInclusive;
 
 use openraft_adapters::{Entry, EntryPayload, PlanEdit, PlanTable, codec};
-use openraft_client::SlotSet;
+use openraft_client::{SlotMap, SlotSet};
 
 use super::*;
 use crate::offline::examination::history::Replay;
+use crate::offline::recovery::slots::{LAYOUT, plans_that_keep_rows};
 use crate::plan::slots::holdings::{HOLDINGS, Holdings, Transit};
 
 type Slots = RangeInclusive<u16>;
@@ -215,4 +216,77 @@ fn slots_that_cannot_be_read_are_not_reported_as_safe() {
     unread.0.history.base = None;
     let (compared, _) = both(&[node("a", 5, [unread, source()]), node("b", 9, [source().give(1)])]);
     assert!(compared.best.is_none() && compared.choices[0].cautions[0].contains("group 1 cannot be read"));
+}
+
+/// Whether the choice of the first directory, and the combination, warn that `MOVED` may be stale.
+fn warn_of_stale_rows(dirs: &[Examination]) -> [bool; 2] {
+    let (compared, combination) = both(dirs);
+    [&compared.choices[0].cautions, &combination.cautions]
+        .map(|cautions| cautions.concat().contains("slots 1000-1999 were handed to another group"))
+}
+
+#[test]
+fn slots_that_were_given_away_are_named_unless_the_target_shows_no_write() {
+    let gone = || node("b", 9, [source().give(1)]);
+    assert_eq!(warn_of_stale_rows(&[before(), gone()]), [true; 2]);
+    assert_eq!(warn_of_stale_rows(&[before(), gone(), node("c", 7, [source().freeze(1)])]), [true; 2]);
+    assert_eq!(warn_of_stale_rows(&[before(), gone(), node("c", 7, [target().receive(1)])]), [false; 2]);
+}
+
+#[test]
+fn slots_that_arrive_in_a_truncated_or_abandoned_target_are_named() {
+    for index in [3, 0] {
+        let corrupt = target().write().receive(1).write().damaged(index..index + 1);
+        assert_eq!(warn_of_stale_rows(&[node("a", 5, [corrupt, source()])]), [true; 2], "entry {index}");
+    }
+}
+
+#[test]
+fn slots_that_a_later_plan_assigns_elsewhere_are_named() {
+    let owners = BTreeMap::from([(1_u64, SlotSet::from(0..=1999)), (2, SlotSet::from(STAYING))]);
+    // The stored layout of a plan that began with two groups, at epoch 1 and with no move under way.
+    let moves = (2_u16, None::<u8>, 1_u64, [0_u8; 6]);
+    let layout = (SlotMap::of_owners(2, &owners), 3_u8, None::<u8>, false, moves);
+    let (mut own, mut table) = (before(), PlanTable::default());
+    let edits = PlanEdit::encode(&[table.edit(LAYOUT, Some(codec::encode_value(&layout)))]);
+    table.apply(3, &edits);
+    own.groups[0].history.base = Some(Replay::at(Some(id(1, 3)), table));
+    assert_eq!(warn_of_stale_rows(std::slice::from_ref(&own)), [false; 2], "it is the only voter");
+    own.groups[0].members.push(MemberStatus { id: 2, voter: true, ..MemberStatus::default() });
+    assert_eq!(warn_of_stale_rows(&[own]), [true; 2]);
+}
+
+#[test]
+fn a_repeated_recovery_of_one_directory_keeps_its_older_source_unless_that_loses_writes() {
+    let plans = |mut later: Log| {
+        let mut own = before();
+        own.groups[0].fault = Some(LogFault::SetBack);
+        later.0.snapshot = later.0.last_log_id;
+        later.0.history.base = Some(Replay::at(later.0.snapshot, later.1.clone()));
+        plans_that_keep_rows(&own, &[&node("b", 4, [later])])
+    };
+    let older = plans(source().give(1));
+    assert!(matches!(&older[&2], GroupPlan::Kept(kept) if kept.snapshot == SnapshotStep::Keep));
+    assert!(plans(source().give(1).write()).is_empty());
+}
+
+#[test]
+fn an_older_source_is_not_taken_if_a_lost_slot_would_fall_further_back() {
+    let later = source().give(1).edit(|it| (it.epoch, it.served) = (2, &it.served | &LOW.into()));
+    let newest = third().edit(|it| (it.epoch, it.served) = (3, SlotSet::from(LOW)));
+    let emptied = newest.clone().write().edit(|it| (it.epoch, it.served) = (4, SlotSet::default()));
+    let dirs = [before(), node("b", 9, [later]), node("c", 5, [newest]), node("d", 5, [emptied])];
+    let (_, combination) = both(&dirs);
+    assert_eq!(combination.groups[&2], PathBuf::from("b"));
+    assert_eq!(combination.lost_slots, SlotSet::from(0..=1999));
+}
+
+#[test]
+fn the_refusal_to_copy_an_older_state_names_the_slots_and_the_alternatives() {
+    let (mut older, later) = (before(), node("b", 9, [target(), source().give(1)]));
+    older.groups[2].state = Some(Default::default());
+    let refusal = Combination::of_examined(&[&older, &later]).unwrap_err().to_string();
+    for part in ["only the application can copy", "slots 1000-1999", "recover a without --combine"] {
+        assert!(refusal.contains(part), "{refusal}");
+    }
 }
