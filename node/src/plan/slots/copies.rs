@@ -33,8 +33,8 @@ impl SlotCopy {
     /// All rows of a group with these `holdings` and `leftovers`.
     pub(super) fn all(holdings: &Holdings, leftovers: Vec<Self>) -> Vec<Self> {
         let (frozen, arriving) = (&holdings.whole() - &holdings.served, holdings.arriving());
-        // The first piece of a move has deleted the leftovers of its slots.
-        let mut all = Self::without(leftovers, &arriving);
+        // The first piece of a move has deleted the leftovers of its slots, although their record may still be there.
+        let mut all = Self::without(leftovers, &(&arriving | &holdings.whole()));
         let own =
             [(Stage::Arriving, arriving), (Stage::Frozen, frozen), (Stage::Served, holdings.served.clone())];
         all.extend(own.map(|(stage, slots)| Self { slots, epoch: holdings.epoch, stage }));
@@ -52,6 +52,11 @@ impl SlotCopy {
 
     pub(super) fn slots(copies: &[Self], counts: impl Fn(&Self) -> bool) -> SlotSet {
         copies.iter().filter(|copy| counts(copy)).flat_map(|copy| copy.slots.ranges()).collect()
+    }
+
+    /// The slots of which only some rows are there.
+    pub(super) fn partial(copies: &[Self]) -> SlotSet {
+        Self::slots(copies, |copy| !copy.is_whole())
     }
 
     pub(super) fn without(mut copies: Vec<Self>, slots: &SlotSet) -> Vec<Self> {

@@ -97,8 +97,8 @@ async fn reconcile(node: &Replica, view: &View, group: u64, waited: Duration) ->
             return settling::decide(node, view, (group, &found), waited).await;
         }
         let floor = view.settling(group).unwrap_or_default().floor;
-        let holdings = recovered::reconciled(&view.layout, group, &found, floor);
-        let (leftovers, deleted) = recovered::sort_out(view.copies_of(group, &found), &holdings);
+        let mut holdings = recovered::reconciled(&view.layout, group, &found, floor);
+        let (leftovers, deleted) = recovered::sort_out(view.copies_of(group, &found), &mut holdings);
         if !deleted.is_empty() {
             let saved = disposal::set_aside(node, view, group, &deleted).await;
             saved

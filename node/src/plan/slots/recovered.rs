@@ -127,11 +127,14 @@ pub(super) fn next_return(
     gains.max_by_key(|(rank, ..)| *rank).map(|(_, donor, slots)| (donor, slots))
 }
 
-/// What becomes of the `copies` of a group that gets the `new` holdings: its leftovers, and the slots that it must empty
-/// because it would otherwise serve a part of their rows.
-pub(super) fn sort_out(copies: Vec<SlotCopy>, new: &Holdings) -> (Vec<SlotCopy>, SlotSet) {
-    let partial = &SlotCopy::slots(&copies, |copy| !copy.is_whole()) & &new.whole();
-    (SlotCopy::without(copies, &(&new.whole() | &new.arriving())), partial)
+/// Decides what becomes of the `copies` of a group that gets the `new` holdings. Returns its leftovers, and the slots that
+/// it must empty first because it would otherwise hand over a part of their rows.
+///
+/// It does not serve slots of which it has a part either. They become leftovers, and it takes them back once they are empty.
+pub(super) fn sort_out(copies: Vec<SlotCopy>, new: &mut Holdings) -> (Vec<SlotCopy>, SlotSet) {
+    let partial = SlotCopy::partial(&copies);
+    new.served = &new.served - &partial;
+    (SlotCopy::without(copies, &(&new.whole() | &new.arriving())), &partial & &new.whole())
 }
 
 impl Holdings {

@@ -155,9 +155,14 @@ pub(super) async fn settle(
     let (leftovers, returned) = (found.leftovers(), &layout.resting_slots_of(group) - &holdings.whole());
     let foreign = &SlotCopy::slots(&leftovers, |_| true) - &holdings.whole();
     let (holdings, deleted) = if !returned.is_empty() {
+        let partial = &SlotCopy::partial(&leftovers) & &returned;
+        if !partial.is_empty() {
+            check_may_delete(group, &holdings)?;
+            disposal::set_aside(node, view, group, &partial).await?;
+        }
         // From now on, no other copy of these slots may count as newer.
         let holdings = Holdings { epoch: layout.epoch(), ..holdings };
-        (holdings.taking_back(&returned, &found, settling.floor), SlotSet::default())
+        (holdings.taking_back(&returned, &found, settling.floor), partial)
     } else if !foreign.is_empty() {
         let deleted = dispose(node, view, (group, &holdings), &foreign).await?;
         (holdings, deleted)
@@ -172,6 +177,14 @@ pub(super) async fn settle(
     survey(node, view, group, edits).await.map(drop)
 }
 
+/// Every deletion also forgets the part of a row that has arrived.
+fn check_may_delete(group: u64, holdings: &Holdings) -> Result<(), String> {
+    match holdings.transit {
+        Transit::Arriving { .. } => Err(format!("group {group} is receiving slots")),
+        _ => Ok(()),
+    }
+}
+
 /// Returns some of the `foreign` slots whose rows `group` may delete now.
 async fn dispose(
     node: &Replica,
@@ -179,10 +192,7 @@ async fn dispose(
     (group, holdings): (u64, &Holdings),
     foreign: &SlotSet,
 ) -> Result<SlotSet, String> {
-    // A deletion also forgets the part of a row that has arrived.
-    if matches!(holdings.transit, Transit::Arriving { .. }) {
-        return Err(format!("group {group} is receiving slots"));
-    }
+    check_may_delete(group, holdings)?;
     for (owner, owned) in view.layout.slots.owners() {
         let slots = &(foreign & &owned) - &view.layout.moving_slots();
         if slots.is_empty() || !view.is_reconciled(owner) {

@@ -269,9 +269,9 @@ fn after_a_recovery_of_the_cluster_each_slot_goes_to_the_latest_group_that_has_i
     assert_eq!((moves.epoch, moves.emptied.to_string()), (6, "12288-16383".to_owned()));
     let left_over = [1, 2, 3].map(|group| {
         let survey = surveys[&group].as_ref().unwrap();
-        let (copies, new) =
+        let (copies, mut new) =
             (SlotCopy::all(&survey.holdings().unwrap(), Vec::new()), reconciled(&agreed, group, survey).0);
-        SlotCopy::slots(&recovered::sort_out(copies, &new).0, |_| true).to_string()
+        SlotCopy::slots(&recovered::sort_out(copies, &mut new).0, |_| true).to_string()
     });
     assert_eq!(left_over, ["0-9", "none", "4096-4199"]);
 }
@@ -303,12 +303,18 @@ fn slots_return_to_the_latest_copy_and_only_if_the_owner_has_none_as_new() {
 }
 
 #[test]
-fn a_group_that_is_given_slots_of_which_only_a_part_has_arrived_empties_them() {
+fn a_group_neither_serves_nor_hands_over_slots_of_which_only_a_part_has_arrived() {
     let transit = Transit::Arriving { slots: (0..=9).into(), content: Content::default(), received: 1 };
     let copies = SlotCopy::all(&Holdings { transit, ..Holdings::default() }, Vec::new());
-    let (leftovers, emptied) =
-        recovered::sort_out(copies, &Holdings { served: (5..=20).into(), ..Holdings::default() });
-    assert_eq!((SlotCopy::slots(&leftovers, |_| true), emptied), ((0..=4).into(), (5..=9).into()));
+    let (served, transit) = ((7..=20).into(), Transit::Leaving((5..=6).into()));
+    let mut new = Holdings { served, transit, ..Holdings::default() };
+    let (leftovers, emptied) = recovered::sort_out(copies, &mut new);
+    let shown =
+        [SlotCopy::partial(&leftovers), emptied, new.served].map(|slots| slots.ranges().collect::<Vec<_>>());
+    assert_eq!(shown, [vec![0..=4, 7..=9], [5..=6].into(), [10..=20].into()]);
+    // Once they have arrived whole, the old record no longer counts.
+    let later = Holdings { served: (0..=9).into(), ..Holdings::default() };
+    assert!(SlotCopy::partial(&SlotCopy::all(&later, leftovers)).is_empty());
 }
 
 #[test]
