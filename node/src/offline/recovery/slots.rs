@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_adapters::{PlanKey, PlanTable, codec};
-use openraft_client::{SLOTS, SlotMap, SlotSet};
+use openraft_adapters::{PlanTable, codec};
+use openraft_client::{SLOTS, SlotSet};
 use openraft_engine::{LogId, LogIdOptionExt};
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
@@ -17,11 +17,8 @@ use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::Replay;
-use crate::plan::slots::copies::{Copies, first_slots};
+use crate::plan::slots::copies::{Copies, first_slots, planned_slots};
 use crate::plan::slots::holdings::{HOLDINGS, Holdings};
-
-/// The row of group 0's table that starts with the slot map. This is a stored format.
-pub(super) const LAYOUT: PlanKey = (0, 0);
 
 /// A replica as a recovery would leave it.
 #[derive(Clone)]
@@ -77,13 +74,6 @@ fn at_end(log: &GroupExamination) -> Replay {
     let next = replay.next;
     log.history.changes(next..u64::MAX).for_each(|change| replay.apply(change));
     replay
-}
-
-/// The epoch of the plan in group 0's `table`, and the slots that it assigns to each group.
-fn planned_slots(table: &PlanTable) -> Option<(u64, BTreeMap<u64, SlotSet>)> {
-    let (_, epoch) = first_slots(table)?;
-    let (map, _) = postcard::take_from_bytes::<SlotMap>(&table.get(LAYOUT)?.value).ok()?;
-    Some((epoch, map.owners()))
 }
 
 /// The plans for those groups of `own` that would lose rows if a snapshot of `sources` continued their logs. That can

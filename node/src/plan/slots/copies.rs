@@ -74,6 +74,13 @@ pub(crate) fn first_slots(table: &PlanTable) -> Option<(std::collections::BTreeM
     Some((openraft_client::SlotMap::even(layout.first_groups()).owners(), layout.epoch()))
 }
 
+/// The plan's epoch and the slots that it assigns to each group, under the same condition.
+#[cfg(feature = "sled")]
+pub(crate) fn planned_slots(table: &PlanTable) -> Option<(u64, std::collections::BTreeMap<u64, SlotSet>)> {
+    let layout = rows::Layout::of(table).filter(|layout| layout.moves.is_some())?;
+    Some((layout.epoch(), layout.slots.owners()))
+}
+
 /// The whole copies of a replica, each with its epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Copies(pub(crate) Vec<(u64, SlotSet)>);

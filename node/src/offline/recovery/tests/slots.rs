@@ -7,7 +7,7 @@ use openraft_client::{SlotMap, SlotSet};
 
 use super::*;
 use crate::offline::examination::history::Replay;
-use crate::offline::recovery::slots::{LAYOUT, plans_that_keep_rows};
+use crate::offline::recovery::slots::plans_that_keep_rows;
 use crate::plan::slots::holdings::{HOLDINGS, Holdings, Transit};
 
 type Slots = RangeInclusive<u16>;
@@ -248,7 +248,7 @@ fn slots_that_a_later_plan_assigns_elsewhere_are_named() {
     let moves = (2_u16, None::<u8>, 1_u64, [0_u8; 6]);
     let layout = (SlotMap::of_owners(2, &owners), 3_u8, None::<u8>, false, moves);
     let (mut own, mut table) = (before(), PlanTable::default());
-    let edits = PlanEdit::encode(&[table.edit(LAYOUT, Some(codec::encode_value(&layout)))]);
+    let edits = PlanEdit::encode(&[table.edit((0, 0), Some(codec::encode_value(&layout)))]);
     table.apply(3, &edits);
     own.groups[0].history.base = Some(Replay::at(Some(id(1, 3)), table));
     assert_eq!(warn_of_stale_rows(std::slice::from_ref(&own)), [false; 2], "it is the only voter");
