@@ -106,8 +106,11 @@ impl Forwarded<'_> {
                 .header(FORWARDED_HEADER, cluster.parse().expect("hexadecimal digits are a valid header"))
                 .header(WITHIN_HEADER, HeaderValue::from(within.as_millis() as u64));
         // The client knows no later id of this group than the route's. Release 0.4.0 would misread those of other groups.
-        let id = self.route.id.and_then(|id| group_id::header(&self.node.host, id));
-        let id = id.or_else(|| self.headers.get(GROUP_ID_HEADER).cloned()).map(|id| (GROUP_ID_HEADER, id));
+        let of_route = || self.route.id.and_then(|id| group_id::header(&self.node.host, id));
+        let id = self
+            .headers
+            .get(GROUP_ID_HEADER)
+            .map(|sent| (GROUP_ID_HEADER, of_route().unwrap_or_else(|| sent.clone())));
         let passed =
             ["content-type", CLUSTER_ID_HEADER].map(|name| Some((name, self.headers.get(name)?.clone())));
         passed
