@@ -77,7 +77,7 @@ async fn a_group_that_nobody_has_is_not_made_empty_and_a_twin_prevents_the_adopt
     cluster.on(4, async |node| node.groups().lead(1).await.map(drop)).await.unwrap().unwrap();
     cluster.heal();
     sleep(5 * SECOND).await;
-    assert!(refusal(adopt(&cluster, 2).await).contains("two groups have the number 1"));
+    assert!(refusal(adopt(&cluster, 2).await).contains("two groups with the number 1"));
     cluster.on(4, async |node| node.groups().destroy(1).await).await.unwrap().unwrap();
     adopt(&cluster, 2).await.unwrap();
     sleep(60 * SECOND).await;

@@ -50,7 +50,7 @@ async fn new_data_is_refused_unless_a_quorum_of_the_voters_that_answer_has_room(
     sleep(5 * SECOND).await;
     let refused = client.write(Write::filling(52, 1, 10)).await.unwrap_err();
     assert!(
-        matches!(&refused, WriteError::Refused { reason } if reason.contains(&format!("disk of node {full}"))),
+        matches!(&refused, WriteError::Refused { reason } if reason.contains(&format!("disk space on node {full}"))),
         "{refused}"
     );
     client.write(Write::filling(53, 1, 0)).await.unwrap();

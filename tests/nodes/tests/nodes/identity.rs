@@ -197,7 +197,11 @@ async fn a_lone_node_with_another_id_is_a_duplicate_of_a_restored_or_recovered_f
         if origin == "restore" {
             restore(&cluster, 1, backup_of(&cluster, 1).await).await;
         } else if origin == "recovery" {
+            // An intact only voter needs no recovery.
+            cluster.join(2).await.unwrap();
+            sleep(5 * SECOND).await;
             cluster.crash(1);
+            wipe(&cluster, 2);
             recover(&cluster, 1).await;
         }
         for id in 2..=nodes {
