@@ -151,7 +151,8 @@ async fn cause(site: &Site, number: u64, fault: Fault, is_aimed: bool) -> Option
         Fault::Pause => {
             let (program, _lasting) = (machine.program()?, site.during(During::Pause));
             program.pause();
-            sleep(long).await;
+            // A move first waits some seconds for the node.
+            sleep(long * (1 + site.below(3) as u32)).await;
             program.resume();
         }
         Fault::Partition => cut_off(site, &[id], long).await,
