@@ -68,7 +68,7 @@ fn a_learner_that_was_killed_while_it_joined_continues_and_votes_only_when_it_is
 fn whoever_may_not_join_is_told_why_and_ends() {
     let (mut cluster, started) = Cluster::start_steady(&[]);
     cluster.join_by(4, 1, &["--name", "other"]);
-    assert_refused(&cluster.serve_to_its_end(4), 1, &["the cluster \"raft-kv\", not \"other\""]);
+    assert_refused(&cluster.serve_to_its_end(4), 1, &["this is cluster \"raft-kv\", not \"other\""]);
     // A second directory with the id of a member. If that member led, the others would redirect the new node
     // to itself.
     let wiped = started.leader % 3 + 1;

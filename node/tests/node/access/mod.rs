@@ -141,7 +141,7 @@ async fn a_probe_without_credentials_learns_whether_the_node_runs_and_is_ready_a
     for (health, ready) in [("/node/v1/health", "/node/v1/ready"), ("/alive", "/able")] {
         assert_eq!(probe(health).await, (200, r#"{"status":"ok"}"#.to_owned()));
         let silent =
-            r#"{"code":"not_ready","message":"the node tells the reason only to callers with credentials"}"#;
+            r#"{"code":"not_ready","message":"the node is not ready; only callers with credentials can see why"}"#;
         assert_eq!(probe(ready).await, (503, silent.to_owned()));
     }
     for path in ["/about", "/node/v1/status", "/node/v1/health/../status", "/alive/"] {
@@ -178,7 +178,7 @@ async fn a_follower_passes_on_only_what_its_caller_may_do() {
         let refused = client.ask(address, &format!("DELETE /node/v1/members/{id}")).await;
         assert_eq!(refused.status, 403);
         assert!(
-            text(&refused).contains("needs the role operator, and the certificate client.shop at"),
+            text(&refused).contains("needs the role operator, but the certificate client.shop at"),
             "{refused:?}"
         );
         let passed_on = operator.ask(address, "DELETE /node/v1/members/9").await;

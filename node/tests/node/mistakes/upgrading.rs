@@ -253,7 +253,7 @@ async fn an_entry_that_a_followers_program_does_not_know_is_refused_by_it_and_ta
         &words,
         "the proposal in entry … cannot be decoded as …: it was written by a program with a different proposal type. Nothing is lost",
     );
-    assert!(words.contains(&format!("node 2 at {} refuses", list[1].1)), "{words}");
+    assert!(words.contains(&format!("node 2 at {} refused", list[1].1)), "{words}");
     end([follower]).await;
     let follower: Node<Rich> = node(dir.path(), 2).cluster(list).start().await.unwrap();
     // The write with the unknown outcome takes effect as soon as a quorum has it.
