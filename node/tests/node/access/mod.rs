@@ -140,8 +140,7 @@ async fn a_probe_without_credentials_learns_whether_the_node_runs_and_is_ready_a
     let first = start(1).await;
     for (health, ready) in [("/node/v1/health", "/node/v1/ready"), ("/alive", "/able")] {
         assert_eq!(probe(health).await, (200, r#"{"status":"ok"}"#.to_owned()));
-        let silent =
-            r#"{"code":"not_ready","message":"the node is not ready; only callers with credentials can see why"}"#;
+        let silent = r#"{"code":"not_ready","message":"the node is not ready; only callers with credentials can see why"}"#;
         assert_eq!(probe(ready).await, (503, silent.to_owned()));
     }
     for path in ["/about", "/node/v1/status", "/node/v1/health/../status", "/alive/"] {
