@@ -194,7 +194,7 @@ fn the_judge_notices_a_history_that_is_altered() {
     }
     let history = simulate(simulated(2));
     let alterations: [(&str, Alter); 12] = [
-        ("has no events", |it| drop(it.events.drain(..1))),
+        ("has no events", |it| it.events.retain(|event| event["kv"]["mod_revision"] != 2)),
         ("was not written", |it| find(it, "kv/put").request["value"] = "other".into()),
         ("was refused", |it| find(it, "kv/put").answer = Err(raft_meta::api::Error::NO_LEADER)),
         ("is answered with", |it| find(it, "kv/range").answer.as_mut().unwrap()["count"] = 99.into()),
