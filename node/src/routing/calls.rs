@@ -26,7 +26,6 @@ pub(crate) struct Encoded {
 }
 
 /// An answer, with the group that gave it.
-#[cfg_attr(not(feature = "routes"), expect(dead_code))]
 pub(crate) struct Answered<T> {
     pub(crate) group: u64,
     pub(crate) id: ClusterId,
