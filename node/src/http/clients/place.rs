@@ -60,7 +60,7 @@ impl Named {
                 let message = format!("slot {slot} belongs to group {planned}, not to group {named}");
                 Err(AdminError::new(AdminErrorCode::Moved, message))
             }
-            // Groups serve without the group 0.
+            // A group can serve while group 0 is unavailable.
             (Some(group), _) | (None, Ok(group)) => Ok(group),
             (None, Err(error)) => Err(AdminError::new(error.code.into(), error.message)),
         }

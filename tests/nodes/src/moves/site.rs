@@ -208,7 +208,7 @@ impl Site {
         }
     }
 
-    /// Starts the members that do not run, as systemd would. Returns only if one stops by itself, or deletes rows too early.
+    /// Starts the members that do not run, as systemd would. Returns only if one stops unprompted, or deletes rows too early.
     pub(super) async fn supervise(&self) -> Checked {
         loop {
             self.census.check()?;
