@@ -6,12 +6,13 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::tables::Store;
 use openraft_node::{
     Combination, Comparison, Consistency, GroupPlan, Node, RecoveryError, SlotSet, StateOpener, Survivor,
-    TestCluster,
+    TestCluster, slot_of,
 };
 use openraft_node_simulation::{Registers, Set};
 
 use crate::SECOND;
 use crate::plans::{groups_on, until};
+use crate::slots::saved_rows::saved_keys;
 
 type Cluster = TestCluster<Store<Registers>>;
 
@@ -183,4 +184,20 @@ async fn a_combination_names_the_rows_that_it_cannot_use_and_leaves_them_readabl
     let recover = async { open(&[BEFORE], true).await.remove(0).found_new_cluster(None).await };
     scene.tool(recover).await.unwrap().unwrap();
     scene.check_serves_all(scene.before, BEFORE).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_combination_saves_the_rows_of_an_older_source_and_those_that_a_kept_log_deletes() {
+    let scene = Scene::new(true).await;
+    let keys = (0..KEYS).map(|key| key.to_string());
+    let moved = Some(keys.filter(|key| scene.moved.contains(slot_of(key.as_bytes()))).collect());
+    scene.tool(combine()).await.unwrap().unwrap();
+    assert_eq!(scene.tool(async { saved_keys(AFTER, 1) }).await, moved);
+
+    let disk = scene.cluster.machine(scene.after).disk().clone();
+    disk.put(Cluster::DIRECTORY.as_ref(), &disk.copy(AFTER.as_ref()).unwrap());
+    scene.cluster.restart(scene.after).await.unwrap();
+    sleep(30 * SECOND).await;
+    scene.cluster.crash(scene.after);
+    assert_eq!(scene.tool(async { saved_keys(Cluster::DIRECTORY, 2) }).await, moved);
 }

@@ -10,7 +10,7 @@ use crate::full_disks::use_up_spare_room;
 use crate::lost_groups::remove;
 
 /// The slots that group 2 of two gives to group 1.
-fn upper_half() -> SlotSet {
+pub(super) fn upper_half() -> SlotSet {
     SlotSet::from(SLOTS / 2..=SLOTS - 1)
 }
 
@@ -33,7 +33,7 @@ pub(super) async fn place(cluster: &Cluster, group: u64, nodes: [u64; 3]) {
     }
 }
 
-async fn preview(cluster: &Cluster, order: GroupRecovery) -> Vec<LostGroup> {
+pub(super) async fn preview(cluster: &Cluster, order: GroupRecovery) -> Vec<LostGroup> {
     cluster.on(1, async move |node| node.raft_node().recover_groups(order).await).await.unwrap().unwrap()
 }
 
@@ -45,7 +45,7 @@ pub(super) async fn recover(cluster: &Cluster, groups: &[u64]) {
 }
 
 /// Nodes 4 and 5 fail, node 3 starts, and the two are removed.
-async fn lose_4_and_5(cluster: &Cluster) {
+pub(super) async fn lose_4_and_5(cluster: &Cluster) {
     [4, 5].into_iter().for_each(|id| cluster.crash(id));
     cluster.restart(3).await.unwrap();
     sleep(5 * SECOND).await;
@@ -54,13 +54,13 @@ async fn lose_4_and_5(cluster: &Cluster) {
     }
 }
 
-fn set_aside(cluster: &Cluster, id: u64, name: &str) -> Vec<PathBuf> {
+pub(super) fn set_aside(cluster: &Cluster, id: u64, name: &str) -> Vec<PathBuf> {
     let files =
         cluster.machine(id).disk().files(Path::new(Cluster::DIRECTORY)).into_iter().map(|(path, _)| path);
     files.filter(|path| path.to_string_lossy().contains(&format!("set-aside-{name}"))).collect()
 }
 
-async fn until_served(cluster: &Cluster, key: &str) {
+pub(super) async fn until_served(cluster: &Cluster, key: &str) {
     let client = cluster.client_of([1]);
     eventually(async || client.read(Some(key.to_owned()), Consistency::Linearizable).await, Result::is_ok)
         .await
@@ -127,7 +127,7 @@ async fn a_survivor_that_has_missed_a_merge_in_both_groups_loses_no_row() {
 }
 
 /// Group 2 was merged into group 1 while its voter on node 3 was down. Group 1 has no replica there.
-async fn merged_behind_the_back_of_node_3(plan: GroupPlan) -> Cluster {
+pub(super) async fn merged_behind_the_back_of_node_3(plan: GroupPlan) -> Cluster {
     let cluster = start(5, plan).await;
     place(&cluster, 1, [4, 2, 5]).await;
     place(&cluster, 2, [4, 3, 5]).await;
@@ -141,7 +141,7 @@ async fn merged_behind_the_back_of_node_3(plan: GroupPlan) -> Cluster {
 
 /// Afterwards nothing is left of group 1, and node 3 has the only rows of the upper half. Also returns the version of a later
 /// write to one of them.
-async fn only_the_source_survives() -> (Cluster, String, u64) {
+pub(super) async fn only_the_source_survives() -> (Cluster, String, u64) {
     let (cluster, key) =
         (merged_behind_the_back_of_node_3(GroupPlan::new(2, 3)).await, key_in(&upper_half()));
     let lost = cluster.client().write(Set::of(&key, 2)).await.unwrap().version;

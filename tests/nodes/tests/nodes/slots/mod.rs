@@ -1,7 +1,9 @@
 //! Applications with keys, and slots that move between groups.
 
 mod last_copies;
+mod returns;
 mod routing;
+pub(crate) mod saved_rows;
 
 use std::fmt::Debug;
 use std::sync::Arc;
