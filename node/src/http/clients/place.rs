@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use openraft_client::api::Effect;
+use openraft_client::api::{Code, Effect};
 use openraft_client::shared::attempts::Sent;
 use openraft_client::{SLOTS, slot_of};
 
@@ -134,7 +134,7 @@ impl Located<'_> {
         group_id::check_not_replaced(&node.host, headers, group, || route.id)?;
         let forwarded = Forwarded { node, route: &route, uri, headers, body: whole(node, body).await?, sent };
         match (forwarded.send(planning.failures(), self.limit_ms).await, local) {
-            (Err(error), Some(local)) if is_usable && effect_of(&error) == Effect::NotTaken => {
+            (Err(error), Some(local)) if is_usable && Code::from(error.code).effect() == Effect::NotTaken => {
                 Ok(Place::Here(local, forwarded.body.into()))
             }
             (answer, _) => answer.map(Place::Elsewhere),
@@ -150,19 +150,11 @@ fn takes_part(replica: &Replica) -> bool {
         && !replica.raft.refuses_clients()
 }
 
-fn effect_of(error: &AdminError) -> Effect {
-    match error.code {
-        AdminErrorCode::NotProposed | AdminErrorCode::NotReady | AdminErrorCode::Stopped => Effect::NotTaken,
-        AdminErrorCode::OutcomeUnknown => Effect::Unknown,
-        _ => Effect::Refused,
-    }
-}
-
 /// Lets later requests try other replicas first, if `error` is a failure of the `local` one.
 pub(super) fn note_failure(local: &Replica, error: &AdminError) {
     if let Some((planning, group)) = Planning::on(&local.host).zip(local.group()) {
         let me = local.raft.replica().node_id;
-        planning.failures().note(me, (me, group), effect_of(error), local.host.env.now());
+        planning.failures().note(me, (me, group), Code::from(error.code).effect(), local.host.env.now());
     }
 }
 
