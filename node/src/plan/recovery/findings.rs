@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_engine::{ClusterId, LogId};
+use openraft_engine::{ClusterId, ClusterVersion, LogId};
 
 use super::moved;
 use super::order::{LostGroup, LostState};
@@ -70,6 +70,18 @@ impl Findings<'_> {
         } else {
             self.what_is_left(group, &mut row, found)
         };
+        let (state, detail) = match state {
+            LostState::Recoverable | LostState::NothingLeft if self.needs_upgrade() => {
+                let detail = format!(
+                    "the groups have been resized, and below cluster version {} a recovery can lose rows that \
+                     survivors still have. Upgrade all remaining nodes, run `raftctl raise-version`, and rerun \
+                     this command. If a node's log may be corrupt, take a `backup --stale` before you stop it",
+                    ClusterVersion::SAFE_RECOVERY
+                );
+                (LostState::Refused, detail)
+            }
+            _ => (state, detail),
+        };
         let survivors = self.survivors(&row, found);
         let is_pending = state == LostState::Refused && replicas(found).any(|(_, held)| is_busy(held));
         let named = best(&survivors).map(|(_, last)| last);
@@ -88,6 +100,11 @@ impl Findings<'_> {
             LostGroup { group, state, detail, survivors, is_pending, slots, missing_slots, leftover_slots },
             self.ordered(row, state, may_be_empty, named).filter(|row| *row != stored),
         )
+    }
+
+    /// Release 0.4.0 can neither return slots nor set their rows aside.
+    fn needs_upgrade(&self) -> bool {
+        self.view.layout.epoch() > 0 && self.view.members.membership.version() < ClusterVersion::SAFE_RECOVERY
     }
 
     /// Names the replica from which the group can go on. If the claims of `row` do not have it, they are changed.

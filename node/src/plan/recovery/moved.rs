@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 
 use openraft_client::SlotSet;
-use openraft_engine::ClusterVersion;
 
 use super::order::LostGroup;
 use crate::plan::view::View;
@@ -22,7 +21,6 @@ pub(super) fn compare(view: &View, group: u64, held: &SlotSet) -> (SlotSet, Slot
 /// Adds sentences to the details of `groups`, which take the other side of each move into account.
 pub(super) fn explain(view: &View, mut groups: Vec<&mut LostGroup>) {
     groups.retain(|lost| !lost.missing_slots.is_empty() || !lost.leftover_slots.is_empty());
-    let can_return = view.members.membership.version() >= ClusterVersion::SAFE_RECOVERY;
     let leftovers: Vec<_> = groups.iter().map(|lost| (lost.group, lost.leftover_slots.clone())).collect();
     for LostGroup { group, detail, missing_slots, leftover_slots, .. } in groups {
         let leaving = &*missing_slots & &view.layout.moving_slots();
@@ -39,15 +37,10 @@ pub(super) fn explain(view: &View, mut groups: Vec<&mut LostGroup>) {
                 continue;
             }
             empty = &empty - &found;
-            let fate = match can_return {
-                true => "recover both groups in one command, and the slots return to it",
-                false => {
-                    "run `raftctl raise-version` first, or the slots start empty and those rows are set aside"
-                }
-            };
             let _ = write!(
                 detail,
-                ". It lacks slots {found}, but group {other} still has their older rows: {fate}"
+                ". It lacks slots {found}, but group {other} still has their older rows: recover both groups in \
+                 one command, and the slots return to it"
             );
         }
         if !empty.is_empty() {
