@@ -91,10 +91,7 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
     let (requested, mut left): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| goes_on(group.state));
     left.retain(|group| lost.contains(&group.group));
     let at_risk: Vec<_> = requested.iter().filter(|group| !group.slots.is_empty()).cloned().collect();
-    // Slots that a group lacks return only to a group that is recovered by then. So those that have their rows go first.
-    let missing = requested.iter().fold(SlotSet::default(), |all, group| &all | &group.missing_slots);
-    let (donors, others): (Vec<_>, Vec<_>) =
-        requested.into_iter().partition(|group| !(&group.leftover_slots & &missing).is_empty());
+    let (donors, others) = donors_first(requested);
     let mut under_way = request_all(&cluster, donors, empty).await?;
     if !others.is_empty() {
         // If they stall, the others must not wait. The next call reports that.
@@ -119,6 +116,14 @@ pub(crate) async fn recover_groups(options: RecoverGroupsOptions) -> Result<(), 
             describe(first).trim_end()
         ))),
     }
+}
+
+/// Splits off the groups that have rows of another one's slots. Slots return only to a group that is recovered by then, and
+/// even an owner that has them may have older rows.
+fn donors_first(groups: Vec<LostGroup>) -> (Vec<LostGroup>, Vec<LostGroup>) {
+    let wanted: SlotSet =
+        groups.iter().flat_map(|it| it.slots.ranges().chain(it.missing_slots.ranges())).collect();
+    groups.into_iter().partition(|group| !(&group.leftover_slots & &wanted).is_empty())
 }
 
 async fn request_all(
@@ -242,4 +247,22 @@ fn describe(LostGroup { group, state, detail, slots, .. }: &LostGroup) -> String
     let refused = if *state == LostState::Refused { " is refused" } else { "" };
     let at_risk = if slots.is_empty() { String::new() } else { format!("; slots {slots} may lose writes") };
     format!("group {group}{refused}: {detail}{at_risk}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_with_rows_of_another_lost_group_is_recovered_first() {
+        let lost = |(group, leftover): (u16, u16)| {
+            let fields =
+                serde_json::json!({ "group": group, "state": "recoverable", "detail": "", "survivors": {} });
+            let mut lost: LostGroup = serde_json::from_value(fields).unwrap();
+            (lost.slots, lost.leftover_slots) = ((group..=group).into(), (leftover..=leftover).into());
+            lost
+        };
+        let (donors, others) = donors_first([(1, 9), (2, 1), (3, 9)].map(lost).into());
+        assert_eq!([donors, others].map(|groups| numbers(&groups, |_| true)), [vec![2], vec![1, 3]]);
+    }
 }

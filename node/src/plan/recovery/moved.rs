@@ -23,14 +23,7 @@ pub(super) fn explain(view: &View, mut groups: Vec<&mut LostGroup>) {
     groups.retain(|lost| !lost.missing_slots.is_empty() || !lost.leftover_slots.is_empty());
     let leftovers: Vec<_> = groups.iter().map(|lost| (lost.group, lost.leftover_slots.clone())).collect();
     for LostGroup { group, detail, missing_slots, leftover_slots, .. } in groups {
-        let leaving = &*missing_slots & &view.layout.moving_slots();
-        if !leaving.is_empty() {
-            let _ = write!(
-                detail,
-                ". It lacks slots {leaving}, which are moving. They lose all their rows, unless their target has them"
-            );
-        }
-        let mut empty = &*missing_slots - &leaving;
+        let mut empty = missing_slots.clone();
         for (other, slots) in &leftovers {
             let found = slots & &empty;
             if found.is_empty() {
@@ -43,6 +36,14 @@ pub(super) fn explain(view: &View, mut groups: Vec<&mut LostGroup>) {
                  one command, and the slots return to it"
             );
         }
+        let leaving = &empty & &view.layout.moving_slots();
+        if !leaving.is_empty() {
+            let _ = write!(
+                detail,
+                ". It lacks slots {leaving}, which are moving. They lose all their rows, unless their target has them"
+            );
+        }
+        let empty = &empty - &leaving;
         if !empty.is_empty() {
             let _ = write!(
                 detail,

@@ -6,10 +6,11 @@
 //! - On the leader of group 0, `resizing` adds and removes groups, and `mover` carries slots by `steps`. `redundancy`
 //!   counts the target's voters, and `disposal` saves rows that may be the only copy.
 //! - Also there, `reconciling` tells each group its slots, at first and after a recovery, as `recovered` decides. `settling`
-//!   deals with the `copies` of slots that a recovery has lost or brought back.
+//!   deals with the `copies` of slots that a recovery has lost or brought back, and `cancelling` with the active move.
 //! - `orders`: the calls for operators. `hold`: no slot moves during a backup.
 
 pub(crate) mod calls;
+mod cancelling;
 pub(crate) mod copies;
 mod disposal;
 pub(crate) mod hold;

@@ -15,10 +15,10 @@ use super::moves::SlotMove;
 use super::redundancy::{self, Before};
 use super::steps::{self, Shipment, Step};
 use crate::host::replica::Replica;
-use crate::plan::GroupPlan;
 use crate::plan::hindrances::spare_bytes_of;
 use crate::plan::rows::{GROUP, HOLD, Layout, SETTLING};
 use crate::plan::view::{View, submit};
+use crate::plan::{GroupPlan, Planning};
 use crate::safeguards::room::Capacity;
 
 /// A move has about so many pieces, and a slot may be so many times as large as a move.
@@ -171,6 +171,9 @@ impl<'a> Mover<'a> {
             return source.and(target).map(drop);
         };
         tracing::debug!(slots = %moving.slots(), from, to, ?step, "slots move");
+        if matches!(step, Step::Copy | Step::BeginEmpty) {
+            self.check_not_cancelled(view, from).await?;
+        }
         let layout = match step {
             Step::Freeze => {
                 let source = source?;
@@ -210,6 +213,15 @@ impl<'a> Mover<'a> {
             Step::Finish => view.layout.with_moves(|moves| (moves.current, moves.obstacle) = (None, None)),
         };
         submit(node, vec![edit_for(view, &moving, &layout)]).await.map_err(|error| error.to_string())
+    }
+
+    /// A cancellation invalidates the surveys of the target that precede it. This rejects the later ones, because the
+    /// source has a new id by then.
+    async fn check_not_cancelled(&self, view: &View, from: u64) -> Result<(), String> {
+        let planning = Planning::on(&self.node.host).ok_or("this node has no group plan")?;
+        let now = planning.confirmed_view(self.node).await?.ok_or("there is no plan")?;
+        let state = |view: &View| (view.layout.epoch(), view.group(from).and_then(|row| row.id()));
+        (state(&now) == state(view)).then_some(()).ok_or_else(|| "the plan has changed".to_owned())
     }
 
     /// Deletes the source's rows, once the target has them as safely.

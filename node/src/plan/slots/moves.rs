@@ -137,6 +137,11 @@ impl Layout {
         self.slots.owners().remove(&group).unwrap_or_default()
     }
 
+    /// The active move, if `group` is its source or target.
+    pub(super) fn move_of(&self, group: u64) -> Option<SlotMove> {
+        self.moves.as_ref()?.current.filter(|moving| moving.from == group || moving.to == group)
+    }
+
     /// The slots of the move under way.
     pub(in crate::plan) fn moving_slots(&self) -> SlotSet {
         self.moves.as_ref().and_then(|moves| moves.current).map(|it| it.slots()).unwrap_or_default()

@@ -76,11 +76,12 @@ async fn round(
         let edits = agree(node, &view, cluster, !planning.tables.cuts(0).is_empty()).await?;
         return submit(node, edits).await.map(|()| false).map_err(|error| error.to_string());
     }
+    let donors = settling::donors(node, &view).boxed().shared();
     let (now, mut each) = (node.host.env.now(), Vec::new());
     for (group, row) in view.groups().filter(|(_, row)| row.is_complete()) {
         if !view.is_reconciled(group) {
             let waited = now.since(*waiting_since.entry(row.id()).or_insert(now));
-            each.push(reconcile(node, &view, group, waited).boxed());
+            each.push(reconcile(node, &view, group, waited, donors.clone()).boxed());
         } else if let Some(state) = view.settling(group) {
             each.push(settling::settle(node, &view, group, state).boxed());
         }
@@ -90,11 +91,17 @@ async fn round(
 }
 
 /// The group answers only under the id that `view` has. So `view` is not older than its recovery.
-async fn reconcile(node: &Replica, view: &View, group: u64, waited: Duration) -> Result<(), String> {
+async fn reconcile(
+    node: &Replica,
+    view: &View,
+    group: u64,
+    waited: Duration,
+    donors: settling::LazyDonors<'_>,
+) -> Result<(), String> {
     let mut found = inspect_any_release(node, view, group).await?;
     if found.reconciled().is_none() && found.may_check_keys {
         if !view.is_decided(group, &found) {
-            return settling::decide(node, view, (group, &found), waited).await;
+            return settling::decide(node, view, (group, &found), waited, donors).await;
         }
         let floor = view.settling(group).unwrap_or_default().floor;
         let mut holdings = recovered::reconciled(&view.layout, group, &found, floor);

@@ -109,21 +109,19 @@ pub(super) fn agreed(layout: &Layout, surveys: &BTreeMap<u64, Option<Survey>>) -
     agreed
 }
 
-/// The next slots of `group` that return to one of the `donors`, because that has their rows and `group` lacks them or has
-/// older ones. The latest copy goes first.
-pub(super) fn next_return(
-    layout: &Layout,
-    group: u64,
+/// The next of the `planned` slots that return to one of the `donors`, because it has their rows and the owner's `own`
+/// copies lack them or are older. The latest copy goes first.
+pub(super) fn next_return<'a>(
+    planned: &SlotSet,
     own: &[SlotCopy],
-    donors: &BTreeMap<u64, Vec<SlotCopy>>,
+    donors: impl Iterator<Item = (&'a u64, &'a Vec<SlotCopy>)>,
 ) -> Option<(u64, SlotSet)> {
-    let planned = layout.resting_slots_of(group);
     let gain = |donor: u64, copy: &SlotCopy| {
         let as_new = SlotCopy::slots(own, |own| own.is_whole() && own.rank() >= copy.rank());
-        let slots = &(&copy.slots & &planned) - &as_new;
+        let slots = &(&copy.slots & planned) - &as_new;
         (copy.is_whole() && !slots.is_empty()).then(|| (copy.rank(), donor, slots))
     };
-    let gains = donors.iter().flat_map(|(donor, copies)| copies.iter().filter_map(|copy| gain(*donor, copy)));
+    let gains = donors.flat_map(|(donor, copies)| copies.iter().filter_map(|copy| gain(*donor, copy)));
     gains.max_by_key(|(rank, ..)| *rank).map(|(_, donor, slots)| (donor, slots))
 }
 

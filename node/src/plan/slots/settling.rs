@@ -5,9 +5,11 @@
 //!
 //! It may also have rows of slots that it had given away. It keeps them as leftovers until their owner serves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::PlanEdit;
 use openraft_client::SlotSet;
@@ -19,14 +21,16 @@ use super::copies::{SlotCopy, Stage};
 use super::holdings::{Holdings, RowChange, Transit};
 use super::messages::Survey;
 use super::redundancy::{self, Before};
-use super::{AT_ONCE, disposal, recovered};
+use super::{AT_ONCE, cancelling, disposal, recovered};
 use crate::base::sets::named;
 use crate::host::replica::Replica;
 use crate::plan::rows::{self, GROUP, GroupRow, LAYOUT, RECONCILED, SETTLING};
 use crate::plan::view::{View, submit};
 
-/// How long a group that lacks slots lets other lost groups finish their recovery, in case they have the rows.
+/// How long a group that may have missed a move lets other lost groups finish their recovery, in case they have newer rows.
 const GRACE: Duration = Duration::from_secs(10);
+/// After this time the active move is no longer cancelled, whatever has prevented that. Unused rows then go into a file.
+const CANCELLED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The plan's row for a group whose slots are being settled. No move from or to that group begins. This is a stored format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,19 +90,32 @@ pub(super) async fn decide(
     view: &View,
     (group, found): (u64, &Survey),
     waited: Duration,
+    donors: LazyDonors<'_>,
 ) -> Result<(), String> {
     let (cluster, id) =
         (node.cluster_id().ok_or("the node has stopped")?, view.group(group).and_then(|row| row.id()));
     // After a recovery of the whole cluster, `agreed` has compared all groups. An earlier release would ignore the decision.
     if id != Some(cluster) && view.members.membership.version() >= ClusterVersion::SAFE_RECOVERY {
-        let (own, (donors, mut awaited)) = (view.copies_of(group, found), donors(node, view, group).await);
-        awaited.extend(view.groups().filter(|(_, row)| view.is_lost(row, cluster)).map(|(other, _)| other));
-        let missing = &view.layout.resting_slots_of(group) - &SlotCopy::slots(&own, SlotCopy::is_whole);
-        if !missing.is_empty() && !awaited.is_empty() && waited < GRACE {
-            let awaited = named("group", &awaited.into_iter().collect());
-            return Err(format!("group {group} lacks slots {missing}, and {awaited} may have their rows"));
+        let (layout, own, donors) = (&view.layout, view.copies_of(group, found), donors.await);
+        let lost = view.groups().filter(|(_, row)| view.is_lost(row, cluster)).map(|(other, _)| other);
+        let awaited: BTreeSet<u64> = lost.chain(donors.silent.iter().copied()).collect();
+        // Slots from an earlier epoch may have left and come back since.
+        let current = SlotCopy::slots(&own, |copy| copy.is_whole() && copy.epoch >= layout.epoch());
+        let moving = layout.move_of(group);
+        let doubtful =
+            &(&layout.slots_of(group) | &moving.map(|it| it.slots()).unwrap_or_default()) - &current;
+        if !doubtful.is_empty() && !awaited.is_empty() && waited < GRACE {
+            let awaited = named("group", &awaited);
+            return Err(format!("{awaited} may have newer rows of slots {doubtful} than group {group}"));
         }
-        if let Some((donor, slots)) = recovered::next_return(&view.layout, group, &own, &donors) {
+        let copies = donors.copies.iter().filter(|(other, _)| **other != group);
+        if let Some(moving) = moving.filter(|_| waited < CANCELLED_WITHIN)
+            && cancelling::would_save_rows(layout, &moving, (group, &own), copies.clone())
+            && let Some(edit) = cancelling::prepare(node, view, &moving, group).await?
+        {
+            return write(node, edit).await;
+        }
+        if let Some((donor, slots)) = recovered::next_return(&layout.resting_slots_of(group), &own, copies) {
             let floor = found.gaps.last().map_or(0, |gap| gap.resumed).max(found.cut);
             return write(node, return_slots(view, (group, donor), &slots, floor)).await;
         }
@@ -107,24 +124,30 @@ pub(super) async fn decide(
     write(node, view.set_settling(group, &settling)).await
 }
 
-/// What the other groups have that may have rows of foreign slots, and those of them that do not answer.
-async fn donors(node: &Replica, view: &View, group: u64) -> (BTreeMap<u64, Vec<SlotCopy>>, Vec<u64>) {
-    let may_have_some = |(other, row): &(u64, GroupRow)| {
-        *other != group
-            && row.is_complete()
-            && (!view.is_reconciled(*other) || view.settling(*other).is_some())
+/// The groups that may have rows of other groups' slots.
+#[derive(Default)]
+pub(super) struct Donors {
+    copies: BTreeMap<u64, Vec<SlotCopy>>,
+    silent: Vec<u64>,
+}
+
+/// Asks each group once, when the first decision of a round needs the answers.
+pub(super) type LazyDonors<'a> = Shared<BoxFuture<'a, Arc<Donors>>>;
+
+pub(super) async fn donors(node: &Replica, view: &View) -> Arc<Donors> {
+    let may_have_some = |(group, row): &(u64, GroupRow)| {
+        row.is_complete() && (!view.is_reconciled(*group) || view.settling(*group).is_some())
     };
-    let ask = |(other, _)| inspect(node, view, other).map(move |found| (other, found)).boxed();
+    let ask = |(group, _)| inspect(node, view, group).map(move |found| (group, found)).boxed();
     let each: Vec<_> = view.groups().filter(may_have_some).map(ask).collect();
-    let (mut answers, mut donors, mut silent) =
-        (stream::iter(each).buffered(AT_ONCE), BTreeMap::new(), Vec::new());
-    while let Some((other, found)) = answers.next().await {
+    let (mut answers, mut donors) = (stream::iter(each).buffered(AT_ONCE), Donors::default());
+    while let Some((group, found)) = answers.next().await {
         match found {
-            Ok(found) => _ = donors.insert(other, view.copies_of(other, &found)),
-            Err(_) => silent.push(other),
+            Ok(found) => _ = donors.copies.insert(group, view.copies_of(group, &found)),
+            Err(_) => donors.silent.push(group),
         }
     }
-    (donors, silent)
+    Arc::new(donors)
 }
 
 /// The next edit that gives `slots` of `group` to `donor`. The donor's row comes first, so that every later driver sees to

@@ -11,8 +11,8 @@ use super::holdings::{Clock, Content, HOLDINGS, Holdings, RowChange, Transit};
 use super::losses::{Gap, Losses};
 use super::messages::Survey;
 use super::moves::{Goal, SlotMove};
-use super::recovered;
 use super::steps::{self, Shipment, Step};
+use super::{cancelling, recovered};
 use crate::plan::rows::Layout;
 
 fn layout(groups: u16) -> Layout {
@@ -184,6 +184,20 @@ impl Cluster {
         }
     }
 
+    /// Whether no copy in `earlier` would displace the slots that another group serves now.
+    fn outranks(&self, earlier: &Self) -> bool {
+        let copies = earlier.groups.iter().filter_map(|(number, group)| {
+            Some((number, SlotCopy::all(&group.survey().holdings()?, Vec::new())))
+        });
+        let copies: Vec<_> = copies.collect();
+        self.groups.iter().all(|(number, group)| {
+            let own = group.survey().reconciled().unwrap_or_default();
+            let others =
+                copies.iter().filter(|(other, _)| *other != number).map(|(other, its)| (*other, its));
+            recovered::next_return(&own.served, &SlotCopy::all(&own, Vec::new()), others).is_none()
+        })
+    }
+
     fn served(&self) -> BTreeMap<u64, SlotSet> {
         let served = |group: &Group| group.survey().reconciled().map(|it| it.served).unwrap_or_default();
         self.groups.iter().map(|(number, group)| (*number, served(group))).collect()
@@ -228,6 +242,7 @@ fn no_slot_has_two_owners_whatever_late_drivers_and_recoveries_do() {
                 all.len(),
                 "seed {seed}, round {round}"
             );
+            assert!(now.outranks(&now) && now.outranks(&past[round / 2]), "seed {seed}, round {round}");
             past.push(now.clone());
         }
         assert_eq!(now.served(), now.layout.slots.owners(), "seed {seed}");
@@ -295,9 +310,34 @@ fn slots_return_to_the_latest_copy_and_only_if_the_owner_has_none_as_new() {
     ] {
         let expected = expected.map(|(donor, slots)| (donor, SlotSet::from(slots)));
         assert_eq!(
-            recovered::next_return(&plan, 1, std::slice::from_ref(&own), &donors),
+            recovered::next_return(&plan.resting_slots_of(1), std::slice::from_ref(&own), donors.iter()),
             expected,
             "{own:?}"
+        );
+    }
+}
+
+#[test]
+fn a_move_is_cancelled_only_for_rows_that_it_would_pass_over() {
+    use Stage::{Arriving, Frozen, Served};
+    let moving = SlotMove { first: 0, last: 4, from: 1, to: 2 };
+    let begun = layout(3).with_moves(|moves| (moves.epoch, moves.current) = (9, Some(moving)));
+    let recorded = begun.with_owner(&moving);
+    let copy = |(epoch, stage)| vec![SlotCopy { slots: (2..=7).into(), epoch, stage }];
+    for (case, plan, group, own, donor, expected) in [
+        ("an older source", &begun, 1, (3, Served), (5, Served), true),
+        ("a frozen source", &begun, 1, (9, Frozen), (5, Served), false),
+        ("a target whose source cannot have deleted", &begun, 2, (9, Arriving), (5, Served), false),
+        ("a target without the last piece", &recorded, 2, (9, Arriving), (5, Served), true),
+        ("a target with the last piece", &recorded, 2, (9, Served), (9, Frozen), false),
+        ("a target with the only old copy", &recorded, 2, (3, Served), (5, Arriving), true),
+        ("no whole copy", &recorded, 2, (9, Arriving), (5, Arriving), false),
+    ] {
+        let donors = BTreeMap::from([(3, copy(donor))]);
+        assert_eq!(
+            cancelling::would_save_rows(plan, &moving, (group, &copy(own)), donors.iter()),
+            expected,
+            "{case}"
         );
     }
 }
