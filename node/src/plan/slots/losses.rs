@@ -45,6 +45,11 @@ impl Losses {
         self
     }
 
+    /// The slots of each loss, with the version at which they resumed.
+    pub(super) fn resumptions(&self) -> impl Iterator<Item = (&SlotSet, u64)> {
+        self.0.iter().map(|loss| (&loss.slots, loss.gap.resumed))
+    }
+
     /// What they say of `slots`.
     pub(super) fn of(&self, slots: &SlotSet) -> Self {
         Self::default().with(self, slots)

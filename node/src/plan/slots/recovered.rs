@@ -69,14 +69,18 @@ pub(super) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u6
 pub(super) fn agreed(layout: &Layout, surveys: &BTreeMap<u64, Option<Survey>>) -> Layout {
     let (planned, mut epoch, mut claims) = (layout.slots.owners(), layout.epoch(), Vec::new());
     // The later epoch wins, within one epoch the target, and last a group that serves over one with leftovers.
-    let serving = |epoch| ((epoch, Stage::Served), true);
+    let serving = |epoch| ((epoch, Stage::Served), Some(0));
     for (group, survey) in surveys {
         match survey.as_ref().map(Survey::holdings) {
             Some(Some(holdings)) => {
                 let copies = SlotCopy::all(&holdings, survey.iter().flat_map(Survey::leftovers).collect());
                 let whole = copies.into_iter().filter(SlotCopy::is_whole);
-                claims.extend(whole.map(|copy| ((copy.rank(), false), *group, copy.slots)));
+                claims.extend(whole.map(|copy| ((copy.rank(), None), *group, copy.slots)));
                 epoch = epoch.max(holdings.epoch);
+                // Two groups serve a slot in one epoch only across a recovery, which the later one has recorded.
+                claims.extend(holdings.losses.resumptions().map(|(slots, resumed)| {
+                    (((holdings.epoch, Stage::Served), Some(resumed)), *group, slots & &holdings.served)
+                }));
                 claims.push((serving(holdings.epoch), *group, holdings.served));
             }
             // It has served since the recovery, if the plan knows of no move.
@@ -85,7 +89,7 @@ pub(super) fn agreed(layout: &Layout, surveys: &BTreeMap<u64, Option<Survey>>) -
                 claims.push((serving(rank), *group, layout.first_slots_of(*group)));
             }
             None => claims.push((
-                ((layout.epoch(), Stage::Frozen), false),
+                ((layout.epoch(), Stage::Frozen), None),
                 *group,
                 planned.get(group).cloned().unwrap_or_default(),
             )),

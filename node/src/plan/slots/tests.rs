@@ -292,6 +292,18 @@ fn after_a_recovery_of_the_cluster_each_slot_goes_to_the_latest_group_that_has_i
 }
 
 #[test]
+fn a_group_to_which_slots_have_returned_outranks_their_lost_owner_in_the_same_epoch() {
+    let lost = Holdings { epoch: 2, served: (0..=9).into(), ..Holdings::default() };
+    let donor = lost.clone().taking_back(&lost.served, &Survey::default(), 1_000);
+    let surveys = [(1, lost), (2, donor)].map(|(number, holdings)| {
+        let mut group = Group::default();
+        group.write(&Survey::default(), &(holdings, RowChange::default()));
+        (number, Some(group.survey()))
+    });
+    assert_eq!(recovered::agreed(&layout(2), &surveys.into()).slots.group_of(0), 2);
+}
+
+#[test]
 fn slots_return_to_the_latest_copy_and_only_if_the_owner_has_none_as_new() {
     use Stage::{Arriving, Frozen, Served};
     let copy =
