@@ -37,7 +37,8 @@ pub(crate) trait Keyed: Send + Sync {
     /// Looks at the state of `group` as it is now.
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError>;
 
-    /// Writes the rows that `group` has of `slots` to a file in `dir`.
+    /// Writes the rows that `group` has of `slots` to a file in `dir`. Fails with `Refused` if the file cannot be written, and
+    /// with another error if the state cannot be read.
     async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError>;
 }
 

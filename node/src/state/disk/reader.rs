@@ -17,6 +17,7 @@ use super::app::DiskApp;
 use super::error::StateError;
 use super::held::HELD_AT_ONCE;
 use super::outgoing::{self, Patience};
+use super::set_aside::Destination;
 use super::sharing::SharedReads;
 use super::site::Opened;
 use super::state::DiskState;
@@ -96,19 +97,15 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
 
     async fn set_aside(self: Arc<Self>, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
         let Some(tables) = A::TABLES else { return Ok(()) };
-        let not_now = |reason: String| ReadError::Unavailable { reason };
-        let turn = self.setting_aside.clone().try_acquire_owned();
-        let turn = turn.map_err(|_| not_now("the file is still being written".to_owned()))?;
+        let turn = self.setting_aside.clone().acquire_owned().await;
         let written = self.in_turn(move |state| {
             let (_turn, opened) = (turn, state.current()?);
-            let (rows, spare_bytes) = ((opened.site.owner.group, &slots), opened.site.disk.spare_bytes());
+            let (group, spare_bytes) = (opened.site.owner.group, opened.site.disk.spare_bytes());
+            let to = Destination { dir, group, spare_bytes, is_provisional: false };
             let view = opened.database().typed::<A>().view();
-            state.checked(
-                &opened,
-                view.and_then(|view| super::set_aside::write(tables(&view), rows, &dir, spare_bytes)),
-            )
+            state.checked(&opened, view.and_then(|view| state.row_files.write(tables(&view), &slots, &to)))
         });
-        written.await?.map_err(not_now)
+        written.await?.map(drop).map_err(|reason| ReadError::Refused { reason })
     }
 }
 

@@ -5,11 +5,11 @@
 
 use std::fmt::Write as _;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use openraft_adapters::codec::encode_value;
 use openraft_adapters::system::data_dir::SET_ASIDE;
 use openraft_adapters::system::fs::{self, File, Open};
+use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::SlotSet;
 use openraft_tables::View;
 
@@ -20,22 +20,48 @@ use crate::plan::slots::holdings::HOLDINGS;
 /// A row takes at most this many times its weight in the file.
 const GROWTH: u64 = 3;
 
-/// The outer error is a failed read of the tables. The inner one says why there is no file.
-pub(super) fn write(
-    tables: &View,
-    (group, slots): (u64, &SlotSet),
-    dir: &Path,
-    spare_bytes: Option<u64>,
-) -> Result<Result<(), String>, StateError> {
-    // The rows of slots that a group does not serve change only with its holdings, so a retry finds the same name.
+/// The outer error is a failed read of the tables. The inner one says why the file could not be written. There is no path if
+/// no new file was needed.
+pub(super) type Written = Result<Result<Option<PathBuf>, String>, StateError>;
+
+/// Where a file goes.
+pub(crate) struct Destination {
+    pub(crate) dir: PathBuf,
+    pub(crate) group: u64,
+    pub(crate) spare_bytes: Option<u64>,
+    /// A provisional file is removed if its rows turn out to be safe, so it never shares its name with another kind.
+    pub(crate) is_provisional: bool,
+}
+
+/// Writes the files of one replica, one at a time, and remembers the last for retries. That a file exists proves nothing:
+/// after a failed sync, the next one may succeed without storing its name.
+#[derive(Default)]
+pub(super) struct RowFiles(SlowMutex<Option<(u64, SlotSet)>>);
+
+impl RowFiles {
+    pub(super) fn write(&self, tables: &View, slots: &SlotSet, to: &Destination) -> Written {
+        // The rows of slots that a group does not serve change only with its holdings.
+        let (mut last, rows) = (self.0.lock(), Some((generation(tables)?, slots.clone())));
+        if *last == rows {
+            return Ok(Ok(None));
+        }
+        let written = write(tables, slots, to)?;
+        if written.is_ok() && !to.is_provisional {
+            *last = rows;
+        }
+        Ok(written)
+    }
+}
+
+fn generation(tables: &View) -> Result<u64, StateError> {
     let key = key_of_row(HOLDINGS);
     let holdings = tables.get(RECORDS, &key)?.map(|record| row_in(&key, &record)).transpose()?;
-    let (index, checksum) = (holdings.map_or(0, |row| row.generation), crc32fast::hash(&encode_value(slots)));
-    let path = dir.join(format!("{SET_ASIDE}rows-group-{group}-{index}-{checksum:08x}.jsonl"));
-    let failed = |error: io::Error| format!("writing {}: {error}", path.display());
-    if fs::exists(&path) {
-        return Ok(fs::sync_dir(dir).map_err(failed));
-    }
+    Ok(holdings.map_or(0, |row| row.generation))
+}
+
+/// The name includes a checksum of the content, so a file replaces only an earlier attempt.
+pub(super) fn write(tables: &View, slots: &SlotSet, to: &Destination) -> Written {
+    let (Destination { dir, group, spare_bytes, is_provisional }, index) = (to, generation(tables)?);
     let (most, mut weight) = (spare_bytes.map_or(u64::MAX, |spare| spare / GROWTH), 0);
     for range in slots.ranges() {
         let (fitting, of_range) = tables.weigh_slots(&range, most - weight)?;
@@ -45,14 +71,19 @@ pub(super) fn write(
         weight += of_range;
     }
     if weight == 0 {
-        return Ok(Ok(()));
+        return Ok(Ok(None));
     }
     let partial = dir.join(format!("{SET_ASIDE}rows-group-{group}.partial"));
-    let written = write_rows(tables, slots, &partial).map(|written| {
-        written.and_then(|()| fs::rename(&partial, &path)).and_then(|()| fs::sync_dir(dir)).map_err(failed)
-    });
-    match written {
-        Ok(Ok(())) => {
+    let give_name = |checksum: u32| {
+        let kind = if *is_provisional { "-unconfirmed" } else { "" };
+        let path = dir.join(format!("{SET_ASIDE}rows-group-{group}-{index}-{checksum:08x}{kind}.jsonl"));
+        fs::rename(&partial, &path).and_then(|()| fs::sync_dir(dir)).map(|()| Some(path))
+    };
+    let failed = |error: io::Error| format!("writing {}: {error}", partial.display());
+    let written =
+        write_rows(tables, slots, &partial).map(|written| written.and_then(give_name).map_err(failed));
+    match &written {
+        Ok(Ok(Some(path))) => {
             tracing::warn!(group, %slots, file = %path.display(), "set aside rows that may be the only copy");
         }
         // It only takes up space.
@@ -61,20 +92,23 @@ pub(super) fn write(
     written
 }
 
-fn write_rows(tables: &View, slots: &SlotSet, path: &Path) -> Result<io::Result<()>, StateError> {
+/// Returns the checksum of the file.
+fn write_rows(tables: &View, slots: &SlotSet, path: &Path) -> Result<io::Result<u32>, StateError> {
     let mut out = match File::private(path, Open::Emptied) {
         Ok(file) => BufWriter::new(file),
         Err(error) => return Ok(Err(error)),
     };
-    let mut written = Ok(());
+    let (mut written, mut hasher) = (Ok(()), crc32fast::Hasher::new());
     tables.visit_slots(slots, |table, routing_key, key, value| {
         let (routing_key, key, value) = (hex(routing_key), hex(key), hex(value));
         let row =
             serde_json::json!({ "table": table, "routing_key": routing_key, "key": key, "value": value });
-        written = writeln!(out, "{row}");
+        let line = format!("{row}\n");
+        hasher.update(line.as_bytes());
+        written = out.write_all(line.as_bytes());
         written.is_ok()
     })?;
-    Ok(written.and_then(|()| out.flush()).and_then(|()| out.get_ref().sync_all()))
+    Ok(written.and_then(|()| out.flush()).and_then(|()| out.get_ref().sync_all()).map(|()| hasher.finalize()))
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -10,12 +10,14 @@ use tokio::sync::watch;
 
 use super::error::StateError;
 use super::records::Meta;
+use super::set_aside::RowFiles;
 use super::site::{Fate, Opened, Part, Site};
 use crate::state::Gauges;
 
 /// Handles of the node keep this after its end. It has no file open then.
 pub(super) struct DiskState {
     pub(super) gauges: Gauges,
+    pub(super) row_files: RowFiles,
     inner: Mutex<Inner>,
     /// The [`Site`] has its receiver.
     in_use: watch::Sender<()>,
@@ -54,6 +56,7 @@ impl DiskState {
     pub(super) fn new() -> Self {
         Self {
             gauges: Gauges::default(),
+            row_files: RowFiles::default(),
             inner: Mutex::default(),
             in_use: watch::Sender::new(()),
             is_closing: watch::Sender::new(false),
