@@ -431,6 +431,8 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                 #[cfg(feature = "sled")]
                 disk: store.disk.clone(),
                 #[cfg(feature = "sled")]
+                departures: states.departures.clone(),
+                #[cfg(feature = "sled")]
                 store: store.sled.clone(),
             });
             let Store { identity, log, snapshots, groups, disk, dir, .. } = store;

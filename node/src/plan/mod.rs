@@ -262,6 +262,13 @@ pub(crate) fn start_planning(replica: &Replica) {
     let Some(planning) = Planning::on(&replica.host).cloned() else { return };
     let recording = planning.clone();
     replica.run_until_closing("own-groups", |node| async move { own_groups::run(&node, &recording).await });
+    #[cfg(feature = "sled")]
+    if planning.keyed.is_some() {
+        let planning = planning.clone();
+        replica.run_until_closing("departures", |node| async move {
+            slots::departures::run(&node, &planning).await
+        });
+    }
     replica.run_until_closing("plan", |node| async move {
         if planning.settings.wish.is_none() {
             planning.until_begun().await;

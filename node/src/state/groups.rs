@@ -14,23 +14,35 @@ use crate::base::types::NodeTypes;
 use crate::plan::Tables;
 
 /// The states of all groups, as long as their replicas run.
-pub(crate) struct GroupStates<A: Protocol>(Arc<Mutex<WeakStates<A>>>);
+pub(crate) struct GroupStates<A: Protocol> {
+    states: Arc<Mutex<WeakStates<A>>>,
+    #[cfg(feature = "sled")]
+    pub(crate) departures: Arc<crate::plan::slots::departures::Departures>,
+}
 
 type WeakStates<A> = LiteMap<u64, Weak<dyn AnyState<A>>>;
 
 impl<A: Protocol> Clone for GroupStates<A> {
     fn clone(&self) -> Self {
-        Self(self.0.clone())
+        Self {
+            states: self.states.clone(),
+            #[cfg(feature = "sled")]
+            departures: self.departures.clone(),
+        }
     }
 }
 
 impl<A: Protocol> GroupStates<A> {
     pub(crate) fn new() -> Self {
-        Self(Arc::default())
+        Self {
+            states: Arc::default(),
+            #[cfg(feature = "sled")]
+            departures: Arc::default(),
+        }
     }
 
     pub(crate) fn insert(&self, group: u64, state: &SharedState<A>) {
-        let mut all = self.0.lock();
+        let mut all = self.states.lock();
         // Clean up only now and then, because there may be thousands of groups.
         if all.len().is_power_of_two() {
             all.retain(|_, state| state.strong_count() > 0);
@@ -39,11 +51,11 @@ impl<A: Protocol> GroupStates<A> {
     }
 
     pub(crate) fn get(&self, group: u64) -> Option<SharedState<A>> {
-        self.0.lock().get(&group)?.upgrade()
+        self.states.lock().get(&group)?.upgrade()
     }
 
     pub(crate) fn all(&self) -> Vec<(u64, SharedState<A>)> {
-        self.0.lock().iter().filter_map(|(group, state)| Some((*group, state.upgrade()?))).collect()
+        self.states.lock().iter().filter_map(|(group, state)| Some((*group, state.upgrade()?))).collect()
     }
 
     /// Makes the state machine of each other group, and keeps its state here.

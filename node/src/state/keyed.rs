@@ -114,6 +114,11 @@ impl<A: Protocol> Keyed for GroupStates<A> {
         self.get(group).is_some_and(|state| state.has_tables())
     }
 
+    #[cfg(feature = "sled")]
+    fn departures(&self) -> &crate::plan::slots::departures::Departures {
+        &self.departures
+    }
+
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError> {
         self.usable(group)?.look_at_slots(look).await
     }

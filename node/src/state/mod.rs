@@ -260,6 +260,8 @@ pub(crate) struct Context<A: Protocol> {
     pub(crate) env: openraft_adapters::Env,
     #[cfg(feature = "sled")]
     pub(crate) disk: crate::base::disk_probe::AnyDisk,
+    #[cfg(feature = "sled")]
+    pub(crate) departures: Arc<crate::plan::slots::departures::Departures>,
     /// It leads nowhere if the node has stores of its own.
     #[cfg(feature = "sled")]
     pub(crate) store: std::sync::Weak<openraft_storage_sled::SledStore<NodeTypes<A>>>,

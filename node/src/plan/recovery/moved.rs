@@ -48,14 +48,15 @@ pub(super) fn explain(view: &View, mut groups: Vec<&mut LostGroup>) {
             let _ = write!(
                 detail,
                 ". Slots {empty} lose all their rows, unless a lost group that still has them is recovered in the \
-                 same command"
+                 same command. A lagging replica of their former group writes its rows to set-aside-rows-*.jsonl"
             );
         }
         if !leftover_slots.is_empty() {
             let _ = write!(
                 detail,
-                ". It still has older rows of slots {leftover_slots}, which have moved away. If they cannot be used and \
-                 may be the only copy, they are written to set-aside-rows-group-{group}-*.jsonl"
+                ". It still has older rows of slots {leftover_slots}, which have moved away. If they may be the only \
+                 copy, but cannot be used or its unapplied log entries delete them, they are written to \
+                 set-aside-rows-group-{group}-*.jsonl"
             );
         }
     }

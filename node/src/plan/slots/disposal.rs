@@ -11,10 +11,17 @@ use crate::base::deadline;
 use crate::host::replica::Replica;
 use crate::plan::view::View;
 
-/// Whether the `owner` of `slots` may lack rows that their `former` group has. The record of what recoveries have lost
-/// moves with the slots, so a loss that only the owner knows happened after they left.
+impl Holdings {
+    /// The slots of this group that may lack rows which their `former` group has. The record of what recoveries have lost
+    /// moves with the slots, so a loss that only the owner knows happened after they left.
+    pub(crate) fn lost_since(&self, former: &Self) -> SlotSet {
+        &self.losses.unknown_to(&former.losses) & &self.whole()
+    }
+}
+
+/// Whether the `owner` of `slots` may lack rows that their `former` group has.
 pub(super) fn may_be_the_only_copy(slots: &SlotSet, former: &Holdings, owner: &Holdings) -> bool {
-    former.losses.clone().with(&owner.losses, slots) != former.losses
+    !(&owner.lost_since(former) & slots).is_empty()
 }
 
 /// Has the voters of `group` write their rows of `slots` to a file. Succeeds once a majority has done so.

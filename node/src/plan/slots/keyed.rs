@@ -34,6 +34,9 @@ pub(crate) trait Keyed: Send + Sync {
 
     fn has_tables(&self, group: u64) -> bool;
 
+    #[cfg(feature = "sled")]
+    fn departures(&self) -> &super::departures::Departures;
+
     /// Looks at the state of `group` as it is now.
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError>;
 

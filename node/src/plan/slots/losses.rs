@@ -50,6 +50,16 @@ impl Losses {
         self.0.iter().map(|loss| (&loss.slots, loss.gap.resumed))
     }
 
+    /// The slots with a loss that `other` does not record.
+    pub(super) fn unknown_to(&self, other: &Self) -> SlotSet {
+        self.0.iter().fold(SlotSet::default(), |unknown, loss| {
+            match other.0.iter().find(|known| known.gap == loss.gap) {
+                Some(known) => &unknown | &(&loss.slots - &known.slots),
+                None => &unknown | &loss.slots,
+            }
+        })
+    }
+
     /// What they say of `slots`.
     pub(super) fn of(&self, slots: &SlotSet) -> Self {
         Self::default().with(self, slots)

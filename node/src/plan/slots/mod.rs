@@ -7,11 +7,14 @@
 //!   counts the target's voters, and `disposal` saves rows that may be the only copy.
 //! - Also there, `reconciling` tells each group its slots, at first and after a recovery, as `recovered` decides. `settling`
 //!   deals with the `copies` of slots that a recovery has lost or brought back, and `cancelling` with the active move.
+//! - On every node, `departures` asks the owner of rows before a replica deletes them.
 //! - `orders`: the calls for operators. `hold`: no slot moves during a backup.
 
 pub(crate) mod calls;
 mod cancelling;
 pub(crate) mod copies;
+#[cfg(feature = "sled")]
+pub(crate) mod departures;
 mod disposal;
 pub(crate) mod hold;
 pub(crate) mod holdings;

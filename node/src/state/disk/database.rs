@@ -37,6 +37,7 @@ pub(crate) trait View {
     fn size(&self) -> Result<Option<u64>, StateError>;
     fn hash(&self) -> Result<Option<u64>, StateError>;
     fn needs_rehash(&self) -> bool;
+    fn tables(&self) -> Option<&openraft_tables::View>;
     /// Whether the state is in the library's tables, and `hash` is their hash of writes.
     fn is_table_hash(&self, hash: Option<u64>) -> bool;
 }
@@ -96,6 +97,10 @@ impl<A: DiskApp> View for ViewOf<A> {
 
     fn needs_rehash(&self) -> bool {
         A::needs_rehash(&self.0)
+    }
+
+    fn tables(&self) -> Option<&openraft_tables::View> {
+        A::TABLES.map(|tables| tables(&self.0))
     }
 
     fn is_table_hash(&self, hash: Option<u64>) -> bool {

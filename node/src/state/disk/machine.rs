@@ -26,13 +26,14 @@ use super::batch::{Ledger, Results};
 use super::database::StateOpener;
 use super::error::StateError;
 use super::incoming::Sink;
+use super::last_copy;
 use super::outgoing;
 use super::reader::DiskReader;
 use super::records::{Meta, Position, Stored};
 use super::rehash;
 use super::reporter::NodePool;
 use super::room::{self, Failure};
-use super::site::{Opened, Part};
+use super::site::{Fate, Opened, Part};
 use super::state::DiskState;
 use super::syncing::{CheckpointBuilder, Unsynced};
 use crate::base::disk_probe::Purpose;
@@ -133,9 +134,23 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Applies `entries` as soon as there is room.
     async fn apply_batch(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Results<A>, StorageError> {
-        let applied = self.apply_patiently(&entries).await;
+        let applied = self.apply_in_parts(&entries).await;
         self.end_waiting();
         applied.inspect(|results| self.state.gauges.traffic.note_commands(results.len()))
+    }
+
+    async fn apply_in_parts(
+        &mut self,
+        entries: &EntryRange<NodeTypes<A>>,
+    ) -> Result<Results<A>, StorageError> {
+        if !self.has_movable_rows() || entries.iter().all(|entry| entry.plan_change().is_none()) {
+            return self.apply_patiently(entries).await;
+        }
+        let mut results = Vec::new();
+        for part in last_copy::split(entries) {
+            results.extend(self.apply_patiently(&part).await?);
+        }
+        Ok(results)
     }
 
     async fn apply_patiently(
@@ -167,6 +182,7 @@ impl<A: DiskApp> DiskMachine<A> {
         results: Arc<Mutex<Results<A>>>,
     ) -> Result<(), Failure> {
         self.sync_if_due().await?;
+        self.save_before_entries(&entries).await?;
         let opened = self.state.current()?;
         if let Some(ready) = opened.database().ready() {
             self.state.unless_stuck(&opened, ready).await?;
@@ -269,7 +285,14 @@ impl<A: DiskApp> DiskMachine<A> {
         let installed = async {
             let (opened, stored) = self.complete(part).await?;
             let number = opened.number;
-            if !self.adopt(opened, &stored).await? {
+            // If its rows cannot be saved, the whole old state is set aside. A start does the same after a crash here.
+            let unsaved =
+                self.save_before_snapshot(&stored).await.err().and_then(|_| self.state.current().ok());
+            let had_one = self.adopt(opened, &stored).await?;
+            if let Some(old) = unsaved {
+                *old.fate.lock() = Fate::IsSetAside;
+            }
+            if !had_one {
                 CHANGES.run(false, move || site.set_others_aside(number)).await;
             }
             Ok(())

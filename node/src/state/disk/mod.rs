@@ -10,6 +10,7 @@
 //! - `checkpoint` is what stands in the store in the place of a snapshot.
 //! - `reader` answers queries, `sharing` lets them share a view, and `held` keeps one between them.
 //!   `slots` reads the rows that are listed or moved, and `set_aside` saves those that a recovery deletes.
+//!   `last_copy` decides when a replica must do that on its own.
 //! - `rehash` gives a hash to tables that have none.
 //! - `offline` reads the state of a node that does not run.
 
@@ -20,6 +21,7 @@ pub(crate) mod database;
 pub(crate) mod error;
 pub(crate) mod held;
 mod incoming;
+mod last_copy;
 pub(crate) mod machine;
 #[cfg(feature = "testing")]
 pub(crate) mod mirror;

@@ -118,11 +118,11 @@ impl DiskState {
     }
 
     /// Uses `new` from now on. The state before it is removed when its last view has ended, or moved aside if it
-    /// was lost or is fenced. Returns whether one was open.
+    /// has a fault or is fenced. Returns whether one was open.
     pub(super) fn replace(&self, new: Arc<Opened>) -> bool {
         let mut inner = self.inner.lock();
         let was_lost = inner.fault.take_if(|fault| matches!(fault, StateFault::Lost(_))).is_some();
-        let was_lost = was_lost || self.gauges.raised_fence().is_some();
+        let was_lost = was_lost || inner.fault.is_some() || self.gauges.raised_fence().is_some();
         let old = inner.current.replace(new);
         drop(inner);
         old.map(|old| *old.fate.lock() = if was_lost { Fate::IsSetAside } else { Fate::IsRemoved }).is_some()
