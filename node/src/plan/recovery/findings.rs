@@ -433,7 +433,7 @@ fn with_id<'a, 'b>(found: &'a [FoundGroup<'b>], id: Option<ClusterId>) -> Option
     found.iter().find(|found| found.id.is_some() && found.id == id)
 }
 
-fn best(survivors: &BTreeMap<u64, LogId<u64>>) -> Option<(u64, LogId<u64>)> {
+pub(super) fn best(survivors: &BTreeMap<u64, LogId<u64>>) -> Option<(u64, LogId<u64>)> {
     ranking::best(survivors.iter().map(|(node, last)| (*node, Candidate::up_to(*last))))
 }
 

@@ -3,7 +3,8 @@
 //! `findings` judges an operator's `order`, after `checks` has let the survivors read their replicas. The order is noted in
 //! the group's row. The keepers do the rest, by `steps`: all survivors halt their replicas, the best one by `ranking` founds
 //! the group again under a new id, and the others move their files aside. `replaced` tells the keepers of nodes that no
-//! longer get the plan what to halt. `moved` explains what becomes of slots that moved while a survivor was behind.
+//! longer get the plan what to halt. `moved` explains what becomes of slots that moved while a survivor was behind,
+//! and `unchosen` saves the rows of survivors from which the group does not continue.
 
 pub(crate) mod checks;
 pub(super) mod findings;
@@ -13,6 +14,7 @@ pub(crate) mod ranking;
 mod removed;
 pub(crate) mod replaced;
 pub(super) mod steps;
+mod unchosen;
 
 use openraft_engine::{ClusterId, StoreId};
 use openraft_multi::GroupError;

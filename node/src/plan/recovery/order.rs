@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::add_checks;
 use super::findings::Findings;
-use super::removed;
+use super::{removed, unchosen};
 use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::cluster::node_inventory::{NODE_INVENTORY_PATH, NodeInventory};
 use crate::host::replica::Replica;
@@ -150,13 +150,17 @@ pub(crate) async fn recover_groups(
             add_checks(node, &mut inventory, &open).await;
             judged = judge(&inventory);
         }
+        let rows: Vec<_> =
+            judged.iter_mut().map(|(lost, _)| unchosen::announce(&view, &inventory, lost)).collect();
         if order.groups.is_empty() {
             let all = judged.into_iter().map(|(it, _)| it);
             return Ok(all.filter(|it| it.state != LostState::HasMajority).collect());
         }
         let mut edits = Vec::new();
-        for (lost, row) in &mut judged {
-            if let Some(row) = row.take().filter(|_| order.accepts_loss && order.accepts(lost)) {
+        for ((lost, row), rows) in judged.iter_mut().zip(rows) {
+            if let Some(row) = row.take().filter(|_| order.accepts_loss && order.accepts(lost))
+                && unchosen::save(node, rows, lost).await
+            {
                 edits.push(view.set_group(lost.group, &row));
             }
         }

@@ -139,7 +139,7 @@ pub(super) async fn ask_node<T: DeserializeOwned>(
     ask_along(node, route, &call, within).await
 }
 
-async fn ask_along<T: DeserializeOwned>(
+pub(in crate::plan) async fn ask_along<T: DeserializeOwned>(
     node: &Replica,
     route: Route,
     call: &Call,
@@ -226,7 +226,7 @@ async fn answer(
     call: Call,
     within: Duration,
 ) -> Outcome {
-    let replica = if matches!(call, Call::Survey(_) | Call::Leftovers) {
+    let replica = if matches!(call, Call::Survey(_) | Call::Leftovers | Call::SetAsideStale(_)) {
         open_replica(host, group)
     } else {
         serving_replica(host, group)
@@ -236,6 +236,8 @@ async fn answer(
     else {
         return Outcome::NotTaken(format!("no replica of group {group} is serving at {}", host.address));
     };
+    let no_directory = || WriteError::Refused { reason: "the node has no data directory".to_owned() };
+    let dir = || host.rejoining.dir.path().map(ToOwned::to_owned).ok_or_else(no_directory);
     let answering = async {
         match (call, &planning.keyed) {
             (Call::Transfer(to), _) => {
@@ -256,11 +258,16 @@ async fn answer(
                 Ok(codec::encode_value(&planning.tables.table(group).get(LEFTOVERS)))
             }
             (Call::SetAside(slots), Some(keyed)) => {
-                let no_directory =
-                    || WriteError::Refused { reason: "the node has no data directory".to_owned() };
-                let dir = host.rejoining.dir.path().ok_or_else(no_directory)?;
                 replica.confirm(Consistency::Linearizable).await.map_err(unread)?;
-                keyed.set_aside(group, slots, dir.to_owned()).await.map(|()| Vec::new()).map_err(unread)
+                keyed.set_aside(group, slots, dir()?).await.map(|()| Vec::new()).map_err(unread)
+            }
+            (Call::SetAsideStale(slots), Some(keyed)) => {
+                let obstacle = match keyed.set_aside(group, slots, dir()?).await {
+                    Err(ReadError::Refused { reason }) => Some(reason),
+                    // An unreadable state must not block the recovery, which moves its files aside.
+                    _ => None,
+                };
+                Ok(codec::encode_value(&obstacle))
             }
             (Call::Look(look), Some(keyed)) => {
                 replica.confirm(Consistency::Linearizable).await.map_err(unread)?;

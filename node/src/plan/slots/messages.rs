@@ -23,10 +23,12 @@ pub(crate) enum Call {
     Look(Look),
     /// Lets this voter lead.
     Transfer(u64),
-    /// Answered with the row [`LEFTOVERS`], if there is one. Release 0.4.0 does not know this call or the next.
+    /// Answered with the row [`LEFTOVERS`], if there is one. Release 0.4.0 does not know this call or the later ones.
     Leftovers,
     /// Has this replica write its rows of these slots to a file.
     SetAside(SlotSet),
+    /// The same without a quorum. Answered with why the file cannot be written, if there is a reason.
+    SetAsideStale(SlotSet),
 }
 
 #[derive(Serialize, Deserialize)]
