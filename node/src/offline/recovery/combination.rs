@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::comparison::{Choice, Comparison};
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
 use super::slots::{Replica, Replicas, SlotInventory};
+use super::unused_rows::UnusedRows;
 use super::{RecoveryError, Survivor};
 use crate::base::requirements::GROUP;
 use crate::base::sets::{is_quorum, named};
@@ -33,7 +34,7 @@ pub struct Combination {
     /// Warnings about other data that the new cluster may lack.
     pub cautions: Vec<String>,
     /// The slots whose rows some directory has, but which the new cluster would lack or may have only in an older
-    /// form. `losses` says where those rows are.
+    /// form. `losses` and `cautions` say where those rows are.
     pub lost_slots: SlotSet,
     /// The slots whose rows no directory has.
     pub missing_slots: SlotSet,
@@ -43,6 +44,8 @@ pub struct Combination {
     /// The groups for which it overrides the plan of `dir`.
     #[serde(skip)]
     pub(super) taken: BTreeMap<u64, GroupPlan>,
+    #[serde(skip)]
+    pub(super) unused: Vec<UnusedRows>,
     /// The last entry of each group.
     #[serde(skip)]
     kept: BTreeMap<u64, LogId<u64>>,
@@ -90,6 +93,7 @@ impl Combination {
                 missing_slots: SlotSet::default(),
                 target,
                 taken: BTreeMap::new(),
+                unused: Vec::new(),
                 kept: BTreeMap::new(),
                 replaces_more: false,
             });
@@ -208,11 +212,14 @@ impl Combination {
                 taken.insert(group, plan.groups[&group].clone());
             }
         }
-        let replaces_more = taken.keys().any(|group| {
-            let mine = own.group(*group).filter(|mine| !mine.has_ended);
-            mine.is_some_and(|mine| mine.id != replicas[group].found.id || older.contains_key(group))
-        });
+        let replaces_more = report.needs_a_copy
+            || taken.keys().any(|group| {
+                let mine = own.group(*group).filter(|mine| !mine.has_ended);
+                mine.is_some_and(|mine| mine.id != replicas[group].found.id || older.contains_key(group))
+            });
         choice.cautions = choice.doubt().into_iter().collect();
+        let unused = report.unused.clone();
+        choice.cautions.extend(unused.iter().map(UnusedRows::describe));
         choice.add_slots(report);
         let mut combination = Self {
             dir: own.dir.clone(),
@@ -223,6 +230,7 @@ impl Combination {
             missing_slots: choice.missing_slots,
             target,
             taken,
+            unused,
             kept: replicas.iter().map(|(group, replica)| (*group, replica.last)).collect(),
             replaces_more,
         };

@@ -176,7 +176,7 @@ impl Choice {
         self.may_lose_data |= !report.lost.is_empty() || !report.unread.is_empty();
         self.losses.splice(..0, report.losses);
         self.cautions.splice(..0, report.cautions);
-        (self.lost_slots, self.missing_slots) = (report.lost, report.missing);
+        (self.lost_slots, self.missing_slots) = (&report.lost | &report.dropped, report.missing);
     }
 
     /// What [`compare`](Self::compare) could not find out, if there is something.

@@ -3,7 +3,8 @@
 //!
 //! `plan` decides what becomes of each group of a directory, `comparison` which directory to take, and
 //! `combination` which to take each group from. `slots` finds the rows that a choice loses. They only compute. `keep`
-//! copies a damaged directory, and then `mend` carries out the plan, with `states` for those on disk.
+//! copies a damaged directory, `unused_rows` saves those rows, and then `mend` carries out the plan, with
+//! `states` for those on disk.
 
 pub(crate) mod combination;
 pub(crate) mod comparison;
@@ -15,6 +16,7 @@ mod states;
 #[cfg(test)]
 mod tests;
 mod token;
+mod unused_rows;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,6 +30,7 @@ use openraft_storage_sled::{OpenError, SledStore};
 use self::combination::Combination;
 use self::plan::{GroupPlan, RecoveryPlan};
 use self::slots::{Replica, SlotInventory, plans_that_keep_rows};
+use self::unused_rows::UnusedRows;
 use super::examination::{Examination, open};
 use crate::base::any_types::Store;
 use crate::base::check;
@@ -328,10 +331,11 @@ impl Survivor {
     pub async fn combine(mut survivors: Vec<Self>, address: Option<&str>) -> Result<Recovery, RecoveryError> {
         Self::add_copy_of_interrupted(&mut survivors).await;
         let combination = Combination::of(&survivors)?;
-        let (needs_a_copy, Combination { target, taken, .. }) = (combination.needs_a_copy(), combination);
+        let (needs_a_copy, Combination { target, taken, unused, .. }) =
+            (combination.needs_a_copy(), combination);
         let recovery = survivors.remove(target).prepare_with(address, survivors, taken).await?;
         let copy = recovery.copy.clone().or_else(|| needs_a_copy.then(|| keep::free_place(&recovery.dir)));
-        Ok(Recovery { copy, ..recovery })
+        Ok(Recovery { copy, unused, ..recovery })
     }
 
     /// Adds the safety copy left by an interrupted [combination](Self::combine) to `survivors`, if that
@@ -410,6 +414,7 @@ impl Survivor {
             changes,
             slot_warnings: Vec::new(),
             copy,
+            unused: Vec::new(),
             plan,
             survivor: self,
             sources,
@@ -457,6 +462,7 @@ pub struct Recovery {
     /// Where the whole directory is copied before anything is changed. A copy is made if the directory is
     /// corrupt, or has data that the new cluster may lack.
     pub copy: Option<PathBuf>,
+    unused: Vec<UnusedRows>,
     plan: RecoveryPlan,
     survivor: Survivor,
     sources: Vec<Survivor>,
@@ -473,7 +479,11 @@ impl Recovery {
     /// Cancelling has the same effect as an error. Once anything has been truncated, the node can no longer
     /// participate in the old cluster.
     pub async fn carry_out(self) -> Result<(), RecoveryError> {
-        let Self { address, copy, plan, survivor, mut sources, .. } = self;
+        let Self { address, copy, unused, plan, survivor, mut sources, .. } = self;
+        for rows in &unused {
+            let source = sources.iter().find(|source| source.dir == rows.dir).unwrap_or(&survivor);
+            rows.save(source, &survivor.dir).await?;
+        }
         let Survivor { dir, store: read_only, examination, opener, .. } = survivor;
         // Opening for writing may already reuse damaged files, so the copy comes first.
         if let Some(copy) = copy {

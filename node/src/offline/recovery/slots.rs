@@ -12,6 +12,7 @@ use openraft_client::{SLOTS, SlotSet};
 use openraft_engine::{LogId, LogIdOptionExt};
 
 use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
+use super::unused_rows::UnusedRows;
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::offline::examination::Examination;
@@ -42,6 +43,26 @@ impl<'a> Replica<'a> {
             _ => None,
         };
         own.groups.iter().filter_map(replica).collect()
+    }
+
+    /// The copies that its state on disk deletes when it applies the rest of its log.
+    fn pending_deletions(&self) -> Copies {
+        let mut deleted = Copies::default();
+        if self.found.state.is_none() {
+            return deleted;
+        }
+        let mut replay = self.found.history.base.clone().unwrap_or_else(Replay::empty);
+        for change in self.found.history.changes(replay.next..self.last.index + 1) {
+            let before = Copies::in_table(replay.table()).unwrap_or_default();
+            replay.apply(change);
+            let left = Copies::in_table(replay.table()).unwrap_or_default().slots();
+            deleted.0.extend(before.0.iter().map(|(at, slots)| (*at, slots - &left)));
+        }
+        deleted
+    }
+
+    fn holdings(&self) -> Option<Holdings> {
+        codec::decode_value(&self.table()?.get(HOLDINGS)?.value).ok()
     }
 
     fn table(&self) -> Option<&PlanTable> {
@@ -135,6 +156,11 @@ pub(super) struct SlotReport {
     pub(super) lost: SlotSet,
     /// The part of `lost` that starts empty.
     emptied: SlotSet,
+    /// Some directory may have the only rows of these, but no choice of replicas would serve them: its log deletes them, or
+    /// their owner has continued without them.
+    pub(super) dropped: SlotSet,
+    /// The rows of `lost` and `dropped` slots that a combination writes to files.
+    pub(super) unused: Vec<UnusedRows>,
     /// No directory has their rows.
     pub(super) missing: SlotSet,
     /// Whether some of the lost rows are in the directory that the recovery changes.
@@ -155,6 +181,22 @@ impl SlotReport {
     /// The slots of which this keeps rows that `other` loses.
     pub(super) fn saved_from(&self, other: &Self) -> SlotSet {
         &(&other.lost - &self.lost) | &(&other.emptied - &self.emptied)
+    }
+
+    fn note_dropped(&mut self, dir: &Examination, group: u64, slots: &SlotSet, is_kept: bool) {
+        if slots.is_empty() {
+            return;
+        }
+        let fate = match is_kept {
+            true => format!("the node writes them to set-aside-rows-group-{group}-*.jsonl"),
+            false => "keep that directory".to_owned(),
+        };
+        self.cautions.push(format!(
+            "slots {slots} lose old rows that {} has in group {group}, because its log deletes them or their owner \
+             has continued without them; {fate}",
+            dir.dir.display()
+        ));
+        self.dropped = &self.dropped | slots;
     }
 
     fn note_loss(
@@ -374,6 +416,7 @@ impl<'a> SlotInventory<'a> {
         }
         let epochs = Self::kept_epochs(kept, &held);
         let moved_on = self.with_later_moves(kept, epochs.clone());
+        let owners: Vec<Holdings> = kept.values().filter_map(Replica::holdings).collect();
         for (dir, replicas) in self.dirs.iter().zip(&self.replicas) {
             let lost_of = |(group, theirs): (&u64, &Replica<'_>)| {
                 let Held { epoch, served, copies, .. } = self.held(*group, theirs.table())?;
@@ -386,9 +429,26 @@ impl<'a> SlotInventory<'a> {
             };
             let lost = replicas.iter().filter_map(lost_of).filter(|(_, slots)| !slots.is_empty()).collect();
             report.note_loss(dir, dir.dir == target.dir, &lost, &epochs);
+            for (group, theirs) in replicas.iter().filter(|_| self.have_slots_moved()) {
+                let lost = lost.get(group).cloned().unwrap_or_default();
+                let dropped = &self.dropped_rows(theirs, &owners, &moved_on) - &lost;
+                let is_kept = kept
+                    .get(group)
+                    .is_some_and(|it| std::ptr::eq(it.found, theirs.found) && it.last == theirs.last);
+                report.note_dropped(dir, *group, &dropped, is_kept);
+                if !is_kept {
+                    report.needs_a_copy |= dir.dir == target.dir && !dropped.is_empty();
+                    report.unused.extend(UnusedRows::of(
+                        &dir.dir,
+                        theirs.found,
+                        theirs.last,
+                        &lost | &dropped,
+                    ));
+                }
+            }
         }
         if !self.first_slots.is_empty() || held.iter().all(|(group, it)| it.checks_keys || *group == GROUP) {
-            report.missing = &epochs.before(0, &SlotSet::all()) - &report.lost;
+            report.missing = &epochs.before(0, &SlotSet::all()) - &(&report.lost | &report.dropped);
         }
         if !report.missing.is_empty() {
             report
@@ -409,6 +469,16 @@ impl<'a> SlotInventory<'a> {
                 .push(format!("slots {unapplied} may lose writes from log entries that are not kept"));
         }
         report
+    }
+
+    /// The [`dropped`](SlotReport::dropped) slots of one replica, if the new cluster has these `owners` and `epochs`.
+    fn dropped_rows(&self, theirs: &Replica<'_>, owners: &[Holdings], epochs: &Epochs) -> SlotSet {
+        let (deleted, former) = (theirs.pending_deletions(), theirs.holdings().unwrap_or_default());
+        let held = self.held(theirs.found.group, theirs.table()).map(|held| held.copies.slots());
+        let had = &held.unwrap_or_default() | &deleted.slots();
+        let superseded = owners.iter().map(|owner| &owner.lost_since(&former) & &had);
+        let unowned = deleted.0.iter().map(|(at, slots)| epochs.before(*at, slots));
+        superseded.chain(unowned).fold(SlotSet::default(), |all, slots| &all | &slots)
     }
 
     /// The slots that some log may write to after the kept entries. Those entries may follow corruption, or precede a

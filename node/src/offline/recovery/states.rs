@@ -93,7 +93,7 @@ pub(super) async fn export(
     writer.expect("an export that succeeds has a description").finish().await
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     action: &str,
     work: impl FnOnce() -> Result<T, StateError> + Send + 'static,
 ) -> Result<T, StorageError> {

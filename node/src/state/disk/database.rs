@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use openraft_adapters::ClientSessions;
+use openraft_adapters::{ClientSessions, EntryBatch, EntryRange};
 use openraft_storage_sled::StateOwner;
 
 use super::app::{DiskApp, Opening};
@@ -23,6 +23,8 @@ pub(crate) trait Database: Send + Sync {
     /// The value that implements [`DiskApp`].
     fn app(&self) -> &dyn Any;
     fn store(&self, records: Vec<Record>) -> Result<(), StateError>;
+    /// Applies entries to a database that is not in service.
+    fn replay(&self, entries: &EntryRange<AnyTypes>) -> Result<(), StateError>;
     fn sync(&self) -> Result<(), StateError>;
     fn begin_sync(&self) -> Option<BoxFuture<'static, Result<(), StateError>>>;
     fn ready(&self) -> Option<BoxFuture<'static, ()>>;
@@ -51,6 +53,15 @@ impl<A: DiskApp> Database for A {
 
     fn store(&self, records: Vec<Record>) -> Result<(), StateError> {
         batch::store(self, records)
+    }
+
+    fn replay(&self, entries: &EntryRange<AnyTypes>) -> Result<(), StateError> {
+        let stored = Database::view(self)?
+            .records()?
+            .ok_or_else(|| StateError::damaged("the library's records are missing"))?;
+        let mut ledger = batch::Ledger::<A> { sessions: stored.sessions()?, position: stored.position };
+        let typed = EntryBatch::decode(entries.encoded().concat().into()).map_err(StateError::new)?;
+        ledger.apply(self, &EntryRange::from_batch(typed)).map(drop)
     }
 
     fn sync(&self) -> Result<(), StateError> {

@@ -17,6 +17,7 @@ use super::app::Opening;
 use super::database::{Database, View};
 use super::error::StateError;
 use super::records::Record;
+use crate::base::any_types::AnyTypes;
 
 const PACKED: &str = "packed-files";
 
@@ -83,6 +84,10 @@ impl Database for Mirrored {
 
     fn store(&self, records: Vec<Record>) -> Result<(), StateError> {
         self.database.store(records)
+    }
+
+    fn replay(&self, entries: &openraft_adapters::EntryRange<AnyTypes>) -> Result<(), StateError> {
+        self.database.replay(entries)
     }
 
     fn sync(&self) -> Result<(), StateError> {

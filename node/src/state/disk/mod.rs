@@ -12,7 +12,7 @@
 //!   `slots` reads the rows that are listed or moved, and `set_aside` saves those that a recovery deletes.
 //!   `last_copy` decides when a replica must do that on its own.
 //! - `rehash` gives a hash to tables that have none.
-//! - `offline` reads the state of a node that does not run.
+//! - `offline` reads the state of a node that does not run, and `salvage` extracts rows from it.
 
 pub(crate) mod app;
 pub(crate) mod batch;
@@ -32,6 +32,7 @@ pub(crate) mod records;
 pub(crate) mod rehash;
 pub(crate) mod reporter;
 mod room;
+pub(crate) mod salvage;
 mod set_aside;
 mod sharing;
 mod site;

@@ -22,7 +22,7 @@ pub(crate) struct StoredState {
 }
 
 impl StoredState {
-    fn copy(&self) -> Result<StateCopy, StateError> {
+    pub(super) fn copy(&self) -> Result<StateCopy, StateError> {
         match self.place.temporary_copy(self.number)? {
             (copy, 0) => Ok(copy),
             (_, blocks) => Err(StateError::damaged(format!("the disk cannot read {blocks} of its blocks"))),

@@ -25,12 +25,12 @@ const GROWTH: u64 = 3;
 pub(super) type Written = Result<Result<Option<PathBuf>, String>, StateError>;
 
 /// Where a file goes.
-pub(crate) struct Destination {
-    pub(crate) dir: PathBuf,
-    pub(crate) group: u64,
-    pub(crate) spare_bytes: Option<u64>,
+pub(super) struct Destination {
+    pub(super) dir: PathBuf,
+    pub(super) group: u64,
+    pub(super) spare_bytes: Option<u64>,
     /// A provisional file is removed if its rows turn out to be safe, so it never shares its name with another kind.
-    pub(crate) is_provisional: bool,
+    pub(super) is_provisional: bool,
 }
 
 /// Writes the files of one replica, one at a time, and remembers the last for retries. That a file exists proves nothing:
