@@ -161,7 +161,9 @@ async fn the_directory_that_has_every_row_is_recommended_with_or_without_the_app
     }
     let recover = async {
         let alone = open(&[AFTER], false).await.remove(0).prepare(None, Vec::new()).await?;
-        assert!(alone.slot_warnings.concat().contains("no directory has the rows of slots 0-16383"));
+        let warnings = alone.slot_warnings.concat();
+        assert!(warnings.contains("no directory has the rows of slots 0-8191"), "{warnings}");
+        assert!(warnings.contains("slots 8192-16383 lose old rows that /after has"), "{warnings}");
         let survivor = open(&[BEFORE], false).await.remove(0);
         assert!(survivor.examination.group(2).unwrap().purged.is_some());
         let recovery = survivor.prepare(None, Vec::new()).await?;
