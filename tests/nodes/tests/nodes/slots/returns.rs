@@ -3,6 +3,7 @@
 use openraft_node::{Discard, GroupRecovery, LostState};
 
 use super::last_copies::{lose_4_and_5, place, preview, recover, until_served, upper_half};
+use super::saved_rows::saved_keys;
 use super::*;
 use crate::lost_groups::remove;
 
@@ -23,14 +24,14 @@ pub(super) async fn discard(cluster: &Cluster, id: u64, group: u64) {
     sleep(5 * SECOND).await;
 }
 
-/// The lower half moves from group 2 to group 1 and back, and then nodes 4 and 5 are lost. Node 3 has group 2 from before
-/// both moves, with write 1. Node 2 has group 1 from between them, with writes 1 and 2.
+/// The lower half moves from group 2 to group 1 and back. Nodes 2 and 3 are down: node 3 has group 2 from before both
+/// moves, with write 1, and node 2 has group 1 from between them, with writes 1 and 2.
 ///
-/// `successor` replaces node 3 in group 2, and loses that replica. If it is node 2, the second move is still active.
-async fn there_and_back(successor: u64) -> Cluster {
+/// `successor` replaces node 3 in group 2. If it is node 2, the second move's deletion is still waiting.
+async fn moved_twice(nodes_of_group_1: [u64; 3], successor: u64) -> Cluster {
     let cluster = start(5, GroupPlan::new(1, 3)).await;
     resize(&cluster, 2).await;
-    place(&cluster, 1, [4, 2, 5]).await;
+    place(&cluster, 1, nodes_of_group_1).await;
     place(&cluster, 2, [4, 3, 5]).await;
     fill(&cluster, 1).await;
     sleep(5 * SECOND).await;
@@ -43,6 +44,12 @@ async fn there_and_back(successor: u64) -> Cluster {
     sleep(5 * SECOND).await;
     order(&cluster, 2).await.unwrap();
     assert_eq!(progress(&cluster, |it| it.goal.is_none()).await.moving.is_some(), successor == 2);
+    cluster
+}
+
+/// After that, nodes 4 and 5 are lost, and so is the replica of `successor`.
+async fn there_and_back(successor: u64) -> Cluster {
+    let cluster = moved_twice([4, 2, 5], successor).await;
     [4, 5].into_iter().for_each(|id| cluster.crash(id));
     cluster.restart(2).await.unwrap();
     lose_4_and_5(&cluster).await;
@@ -103,4 +110,25 @@ async fn a_resized_cluster_recovers_groups_only_after_its_version_is_raised() {
     cluster.on(1, async |node| node.raise_version(None).await).await.unwrap().unwrap();
     recover(&cluster, &[1, 2]).await;
     check(&cluster, &[1]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_target_that_is_lost_during_the_deletion_serves_its_older_rows_and_the_source_saves_the_newer() {
+    let cluster = moved_twice([1, 2, 4], 2).await;
+    let committed =
+        || cluster.look(1, |node| node.group(1).unwrap().raft().metrics().borrow().committed).unwrap();
+    let frozen = committed();
+    cluster.launch(2);
+    while committed() == frozen {
+        sleep(SECOND / 1_000).await;
+    }
+    lose_4_and_5(&cluster).await;
+    assert!(progress(&cluster, |_| true).await.moving.is_some());
+    discard(&cluster, 2, 2).await;
+    recover(&cluster, &[2]).await;
+    until_served(&cluster, &moving_key()).await;
+    assert_eq!(names(&cluster, &moving_key()).await, [1]);
+    sleep(30 * SECOND).await;
+    let saved = cluster.machine(1).program().unwrap().call(|| saved_keys(Cluster::DIRECTORY, 2));
+    assert!(saved.contains(&moving_key()), "{saved:?}");
 }

@@ -114,6 +114,25 @@ async fn a_lagging_replica_keeps_nothing_once_the_target_is_back_even_on_a_full_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_that_was_replaced_while_it_was_down_saves_moved_rows_unless_the_target_has_them() {
+    for is_target_lost in [false, true] {
+        let cluster = with_a_lagging_source_replica(false).await;
+        replace_node_3(&cluster, 4).await;
+        [4, 5].into_iter().filter(|_| is_target_lost).for_each(|id| cluster.crash(id));
+        cluster.restart(3).await.unwrap();
+        until(SECOND, || {
+            cluster.look(3, |node| node.groups().list().iter().all(|it| it.group != 2)).unwrap()
+        })
+        .await;
+        if is_target_lost {
+            check_saved(&cluster, ()).await;
+        } else {
+            assert!(set_aside(&cluster, 3, "").is_empty());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_survivor_that_is_not_chosen_saves_the_rows_that_the_chosen_one_has_deleted() {
     let cluster = merged_behind_the_back_of_node_3(GroupPlan::new(2, 3)).await;
     replace_node_3(&cluster, 1).await;
