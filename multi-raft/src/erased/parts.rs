@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use openraft_adapters::{Env, GroupNetwork, GroupReply, GroupRequest, IdsOf, NetworkError, RaftTypeConfig};
 use openraft_core::{Config, SharedBudget};
-use openraft_engine::ClusterVersion;
+use openraft_engine::{ClusterVersion, StoreId};
 
 use super::cores::AnyCores;
 use super::store::{AnyStore, TypedStore};
@@ -33,6 +33,7 @@ pub(crate) struct Parts<C: RaftTypeConfig> {
     pub(crate) version: Getter<ClusterVersion>,
     pub(crate) members: Getter<Option<BTreeMap<C::NodeId, C::Node>>>,
     pub(crate) admits: Admits<C>,
+    pub(crate) may_delete_removed: Arc<dyn Fn(u64, StoreId) -> bool + Send + Sync>,
     pub(crate) may_have_history: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     pub(crate) env: Env,
 }
@@ -62,6 +63,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             version: self.version.clone(),
             members: self.members.clone(),
             admits: self.admits.clone(),
+            may_delete_removed: self.may_delete_removed.clone(),
             may_have_history: self.may_have_history.clone(),
             env: self.env.clone(),
             cores: Box::new(self),

@@ -17,7 +17,10 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
     }
     for running in replicas.running_of(&survey.removed) {
         // Since the survey, a new replica may have taken the place of the removed one.
-        if !running.was_removed() || running.may_be_last_copy() {
+        if !running.was_removed()
+            || running.may_be_last_copy()
+            || !(replicas.parts.may_delete_removed)(running.group, running.raft.replica().store_id)
+        {
             continue;
         }
         let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(&running));

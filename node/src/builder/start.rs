@@ -180,6 +180,12 @@ async fn start_groups<C: NodeTypeConfig>(
         parts.may_have_history = Arc::new(move |group| of_history.may_have_history(own().vote.term, group));
         let (own, of_leaders) = (AnyRaft::metrics_reader(raft), planning.clone());
         parts.chosen_leader = Arc::new(move |group| of_leaders.chosen_leader(group));
+        #[cfg(feature = "sled")]
+        {
+            let planning = planning.clone();
+            parts.may_delete_removed =
+                Arc::new(move |group, store| planning.may_delete_removed(group, store));
+        }
         parts.admits = Arc::new(move |group, group_id, new| planning.admits(&own(), group, group_id, new));
     }
     let metrics = raft.metrics();

@@ -229,6 +229,8 @@ pub(crate) struct Planning {
     heard: recovery::replaced::Heard,
     checks: recovery::checks::Checks,
     own_groups: own_groups::Record,
+    #[cfg(feature = "sled")]
+    removed_replicas: slots::removed::RemovedReplicas,
 }
 
 impl Planning {
@@ -253,6 +255,8 @@ impl Planning {
             heard: Default::default(),
             checks: Default::default(),
             own_groups: Default::default(),
+            #[cfg(feature = "sled")]
+            removed_replicas: Default::default(),
         })
     }
 }
@@ -266,7 +270,7 @@ pub(crate) fn start_planning(replica: &Replica) {
     if planning.keyed.is_some() {
         let planning = planning.clone();
         replica.run_until_closing("departures", |node| async move {
-            slots::departures::run(&node, &planning).await
+            futures::join!(slots::departures::run(&node, &planning), slots::removed::run(&node, &planning));
         });
     }
     replica.run_until_closing("plan", |node| async move {

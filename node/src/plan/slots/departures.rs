@@ -24,7 +24,7 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_
 /// Slots whose rows a replica is about to delete.
 pub(crate) struct Departure {
     pub(crate) slots: SlotSet,
-    former: Holdings,
+    pub(super) former: Holdings,
 }
 
 impl Departure {
@@ -54,7 +54,7 @@ impl Departure {
     }
 
     /// `None` if an owner does not answer, or does not have the slots at the moment.
-    async fn judge(&self, node: &Replica, planning: &Planning) -> Option<Rows> {
+    pub(super) async fn judge(&self, node: &Replica, planning: &Planning) -> Option<Rows> {
         let view = planning.confirmed_view(node).await.ok()??;
         for (group, owned) in view.layout.slots.owners() {
             let slots = &self.slots & &owned;

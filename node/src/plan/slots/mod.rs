@@ -7,7 +7,8 @@
 //!   counts the target's voters, and `disposal` saves rows that may be the only copy.
 //! - Also there, `reconciling` tells each group its slots, at first and after a recovery, as `recovered` decides. `settling`
 //!   deals with the `copies` of slots that a recovery has lost or brought back, and `cancelling` with the active move.
-//! - On every node, `departures` asks the owner of rows before a replica deletes them.
+//! - On every node, `departures` asks the owner of rows before a replica deletes them, and `removed` does so for a
+//!   replica that its group has removed.
 //! - `orders`: the calls for operators. `hold`: no slot moves during a backup.
 
 pub(crate) mod calls;
@@ -27,6 +28,8 @@ pub(crate) mod orders;
 mod reconciling;
 mod recovered;
 mod redundancy;
+#[cfg(feature = "sled")]
+pub(super) mod removed;
 mod resizing;
 mod settling;
 mod steps;
