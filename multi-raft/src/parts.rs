@@ -90,7 +90,7 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// asks again. It must not block. Default: all may join.
     pub admits: Admits<C>,
     /// Says whether the replica with this group number and store may delete its data, now that its group has removed it.
-    /// If not, it asks again every second. It must not block. Default: always.
+    /// If not, it asks again later. It must not block. Default: always.
     pub may_delete_removed: Arc<dyn Fn(u64, StoreId) -> bool + Send + Sync>,
     /// Says whether a group that this node creates may have had an earlier history, which a restore or a recovery has
     /// lost. Then it begins after a [cut](openraft_adapters::HistoryCut). It must not block. Default: no group has.

@@ -23,6 +23,9 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
     match replicas.peers().ask_members(members, request).await {
         // After an error it still has no leader, and asks again.
         Some(GroupReply::Ended { group_id }) => drop(note_destroyed(replicas, group, group_id, None).await),
+        // The replica stays leaderless, so it asks again.
+        Some(GroupReply::NoMember)
+            if !(replicas.parts.may_delete_removed)(running.group, running.raft.replica().store_id) => {}
         Some(GroupReply::NoMember) => remove_excluded(replicas, running, GroupStage::Removed, admitted).await,
         _ => {}
     }
