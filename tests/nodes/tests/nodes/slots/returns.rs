@@ -132,3 +132,13 @@ async fn a_target_that_is_lost_during_the_deletion_serves_its_older_rows_and_the
     let saved = cluster.machine(1).program().unwrap().call(|| saved_keys(Cluster::DIRECTORY, 2));
     assert!(saved.contains(&moving_key()), "{saved:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_move_continues_with_the_newer_rows_if_its_source_is_recovered_long_after_its_target() {
+    let cluster = there_and_back(2).await;
+    recover(&cluster, &[2]).await;
+    sleep(60 * SECOND).await;
+    recover(&cluster, &[1]).await;
+    at_rest(&cluster).await;
+    check(&cluster, &[1, 2]).await;
+}
