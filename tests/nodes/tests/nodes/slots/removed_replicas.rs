@@ -1,0 +1,92 @@
+//! A replica that was replaced while it was down may have the last copy of moved rows when it returns.
+
+use std::collections::BTreeSet;
+
+use openraft_adapters::system::fs;
+
+use super::last_copies::{place, recover, set_aside, until_served, upper_half};
+use super::returns::{discard, replace_node_3};
+use super::saved_rows::saved_keys;
+use super::*;
+use crate::lost_groups::remove;
+
+/// Group 1 is on nodes 5 to 7. Group 2 is on nodes 1 to 3, and has the lower half of the slots.
+async fn on_separate_nodes() -> Cluster {
+    let cluster = start(7, GroupPlan::new(1, 3)).await;
+    resize(&cluster, 2).await;
+    place(&cluster, 1, [5, 6, 7]).await;
+    place(&cluster, 2, [1, 2, 3]).await;
+    fill(&cluster, 1).await;
+    sleep(5 * SECOND).await;
+    cluster
+}
+
+fn is_in_lower_half(key: &str) -> bool {
+    !upper_half().contains(slot_of(key.as_bytes()))
+}
+
+/// Merges group 2 into group 1 while node 3 is down, and replaces that node's replica.
+async fn merge_without_node_3(cluster: &Cluster) {
+    sleep(5 * SECOND).await;
+    resize(cluster, 1).await;
+    replace_node_3(cluster, 4).await;
+    // The leader stops sending entries to the removed replica.
+    sleep(360 * SECOND).await;
+}
+
+/// Starts node 3, and waits until its replica of group 2 is gone. Returns the keys that it has saved.
+async fn saved_on_return(cluster: &Cluster) -> BTreeSet<String> {
+    cluster.restart(3).await.unwrap();
+    let is_gone = || cluster.look(3, |node| node.groups().list().iter().all(|it| it.group != 2)).unwrap();
+    until(SECOND, is_gone).await;
+    cluster.machine(3).program().unwrap().call(|| saved_keys(Cluster::DIRECTORY, 1))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_replica_keeps_an_acknowledged_write_that_it_has_not_applied() {
+    let cluster = on_separate_nodes().await;
+    let last =
+        (0..100).map(|number| format!("unapplied {number}")).find(|key| is_in_lower_half(key)).unwrap();
+    // Node 3 must acknowledge the write.
+    cluster.crash(2);
+    cluster.client_of([1]).write(Set::of(&last, 1)).await.unwrap();
+    cluster.crash(3);
+    cluster.restart(2).await.unwrap();
+    merge_without_node_3(&cluster).await;
+    (5..=7).for_each(|id| cluster.crash(id));
+
+    let saved = saved_on_return(&cluster).await;
+    assert_eq!(saved, (0..KEYS).map(key).filter(|key| is_in_lower_half(key)).collect());
+    let (files, program) = (set_aside(&cluster, 3, "group-2-"), cluster.machine(3).program().unwrap());
+    let mut contents = files.iter().map(|file| program.call(|| fs::read(file)).unwrap());
+    assert!(contents.any(|bytes| bytes.windows(last.len()).any(|it| it == last.as_bytes())), "{files:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_replica_saves_slots_that_have_come_back_only_if_they_lost_their_rows() {
+    for is_target_lost in [false, true] {
+        let cluster = on_separate_nodes().await;
+        // Node 7 keeps group 1 as it was before the merge.
+        cluster.crash(7);
+        let replace = GroupMove::Replica { from: 7, to: 4 };
+        cluster.on(1, async move |node| node.move_group(1, replace).await).await.unwrap().unwrap();
+        settled(&cluster, |plan| plan.groups[0].voters.contains(&4)).await;
+        cluster.shutdown(3).await;
+        merge_without_node_3(&cluster).await;
+        if is_target_lost {
+            [5, 6].into_iter().for_each(|id| cluster.crash(id));
+            cluster.restart(7).await.unwrap();
+            sleep(5 * SECOND).await;
+            for id in [5, 6] {
+                remove(&cluster, 1, id, true).await;
+            }
+            discard(&cluster, 4, 1).await;
+            recover(&cluster, &[1]).await;
+            until_served(&cluster, &moving_key()).await;
+        }
+        assert_eq!(resize(&cluster, 2).await.groups, 2);
+        assert_eq!(names(&cluster, &moving_key()).await.is_empty(), is_target_lost);
+        let lost = (0..KEYS).map(key).filter(|key| is_target_lost && is_in_lower_half(key));
+        assert_eq!(saved_on_return(&cluster).await, lost.collect());
+    }
+}
