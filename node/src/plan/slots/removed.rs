@@ -1,16 +1,17 @@
 //! Delays the deletion of a replica that its group has removed, until the rows of slots that have moved away are safe.
 //!
-//! The group vouches only for the slots that it still owns. A replica that was down during a move also has others.
+//! The group vouches only for the slots that it has owned throughout. A replica that was down during a move also has others.
 
 use std::collections::BTreeMap;
 
-use openraft_client::ReadError;
+use openraft_client::{ReadError, SlotSet};
 use openraft_engine::StoreId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::departures::{Departure, Rows};
-use super::holdings::HOLDINGS;
+use super::holdings::{HOLDINGS, Holdings};
+use crate::cluster::discard::{Discard, drop_replica};
 use crate::host::replica::Replica;
 use crate::plan::{Planning, rows};
 
@@ -43,7 +44,7 @@ pub(in crate::plan) async fn run(node: &Replica, planning: &Planning) {
         asked.notified().await;
         let due = waiting.lock().clone();
         for (group, store) in due {
-            match save_moved_rows(node, planning, group).await {
+            match save_moved_rows(node, planning, group, store).await {
                 Ok(()) => _ = released.lock().insert(group, store),
                 Err(reason) => tracing::warn!(group, reason, "a removed replica keeps its data for now"),
             }
@@ -52,20 +53,49 @@ pub(in crate::plan) async fn run(node: &Replica, planning: &Planning) {
     }
 }
 
-async fn save_moved_rows(node: &Replica, planning: &Planning, group: u64) -> Result<(), String> {
+async fn save_moved_rows(
+    node: &Replica,
+    planning: &Planning,
+    group: u64,
+    store: StoreId,
+) -> Result<(), String> {
     // A node that the cluster has removed can no longer read the plan.
     let dir = node.host.rejoining.dir.path().filter(|_| !node.raft.metrics().removed);
     let Some((dir, keyed)) = dir.zip(planning.keyed.as_ref()) else { return Ok(()) };
-    let layout = planning.confirmed_view(node).await?.ok_or("there is no plan")?.layout;
-    let held = planning.copies(group).map_or_else(|| layout.first_slots_of(group), |copies| copies.slots());
-    let former = rows::read(&planning.tables.table(group), HOLDINGS).unwrap_or_default();
-    let departure = Departure { slots: &held - &layout.slots_of(group), former };
-    if departure.slots.is_empty() || departure.judge(node, planning).await == Some(Rows::Safe) {
+    let slots = slots_at_risk(node, planning, group).await?;
+    if slots.is_empty() {
         return Ok(());
     }
-    match keyed.set_aside(group, departure.slots, dir.to_owned()).await {
-        Err(ReadError::Refused { reason }) => Err(reason),
-        // A corrupt or diverged state has no rows to rely on.
-        _ => Ok(()),
+    let raft = || {
+        let replica = node.host.groups()?.replica(group)?;
+        (replica.raft.replica().store_id == store).then_some(replica.raft)
+    };
+    let applied = raft().ok_or("it is not running")?.metrics().applied;
+    // After any other error the state is corrupt or diverged, and has no rows to rely on.
+    if let Err(ReadError::Refused { reason }) = keyed.set_aside(group, slots, dir.to_owned()).await {
+        return Err(reason);
     }
+    // Later entries may be acknowledged writes, which the file lacks. Nobody will tell this replica to apply them.
+    if raft().ok_or("it is not running")?.metrics().last_log > applied {
+        drop_replica(node, Discard { group, force: true }).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// The slots of which this node's replica may have the last copy.
+async fn slots_at_risk(node: &Replica, planning: &Planning, group: u64) -> Result<SlotSet, String> {
+    let layout = planning.confirmed_view(node).await?.ok_or("there is no plan")?.layout;
+    let held = planning.copies(group).map_or_else(|| layout.first_slots_of(group), |copies| copies.slots());
+    let former: Holdings = rows::read(&planning.tables.table(group), HOLDINGS).unwrap_or_default();
+    let moved = &held - &layout.slots_of(group);
+    // The others may have left too, and come back without their rows.
+    let others = if layout.epoch() > former.epoch { &held - &moved } else { SlotSet::default() };
+    let mut at_risk = SlotSet::default();
+    for slots in [moved, others] {
+        let departure = Departure { slots, former: former.clone() };
+        if !departure.slots.is_empty() && departure.judge(node, planning).await != Some(Rows::Safe) {
+            at_risk = &at_risk | &departure.slots;
+        }
+    }
+    Ok(at_risk)
 }
