@@ -242,6 +242,35 @@ async fn a_lone_node_with_another_id_is_a_duplicate_of_a_restored_or_recovered_f
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_first_node_that_comes_back_empty_under_another_cluster_name_waits_or_is_reported() {
+    for is_cut_off in [false, true] {
+        let new_name = Arc::new(OnceLock::<&str>::new());
+        let name = new_name.clone();
+        let cluster = Cluster::start_with(1, 1, move |_, node| match name.get() {
+            Some(name) => node.name(*name),
+            None => node,
+        })
+        .await;
+        for id in [2, 3] {
+            cluster.join(id).await.unwrap();
+        }
+        sleep(5 * SECOND).await;
+        wipe(&cluster, 1);
+        new_name.set("another").unwrap();
+        sleep(5 * SECOND).await;
+        if is_cut_off {
+            cluster.partition(&[1]);
+        }
+        cluster.restart(1).await.unwrap();
+        sleep(5 * SECOND).await;
+        cluster.heal();
+        sleep(20 * SECOND).await;
+        assert_eq!(says(&cluster, 1, "to be replaced"), !is_cut_off, "{:?}", status(&cluster, 1));
+        assert_eq!(verdict_names_a_second_cluster(&cluster, 2).await, is_cut_off);
+    }
+}
+
 async fn verdict_names_a_second_cluster(cluster: &Cluster, id: u64) -> bool {
     let health = cluster.on(id, async |node| node.raft_node().groups_health(SECOND).await).await.unwrap();
     health.faults().concat().contains("a second cluster")

@@ -19,6 +19,7 @@ mod plans;
 mod recovered_moves;
 mod recovered_plans;
 mod repairs;
+mod rolled_back_volumes;
 mod services;
 mod slots;
 mod tools;

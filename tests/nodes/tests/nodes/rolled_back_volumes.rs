@@ -1,0 +1,97 @@
+//! A voter is restored from a volume snapshot while the only other holder of some writes is down. When that holder
+//! returns, it must keep the writes and raise the alarm.
+
+use std::ops::Range;
+use std::path::Path;
+
+use openraft_adapters::simulation::sleep;
+use openraft_node::{Misfit, NodeBuilder, NodeTypes, OfApp, RaftMetrics};
+use openraft_node_simulation::{Ledger, Write, open_journal};
+
+use crate::{Cluster, SECOND};
+
+/// The log is purged after every 20 entries.
+async fn start(is_on_disk: bool) -> Cluster {
+    let purging = |_, node: NodeBuilder<_, OfApp<Ledger>>| {
+        node.serve_clients().config(|config| {
+            (config.snapshot_every_entries, config.snapshot_keep_entries) = (Some(20), 0);
+            config.purge_pin_bytes = 0;
+        })
+    };
+    match is_on_disk {
+        true => Cluster::start_on_disk(3, 1, open_journal, purging).await,
+        false => Cluster::start_with(3, 1, purging).await,
+    }
+}
+
+fn metrics(cluster: &Cluster, id: u64) -> RaftMetrics<NodeTypes<Ledger>> {
+    cluster.look(id, |node| node.raft().metrics().borrow().clone()).unwrap()
+}
+
+async fn write(cluster: &Cluster, names: Range<u64>) {
+    for name in names {
+        let leader = cluster.leader().await;
+        cluster.on(leader, async move |node| node.write(Write::named(name)).await).await.unwrap().unwrap();
+    }
+    sleep(SECOND).await;
+}
+
+/// Restarts both nodes, so that `winner` is elected: `voter` cannot ask for its vote.
+async fn elect(cluster: &Cluster, winner: u64, voter: u64) {
+    [winner, voter].into_iter().for_each(|id| cluster.crash(id));
+    cluster.world().lines().block_dials(cluster.address(voter).ip(), cluster.address(winner).ip());
+    futures::future::try_join_all([winner, voter].map(|id| cluster.restart(id))).await.unwrap();
+    assert_eq!(cluster.leader().await, winner);
+    cluster.heal();
+}
+
+/// The side with the lower term is the one that is quarantined.
+async fn assert_raises_the_alarm(cluster: &Cluster, holder: u64) {
+    cluster.restart(holder).await.unwrap();
+    sleep(20 * SECOND).await;
+    let alarms = [1, 2, 3].map(|id| metrics(cluster, id).misfit);
+    assert!(alarms.contains(&Some(Misfit::Contradicted)), "{alarms:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_forgot_winning_a_term_does_not_reuse_its_log_ids() {
+    for (rolled_back, later_writes) in [(1, 0), (2, 3), (3, 6)] {
+        let (cluster, dir) = (start(false).await, Path::new(Cluster::DIRECTORY));
+        let (holder, absent) = (rolled_back % 3 + 1, (rolled_back + 1) % 3 + 1);
+        write(&cluster, 1..2).await;
+        let volume = cluster.machine(rolled_back).disk().durable_copy(dir).unwrap();
+        cluster.crash(absent);
+        elect(&cluster, rolled_back, holder).await;
+        write(&cluster, 2..5).await;
+
+        [holder, rolled_back].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(rolled_back).disk().put(dir, &volume);
+        elect(&cluster, rolled_back, absent).await;
+        write(&cluster, 10..10 + later_writes).await;
+        assert_raises_the_alarm(&cluster, holder).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_from_a_later_term_does_not_replace_the_only_copy_of_acknowledged_writes() {
+    for is_on_disk in [false, true] {
+        let (cluster, dir) = (start(is_on_disk).await, Path::new(Cluster::DIRECTORY));
+        write(&cluster, 1..2).await;
+        let holder = cluster.leader().await;
+        let (rolled_back, absent) = (holder % 3 + 1, (holder + 1) % 3 + 1);
+        let volume = cluster.machine(rolled_back).disk().durable_copy(dir).unwrap();
+        cluster.crash(absent);
+        write(&cluster, 2..5).await;
+        let written = metrics(&cluster, holder).last_log;
+
+        [holder, rolled_back].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(rolled_back).disk().put(dir, &volume);
+        // Both restart before and after they purge the entry at which the histories part.
+        for names in [10..15, 15..60, 60..90] {
+            elect(&cluster, absent, rolled_back).await;
+            write(&cluster, names).await;
+        }
+        assert_raises_the_alarm(&cluster, holder).await;
+        assert_eq!(metrics(&cluster, holder).last_log, written, "on disk: {is_on_disk}");
+    }
+}
