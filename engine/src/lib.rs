@@ -18,6 +18,7 @@
 //!   the library.
 //! - [`MembershipChange`]: what can be changed. One change can lead from any set of voters to any other.
 //! - [`ClusterVersion`]: which additions of newer releases the members may use.
+//! - [`Lineage`]: the leader changes behind a snapshot, which reveal a diverged history.
 //! - [`Vote`], [`LogId`], [`LogIds`], [`Membership`], [`Timestamp`]: the values that the engine computes
 //!   with. [`quorum`]: how it counts votes and acknowledgements.
 //!
@@ -30,6 +31,7 @@ mod command;
 mod config;
 mod engine;
 pub mod guide;
+mod lineage;
 mod log_id;
 mod log_ids;
 mod log_lane;
@@ -54,6 +56,7 @@ pub use command::{
 };
 pub use config::{ConfigError, EngineConfig};
 pub use engine::{Engine, Misfit, NotProposed, Proposed, RestartState, ServerState, Stall, StepDown};
+pub use lineage::Lineage;
 pub use log_id::{LeaderId, LogId, LogIdOptionExt};
 pub use log_ids::LogIds;
 pub use membership::{InvalidMembership, Member, Membership, StoredMembership};

@@ -214,7 +214,7 @@ pub struct SnapshotMeta<NID: Ord, N> {
     pub last_log_id: Option<LogId<NID>>,
     /// The membership in force at `last_log_id`.
     pub membership: StoredMembership<NID, N>,
-    /// A name for logs and files, unique on the node that built it.
+    /// A name for logs and files, unique on the node that built it. It may include a [`Lineage`](crate::Lineage).
     pub snapshot_id: String,
 }
 

@@ -77,7 +77,7 @@ impl<C: RaftTypeConfig> LineRate<C> {
         now: Timestamp,
     ) -> Result<(), String> {
         let header = self.sender.snapshot(now, snapshot.meta).map_err(|error| error.to_string())?;
-        self.task_log().sends_snapshot(&header.meta.snapshot_id, &header.meta.last_log_id);
+        self.task_log().sends_snapshot(header.meta.name(), &header.meta.last_log_id);
         let source = Box::new(ReportingSource { source: snapshot.source, signals: self.signals.clone() });
         self.snapshot = Some(Box::pin(send(header, source).map(SnapshotStep::Answered)));
         Ok(())

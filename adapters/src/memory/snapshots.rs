@@ -44,7 +44,7 @@ impl<C: RaftTypeConfig> MemSnapshot<C> {
     }
 
     pub(super) fn content(&self) -> Result<&Bytes, StorageError> {
-        if self.is_damaged { Err(damaged(&self.meta.snapshot_id)) } else { Ok(&self.content) }
+        if self.is_damaged { Err(damaged(self.meta.name())) } else { Ok(&self.content) }
     }
 }
 
@@ -117,7 +117,7 @@ impl<C: RaftTypeConfig> MemSnapshots<C> {
         match &self.lock().received {
             Some(received) if received.meta == *meta => Ok(received.content.clone()),
             _ => Err(StorageError::message(
-                format!("installing snapshot {}", meta.snapshot_id),
+                format!("installing snapshot {}", meta.name()),
                 "it was not received completely",
             )),
         }
@@ -218,7 +218,7 @@ impl<C: RaftTypeConfig> SnapshotSink for MemSink<C> {
     async fn write_at(&mut self, offset: u64, chunk: Bytes) -> Result<(), StorageError> {
         if offset != self.content.len() as u64 {
             return Err(StorageError::message(
-                format!("receiving snapshot {}", self.meta.snapshot_id),
+                format!("receiving snapshot {}", self.meta.name()),
                 format!("a chunk for offset {offset} came after {} bytes", self.content.len()),
             ));
         }

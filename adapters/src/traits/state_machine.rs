@@ -113,7 +113,7 @@ pub trait SnapshotAccess<C: RaftTypeConfig>: Send + Sync + 'static {
         meta: &SnapshotMetaOf<C>,
         entries: EntryRange<C>,
     ) -> Result<SnapshotMetaOf<C>, StorageError> {
-        let action = format!("applying {entries:?} to snapshot {:?}", meta.snapshot_id);
+        let action = format!("applying {entries:?} to snapshot {:?}", meta.name());
         Err(StorageError::message(action, "the state machine does not support that"))
     }
 }
@@ -286,7 +286,7 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     /// # Errors
     /// Any error ends the start, and the next one tries again. The default always returns an error.
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &SnapshotMetaOf<C>) -> Result<(), StorageError> {
-        let action = format!("building snapshot {:?}, because {cut}", meta.snapshot_id);
+        let action = format!("building snapshot {:?}, because {cut}", meta.name());
         Err(StorageError::message(
             action,
             "this state machine enables `passes_cuts` but does not implement `pass_cut`",

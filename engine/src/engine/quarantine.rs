@@ -88,7 +88,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called when a peer's log has entries of one leader of a term, and this log has entries of another. This node's
+    /// Called when a peer's log ids prove that its history has diverged from this log. This node's entries
     /// may be the only copy of acknowledged writes, even if a restart has made it forget that they are committed.
     pub(super) fn note_rival_entries(&mut self, now: Timestamp) {
         self.quarantine_durably(now, vote::CONTRADICTED);

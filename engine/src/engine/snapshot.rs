@@ -7,7 +7,7 @@ use super::append::Envelope;
 use super::state::{Installing, Role, WaitingKind};
 use super::{Engine, NUMBER_MAX};
 use crate::{
-    AppendResult, Command, LogId, LogIdOptionExt, Node, NodeId, SnapshotHeader, SnapshotMeta,
+    AppendResult, Command, Lineage, LogId, LogIdOptionExt, Node, NodeId, SnapshotHeader, SnapshotMeta,
     StoredMembership, Timestamp,
 };
 
@@ -212,7 +212,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if self.state.installing.is_some() {
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
         }
-        if self.state.log.has_rival_of(&last) {
+        if self.conflicts_with_lineage(&header.meta) {
             self.note_rival_entries(now);
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
@@ -254,7 +254,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if !is_free || !meta.last_log_id.is_some_and(replaces_damage) || self.contradicts_commit(&meta) {
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);
         }
-        if meta.last_log_id.is_some_and(|last| self.state.log.has_rival_of(&last)) {
+        if self.conflicts_with_lineage(&meta) {
             self.note_rival_entries(now);
             return self.send_snapshot_reply(token, 0, AppendResult::Refused);
         }
@@ -281,6 +281,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let stated = &meta.membership;
         known.is_some_and(|known| {
             known.log_id > stated.log_id || (known.log_id == stated.log_id && known != stated)
+        })
+    }
+
+    /// Whether the snapshot's history has a second leader of a term of this log, or lacks entries that are committed
+    /// here although its last log id does not show that.
+    fn conflicts_with_lineage(&self, meta: &SnapshotMeta<NID, N>) -> bool {
+        Lineage::of(meta).log_ids().iter().any(|log_id| {
+            self.state.log.has_rival_of(log_id)
+                || (Some(*log_id) != meta.last_log_id && self.is_of_another_history(log_id))
         })
     }
 

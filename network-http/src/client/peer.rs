@@ -92,7 +92,7 @@ impl<C: RaftTypeConfig> Peer<C> {
         let (node_id, group) = (self.node_id, self.to.group);
         Box::new(move |header: SnapshotHeaderOf<C>, source: Box<dyn SnapshotSource>| {
             let description = wire::to_payload(&(&header, source.len()));
-            let outgoing = Outgoing { snapshot_id: header.meta.snapshot_id, description, source };
+            let outgoing = Outgoing { snapshot_id: header.meta.name().to_owned(), description, source };
             snapshot::send(connection, outgoing)
                 .map(move |sent| snapshot_reply::<C>(sent?, node_id, group))
                 .boxed()

@@ -65,7 +65,7 @@ impl<C: RaftTypeConfig> Header for TypedHeader<C> {
     }
 
     fn snapshot_id(&self) -> &str {
-        &self.0.meta.snapshot_id
+        self.0.meta.name()
     }
 
     fn has_later_leader_than(&self, other: &dyn Header) -> bool {

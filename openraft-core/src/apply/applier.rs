@@ -205,7 +205,7 @@ impl<C: RaftTypeConfig> Applier<C> {
         };
         if let Some(applied) = self.applied.filter(goes_back) {
             return Err(StorageError::message(
-                format!("installing snapshot {:?}", meta.snapshot_id),
+                format!("installing snapshot {:?}", meta.name()),
                 format!("the state is newer: it has already applied entries up to {applied}"),
             ));
         }

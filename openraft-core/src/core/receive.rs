@@ -42,7 +42,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
             }
             Notification::SnapshotBuilt { result: Ok(meta), took } => {
                 tracing::info!(
-                    id = %self.me.node_id, snapshot = %meta.snapshot_id, group = self.group,
+                    id = %self.me.node_id, snapshot = %meta.name(), group = self.group,
                     "snapshot built"
                 );
                 self.last_snapshot.note_built(took);

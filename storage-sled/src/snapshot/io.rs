@@ -109,7 +109,7 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
     ) -> Result<(), StorageError> {
         if offset != self.len {
             return Err(StorageError::message(
-                format!("{what} snapshot {:?}", self.meta.snapshot_id),
+                format!("{what} snapshot {:?}", self.meta.name()),
                 format!("got a chunk for offset {offset}, but expected offset {}", self.len),
             ));
         }

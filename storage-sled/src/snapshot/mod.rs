@@ -61,7 +61,7 @@ impl<C: RaftTypeConfig> SnapshotsState<C> {
         if stored.number() >= self.removed_below {
             return Ok(());
         }
-        let action = format!("keeping snapshot {:?}", stored.meta().snapshot_id);
+        let action = format!("keeping snapshot {:?}", stored.meta().name());
         Err(StorageError::message(action, "all of its group's snapshots were removed after it was started"))
     }
 }
@@ -193,7 +193,7 @@ impl<C: RaftTypeConfig> GroupSnapshots<C> {
         let (this, meta) = (self.clone(), meta.clone());
         self.replace(move |shared| {
             let refused = |reason: &str| {
-                let action = format!("installing snapshot {:?} of group {}", meta.snapshot_id, this.group);
+                let action = format!("installing snapshot {:?} of group {}", meta.name(), this.group);
                 Err(StorageError::message(action, reason))
             };
             let (received, current) = {

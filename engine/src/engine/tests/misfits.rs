@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, Entry, at, config, entries, found, origin, replica, title};
 use crate::{
-    AppendHeader, AppendResult, Command, HeartbeatRequest, LogId, Misfit, RestartState, ServerState,
+    AppendHeader, AppendResult, Command, HeartbeatRequest, Lineage, LogId, Misfit, RestartState, ServerState,
     SnapshotHeader, SnapshotMeta, StoreId, Vote, VoteReply,
 };
 
@@ -226,6 +226,41 @@ fn entries_that_are_not_known_to_be_committed_are_kept_if_their_term_had_a_secon
         assert_eq!(node.engine.last_log_id(), Some(at(2, 3)));
         assert!(!node.orders.iter().any(|order| matches!(order, Command::InstallSnapshot { .. })));
         assert_eq!(restarted(&node).engine.misfit(), Some(Misfit::Contradicted));
+    }
+}
+
+#[test]
+fn a_snapshot_is_installed_only_if_its_lineage_can_contain_the_committed_entries() {
+    // This node has committed the entries 1 to 3 of node 2 in term 2.
+    let cases = [
+        ([at(2, 3), at(3, 4)], true),
+        ([at(2, 7), at(3, 8)], true),
+        ([at(3, 5), at(3, 8)], true),
+        ([at(2, 2), at(3, 3)], false),
+        ([at(1, 7), at(3, 8)], false),
+        ([LogId::new(2, 3, 7), at(3, 8)], false),
+    ];
+    for (log_ids, fits) in cases {
+        for (is_purged, is_fetched) in [(false, false), (false, true), (true, false), (true, true)] {
+            let (mut node, mut lineage) = (with_committed_entries(is_purged), Lineage::default());
+            log_ids.into_iter().for_each(|log_id| lineage.record(log_id));
+            let (last_log_id, membership) = (Some(at(12, 20)), node.engine.membership().clone());
+            let meta =
+                SnapshotMeta { last_log_id, membership, snapshot_id: lineage.snapshot_id(last_log_id) };
+            let token = node.token();
+            if is_fetched {
+                node.engine.handle_state_lost(true);
+                node.engine.handle_fetched_snapshot(node.now, token, meta);
+            } else {
+                let (from, to) = (replica(2), replica(1).store_id);
+                let header = SnapshotHeader { from, admitted: None, to, vote: title(12), position: 7, meta };
+                node.engine.handle_install_snapshot(node.now, token, header);
+            }
+            node.run();
+            let installs = node.orders.iter().any(|order| matches!(order, Command::InstallSnapshot { .. }));
+            let alarm = (!fits).then_some(Misfit::Contradicted);
+            assert_eq!((installs, node.engine.misfit()), (fits, alarm), "{log_ids:?}");
+        }
     }
 }
 

@@ -86,7 +86,7 @@ impl Replay {
         let (version, mut sessions) =
             (meta.membership.membership.version(), ClientSessions::<AnyTypes>::new());
         if version >= ClusterVersion::PLAN {
-            let read = snapshots::load(&meta.snapshot_id, &*source, move |input| {
+            let read = snapshots::load(meta.name(), &*source, move |input| {
                 sessions.read(version, input).map(|()| sessions)
             });
             sessions = read.await.ok()?;

@@ -39,7 +39,7 @@ impl Sink {
         let thread = move || {
             let made = site.make(Some((&meta, &mut input)));
             let made = made.map_err(|error| {
-                state.failed(&site, &format!("restoring snapshot {:?} as", meta.snapshot_id), &error)
+                state.failed(&site, &format!("restoring snapshot {:?} as", meta.name()), &error)
             });
             // The sink may have been dropped.
             let _ = tell.send(made.and_then(|part| state.keep_received(meta, part)));

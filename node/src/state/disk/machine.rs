@@ -17,7 +17,7 @@ use openraft_adapters::{
     SnapshotAccess, SnapshotBuilder, SnapshotSink, SnapshotStore, StateFault, StateFence, StorageError,
     StoredMembershipOf,
 };
-use openraft_engine::{Backoff, LogIdOptionExt, Replica};
+use openraft_engine::{Backoff, Lineage, LogIdOptionExt, Replica};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -133,6 +133,7 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Applies `entries` as soon as there is room.
     async fn apply_batch(&mut self, entries: EntryRange<NodeTypes<A>>) -> Result<Results<A>, StorageError> {
+        self.state.lineage.lock().record_entries(entries.runs());
         let applied = self.apply_patiently(&entries).await;
         self.end_waiting();
         applied.inspect(|results| self.state.gauges.traffic.note_commands(results.len()))
@@ -284,7 +285,9 @@ impl<A: DiskApp> DiskMachine<A> {
 
     pub(super) async fn install_received(&mut self, meta: &Meta) -> Result<(), StorageError> {
         let part = self.state.take_received(meta)?;
-        self.install(part).await
+        self.install(part).await?;
+        *self.state.lineage.lock() = Lineage::of(meta);
+        Ok(())
     }
 }
 
@@ -333,6 +336,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
         self.state.current()?;
         self.state.await_room("recording a history cut in", Purpose::Checkpoint).await?;
+        *self.state.lineage.lock() = Lineage::of(meta);
         let (mut ledger, meta) =
             (self.ledger.take().expect("a state without a fault has its ledger"), meta.clone());
         let passing = self.change("recording a history cut in", move |opened| {
@@ -457,8 +461,11 @@ impl<A: DiskApp> SnapshotAccess<NodeTypes<A>> for Access<A> {
         entries: EntryRange<NodeTypes<A>>,
     ) -> Result<Meta, StorageError> {
         let (site, part) = (self.0.site()?, self.0.take_received(meta)?);
+        let mut lineage = Lineage::of(meta);
+        lineage.record_entries(entries.runs());
         let (applied, part) = CHANGES.run(false, move || (part.apply::<A>(&entries), part)).await;
         let meta = applied.map_err(|error| site.failed("applying entries to the replacement of", error))?;
+        let meta = Meta { snapshot_id: lineage.snapshot_id(meta.last_log_id), ..meta };
         self.0.keep_received(meta.clone(), part).map(|()| meta)
     }
 }

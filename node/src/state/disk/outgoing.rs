@@ -344,5 +344,5 @@ pub(super) async fn snapshot<C: NodeTypeConfig>(
         producer.serve(meta, length, write)
     })
     .await?;
-    Ok(meta.last_log_id.map(|_| Snapshot { meta, source: Box::new(source) }))
+    Ok(meta.last_log_id.map(|_| Snapshot { meta: state.with_lineage(meta), source: Box::new(source) }))
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use openraft_adapters::{DurableState, StateFault, StorageError};
+use openraft_engine::Lineage;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -16,6 +17,8 @@ use crate::state::Gauges;
 /// Handles of the node keep this after its end. It has no file open then.
 pub(super) struct DiskState {
     pub(super) gauges: Gauges,
+    /// Checkpoints store it. It may reach beyond the applied entries.
+    pub(super) lineage: Mutex<Lineage<u64>>,
     inner: Mutex<Inner>,
     /// The [`Site`] has its receiver.
     in_use: watch::Sender<()>,
@@ -54,11 +57,17 @@ impl DiskState {
     pub(super) fn new() -> Self {
         Self {
             gauges: Gauges::default(),
+            lineage: Mutex::default(),
             inner: Mutex::default(),
             in_use: watch::Sender::new(()),
             is_closing: watch::Sender::new(false),
             may_wait: watch::Sender::new(false),
         }
+    }
+
+    /// Adds the lineage to the description of a snapshot or checkpoint of this state.
+    pub(super) fn with_lineage(&self, meta: Meta) -> Meta {
+        Meta { snapshot_id: self.lineage.lock().snapshot_id(meta.last_log_id), ..meta }
     }
 
     /// Begins to use the files. `site` must keep the receiver that it gets.
@@ -133,12 +142,8 @@ impl DiskState {
     }
 
     pub(super) fn take_received(&self, meta: &Meta) -> Result<Part, StorageError> {
-        let missing = || {
-            StorageError::message(
-                format!("using snapshot {:?}", meta.snapshot_id),
-                "it has not been received",
-            )
-        };
+        let missing =
+            || StorageError::message(format!("using snapshot {:?}", meta.name()), "it has not been received");
         let received = self.inner.lock().received.take_if(|(received, _)| received == meta);
         received.map(|(_, part)| part).ok_or_else(missing)
     }

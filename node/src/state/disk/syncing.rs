@@ -130,7 +130,7 @@ impl<A: DiskApp> DiskMachine<A> {
     /// Syncs the state, and stores its checkpoint.
     pub(super) async fn make_checkpoint(&mut self) -> Result<(), StorageError> {
         self.sync().await?;
-        let meta = self.position().expect("it was just synced").meta();
+        let meta = self.state.with_lineage(self.position().expect("it was just synced").meta());
         self.store_checkpoint(&meta).await?;
         self.checkpoint = Some(meta);
         Ok(())
@@ -165,6 +165,7 @@ pub(super) struct CheckpointBuilder<A: DiskApp> {
 impl<A: DiskApp> SnapshotBuilder<NodeTypes<A>> for CheckpointBuilder<A> {
     async fn build(self: Box<Self>) -> Result<Meta, StorageError> {
         let Self { syncing, state, snapshots, meta } = *self;
+        let meta = state.with_lineage(meta);
         if let Some((syncing, opened)) = syncing {
             let failed = |cause: String| StorageError::message("syncing the state", cause);
             syncing.await.map_err(|error| failed(error.to_string()))?;

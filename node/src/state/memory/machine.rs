@@ -25,7 +25,7 @@ use openraft_adapters::{
 };
 use openraft_client::App;
 use openraft_engine::{
-    BasicNode, ClusterVersion, LogId, LogIdOptionExt, Replica, SnapshotMeta, StoredMembership,
+    BasicNode, ClusterVersion, Lineage, LogId, LogIdOptionExt, Replica, SnapshotMeta, StoredMembership,
 };
 
 use super::shared::SharedApp;
@@ -69,6 +69,7 @@ struct AppMachine<A: App> {
     state: SharedApp<A>,
     snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     last_applied: Option<LogIdOf<NodeTypes<A>>>,
+    lineage: Lineage<u64>,
     sessions: ClientSessions<NodeTypes<A>>,
     /// Whether this process has restored a snapshot that it wrote itself, as a test. The types of a program
     /// do not change while it runs, so one test is enough. Each builder of a snapshot has a reference.
@@ -97,6 +98,7 @@ impl<A: App> AppMachine<A> {
             state,
             snapshots,
             last_applied: None,
+            lineage: Lineage::default(),
             sessions,
             read_back: Arc::default(),
             of_node: None,
@@ -167,6 +169,7 @@ impl<A: App> AppMachine<A> {
         entries: EntryRange<NodeTypes<A>>,
         apply: Apply<A, T>,
     ) -> Vec<T> {
+        self.lineage.record_entries(entries.runs());
         // If this panics, the state machine is not used again.
         let (mut sessions, mut last_applied) = (std::mem::take(&mut self.sessions), self.last_applied);
         let size = self.size();
@@ -278,10 +281,10 @@ async fn read<A: App>(
     let Snapshot { meta, source } = snapshot;
     if source.len() == CHECKPOINT.len() as u64 && source.read_at(0, CHECKPOINT.len()).await? == CHECKPOINT {
         let reason = "this node keeps its state on disk: run the application that implements DiskApp";
-        return Err(StorageError::message(format!("restoring snapshot {:?}", meta.snapshot_id), reason));
+        return Err(StorageError::message(format!("restoring snapshot {:?}", meta.name()), reason));
     }
     let version = meta.membership.membership.version();
-    snapshots::load(&meta.snapshot_id, &**source, move |input| decode(version, input)).await
+    snapshots::load(meta.name(), &**source, move |input| decode(version, input)).await
 }
 
 #[async_trait]
@@ -289,6 +292,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
     async fn last_applied(&mut self) -> Result<Option<LogIdOf<NodeTypes<A>>>, StorageError> {
         if let Some(snapshot) = self.snapshots.current() {
             self.adopt(read(&snapshot).await?, snapshot.meta.last_log_id).await;
+            self.lineage = Lineage::of(&snapshot.meta);
         } else if let Some((context, _)) = &self.of_node
             && (context.settings.attach.is_some() || context.settings.size.is_some())
         {
@@ -341,7 +345,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         });
         let size = telling.await;
         note_cut(&mut self.sessions, cut, meta);
-        self.last_applied = meta.last_log_id;
+        (self.last_applied, self.lineage) = (meta.last_log_id, Lineage::of(meta));
         while let Err(error) = self.snapshot_builder(meta.membership.clone()).await?.build().await {
             if !self.wait_if_full().await {
                 return Err(error);
@@ -378,7 +382,7 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         membership: StoredMembershipOf<NodeTypes<A>>,
     ) -> Result<Box<dyn SnapshotBuilder<NodeTypes<A>>>, StorageError> {
         let last_log_id = self.last_applied;
-        let snapshot_id = last_log_id.map_or("empty".to_owned(), |id| id.to_string());
+        let snapshot_id = self.lineage.snapshot_id(last_log_id);
         let view = self.state.view().await;
         Ok(Box::new(AppSnapshotBuilder {
             view,
@@ -416,13 +420,14 @@ impl<A: App> RaftStateMachine<NodeTypes<A>> for AppMachine<A> {
         }
         self.snapshots.install(meta).await?;
         self.adopt(restored, meta.last_log_id).await;
+        self.lineage = Lineage::of(meta);
         fence.inspect(|fence| fence.lift());
         Ok(())
     }
 }
 
 fn not_received(meta: &SnapshotMeta<u64, BasicNode>) -> StorageError {
-    StorageError::message(format!("installing snapshot {:?}", meta.snapshot_id), "it has not been received")
+    StorageError::message(format!("installing snapshot {:?}", meta.name()), "it has not been received")
 }
 
 /// Writes the content of the snapshot `meta`.
@@ -464,18 +469,21 @@ impl<A: App> SnapshotAccess<NodeTypes<A>> for Access<A> {
         let received = self.snapshots.received(meta).ok_or_else(|| not_received(meta))?;
         let ((mut sessions, mut state), mut meta) = (read(&received).await?, meta.clone());
         attach(&self.of_node, &mut state);
+        let mut lineage = Lineage::of(&meta);
+        lineage.record_entries(entries.runs());
         let applying = CHANGES.run(false, move || {
             for entry in entries.iter() {
                 apply_in_session(&mut sessions, &mut state, entry);
                 if let EntryPayload::Membership(membership) = &entry.payload {
                     meta.membership = StoredMembership::new(entry.log_id, (**membership).clone());
                 }
-                (meta.last_log_id, meta.snapshot_id) = (Some(entry.log_id), entry.log_id.to_string());
+                meta.last_log_id = Some(entry.log_id);
             }
+            meta.snapshot_id = lineage.snapshot_id(meta.last_log_id);
             (content(&meta, sessions, state), meta)
         });
         let (write, meta) = applying.await;
-        snapshots::store(&meta.snapshot_id, write, None, self.snapshots.sink(&meta)).await?;
+        snapshots::store(meta.name(), write, None, self.snapshots.sink(&meta)).await?;
         Ok(meta)
     }
 }
@@ -498,7 +506,7 @@ impl<A: App> SnapshotBuilder<NodeTypes<A>> for AppSnapshotBuilder<A> {
         // Test that the snapshot can be restored, before it becomes the current one and the log is purged.
         let test: CheckContent = Box::new(move |input| check::<A>(version, input));
         let test = (!read_back.load(Ordering::Relaxed)).then_some(test);
-        snapshots::store(&meta.snapshot_id, write, test, snapshots.writer(&meta)).await?;
+        snapshots::store(meta.name(), write, test, snapshots.writer(&meta)).await?;
         read_back.store(true, Ordering::Relaxed);
         Ok(meta)
     }
