@@ -108,6 +108,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         self.group.state.lock().last_membership()
     }
 
+    fn start_nonce(&self) -> Option<u64> {
+        openraft_adapters::system::random().ok().map(u64::from_le_bytes)
+    }
+
     fn is_on_disk(&self) -> bool {
         true
     }

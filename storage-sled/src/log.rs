@@ -98,6 +98,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for SledLog<C> {
         }
     }
 
+    fn start_nonce(&self) -> Option<u64> {
+        self.log.start_nonce()
+    }
+
     fn is_on_disk(&self) -> bool {
         true
     }

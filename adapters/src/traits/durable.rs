@@ -173,6 +173,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for Durable<C> {
         self.submit(Request::Hint(committed));
     }
 
+    fn start_nonce(&self) -> Option<u64> {
+        crate::system::random().ok().map(u64::from_le_bytes)
+    }
+
     fn is_on_disk(&self) -> bool {
         true
     }

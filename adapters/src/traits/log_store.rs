@@ -207,6 +207,13 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
         false
     }
 
+    /// A random number that differs at each start, even from a copy of the same files. The core uses it to
+    /// [avoid terms](crate::engine::Engine::avoid_forgotten_terms) that a rolled-back volume may have forgotten. With
+    /// the default, `None`, terms stay consecutive across restarts.
+    fn start_nonce(&self) -> Option<u64> {
+        None
+    }
+
     /// The entries of the log that are known to be damaged: a read failed because what is stored is not what
     /// was written. In ascending order, without overlaps. The core gets them from other nodes, and passes
     /// them to [`repair`](Self::repair).

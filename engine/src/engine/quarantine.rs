@@ -1,10 +1,11 @@
 //! Quarantine: a member whose directory is not what its cluster counts on neither votes nor acknowledges.
 //! `Misfit` says why.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use super::Engine;
 use super::append::Envelope;
+use super::{Engine, NUMBER_MAX};
 use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, Vote, vote};
 
 /// Why a member is quarantined: its directory is not the one that the cluster counts on. It
@@ -35,6 +36,10 @@ pub enum Misfit {
     Contradicted,
 }
 
+/// How many terms a node skips after a restart. The least is more than it is likely to have forgotten. The most keeps
+/// terms far behind the microsecond clock to which a recovery jumps.
+const SKIPPED_AFTER_RESTART: Range<u64> = 1 << 10..1 << 16;
+
 /// The reason for a quarantine that a stored promise cap stands for.
 pub(super) fn stored_misfit(promise_cap: Duration) -> Option<Misfit> {
     match promise_cap {
@@ -62,6 +67,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     pub fn handle_set_back(&mut self, now: Timestamp) {
         self.enter("handle_set_back");
         self.quarantine(now);
+    }
+
+    /// Makes this node's next campaign skip some terms. Call it after a restart, with a new `random` number each time.
+    ///
+    /// A node that was restored from a volume snapshot could otherwise win a term that it has won before. It would
+    /// then give different entries the same log ids, and no comparison of logs could tell the histories apart.
+    pub fn avoid_forgotten_terms(&mut self, random: u64) {
+        self.enter("avoid_forgotten_terms");
+        if self.membership().membership.nodes().len() > 1 {
+            let Range { start, end } = SKIPPED_AFTER_RESTART;
+            let term = self.state.vote.term.saturating_add(start + random % (end - start));
+            self.state.seen_term = self.state.seen_term.max(term.min(NUMBER_MAX - 1));
+        }
     }
 
     /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has
