@@ -169,8 +169,7 @@ async fn a_twin_is_stopped_for_good_in_all_its_groups_and_keeps_its_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_node_with_another_id_is_a_duplicate_of_a_restored_or_recovered_first_node_but_not_of_a_founder()
- {
+async fn a_lone_node_with_another_id_is_a_duplicate_however_the_cluster_began() {
     for (origin, nodes, is_cut_off) in [
         ("restore", 3, false),
         ("restore", 3, true),
@@ -220,10 +219,6 @@ async fn a_lone_node_with_another_id_is_a_duplicate_of_a_restored_or_recovered_f
         assert_eq!(written.is_ok(), is_cut_off, "{written:?}");
         cluster.heal();
         sleep(20 * SECOND).await;
-        if origin == "bootstrap" {
-            assert!(status(&cluster, 1).cluster_id.is_some() && !says(&cluster, 1, "to be replaced"));
-            continue;
-        }
         if nodes == 2 {
             // No leader is left to stop it.
             assert!(verdict_names_a_second_cluster(&cluster, 2).await);
