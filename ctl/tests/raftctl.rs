@@ -39,7 +39,12 @@ async fn cluster(dir: &Path) -> (Vec<Node<Sum>>, String) {
 async fn listeners() -> (Vec<TcpListener>, Vec<String>) {
     let mut bound = Vec::new();
     for _ in 0..3 {
-        bound.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        // On 127.0.0.1, another test's lone node could get a stopped member's port, and would wait to be replaced.
+        let listener = match TcpListener::bind("127.0.0.2:0").await {
+            Ok(listener) => listener,
+            Err(_) => TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        };
+        bound.push(listener);
     }
     let addresses: Vec<String> = bound.iter().map(|bound| bound.local_addr().unwrap().to_string()).collect();
     (bound, addresses)

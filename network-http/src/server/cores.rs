@@ -150,7 +150,7 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
         self.member_call(|call| call.is_for_me).map(|call| (call.from, call.cluster_id))
     }
 
-    /// Like [`called_as_member`](Self::called_as_member), but the call may be for any node id. Returns the
+    /// Like [`called_as_member`](Self::called_as_member), but the call may have any node id and cluster name. Returns the
     /// caller's id, the id of the member that it expects at this address, and their cluster.
     pub fn called_as_any_member(
         &self,
@@ -160,11 +160,11 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
 
     fn member_call(
         &self,
-        counts: fn(MemberCall<C::NodeId>) -> bool,
+        counts: fn(&MemberCall<C::NodeId>) -> bool,
     ) -> impl Future<Output = MemberCall<C::NodeId>> + Send + use<C> {
         let mut caller = self.0.caller.subscribe();
         async move {
-            match caller.wait_for(|call| call.is_some_and(counts)).await.map(|call| *call) {
+            match caller.wait_for(|call| call.as_ref().is_some_and(counts)).await.map(|call| call.clone()) {
                 Ok(Some(call)) => call,
                 _ => std::future::pending().await,
             }
@@ -172,7 +172,12 @@ impl<C: RaftTypeConfig> RaftSlot<C> {
     }
 
     pub(super) fn note_member_call(&self, call: MemberCall<C::NodeId>) {
-        self.0.caller.send_replace(Some(call));
+        // Another call must not replace one that `called_as_member` has yet to see.
+        self.0.caller.send_modify(|last| {
+            if call.is_for_me || !last.as_ref().is_some_and(|last| last.is_for_me) {
+                *last = Some(call);
+            }
+        });
     }
 
     pub(super) fn received(&self) -> &Arc<AtomicU64> {

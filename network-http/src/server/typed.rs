@@ -69,7 +69,7 @@ impl<C: RaftTypeConfig> PeerService for TypedService<C> {
     fn note_refused(&self, hello: &Frame, origin: &Origin) {
         let me = self.identity.identity();
         if let Some(call) = handshake::member_call(&me, hello)
-            && origin.judge_certificate(call.from, &me.cluster_name).is_ok()
+            && origin.judge_certificate(call.from, &call.cluster_name).is_ok()
         {
             self.raft.note_member_call(call);
         }

@@ -114,23 +114,25 @@ pub(crate) fn judge_peer<NID: NodeId>(
 }
 
 /// A hello that shows that a cluster expects one of its members at this node's address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberCall<NID> {
     pub(crate) from: NID,
     pub(crate) to: NID,
     pub(crate) cluster_id: ClusterId,
-    /// Whether `to` is this node's own id.
+    pub(crate) cluster_name: String,
+    /// Whether the call has this node's own id and cluster name.
     pub(crate) is_for_me: bool,
 }
 
-/// Recognizes a hello from a cluster with this node's name while this node is in none. The hello may be for any id,
-/// because a node that has lost its directory may have lost its id with it.
+/// Recognizes a hello from a cluster while this node is in none. The hello may have any id and cluster name,
+/// because a node that has lost its directory may have lost both with it.
 pub(crate) fn member_call<NID: NodeId>(me: &Identity<NID>, frame: &Frame) -> Option<MemberCall<NID>> {
     let (_, rest) = wire::split_version(frame).ok().filter(|_| me.cluster_id.is_none())?;
-    let Hello::<NID> { to, cluster_id, .. } = wire::from_versioned(frame.kind, rest).ok()?;
-    let member = Identity { replica: Replica { node_id: to, ..me.replica }, cluster_id, ..me.clone() };
+    let Hello::<NID> { to, cluster_id, cluster_name, .. } = wire::from_versioned(frame.kind, rest).ok()?;
+    let is_for_me = to == me.replica.node_id && cluster_name == me.cluster_name;
+    let member = Identity { replica: Replica { node_id: to, ..me.replica }, cluster_id, cluster_name };
     let from = judge_hello(&member, true, frame).ok()?.node_id;
-    Some(MemberCall { from, to, cluster_id: cluster_id?, is_for_me: to == me.replica.node_id })
+    Some(MemberCall { from, to, cluster_id: cluster_id?, cluster_name: member.cluster_name, is_for_me })
 }
 
 /// The reason to refuse a node whose cluster has another name.
@@ -237,19 +239,24 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_no_cluster_notices_calls_for_any_member_of_a_cluster_with_its_name() {
+    fn a_node_in_no_cluster_notices_calls_for_any_member_of_any_cluster() {
         let call = |me: &Identity<u64>, hello| member_call(me, &frame(Kind::Hello, WIRE_VERSION, &hello));
         let unformed = Identity { cluster_id: None, ..me() };
         assert_eq!(call(&me(), hello()), None);
-        for (from, to, is_for_me) in [(1, 2, true), (1, 3, false), (2, 3, false)] {
-            let found = call(&unformed, Hello { from: replica(from, 11), to, ..hello() });
-            assert_eq!(found, Some(MemberCall { from, to, cluster_id: ClusterId(5), is_for_me }));
-        }
-        for other in
-            [Hello { cluster_id: None, ..hello() }, Hello { cluster_name: "bank".to_owned(), ..hello() }]
+        for (name, from, to, is_for_me) in
+            [("shop", 1, 2, true), ("shop", 1, 3, false), ("shop", 2, 3, false), ("bank", 1, 2, false)]
         {
-            assert_eq!(call(&unformed, other), None);
+            let found = call(
+                &unformed,
+                Hello { cluster_name: name.to_owned(), from: replica(from, 11), to, ..hello() },
+            );
+            let cluster_name = name.to_owned();
+            assert_eq!(
+                found,
+                Some(MemberCall { from, to, cluster_id: ClusterId(5), cluster_name, is_for_me })
+            );
         }
+        assert_eq!(call(&unformed, Hello { cluster_id: None, ..hello() }), None);
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! lost its directory. It knows no address to ask. So it listens first: the members of that cluster still call
 //! it. If one does, it waits until an operator replaces it. `duplicates` is for the case that none gets through in time.
 //!
-//! The call may be for another node id: a restore or an import can give a directory an id that the node's own
-//! settings would not.
+//! The call may be for another node id or cluster name: a restore or an import can give a directory an identity that
+//! the node's own settings would not.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ impl FirstStart {
             return Some(format!(
                 "to be replaced, because cluster {cluster_id} expects node {member} at this address: that \
                  member's directory was lost or is not mounted. Put the original directory back, or run \
-                 {}. To bootstrap a new cluster instead, remove that member or choose another cluster name, \
+                 {}. To bootstrap a new cluster instead, remove that member or use another address, \
                  and {afresh}",
                 remedy(id, member)
             ));
@@ -68,8 +68,8 @@ impl FirstStart {
         Some(format!(
             "to be replaced, because cluster {cluster_id} knows node {id} with a different store id: its \
              directory was lost or is not mounted. Put the original directory back, or run `raftctl member \
-             replace {id}` with this node among the endpoints. To bootstrap a new cluster instead, stop the \
-             old cluster's nodes and {afresh}"
+             replace {id}` with this node among the endpoints (it must have that cluster's name). To \
+             bootstrap a new cluster instead, stop the old cluster's nodes and {afresh}"
         ))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The leader of the first cluster asks each member that does not answer its messages who it is. If the node at
 //! that address has formed a cluster of the same name alone, the leader confirms its own membership, and sends a
-//! [`Claim`]. The node may have another id, unless the member is a founder.
+//! [`Claim`]. The node may have another id.
 //! The duplicate stops serving, writes a [`RejoinNote`], and ends. Its next start moves its files aside, and waits for `member replace`.
 //!
 //! A node takes a claim only if it has formed its cluster alone on an empty directory, and is still the only voter.
@@ -68,9 +68,6 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
         return None;
     };
     let found = report.alone.filter(|found| found.is_duplicate_of(&member))?;
-    if found.id != id && is_founder(&replica.raft.metrics(), id) {
-        return None;
-    }
     let within = Duration::from_millis(host.config.read_timeout_ms);
     let claim = host.env.timeout(within, confirmed_claim(replica, id)).await.ok()??;
     if found.is_duplicate_of(&claim.member) {
@@ -89,12 +86,6 @@ async fn claim_if_duplicate(replica: &Replica, id: u64) -> Option<()> {
         }
     }
     Some(())
-}
-
-/// Whether the member `id` took part in the bootstrap. Its id then comes from its settings and survives the loss of its
-/// directory, so a node with another id is a stranger. A restore, import or recovery admits its node after index 0.
-fn is_founder(metrics: &Metrics, id: u64) -> bool {
-    metrics.membership.membership.nodes().get(&id).is_some_and(|member| member.admitted.index == 0)
 }
 
 /// What a committed membership that is at least as new as this call says of the node `id`.

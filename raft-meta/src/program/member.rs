@@ -202,7 +202,7 @@ impl Process {
     }
 
     /// Checks that these flags would not bootstrap a lone cluster with another name than `token` on an empty directory.
-    /// The library only recognizes a duplicate that has the name of the original cluster.
+    /// The library only stops a running duplicate if it has the name of the original cluster.
     fn check_token(&self, token: &str) -> Result<(), Failure> {
         let options = &self.options;
         let bootstraps_alone = options.others.is_empty() && matches!(options.arrival, Ok(Arrival::Forms));

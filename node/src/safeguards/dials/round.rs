@@ -185,14 +185,14 @@ impl Rounds {
     /// Notes what the node at the address of the node `id` has said of its cluster. This node's is `ours`.
     async fn note_cluster(&self, ours: ClusterId, id: u64, report: Report) {
         let Some(host) = self.host.upgrade() else { return };
-        let claims_place = report.id == id || report.alone.is_some();
-        let is_namesake = claims_place && report.cluster_name.as_ref() == Some(&host.cluster_name);
+        let is_namesake = report.id == id && report.cluster_name.as_ref() == Some(&host.cluster_name);
+        // A lone node may be this member without its directory, whatever it calls itself now.
+        let is_related = is_namesake || report.alone.is_some() || report.replaces.contains(&ours);
         {
             let mut known = self.dials.lock();
             known.alone.remove(&id);
             known.alone.extend(report.alone.map(|_| id));
             let before = known.in_second_cluster.remove(&id);
-            let is_related = is_namesake || report.replaces.contains(&ours);
             if let Some(theirs) = report.cluster_id.filter(|theirs| is_related && *theirs != ours) {
                 known.in_second_cluster.insert(id, theirs);
                 if before != Some(theirs) {
