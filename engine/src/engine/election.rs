@@ -99,6 +99,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// campaign, if one does.
     pub(super) fn campaign(&mut self, now: Timestamp, deposes: Option<Vote<NID>>) {
         let Some(vote) = self.next_vote(now) else { return };
+        self.timing.terms_to_skip = 0;
         self.state.role = Role::Candidate(Candidate { asked: false, deposes, answers: BTreeMap::new() });
         self.save_vote(vote);
     }
@@ -144,7 +145,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // term of the last entry counts too.
         let logged = self.state.log.last().map_or(0, |last| last.leader_id.term);
         let term = self.state.vote.term.max(self.state.seen_term).max(logged) + 1;
-        (term <= NUMBER_MAX).then(|| Vote::new(term, self.id()))
+        (term <= NUMBER_MAX).then(|| Vote::new((term + self.timing.terms_to_skip).min(NUMBER_MAX), self.id()))
     }
 
     /// Called when log writes have become durable. If this node's own vote is among them, counts it and asks

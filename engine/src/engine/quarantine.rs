@@ -4,8 +4,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::Engine;
 use super::append::Envelope;
-use super::{Engine, NUMBER_MAX};
+use super::state::Role;
 use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, Vote, vote};
 
 /// Why a member is quarantined: its directory is not the one that the cluster counts on. It
@@ -75,11 +76,19 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// then give different entries the same log ids, and no comparison of logs could tell the histories apart.
     pub fn avoid_forgotten_terms(&mut self, random: u64) {
         self.enter("avoid_forgotten_terms");
-        if self.membership().membership.nodes().len() > 1 {
-            let Range { start, end } = SKIPPED_AFTER_RESTART;
-            let term = self.state.vote.term.saturating_add(start + random % (end - start));
-            self.state.seen_term = self.state.seen_term.max(term.min(NUMBER_MAX - 1));
-        }
+        let Range { start, end } = SKIPPED_AFTER_RESTART;
+        self.timing.terms_to_skip = start + random % (end - start);
+    }
+
+    /// While a new leader has not yet ordered [`Command::SaveCommitted`] for its first entry: until when the driver should
+    /// hold proposals back.
+    ///
+    /// The commit hint then reaches the disk with the first write of the term. If a rolled-back voter later helps to
+    /// erase that term, this node can prove it even after a power failure.
+    pub fn awaits_first_commit_until(&self) -> Option<Timestamp> {
+        let Role::Leader(leader) = &self.state.role else { return None };
+        (self.state.apply_ordered < Some(leader.first_own))
+            .then(|| self.timing.leader.began + self.config.election_timeout_min)
     }
 
     /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has

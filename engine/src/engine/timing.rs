@@ -17,6 +17,8 @@ pub(crate) struct Timing<NID> {
     pub(crate) leader: LeaderTiming<NID>,
     /// When to campaign.
     pub(crate) election: Option<Timestamp>,
+    /// How many terms the next campaign skips.
+    pub(crate) terms_to_skip: u64,
     /// When a snapshot is due because of `snapshot_interval`.
     pub(crate) snapshot: Option<Timestamp>,
     /// How far flushing and applying have come, for the watchdog.
@@ -49,6 +51,7 @@ impl<NID: NodeId> Timing<NID> {
             rng: SmallRng::seed_from_u64(config.seed),
             leader: LeaderTiming::default(),
             election: None,
+            terms_to_skip: 0,
             snapshot: None,
             flush_watch: Watch::default(),
             apply_watch: Watch::default(),

@@ -156,12 +156,10 @@ impl<C: RaftTypeConfig> Raft<C> {
         let pending = PendingWrites::new();
         // Only a member votes for itself. So if the stored vote is for this node, it was a member.
         let was_a_member = found.vote.term > 0 && found.vote.node_id == me.node_id;
-        // The last leader continues with the next term if its replicas are compared and fenced, since that also
-        // exposes a term that is won twice.
-        let skips_terms = found.vote.term > 0 && !(was_a_member && found.vote.committed && fence.is_some());
+        let has_voted = found.vote.term > 0;
         let mut engine =
             Engine::new(config.engine_config(me), env.now(), found).map_err(InvalidConfig::from)?;
-        if skips_terms && let Some(nonce) = log.start_nonce() {
+        if has_voted && let Some(nonce) = log.start_nonce() {
             engine.avoid_forgotten_terms(nonce);
         }
         if log.is_set_back() {

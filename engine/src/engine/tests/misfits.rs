@@ -264,6 +264,19 @@ fn a_snapshot_is_installed_only_if_its_lineage_can_contain_the_committed_entries
     }
 }
 
+#[test]
+fn only_the_first_campaign_after_a_restart_skips_terms_and_it_counts_from_the_latest_term() {
+    let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
+    node.engine.config.pre_vote = false;
+    node.engine.avoid_forgotten_terms(5);
+    node.heartbeat(100_002, None);
+    for term in [101_032, 101_033] {
+        node.flush_all();
+        node.deadline();
+        assert_eq!(node.engine.vote(), Vote::new(term, 1));
+    }
+}
+
 /// Node 1 with the vote `own`, after node 3 has refused its pre-vote and has stated `theirs`.
 fn after_pre_vote(own: Vote<u64>, theirs: Vote<u64>) -> Bench {
     let mut node = with_vote(own);

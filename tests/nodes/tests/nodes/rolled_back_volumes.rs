@@ -13,7 +13,7 @@ use crate::{Cluster, SECOND};
 /// The log is purged after every 20 entries.
 async fn start(is_on_disk: bool) -> Cluster {
     let purging = |_, node: NodeBuilder<_, OfApp<Ledger>>| {
-        node.serve_clients().config(|config| {
+        node.serve_clients().state_hash(Ledger::hash).fence_differing_states().config(|config| {
             (config.snapshot_every_entries, config.snapshot_keep_entries) = (Some(20), 0);
             config.purge_pin_bytes = 0;
         })
@@ -45,7 +45,6 @@ async fn elect(cluster: &Cluster, winner: u64, voter: u64) {
     cluster.heal();
 }
 
-/// The side with the lower term is the one that is quarantined.
 async fn assert_raises_the_alarm(cluster: &Cluster, holder: u64) {
     cluster.restart(holder).await.unwrap();
     sleep(20 * SECOND).await;
@@ -94,4 +93,45 @@ async fn a_snapshot_from_a_later_term_does_not_replace_the_only_copy_of_acknowle
         assert_raises_the_alarm(&cluster, holder).await;
         assert_eq!(metrics(&cluster, holder).last_log, written, "on disk: {is_on_disk}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_loses_power_right_after_its_first_write_raises_the_alarm() {
+    for seed in 1..=4 {
+        let (cluster, dir) = (Cluster::start(3, seed).await, Path::new(Cluster::DIRECTORY));
+        write(&cluster, 1..2).await;
+        let absent = cluster.leader().await;
+        let volumes = [1, 2, 3].map(|id| cluster.machine(id).disk().durable_copy(dir).unwrap());
+        cluster.crash(absent);
+        let holder = cluster.leader().await;
+        let rolled_back = 6 - holder - absent;
+        cluster.on(holder, async |node| node.write(Write::named(2)).await).await.unwrap().unwrap();
+
+        [holder, rolled_back].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(rolled_back).disk().put(dir, &volumes[rolled_back as usize - 1]);
+        elect(&cluster, absent, rolled_back).await;
+        write(&cluster, 10..13).await;
+        assert_raises_the_alarm(&cluster, holder).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_node_that_is_rolled_back_to_when_it_was_alone_is_noticed() {
+    let (cluster, dir) = (Cluster::start(1, 1).await, Path::new(Cluster::DIRECTORY));
+    write(&cluster, 1..2).await;
+    cluster.shutdown(1).await;
+    let volume = cluster.machine(1).disk().durable_copy(dir).unwrap();
+    cluster.restart(1).await.unwrap();
+    write(&cluster, 2..3).await;
+    for id in [2, 3] {
+        cluster.join(id).await.unwrap();
+    }
+    sleep(5 * SECOND).await;
+
+    (1..=3).for_each(|id| cluster.crash(id));
+    cluster.machine(1).disk().put(dir, &volume);
+    cluster.restart(1).await.unwrap();
+    write(&cluster, 10..11).await;
+    cluster.restart(2).await.unwrap();
+    assert_raises_the_alarm(&cluster, 3).await;
 }
