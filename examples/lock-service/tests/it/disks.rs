@@ -152,7 +152,9 @@ async fn the_first_of_two_leaders_of_one_term_keeps_its_writes_and_raises_the_al
     sleep(Duration::from_secs(1)).await;
     let absent = cluster.leader().await;
     let copies = [1, 2, 3].map(|id| cluster.machine(id).disk().durable_copy(dir).unwrap());
-    cluster.crash(absent);
+    // A node that restarts skips terms, so this one keeps running and wins the second election.
+    cluster.partition(&[absent]);
+    sleep(Duration::from_secs(5)).await;
     let first = cluster.leader().await;
     let (term, rolled_back) = (metrics(first).vote.term, 6 - absent - first);
     set(&cluster, 1, 1).await.unwrap();
@@ -160,8 +162,11 @@ async fn the_first_of_two_leaders_of_one_term_keeps_its_writes_and_raises_the_al
 
     [first, rolled_back].into_iter().for_each(|id| cluster.crash(id));
     cluster.machine(rolled_back).disk().put(dir, &copies[rolled_back as usize - 1]);
-    futures::future::try_join_all([absent, rolled_back].map(|id| cluster.restart(id))).await.unwrap();
+    cluster.heal();
+    cluster.world().lines().block_dials(cluster.address(rolled_back).ip(), cluster.address(absent).ip());
+    cluster.restart(rolled_back).await.unwrap();
     let second = cluster.leader().await;
+    cluster.heal();
     assert_eq!(metrics(second).vote.term, term, "this seed must elect two leaders in one term");
 
     cluster.restart(first).await.unwrap();
