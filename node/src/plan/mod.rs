@@ -229,6 +229,8 @@ pub(crate) struct Planning {
     heard: recovery::replaced::Heard,
     checks: recovery::checks::Checks,
     own_groups: own_groups::Record,
+    #[cfg(feature = "sled")]
+    removed_replicas: slots::removed::RemovedReplicas,
 }
 
 impl Planning {
@@ -253,6 +255,8 @@ impl Planning {
             heard: Default::default(),
             checks: Default::default(),
             own_groups: Default::default(),
+            #[cfg(feature = "sled")]
+            removed_replicas: Default::default(),
         })
     }
 }
@@ -262,6 +266,13 @@ pub(crate) fn start_planning(replica: &Replica) {
     let Some(planning) = Planning::on(&replica.host).cloned() else { return };
     let recording = planning.clone();
     replica.run_until_closing("own-groups", |node| async move { own_groups::run(&node, &recording).await });
+    #[cfg(feature = "sled")]
+    if planning.keyed.is_some() {
+        let planning = planning.clone();
+        replica.run_until_closing("departures", |node| async move {
+            futures::join!(slots::departures::run(&node, &planning), slots::removed::run(&node, &planning));
+        });
+    }
     replica.run_until_closing("plan", |node| async move {
         if planning.settings.wish.is_none() {
             planning.until_begun().await;

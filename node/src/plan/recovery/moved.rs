@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 
 use openraft_client::SlotSet;
-use openraft_engine::ClusterVersion;
 
 use super::order::LostGroup;
 use crate::plan::view::View;
@@ -22,46 +21,42 @@ pub(super) fn compare(view: &View, group: u64, held: &SlotSet) -> (SlotSet, Slot
 /// Adds sentences to the details of `groups`, which take the other side of each move into account.
 pub(super) fn explain(view: &View, mut groups: Vec<&mut LostGroup>) {
     groups.retain(|lost| !lost.missing_slots.is_empty() || !lost.leftover_slots.is_empty());
-    let can_return = view.members.membership.version() >= ClusterVersion::SAFE_RECOVERY;
     let leftovers: Vec<_> = groups.iter().map(|lost| (lost.group, lost.leftover_slots.clone())).collect();
     for LostGroup { group, detail, missing_slots, leftover_slots, .. } in groups {
-        let leaving = &*missing_slots & &view.layout.moving_slots();
-        if !leaving.is_empty() {
-            let _ = write!(
-                detail,
-                ". It lacks slots {leaving}, which are moving. They lose all their rows, unless their target has them"
-            );
-        }
-        let mut empty = &*missing_slots - &leaving;
+        let mut empty = missing_slots.clone();
         for (other, slots) in &leftovers {
             let found = slots & &empty;
             if found.is_empty() {
                 continue;
             }
             empty = &empty - &found;
-            let fate = match can_return {
-                true => "recover both groups in one command, and the slots return to it",
-                false => {
-                    "run `raftctl raise-version` first, or the slots start empty and those rows are set aside"
-                }
-            };
             let _ = write!(
                 detail,
-                ". It lacks slots {found}, but group {other} still has their older rows: {fate}"
+                ". It lacks slots {found}, but group {other} still has their older rows: recover both groups in \
+                 one command, and the slots return to it"
             );
         }
+        let leaving = &empty & &view.layout.moving_slots();
+        if !leaving.is_empty() {
+            let _ = write!(
+                detail,
+                ". It lacks slots {leaving}, which are moving. They lose all their rows, unless their target has them"
+            );
+        }
+        let empty = &empty - &leaving;
         if !empty.is_empty() {
             let _ = write!(
                 detail,
                 ". Slots {empty} lose all their rows, unless a lost group that still has them is recovered in the \
-                 same command"
+                 same command. A lagging replica of their former group writes its rows to set-aside-rows-*.jsonl"
             );
         }
         if !leftover_slots.is_empty() {
             let _ = write!(
                 detail,
-                ". It still has older rows of slots {leftover_slots}, which have moved away. If they cannot be used and \
-                 may be the only copy, they are written to set-aside-rows-group-{group}-*.jsonl"
+                ". It still has older rows of slots {leftover_slots}, which have moved away. If they may be the only \
+                 copy, but cannot be used or its unapplied log entries delete them, they are written to \
+                 set-aside-rows-group-{group}-*.jsonl"
             );
         }
     }

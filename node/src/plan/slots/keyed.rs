@@ -34,10 +34,14 @@ pub(crate) trait Keyed: Send + Sync {
 
     fn has_tables(&self, group: u64) -> bool;
 
+    #[cfg(feature = "sled")]
+    fn departures(&self) -> &super::departures::Departures;
+
     /// Looks at the state of `group` as it is now.
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError>;
 
-    /// Writes the rows that `group` has of `slots` to a file in `dir`.
+    /// Writes the rows that `group` has of `slots` to a file in `dir`. Fails with `Refused` if the file cannot be written, and
+    /// with another error if the state cannot be read.
     async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError>;
 }
 

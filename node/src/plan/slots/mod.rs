@@ -6,11 +6,16 @@
 //! - On the leader of group 0, `resizing` adds and removes groups, and `mover` carries slots by `steps`. `redundancy`
 //!   counts the target's voters, and `disposal` saves rows that may be the only copy.
 //! - Also there, `reconciling` tells each group its slots, at first and after a recovery, as `recovered` decides. `settling`
-//!   deals with the `copies` of slots that a recovery has lost or brought back.
+//!   deals with the `copies` of slots that a recovery has lost or brought back, and `cancelling` with the active move.
+//! - On every node, `departures` asks the owner of rows before a replica deletes them, and `removed` does so for a
+//!   replica that its group has removed.
 //! - `orders`: the calls for operators. `hold`: no slot moves during a backup.
 
 pub(crate) mod calls;
+mod cancelling;
 pub(crate) mod copies;
+#[cfg(feature = "sled")]
+pub(crate) mod departures;
 mod disposal;
 pub(crate) mod hold;
 pub(crate) mod holdings;
@@ -23,6 +28,8 @@ pub(crate) mod orders;
 mod reconciling;
 mod recovered;
 mod redundancy;
+#[cfg(feature = "sled")]
+pub(super) mod removed;
 mod resizing;
 mod settling;
 mod steps;

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::error::StateError;
 use super::records::Meta;
+use super::set_aside::RowFiles;
 use super::site::{Fate, Opened, Part, Site};
 use crate::state::Gauges;
 
@@ -19,6 +20,7 @@ pub(super) struct DiskState {
     pub(super) gauges: Gauges,
     /// Checkpoints store it. It may reach beyond the applied entries.
     pub(super) lineage: Mutex<Lineage<u64>>,
+    pub(super) row_files: RowFiles,
     inner: Mutex<Inner>,
     /// The [`Site`] has its receiver.
     in_use: watch::Sender<()>,
@@ -58,6 +60,7 @@ impl DiskState {
         Self {
             gauges: Gauges::default(),
             lineage: Mutex::default(),
+            row_files: RowFiles::default(),
             inner: Mutex::default(),
             in_use: watch::Sender::new(()),
             is_closing: watch::Sender::new(false),
@@ -124,11 +127,11 @@ impl DiskState {
     }
 
     /// Uses `new` from now on. The state before it is removed when its last view has ended, or moved aside if it
-    /// was lost or is fenced. Returns whether one was open.
+    /// has a fault or is fenced. Returns whether one was open.
     pub(super) fn replace(&self, new: Arc<Opened>) -> bool {
         let mut inner = self.inner.lock();
         let was_lost = inner.fault.take_if(|fault| matches!(fault, StateFault::Lost(_))).is_some();
-        let was_lost = was_lost || self.gauges.raised_fence().is_some();
+        let was_lost = was_lost || inner.fault.is_some() || self.gauges.raised_fence().is_some();
         let old = inner.current.replace(new);
         drop(inner);
         old.map(|old| *old.fate.lock() = if was_lost { Fate::IsSetAside } else { Fate::IsRemoved }).is_some()
