@@ -78,11 +78,16 @@ impl Access {
 
     /// Counts a change or a sync, and says whether the device fails it.
     fn meet_faults<'a>(
-        &self,
+        &'a self,
         mut state: MutexGuard<'a, State>,
         call: DiskCall<'_>,
     ) -> io::Result<(MutexGuard<'a, State>, bool)> {
         let strike = state.aim.as_mut().and_then(|aim| aim(call));
+        if let Some(Strike::Delay(duration)) = strike {
+            drop(state);
+            self.program.delay_thread(duration);
+            state = self.state()?;
+        }
         if is_due(&mut state.power_failure_after) || strike == Some(Strike::PowerFailure) {
             drop(state);
             self.program.cut_power();
@@ -104,7 +109,7 @@ impl Access {
             if state.names.find(path).is_ok() {
                 return Err(ErrorKind::AlreadyExists.into());
             }
-            state.check_room(path.starts_with("/tmp"))?;
+            state.check_room(path, true)?;
             let node = state.names.new_node(file);
             state.names.change(Change { removed: None, added: Some((name, node.clone())) });
             Ok(node)
@@ -179,8 +184,9 @@ impl Access {
 }
 
 impl State {
-    fn check_room(&mut self, is_temporary: bool) -> io::Result<()> {
-        if self.is_full && !is_temporary {
+    fn check_room(&mut self, path: &Path, grows: bool) -> io::Result<()> {
+        let is_refused = self.is_full && grows || self.quota.is_some_and(|refuses| refuses(path, grows));
+        if is_refused && !path.starts_with("/tmp") {
             self.counts.refusals += 1;
             return Err(ErrorKind::StorageFull.into());
         }
@@ -219,9 +225,7 @@ impl OpenFile {
         }
         self.access.change((DiskCallKind::Write, &self.path), |state| {
             let mut content = self.content()?.lock();
-            if len > content.cached.len {
-                state.check_room(self.path.starts_with("/tmp"))?;
-            }
+            state.check_room(&self.path, len > content.cached.len)?;
             change(&mut content);
             Ok(())
         })

@@ -48,6 +48,7 @@ struct State {
     locks: access::Locks,
     is_full: bool,
     told_room: Option<u64>,
+    quota: Option<Quota>,
     stalled_until: Option<Instant>,
     /// How long each read takes.
     read_time: Duration,
@@ -60,6 +61,7 @@ struct State {
     counts: DiskCounts,
 }
 
+type Quota = fn(&Path, bool) -> bool;
 type Aim = Box<dyn FnMut(DiskCall<'_>) -> Option<Strike> + Send>;
 
 /// A change or a sync that a program is about to make.
@@ -98,6 +100,8 @@ pub enum Strike {
     Kill,
     /// The call fails, as with [`Disk::fail_after`].
     Failure,
+    /// The calling thread waits this long and then makes the call. The rest of the program keeps running.
+    Delay(Duration),
 }
 
 /// How often the faults of a disk have had an effect.
@@ -167,6 +171,12 @@ impl Disk {
         self.0.state.lock().told_room = bytes;
     }
 
+    /// Fails the creations and writes that `refuses` selects for lack of space, while the disk still reports free space.
+    /// It receives the path and whether the file would grow. `None` lifts the quota.
+    pub fn set_quota(&self, refuses: Option<fn(&Path, bool) -> bool>) {
+        self.0.state.lock().quota = refuses;
+    }
+
     /// No sync that begins within `duration` ends before that has passed.
     pub fn stall(&self, duration: Duration) {
         self.0.state.lock().stalled_until = Some(virtual_now() + duration);
@@ -203,13 +213,14 @@ impl Disk {
     pub fn is_impaired(&self) -> bool {
         let state = self.0.state.lock();
         let is_slow = !(state.read_time + state.sync_time).is_zero();
-        state.is_full || state.told_room.is_some() || is_slow || state.stalled_until > Some(virtual_now())
+        let lacks_space = state.is_full || state.told_room.is_some() || state.quota.is_some();
+        lacks_space || is_slow || state.stalled_until > Some(virtual_now())
     }
 
     /// Ends the faults above. Damage stays.
     pub fn heal(&self) {
         let state = &mut *self.0.state.lock();
-        (state.aim, state.told_room) = (None, None);
+        (state.aim, state.told_room, state.quota) = (None, None, None);
         (state.is_full, state.stalled_until, state.read_time) = (false, None, Duration::ZERO);
         (state.sync_time, state.failure_after, state.power_failure_after) = (Duration::ZERO, None, None);
     }
