@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft_adapters::simulation::{DiskCall, DiskCallKind, Machine, Shown, Strike, sleep};
 use parking_lot::Mutex;
 
+use crate::application::Application;
 use crate::ask::ask_group;
 use crate::database::{FORMER_JOURNAL, MIGRATING, is_state};
 use crate::faults::{heal_lines, leader_among};
@@ -194,14 +195,14 @@ impl Aims {
 }
 
 /// One fault that waits for its moment, until this is dropped or the disks are healed.
-pub(crate) struct Aim<'a> {
-    scene: &'a Scene,
+pub(crate) struct Aim<'a, A: Application> {
+    scene: &'a Scene<A>,
     waiting: Arc<Mutex<Waiting>>,
 }
 
-impl<'a> Aim<'a> {
+impl<'a, A: Application> Aim<'a, A> {
     /// Strikes the first of `machines` that reaches `moment`, in any way.
-    pub(crate) fn at(scene: &'a Scene, machines: &[Machine], moment: Moment) -> Self {
+    pub(crate) fn at(scene: &'a Scene<A>, machines: &[Machine], moment: Moment) -> Self {
         let strikes = match moment {
             // Its other faults are like those of any moment.
             Moment::StateSync => [Strike::Failure, Strike::Failure, Strike::Kill, Strike::PowerFailure],
@@ -210,7 +211,7 @@ impl<'a> Aim<'a> {
         Self::with(scene, machines, moment, scene.pick(strikes).expect("there are strikes"))
     }
 
-    fn with(scene: &'a Scene, machines: &[Machine], moment: Moment, strike: Strike) -> Self {
+    pub(crate) fn with(scene: &'a Scene<A>, machines: &[Machine], moment: Moment, strike: Strike) -> Self {
         let (calls, addresses) = (Some(scene.below(moment.calls())), machines.iter().map(Machine::address));
         // A replica that is recovered gets several records.
         let passes = if moment == Moment::AfterRecord { scene.below(3) } else { 0 };
@@ -248,7 +249,7 @@ impl<'a> Aim<'a> {
     }
 }
 
-impl Drop for Aim<'_> {
+impl<A: Application> Drop for Aim<'_, A> {
     fn drop(&mut self) {
         let Some(strike) = self.strike() else { return };
         let (moment, machine) = {
@@ -256,12 +257,13 @@ impl Drop for Aim<'_> {
             (waiting.moment, waiting.machines[0])
         };
         self.scene.tell(format_args!("{machine} was struck: {strike:?} at {moment:?}"));
-        self.scene.count(Event::Struck(moment), 0);
+        let event = if let Strike::Delay(_) = strike { Event::Held(moment) } else { Event::Struck(moment) };
+        self.scene.count(event, 0);
     }
 }
 
 /// Aims a fault at all members, and lets node `id` or another one reach the moment.
-pub(crate) async fn cause(scene: &Scene, number: u64, id: u64, moment: Moment) {
+pub(crate) async fn cause<A: Application>(scene: &Scene<A>, number: u64, id: u64, moment: Moment) {
     scene.tell(format_args!("{number}: a fault waits for {moment:?}"));
     let own = [scene.cluster.machine(id)];
     if moment == Moment::StartAfterKill {
@@ -297,19 +299,19 @@ pub(crate) async fn cause(scene: &Scene, number: u64, id: u64, moment: Moment) {
     aim.wait().await;
 }
 
-async fn cause_election(scene: &Scene, id: u64, group: u64) {
+async fn cause_election<A: Application>(scene: &Scene<A>, id: u64, group: u64) {
     ask_group(&scene.cluster, (id, group), async |replica| replica.transfer_leader(None).await).await.ok();
 }
 
 /// Kills node `id` directly after its next vote, if an election can be had.
-pub(crate) async fn kill_after_vote(scene: &Scene, id: u64) {
+pub(crate) async fn kill_after_vote<A: Application>(scene: &Scene<A>, id: u64) {
     let aim = Aim::with(scene, &[scene.cluster.machine(id)], Moment::AfterVote, Strike::Kill);
     cause_election(scene, id, scene.pick(scene.groups_of(id)).unwrap_or(0)).await;
     aim.wait().await;
 }
 
 /// Node `id` will lose power before anything of its next purge in `group` is durable.
-pub(crate) fn before_purge(scene: &Scene, id: u64, group: u64) -> Aim<'_> {
+pub(crate) fn before_purge<A: Application>(scene: &Scene<A>, id: u64, group: u64) -> Aim<'_, A> {
     let aim = Aim::with(scene, &[scene.cluster.machine(id)], Moment::Purge, Strike::PowerFailure);
     let mut waiting = aim.waiting.lock();
     (waiting.group, waiting.calls) = (Some(group), Some(0));
@@ -318,7 +320,7 @@ pub(crate) fn before_purge(scene: &Scene, id: u64, group: u64) -> Aim<'_> {
 }
 
 /// Cuts node `id` off until the leader of `group` has purged entries that it lacks, if the configuration allows that.
-pub(crate) async fn leave_behind(scene: &Scene, id: u64, group: u64) {
+pub(crate) async fn leave_behind<A: Application>(scene: &Scene<A>, id: u64, group: u64) {
     let long = Duration::from_millis(scene.settings.config.purge_pin_absence_ms) + 2 * SECOND;
     scene.tell(format_args!("node {id} is cut off for {long:?}"));
     scene.lasts(During::Partition, long);
@@ -328,7 +330,7 @@ pub(crate) async fn leave_behind(scene: &Scene, id: u64, group: u64) {
     if let Some(leader) = leader_among(scene, group, others) {
         for _ in 0..=scene.settings.config.snapshot_keep_entries {
             if { scene.book().twin } != Some((group, leader)) {
-                scene.write(leader, group).await.ok();
+                A::touch(scene, leader, group).await.ok();
             }
         }
         tools::take_snapshot(scene.clone(), leader, group).await;

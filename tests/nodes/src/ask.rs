@@ -7,15 +7,16 @@ use futures::future::BoxFuture;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{Group, Node, ReadError};
 
+use crate::application::Application;
 use crate::database;
 use crate::ledger::{Ledger, is_locked};
 use crate::scene::{Cluster, SECOND};
 
 /// Runs `work` on a node of `cluster`.
-pub(crate) fn ask<'a, T: Send + 'static, E: Display, F>(
-    cluster: &'a Cluster,
+pub(crate) fn ask<'a, A: Application, T: Send + 'static, E: Display, F>(
+    cluster: &'a Cluster<A>,
     id: u64,
-    work: impl FnOnce(Node<Ledger>) -> F + Send + 'a,
+    work: impl FnOnce(Node<A>) -> F + Send + 'a,
 ) -> BoxFuture<'a, Result<T, String>>
 where
     F: Future<Output = Result<T, E>> + Send + 'static,
@@ -26,10 +27,10 @@ where
 }
 
 /// Runs `work` on a node's replica of `group`.
-pub(crate) fn ask_group<'a, T: Send + 'static, E: Display, F>(
-    cluster: &'a Cluster,
+pub(crate) fn ask_group<'a, A: Application, T: Send + 'static, E: Display, F>(
+    cluster: &'a Cluster<A>,
     (id, group): (u64, u64),
-    work: impl FnOnce(Group<Ledger>) -> F + Send + 'a,
+    work: impl FnOnce(Group<A>) -> F + Send + 'a,
 ) -> BoxFuture<'a, Result<T, String>>
 where
     F: Future<Output = Result<T, E>> + Send + 'static,

@@ -11,33 +11,34 @@ use openraft_adapters::system::fs::{self, File};
 use openraft_node::{Backup, BackupError, Consistency, Node};
 
 use crate::aims::{Aim, Moment};
+use crate::application::Application;
 use crate::ask::{ask, confirmed_state};
 use crate::excuses::Case;
 use crate::faults::heal_lines;
 use crate::fencing::{self, Highest};
 use crate::ledger::Ledger;
-use crate::meetings::Event;
+use crate::meetings::{During, Event};
 use crate::recovery::{self, first_start, grow};
-use crate::scene::{Admits, Cluster, SECOND, Scene, directory};
+use crate::scene::{Cluster, SECOND, Scene, directory};
 
 /// Names of writes, by group.
-type Due = BTreeMap<u64, BTreeSet<u64>>;
+pub(crate) type Due = BTreeMap<u64, BTreeSet<u64>>;
 
 /// Like a script that saves the state after each of its changes. The last backup is restored.
-pub(crate) async fn after_each_write(scene: &Scene, id: u64) {
+pub(crate) async fn after_each_write<A: Application>(scene: &Scene<A>, id: u64) {
     for _ in 0..scene.below(3) {
-        scene.write(id, 0).await.ok();
+        A::touch(scene, id, 0).await.ok();
         take(scene, id).await;
     }
-    scene.write(id, 0).await.ok();
-    let due = acknowledged(scene);
+    A::touch(scene, id, 0).await.ok();
+    let due = A::due(scene);
     if let Some(bytes) = take(scene, id).await {
-        check(scene, id, bytes, due, scene.chance.one_in(4)).await;
+        A::check_backup(scene, id, bytes, due, scene.chance.one_in(4)).await;
     }
 }
 
 /// One replica of a group lacks a write, and the node that gathers the backup loses its lines to all others.
-pub(crate) async fn from_a_source_that_is_behind(scene: &Scene, group: u64) {
+pub(crate) async fn from_a_source_that_is_behind<A: Application>(scene: &Scene<A>, group: u64) {
     let (holders, others): (Vec<u64>, Vec<u64>) =
         scene.members().into_iter().partition(|id| scene.replica(*id, group).is_some());
     let (Some(behind), None) = (scene.pick(holders.clone()), { scene.book().twin }) else { return };
@@ -51,8 +52,8 @@ pub(crate) async fn from_a_source_that_is_behind(scene: &Scene, group: u64) {
     } else {
         ahead.iter().for_each(|other| scene.lines().cut(address(behind), *other));
     }
-    scene.within(6 * SECOND, "writing before a backup", || scene.write(writer, group)).await.ok();
-    let (due, own) = (acknowledged(scene), address(id));
+    scene.within(6 * SECOND, "writing before a backup", || A::touch(scene, writer, group)).await.ok();
+    let (due, own) = (A::due(scene), address(id));
     // The node goes on with the backup if this fault is ended. Then nobody would heal the lines.
     let lines = Arc::new(scene.lines().clone());
     let while_it_lasts = Arc::downgrade(&lines);
@@ -72,12 +73,12 @@ pub(crate) async fn from_a_source_that_is_behind(scene: &Scene, group: u64) {
     heal_lines(scene);
     if let Some(bytes) = taken {
         scene.count(Event::BackupBesideCut, group);
-        check(scene, id, bytes, due, false).await;
+        A::check_backup(scene, id, bytes, due, false).await;
     }
 }
 
 /// No fault has happened for a while, so this backup has no excuse. The cluster that is made from it grows.
-pub(crate) async fn without_faults(scene: &Scene) {
+pub(crate) async fn without_faults<A: Application>(scene: &Scene<A>) {
     must_succeed(scene, scene.any_present(0), "all faults have ended", true).await;
 }
 
@@ -89,10 +90,10 @@ pub(crate) async fn beside_a_failed_node(scene: &Scene, id: u64) {
     }
 }
 
-async fn must_succeed(scene: &Scene, id: u64, why: &str, grows: bool) {
-    let due = acknowledged(scene);
+async fn must_succeed<A: Application>(scene: &Scene<A>, id: u64, why: &str, grows: bool) {
+    let due = A::due(scene);
     match attempt(scene, &scene.cluster, id, || {}).await {
-        Ok(bytes) => check(scene, id, bytes, due, grows).await,
+        Ok(bytes) => A::check_backup(scene, id, bytes, due, grows).await,
         Err(cause) => scene.fail(format!("{why}, and a backup fails: {cause}")),
     }
 }
@@ -121,7 +122,7 @@ pub(crate) async fn of_recovered(scene: &Scene, recovered: &Cluster, id: u64) ->
             return Ok(());
         }
     };
-    let (earlier, restored) = (fencing::highest(scene, recovered), scene.other_cluster(1, Admits::Anybody));
+    let (earlier, restored) = (fencing::highest(scene, recovered), scene.other_cluster(1));
     let of_backup = |cause| format!("the backup of the recovered node {id}: {cause}");
     restore(scene, &restored, 1, bytes).await.map_err(of_backup)?;
     for (&group, due) in &due {
@@ -132,17 +133,21 @@ pub(crate) async fn of_recovered(scene: &Scene, recovered: &Cluster, id: u64) ->
     Ok(())
 }
 
-fn acknowledged(scene: &Scene) -> Due {
+pub(crate) fn acknowledged(scene: &Scene) -> Due {
     scene.groups().into_iter().map(|group| (group, scene.acknowledged(group))).collect()
 }
 
 /// The bytes of a backup, unless node `id` gives none.
-pub(crate) async fn take(scene: &Scene, id: u64) -> Option<Vec<u8>> {
+pub(crate) async fn take<A: Application>(scene: &Scene<A>, id: u64) -> Option<Vec<u8>> {
     take_with(scene, id, || {}).await
 }
 
 /// A backup needs all groups, and every node is a member of the group 0. So a fault of any node excuses it.
-async fn take_with(scene: &Scene, id: u64, meanwhile: impl FnOnce() + Send + 'static) -> Option<Vec<u8>> {
+async fn take_with<A: Application>(
+    scene: &Scene<A>,
+    id: u64,
+    meanwhile: impl FnOnce() + Send + 'static,
+) -> Option<Vec<u8>> {
     let has_twin = || scene.book().twin.is_some();
     let (begin, had_twin) = (scene.now(), has_twin());
     let is_dead = scene.book().made_up_for.contains(&id);
@@ -154,6 +159,9 @@ async fn take_with(scene: &Scene, id: u64, meanwhile: impl FnOnce() + Send + 'st
     sleep(SECOND / 5).await;
     let cause = match scene.node_with_fault(begin).or(is_dead.then_some(id)) {
         Some(id) => Some(format!("node {id} has had a fault")),
+        None if scene.book().lasting.get(&During::Resize) >= Some(&begin) => {
+            Some("the groups are being resized".to_owned())
+        }
         None if had_twin || has_twin() => Some("the operator has made a twin".to_owned()),
         None => {
             let destroyed = scene
@@ -170,13 +178,13 @@ async fn take_with(scene: &Scene, id: u64, meanwhile: impl FnOnce() + Send + 'st
 }
 
 /// `meanwhile` is called when the node has found the sources of all groups, and has asked none yet.
-async fn attempt(
-    scene: &Scene,
-    cluster: &Cluster,
+pub(crate) async fn attempt<A: Application>(
+    scene: &Scene<A>,
+    cluster: &Cluster<A>,
     id: u64,
     meanwhile: impl FnOnce() + Send + 'static,
 ) -> Result<Vec<u8>, String> {
-    let take = async |node: Node<Ledger>| {
+    let take = async |node: Node<A>| {
         let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
         meanwhile();
         Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
@@ -195,11 +203,11 @@ async fn attempt(
 
 /// Restores the backup of node `id` on another machine, and checks that each group has the `due` writes. With
 /// `grows`, another node joins, and must get them too.
-async fn check(scene: &Scene, id: u64, bytes: Vec<u8>, mut due: Due, grows: bool) {
+pub(crate) async fn check(scene: &Scene, id: u64, bytes: Vec<u8>, mut due: Due, grows: bool) {
     // A group may have been destroyed meanwhile.
     due.retain(|group, names| scene.groups().contains(group) && (*group == 0 || !names.is_empty()));
     let earlier = fencing::highest(scene, &scene.cluster);
-    let restored = scene.other_cluster(1, Admits::Anybody);
+    let restored = scene.other_cluster(1);
     if let Err(cause) = restore(scene, &restored, 1, bytes).await {
         return scene.fail(format!("the backup of node {id} cannot be restored: {cause}"));
     }
@@ -231,9 +239,9 @@ async fn state_after_start(
 
 /// Makes a new cluster from a backup, and starts it as node `id` of `restored`, which must have no directory. A fault may
 /// strike each attempt.
-pub(crate) async fn restore(
-    scene: &Scene,
-    restored: &Cluster,
+pub(crate) async fn restore<A: Application>(
+    scene: &Scene<A>,
+    restored: &Cluster<A>,
     id: u64,
     bytes: Vec<u8>,
 ) -> Result<(), String> {
@@ -244,6 +252,9 @@ pub(crate) async fn restore(
         file.write_all(&bytes).and_then(|()| file.sync_all()).and_then(|()| fs::sync_dir(Path::new("/")))
     };
     machine.start().call(save).map_err(|error| error.to_string())?;
+    if scene.settings.table_memory.is_some() {
+        check_corrupt_copy(scene, bytes)?;
+    }
     if scene.chance.one_in(2) {
         machine.disk().cut_power_after(scene.below(110) as u32);
     }
@@ -280,4 +291,25 @@ pub(crate) async fn restore(
     machine.disk().heal();
     first_start(scene, restored, id).await?;
     ask(restored, id, async |node| node.ready().await).await
+}
+
+/// A backup with a flipped bit, or without its end, must be refused.
+fn check_corrupt_copy<A: Application>(scene: &Scene<A>, mut bytes: Vec<u8>) -> Result<(), String> {
+    const FILE: &str = "/corrupt";
+    let (at, is_truncated) = (scene.below(bytes.len() as u64 - 1) as usize, scene.chance.one_in(2));
+    if is_truncated {
+        // Each group ends with a line, so this may leave only complete groups.
+        bytes.truncate(bytes[..at].iter().rposition(|byte| *byte == b'\n').map_or(at, |end| end + 1));
+    } else {
+        bytes[at] ^= 1;
+    }
+    let is_accepted = scene.reader.read(None, async move {
+        File::create(FILE).and_then(|mut file| file.write_all(&bytes)).expect("this disk has no faults");
+        Backup::open(FILE).await.is_ok()
+    });
+    if is_accepted {
+        Err(format!("a copy that is corrupt at byte {at} is accepted; truncated: {is_truncated}"))
+    } else {
+        Ok(())
+    }
 }

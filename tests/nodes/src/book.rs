@@ -68,6 +68,8 @@ pub(crate) struct Book {
     pub(crate) last_group: u64,
     /// A group and a node that may have a second group with this number.
     pub(crate) twin: Option<(u64, u64)>,
+    /// The address of a first node that has lost its directory, and now runs under another id with only itself in its list.
+    pub(crate) renamed: Option<String>,
     pub(crate) last_name: u64,
     pub(crate) tokens: crate::fencing::Highest,
     pub(crate) history: Vec<Operation>,

@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{Misfit, Node, ServerState};
 
 use crate::absence::{self, Absence};
+use crate::application::Application;
 use crate::ask::{ask, peek};
 use crate::doctor::{Stop, Stopped, damage_in};
 use crate::faults::{heal_lines, leader, victim};
-use crate::ledger::Ledger;
 use crate::machines::{replace_store, wipe};
 use crate::meetings::Event;
 use crate::operator::changing;
@@ -31,7 +32,7 @@ pub(crate) fn copy_directories(scene: &Scene) {
     }
 }
 
-pub(crate) async fn and_mend(scene: &Scene) {
+pub(crate) async fn and_mend<A: Application>(scene: &Scene<A>) {
     spoil_and_mend(scene, false).await;
 }
 
@@ -40,9 +41,9 @@ pub(crate) async fn of_states_and_mend(scene: &Scene) {
     spoil_and_mend(scene, true).await;
 }
 
-async fn spoil_and_mend(scene: &Scene, only_states: bool) {
+async fn spoil_and_mend<A: Application>(scene: &Scene<A>, only_states: bool) {
     let id = victim(scene);
-    let store_id = async |node: Node<Ledger>| Ok::<_, String>(node.status().store_id);
+    let store_id = async |node: Node<A>| Ok::<_, String>(node.status().store_id);
     let store =
         scene.until(format!("asking node {id} for its store"), || ask(&scene.cluster, id, store_id)).await;
     scene.tell(format_args!("the disk of node {id} will be damaged"));
@@ -56,8 +57,8 @@ async fn spoil_and_mend(scene: &Scene, only_states: bool) {
         3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
             spoil_states(scene, id).await
         }
-        0 => lose_disk(scene, id).await,
-        1 | 2 => put_back_directory(scene, id).await,
+        0 => lose_disk(unplanned(scene), id).await,
+        1 | 2 => put_back_directory(unplanned(scene), id).await,
         3..6 => spoil_running(scene, id),
         6..9 => rot(scene, id).await,
         9..11 => spoil_vote(scene, id).await,
@@ -72,7 +73,7 @@ async fn spoil_and_mend(scene: &Scene, only_states: bool) {
     if is_lost || !damage_in(&Stopped::somehow(scene, id).await.examine().await).is_empty() {
         match scene.settings.planned {
             Some(_) => changing(scene, planned::tasks::replace_store(scene, id, &store)).await,
-            None => changing(scene, replace_store(scene, id, &store)).await,
+            None => changing(scene, replace_store(unplanned(scene), id, &store)).await,
         }
         scene.book().copies.remove(&id);
     }
@@ -81,8 +82,13 @@ async fn spoil_and_mend(scene: &Scene, only_states: bool) {
     scene.forget_repaired_harm(id);
     scene.book().older = None;
     if scene.settings.planned.is_none() {
-        groups::without_strays(scene, id).await;
+        groups::without_strays(unplanned(scene), id).await;
     }
+}
+
+/// The scene of a run in which the operator places the groups.
+fn unplanned<A: Application>(scene: &Scene<A>) -> &Scene {
+    scene.of_ledger().expect("other applications have a plan")
 }
 
 /// The program on the new disk may call `lead` for a group that the node had.
@@ -94,7 +100,7 @@ async fn lose_disk(scene: &Scene, id: u64) {
     }
 }
 
-fn spoil_running(scene: &Scene, id: u64) {
+fn spoil_running<A: Application>(scene: &Scene<A>, id: u64) {
     let target = Target::of(scene, id);
     target.disk.write_back();
     match scene.below(2) {
@@ -104,9 +110,11 @@ fn spoil_running(scene: &Scene, id: u64) {
 }
 
 /// The node must get its states back by itself, again and again, while it runs or when it starts.
-async fn spoil_states(scene: &Scene, id: u64) {
+async fn spoil_states<A: Application>(scene: &Scene<A>, id: u64) {
     let target = Target::of(scene, id);
     for _ in 0..=scene.below(4) {
+        let lags = scene.settings.table_memory.is_some() && scene.chance.one_in(3);
+        let source = if lags { let_one_fall_behind(scene, id).await } else { None };
         let aims_at_row = scene.settings.table_memory.is_some() && scene.chance.one_in(2);
         let row = aims_at_row.then(|| target.recent_write()).flatten();
         // A node that runs may have the page in its cache. A start reads it from the disk.
@@ -117,13 +125,36 @@ async fn spoil_states(scene: &Scene, id: u64) {
             Some((group, name)) => target.spoil_rows(group, name),
             None => (0..=scene.below(4)).for_each(|_| target.spoil(Files::States, harms)),
         }
+        if let Some(source) = source {
+            heal_lines(scene);
+            scene.cluster.partition(&[id, source]);
+            scene.count(Event::LaggingRepairSource, 0);
+        }
         drop(stopped);
         count_fetched_states(scene, id, 40 + scene.below(560)).await;
+        if source.is_some() {
+            count_fetched_states(scene, id, 400).await;
+            heal_lines(scene);
+        }
     }
 }
 
+/// Cuts another node off while node `id` applies more writes and checkpoints them. Returns that node.
+async fn let_one_fall_behind<A: Application>(scene: &Scene<A>, id: u64) -> Option<u64> {
+    let source = scene.pick(scene.present(0))?;
+    scene.tell(format_args!("node {source} falls behind, and will be the only node that node {id} reaches"));
+    scene.cluster.partition(&[source]);
+    let advance = async |group| {
+        A::touch(scene, id, group).await.ok();
+        tools::take_snapshot(scene.clone(), id, group).await;
+    };
+    join_all(scene.groups().into_iter().take(8).map(advance)).await;
+    sleep(SECOND / 2).await;
+    Some(source)
+}
+
 /// A small state is fetched between two looks of the watch. So this looks more often, `looks` times.
-async fn count_fetched_states(scene: &Scene, id: u64, looks: u64) {
+async fn count_fetched_states<A: Application>(scene: &Scene<A>, id: u64, looks: u64) {
     let mut lost = Vec::new();
     for _ in 0..looks {
         sleep(Duration::from_millis(5)).await;
@@ -144,7 +175,7 @@ async fn count_fetched_states(scene: &Scene, id: u64, looks: u64) {
 
 /// The disk gets old: it reads slowly, and bits of the log change again and again. The node repairs its
 /// entries at each start.
-async fn rot(scene: &Scene, id: u64) {
+async fn rot<A: Application>(scene: &Scene<A>, id: u64) {
     let target = Target::of(scene, id);
     for _ in 0..=scene.below(7) {
         // The others have purged different parts of what it needs.
@@ -168,7 +199,7 @@ async fn rot(scene: &Scene, id: u64) {
 }
 
 /// A later entry would tell the node of its vote too. So there is none.
-async fn spoil_vote(scene: &Scene, id: u64) {
+async fn spoil_vote<A: Application>(scene: &Scene<A>, id: u64) {
     scene.book().held.insert(id);
     aims::kill_after_vote(scene, id).await;
     let _stopped = Stopped::by(scene, id, Stop::Kill).await;
@@ -176,11 +207,11 @@ async fn spoil_vote(scene: &Scene, id: u64) {
 }
 
 /// Only the evidence shows these losses: its files after a kill, and the name in the segment after a power failure.
-async fn lose_last_round(scene: &Scene, id: u64) {
+async fn lose_last_round<A: Application>(scene: &Scene<A>, id: u64) {
     let (group, target) = (scene.pick(scene.groups_of(id)).unwrap_or(0), Target::of(scene, id));
     let how = if scene.chance.one_in(2) { Stop::Kill } else { Stop::PowerFailure };
     for _ in 0..3 {
-        scene.write(id, group).await.ok();
+        A::touch(scene, id, group).await.ok();
     }
     let stopped = Stopped::by(scene, id, how).await;
     if stopped.is_torn {
@@ -193,7 +224,7 @@ async fn lose_last_round(scene: &Scene, id: u64) {
     stopped.examine().await.ok();
 }
 
-async fn spoil_stopped(scene: &Scene, id: u64) {
+async fn spoil_stopped<A: Application>(scene: &Scene<A>, id: u64) {
     let (stopped, target) = (Stopped::somehow(scene, id).await, Target::of(scene, id));
     match scene.below(6) {
         _ if stopped.is_torn => target.spoil(Files::All, Harm::PLAIN),
@@ -209,8 +240,8 @@ async fn spoil_stopped(scene: &Scene, id: u64) {
         scene.pick(scene.groups_of(id).into_iter().skip(1)).filter(|_| scene.chance.one_in(2))
     {
         scene.book().away = Some((id, Absence::Down));
-        groups::move_replica(scene, group, None).await;
-        absence::end(scene).await;
+        groups::move_replica(unplanned(scene), group, None).await;
+        absence::end(unplanned(scene)).await;
     }
 }
 
@@ -251,7 +282,7 @@ async fn acknowledge_a_write(scene: &Scene, id: u64) {
 }
 
 /// A node that has learnt that it was set back must still know it after a restart, without anybody's help.
-async fn check_that_it_remembers(scene: &Scene, id: u64) {
+async fn check_that_it_remembers<A: Application>(scene: &Scene<A>, id: u64) {
     let misfit = || scene.metrics(id, 0).map(|metrics| metrics.misfit);
     let disk = scene.cluster.machine(id).disk().clone();
     let (counts, Some(program)) = (disk.counts(), scene.program(id)) else { return };

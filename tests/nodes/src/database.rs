@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::journal::{self, Content, Journal};
 use crate::ledger::{Ledger, own_program};
 use crate::tabled::{self, Tabled};
+use crate::workload::Workload;
 
 type Tables = tables::Store<Tabled>;
 
@@ -70,12 +71,12 @@ pub fn open_journal(opening: &Opening) -> Result<Ledger, StateError> {
     Ok(Ledger::in_database(Database::Journal(Journal::open(opening)?)))
 }
 
-pub(crate) fn open_tables(opening: &Opening) -> Result<Ledger, StateError> {
+pub(crate) fn open_tables(opening: &Opening, workload: Workload) -> Result<Ledger, StateError> {
     if fs::exists(&opening.directory.join(FORMER_JOURNAL)) {
         // The earlier program leaves an empty journal if somebody starts it here.
         drop(File::private(&opening.directory.join(journal::FILE), Open::Any));
     }
-    let tables = Tables::with_cache(Tabled::new(opening.group), opening, tabled::CACHE_BYTES)?;
+    let tables = Tables::with_cache(Tabled::new(opening.group, workload), opening, tabled::CACHE_BYTES)?;
     Ok(Ledger::in_database(Database::Tables(tables)))
 }
 
@@ -93,13 +94,17 @@ fn tables_of(state: &Path) -> Option<PathBuf> {
 }
 
 /// Opens tables where there are some, and otherwise a journal.
-pub(crate) fn open_any(opening: &Opening) -> Result<Ledger, StateError> {
-    if tables_of(&opening.directory).is_some() { open_tables(opening) } else { open_journal(opening) }
+pub(crate) fn open_any(opening: &Opening, workload: Workload) -> Result<Ledger, StateError> {
+    if tables_of(&opening.directory).is_some() {
+        open_tables(opening, workload)
+    } else {
+        open_journal(opening)
+    }
 }
 
 /// What offline tools need to read the states on disk of these nodes.
 pub fn opener() -> StateOpener {
-    StateOpener::new(open_any)
+    StateOpener::new(|opening: &Opening| open_any(opening, Workload(0)))
 }
 
 /// How far the state in the directory `state` has the writes up to `upto`.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 use openraft_node::{Examination, GroupExamination, Node};
 
-use crate::database::opener;
+use crate::application::Application;
 use crate::faults::victim;
-use crate::ledger::Ledger;
+
 use crate::meetings::Event;
 use crate::scene::{Scene, directory};
 
@@ -22,8 +22,8 @@ pub(crate) enum Stop {
 }
 
 /// A node that the operator has stopped. It is started again when this value is dropped.
-pub(crate) struct Stopped<'a> {
-    scene: &'a Scene,
+pub(crate) struct Stopped<'a, A: Application> {
+    scene: &'a Scene<A>,
     pub(crate) id: u64,
     /// Whether the evidence of the last round may be lost. Then a store notices only one changed bit or
     /// unreadable block for certain.
@@ -34,20 +34,20 @@ pub(crate) struct Stopped<'a> {
     listed: Option<Vec<u64>>,
 }
 
-impl Drop for Stopped<'_> {
+impl<A: Application> Drop for Stopped<'_, A> {
     fn drop(&mut self) {
         self.scene.book().held.remove(&self.id);
     }
 }
 
-impl<'a> Stopped<'a> {
+impl<'a, A: Application> Stopped<'a, A> {
     /// Stops node `id` in some way.
-    pub(crate) async fn somehow(scene: &'a Scene, id: u64) -> Self {
+    pub(crate) async fn somehow(scene: &'a Scene<A>, id: u64) -> Self {
         let ways = [Stop::Shutdown, Stop::Kill, Stop::IdlePowerFailure, Stop::PowerFailure];
         Self::by(scene, id, scene.pick(ways).expect("there are ways")).await
     }
 
-    pub(crate) async fn by(scene: &'a Scene, id: u64, how: Stop) -> Self {
+    pub(crate) async fn by(scene: &'a Scene<A>, id: u64, how: Stop) -> Self {
         let applied = |group| {
             let metrics = scene.metrics(id, group).filter(|metrics| metrics.misfit.is_none())?;
             Some((group, metrics.applied?.index))
@@ -57,7 +57,7 @@ impl<'a> Stopped<'a> {
         // It may have lost its power since the supervisor has looked.
         let runs = scene.program(id).is_some() && scene.book().settled.contains(&id);
         let is_torn = how == Stop::PowerFailure || !runs;
-        let list = |node: &Node<Ledger>| {
+        let list = |node: &Node<A>| {
             let listed = node.groups().list().into_iter().map(|info| info.group);
             node.closing().now_or_never().is_none().then(|| listed.collect())
         };
@@ -89,7 +89,7 @@ impl<'a> Stopped<'a> {
             let (before, counts) = (fingerprint(), machine.disk().counts());
             let program = machine.start();
             let found =
-                program.run(async { Examination::read_with(directory(), Some(&opener())).await }).await;
+                program.run(async { Examination::read_with(directory(), Some(&A::opener())).await }).await;
             program.kill();
             // Otherwise a fault has hit the tool.
             if let Some(found) = found.filter(|_| machine.disk().counts().failures == counts.failures) {
@@ -146,7 +146,7 @@ pub(crate) fn damage_in(found: &Result<Examination, String>) -> Vec<&String> {
     }
 }
 
-pub(crate) async fn examine_sound_node(scene: &Scene) {
+pub(crate) async fn examine_sound_node<A: Application>(scene: &Scene<A>) {
     let id = victim(scene);
     let found = Stopped::somehow(scene, id).await.examine().await;
     if let [first, ..] = damage_in(&found)[..] {

@@ -11,7 +11,7 @@ use openraft_adapters::simulation::{Conditions, Disk, Image, World};
 use openraft_adapters::{GroupStore, IdentityStore, LogState, StorageError};
 use openraft_node::engine::{LogIdOptionExt, StoreId, Vote};
 use openraft_node::storage_sled::{SledStore, StatePlace};
-use openraft_node::{ClusterId, Examination, LogId, NodeTypes};
+use openraft_node::{ClusterId, Examination, LogId, NodeTypes, StateOpener};
 
 use crate::database;
 use crate::ledger::Ledger;
@@ -77,13 +77,16 @@ pub(crate) type Replicas = BTreeMap<(u64, StoreId), Found>;
 type Job = Box<dyn FnOnce(&World) -> BoxFuture<'static, ()> + Send>;
 
 /// Its thread ends when it is dropped.
-pub(crate) struct Reader(Sender<Job>);
+pub(crate) struct Reader {
+    jobs: Sender<Job>,
+    opener: fn() -> StateOpener,
+}
 
 impl Reader {
-    pub(crate) fn start() -> Self {
+    pub(crate) fn start(opener: fn() -> StateOpener) -> Self {
         let (jobs, queue) = channel();
         std::thread::Builder::new().spawn(move || work(&queue)).expect("the system starts a thread");
-        Self(jobs)
+        Self { jobs, opener }
     }
 
     /// The durable part of each replica in `dir`, by its group and the id of its store.
@@ -119,7 +122,8 @@ impl Reader {
     }
 
     fn examine(&self, image: Option<Image>) -> Option<Examination> {
-        self.read(image, async { Examination::read_with(directory(), Some(&database::opener())).await.ok() })
+        let opener = self.opener;
+        self.read(image, async move { Examination::read_with(directory(), Some(&opener())).await.ok() })
     }
 
     /// The index of a write up to `upto` that the state on disk of `group` has only in the page cache.
@@ -139,7 +143,7 @@ impl Reader {
     }
 
     /// Runs `read` on a machine that has `image` as its node's directory.
-    fn read<T: Send + 'static>(
+    pub(crate) fn read<T: Send + 'static>(
         &self,
         image: Option<Image>,
         read: impl Future<Output = T> + Send + 'static,
@@ -154,7 +158,7 @@ impl Reader {
             });
             finish.boxed()
         };
-        self.0.send(Box::new(job)).expect("the thread runs");
+        self.jobs.send(Box::new(job)).expect("the thread runs");
         told.recv().ok().flatten().expect("reading a directory does not panic")
     }
 }

@@ -9,7 +9,7 @@
 //! - A backup may fail if a node had a fault during it or in the 3 s before, if there is a duplicate group,
 //!   or if a group was destroyed meanwhile. A dead node is no excuse once the plan has rebuilt its
 //!   replicas, unless the groups were adopted. After a recovery, the only excuse is a planned group without
-//!   a write.
+//!   a write. A resize is an excuse too.
 //! - A group may be down after a blackout if bits flipped at random and most of its replicas are down or
 //!   harmed. It must still serve if `doctor` finds each entry on a running majority.
 //! - `recover` may report a loss if a survivor is corrupt, if there is a duplicate group, or if several
@@ -21,6 +21,7 @@ use std::fmt::{self, Display};
 use std::ops::AddAssign;
 use std::time::Duration;
 
+use crate::application::Application;
 use crate::scene::Scene;
 
 /// How long after the end of a fault a group may still be electing its leader, or a node be dialling again.
@@ -79,7 +80,7 @@ impl Display for Excuses {
     }
 }
 
-impl Scene {
+impl<A: Application> Scene<A> {
     /// Counts a case that needs no excuse.
     pub(crate) fn judge(&self, case: Case) {
         self.book().excuses.0.entry(case).or_default().due += 1;

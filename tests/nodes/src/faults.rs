@@ -9,11 +9,11 @@ use openraft_node::{Group, ServerState};
 
 use crate::absence::Absence;
 use crate::aims::{self, Aim, Moment};
+use crate::application::Application;
 use crate::ask::ask_group;
-use crate::ledger::Ledger;
 use crate::meetings::{During, Event};
 use crate::scene::{SECOND, Scene};
-use crate::{database, proxy, replies, stranger};
+use crate::{database, proxy, quota, replies, stranger};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
@@ -36,6 +36,8 @@ pub(crate) enum Fault {
     FullDisk,
     /// A disk says that it has about as much room as the node keeps in reserve.
     NearlyFullDisk,
+    /// Writes fail for lack of space, although the disk reports enough.
+    Quota,
     /// A replica copies its tables into a new file, and may be struck meanwhile.
     Shrinking,
     FailingDisk,
@@ -71,25 +73,35 @@ impl Fault {
 }
 
 /// A member that takes itself for the leader of `group`.
-pub(crate) fn leader(scene: &Scene, group: u64) -> Option<u64> {
+pub(crate) fn leader<A: Application>(scene: &Scene<A>, group: u64) -> Option<u64> {
     leader_among(scene, group, scene.members())
 }
 
-pub(crate) fn leader_among(scene: &Scene, group: u64, ids: impl IntoIterator<Item = u64>) -> Option<u64> {
+pub(crate) fn leader_among<A: Application>(
+    scene: &Scene<A>,
+    group: u64,
+    ids: impl IntoIterator<Item = u64>,
+) -> Option<u64> {
     let leads =
         |id: &u64| scene.metrics(*id, group).is_some_and(|metrics| metrics.state == ServerState::Leader);
     scene.pick(ids.into_iter().filter(leads))
 }
 
 /// A member, every other time one that leads a group.
-pub(crate) fn victim(scene: &Scene) -> u64 {
+pub(crate) fn victim<A: Application>(scene: &Scene<A>) -> u64 {
     let leader = leader(scene, scene.pick(scene.groups()).unwrap_or(0)).filter(|_| scene.chance.one_in(2));
     leader.or_else(|| scene.pick(scene.members())).expect("a cluster has members")
 }
 
 /// Causes a fault, and ends it after a while.
-pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
-    let (id, lines) = (victim(&scene), scene.lines());
+pub(crate) async fn cause<A: Application>(scene: Scene<A>, number: u64, fault: Fault) {
+    let id = victim(&scene);
+    cause_on(scene, number, fault, id).await;
+}
+
+/// Like [`cause`], with node `id` as the victim.
+pub(crate) async fn cause_on<A: Application>(scene: Scene<A>, number: u64, fault: Fault, id: u64) {
+    let lines = scene.lines();
     let (machine, address) = (scene.cluster.machine(id), |id| scene.cluster.address(id).ip());
     let others: Vec<u64> = scene.members().into_iter().filter(|other| *other != id).collect();
     let other = scene.pick(others.clone()).expect("a cluster has three members");
@@ -146,6 +158,7 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
             scene.lasts(During::StalledDisk, long);
             return machine.disk().stall(long);
         }
+        Fault::Quota => return quota::impose(&scene, number, id, long).await,
         Fault::Shrinking => return shrink(&scene, number, id).await,
         Fault::FullDisk | Fault::NearlyFullDisk => {
             let needed =
@@ -153,12 +166,7 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
             let room =
                 matches!(fault, Fault::NearlyFullDisk).then(|| scene.below(1 + 3 * needed().unwrap_or(0)));
             tell(format!("the disk of node {id} has {} bytes left for {long:?}", room.unwrap_or(0)));
-            // Another disk may be full for longer.
-            let left =
-                scene.book().lasting.get(&During::FullDisk).map(|until| until.saturating_sub(scene.now()));
-            scene.lasts(During::FullDisk, long.max(left.unwrap_or_default()));
-            let until = scene.now() + long;
-            scene.book().full_until.entry(id).and_modify(|end| *end = until.max(*end)).or_insert(until);
+            note_full(&scene, id, long);
             // Both at once would be a quota, which sled does not survive.
             machine.disk().tell_room(room);
             machine.disk().set_full(room.is_none());
@@ -204,13 +212,26 @@ pub(crate) async fn cause(scene: Scene, number: u64, fault: Fault) {
     heal_lines(&scene);
 }
 
-async fn shrink(scene: &Scene, number: u64, id: u64) {
+/// Notes that the disk of node `id` lacks space for `duration`.
+pub(crate) fn note_full<A: Application>(scene: &Scene<A>, id: u64, duration: Duration) {
+    let (until, mut book) = (scene.now() + duration, scene.book());
+    // An earlier fault may last longer.
+    book.lasting.entry(During::FullDisk).and_modify(|end| *end = until.max(*end)).or_insert(until);
+    book.full_until.entry(id).and_modify(|end| *end = until.max(*end)).or_insert(until);
+}
+
+async fn shrink<A: Application>(scene: &Scene<A>, number: u64, id: u64) {
     let group = scene.pick(scene.groups_of(id)).unwrap_or(0);
     scene.tell(format_args!("{number}: node {id} shrinks the state of the group {group}"));
     let _aim = scene.chance.one_in(2).then(|| Aim::at(scene, &[scene.cluster.machine(id)], Moment::Rewrite));
-    let shrink = async move |replica: Group<Ledger>| match database::peek(group, |_| ()) {
-        Some(_) => replica.shrink_state().await.map(|()| true),
-        None => Ok(false),
+    shrink_state(scene, id, group).await;
+}
+
+pub(crate) async fn shrink_state<A: Application>(scene: &Scene<A>, id: u64, group: u64) {
+    let has_tables = scene.of_ledger().is_none();
+    let shrink = async move |replica: Group<A>| match has_tables || database::peek(group, |_| ()).is_some() {
+        true => replica.shrink_state().await.map(|()| true),
+        false => Ok(false),
     };
     if ask_group(&scene.cluster, (id, group), shrink).await == Ok(true) {
         scene.count(Event::Shrunk, group);
@@ -218,14 +239,14 @@ async fn shrink(scene: &Scene, number: u64, id: u64) {
 }
 
 /// Lets a paused node run again, unless it is away.
-fn resume(scene: &Scene, id: u64) {
+fn resume<A: Application>(scene: &Scene<A>, id: u64) {
     if scene.book().away != Some((id, Absence::Paused)) {
         scene.program(id).inspect(|program| program.resume());
     }
 }
 
 /// Ends all faults of the lines. A node that is away stays cut off.
-pub(crate) fn heal_lines(scene: &Scene) {
+pub(crate) fn heal_lines<A: Application>(scene: &Scene<A>) {
     scene.tell("the lines are healed");
     scene.lasts(During::Partition, Default::default());
     let (lines, address) = (scene.lines(), |id| scene.cluster.address(id).ip());
@@ -237,7 +258,7 @@ pub(crate) fn heal_lines(scene: &Scene) {
 }
 
 /// Ends all faults that last.
-pub(crate) fn heal_all(scene: &Scene) {
+pub(crate) fn heal_all<A: Application>(scene: &Scene<A>) {
     heal_lines(scene);
     scene.lasts(During::SlowDisks, Duration::ZERO);
     for id in scene.cluster.ids() {

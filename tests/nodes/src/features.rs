@@ -9,6 +9,7 @@ use openraft_node::{Leader, WriteError};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use crate::application::Application;
 use crate::ask::ask;
 use crate::clients::KEYS;
 use crate::doctor::{Stop, Stopped};
@@ -24,7 +25,7 @@ pub(crate) const NEW: u16 = 2;
 const STATE_LIMIT: u64 = 20_000;
 
 /// Which of them a seed has switched on.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Features {
     has_job: bool,
     pub(crate) has_limit: bool,
@@ -97,7 +98,7 @@ async fn write_in_term(scene: &WeakScene, leader: &Leader<Ledger>) -> Option<Wri
 }
 
 /// The version rises only to one that the programs of all members know.
-pub(crate) async fn raise_app_version(scene: &Scene, id: u64) {
+pub(crate) async fn raise_app_version<A: Application>(scene: &Scene<A>, id: u64) {
     let to = scene.pick([None, Some(OLD), Some(NEW)]).flatten();
     {
         let ordered = &mut scene.book().app_version_ordered;
@@ -117,7 +118,7 @@ pub(crate) async fn raise_app_version(scene: &Scene, id: u64) {
     *version = raised.max(*version);
 }
 
-fn with_old_program(scene: &Scene, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn with_old_program<A: Application>(scene: &Scene<A>, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
     &scene.book().old_programs & nodes
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use openraft_adapters::system::unix_micros;
 use openraft_node::ReadError;
 
+use crate::application::Application;
 use crate::ask::ask_group;
 use crate::scene::{Cluster, Metrics, Scene};
 
@@ -18,7 +19,7 @@ pub(crate) struct Tokens {
 /// By group, over all clusters of a run.
 pub(crate) type Highest = BTreeMap<u64, Tokens>;
 
-pub(crate) fn note(scene: &Scene, group: u64, metrics: &Metrics) {
+pub(crate) fn note<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>) {
     let mut book = scene.book();
     let Tokens { term, index } = book.tokens.entry(group).or_default();
     (*term, *index) =

@@ -24,15 +24,21 @@
 //! - Two stories follow an ending in order. `succession`: clients live through a restore or a recovery, and the old
 //!   nodes come back. `first_node`: the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
-//! - `run`: a whole run.
+//! - `fallbacks`: counts which of the library's fallback paths were taken.
+//! - `windows`: faults that follow a held snapshot or flush. `quota`: writes that fail although the disk reports free space.
+//! - `application`: what the scene needs from an application. `blueprint`: how its nodes are built. `workload`: what it does
+//!   with its tables.
+//! - `run`: a whole run. `schedule`: when its faults and tasks begin.
 //! - `moves`: other runs, with an application of their own, in which slots move between groups.
 
 mod absence;
 mod access;
 mod aims;
+mod application;
 mod ask;
 mod backups;
 mod blackout;
+mod blueprint;
 mod book;
 mod clients;
 mod damage;
@@ -43,6 +49,7 @@ mod doctor;
 mod doubt;
 mod durable;
 mod excuses;
+mod fallbacks;
 mod faults;
 mod features;
 mod fencing;
@@ -57,10 +64,12 @@ mod operator;
 mod planned;
 mod promises;
 mod proxy;
+mod quota;
 mod recovery;
 mod replies;
 mod run;
 mod scene;
+mod schedule;
 mod service;
 mod settings;
 mod spoil;
@@ -72,11 +81,16 @@ mod tools;
 mod twin;
 mod verdict;
 mod watch;
+mod windows;
+mod workload;
 
 pub use database::{open_journal, opener};
 pub use excuses::Excuses;
+pub use fallbacks::Fallbacks;
 pub use ledger::{FLAWS, Ledger, Write, Written, spoil_next_write};
 pub use meetings::Meetings;
 pub use moves::{Done, Register, Registers, Set, Stray, run_with_moves};
 use openraft_still_clock as _;
 pub use run::{Outcome, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_plan};
+
+pub use workload::Workload;

@@ -2,9 +2,9 @@
 
 use openraft_node::{Node, ReplacedNode};
 
+use crate::application::Application;
 use crate::ask::ask;
 use crate::groups::{join, move_replica, remove_member, settle};
-use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{Scene, directory};
 use crate::{absence, twin};
@@ -49,7 +49,7 @@ pub(crate) async fn replace_store(scene: &Scene, id: u64, old_store: &str) {
 }
 
 /// Repeats `member replace` until node `id` takes part with another store than `old_store`.
-pub(crate) async fn give_new_store(scene: &Scene, id: u64, old_store: &str) {
+pub(crate) async fn give_new_store<A: Application>(scene: &Scene<A>, id: u64, old_store: &str) {
     scene.tell(format_args!("node {id} is replaced"));
     scene.count(Event::Replacement, 0);
     scene.book().given_up.insert(id);
@@ -59,8 +59,7 @@ pub(crate) async fn give_new_store(scene: &Scene, id: u64, old_store: &str) {
             twin::try_to_destroy(scene).await.unwrap_or_default();
         }
         let address = scene.cluster.address(id).to_string();
-        let replace =
-            async move |node: Node<Ledger>| node.raft_node().replace_member(id, Some(&address)).await;
+        let replace = async move |node: Node<A>| node.raft_node().replace_member(id, Some(&address)).await;
         let done = ask(&scene.cluster, scene.any_present(0), replace).await?.node;
         let store = scene.cluster.look(id, |node| node.status().store_id);
         match (done, store) {
@@ -78,7 +77,7 @@ pub(crate) async fn give_new_store(scene: &Scene, id: u64, old_store: &str) {
 }
 
 /// Gives node `id` an empty directory. Now and then, the operator forgets to give it `--join`.
-pub(crate) fn wipe(scene: &Scene, id: u64) {
+pub(crate) fn wipe<A: Application>(scene: &Scene<A>, id: u64) {
     let joins = id > scene.settings.nodes || scene.chance.one_in(2);
     scene.tell(format_args!("node {id} gets an empty directory; it is told to join: {joins}"));
     scene.book().given_up.insert(id);

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use openraft_node_simulation::{
-    Excuses, Meetings, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_moves,
+    Excuses, Fallbacks, Meetings, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_moves,
     run_with_plan,
 };
 use openraft_simulation::sim::seeds::{self, Sums};
@@ -39,7 +39,7 @@ struct Arguments {
     /// Carries out only these faults and orders: numbers and ranges, as `3,7-9`, or `none`.
     #[arg(long, value_parser = seeds::parse_chosen)]
     only: Option<Chosen>,
-    /// Prints what has met, and fails if a required pair has not.
+    /// Prints what has met, and fails if a required pair or fallback path was not reached. It turns RUST_LOG off.
     #[arg(long)]
     coverage: bool,
     /// How many of the last sentences of a failed run's story are shown.
@@ -58,7 +58,10 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    openraft_logs::start("off");
+    let fallbacks = arguments.coverage.then(Fallbacks::record);
+    if fallbacks.is_none() {
+        openraft_logs::start("off");
+    }
     let faults = arguments.only.clone().unwrap_or_default();
     let options =
         |seed| Options { seed, steps: arguments.steps, faults: faults.clone(), shown: arguments.events };
@@ -81,15 +84,17 @@ fn main() -> ExitCode {
         seeds::run_all(arguments.seeds.clone(), arguments.threads, arguments.keep_going, &run_seed);
     let mut meetings = Meetings::default();
     outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
-    let lacking = match arguments {
+    let mut lacking = match arguments {
         Arguments { coverage: false, .. } => Vec::new(),
         Arguments { moves: true, .. } => meetings.lacking_with_moves(),
         Arguments { tables: true, .. } => meetings.lacking_on_tables(),
         Arguments { plan: true, .. } => meetings.lacking_with_plan(),
         _ => meetings.lacking(arguments.on_disk),
     };
-    if arguments.coverage {
-        print!("{meetings}");
+    if let Some(fallbacks) = fallbacks {
+        print!("{meetings}{fallbacks}");
+        let mode = kind.replace(" --", "+");
+        lacking.extend(fallbacks.lacking(mode.strip_prefix('+').unwrap_or("memory")));
     }
     let mut excuses = Excuses::default();
     outcomes.iter().for_each(|outcome| excuses += &outcome.excuses);

@@ -31,6 +31,14 @@ pub(crate) enum Event {
     RaisedAppVersion,
     /// An aimed fault has met its moment.
     Struck(Moment),
+    /// A thread was held in the middle of this work.
+    Held(Moment),
+    /// A move was held between two of its steps.
+    HeldMove,
+    /// A write has failed for lack of space, although the disk reported enough.
+    ExceededQuota,
+    /// A node with a corrupt state has reached only a replica that was behind.
+    LaggingRepairSource,
     PowerFailure,
     TornWrite,
     LostName,
@@ -135,6 +143,22 @@ pub(crate) enum Event {
     FormerOwner,
     /// A watcher has learned of a cut after its slot had moved on.
     CutAfterMove,
+    /// A replica has deleted moved rows, and their other copies were counted.
+    CountedCopies,
+    /// A backup was restored and compared with the model.
+    CheckedBackup,
+    /// A restore or a recovery has lost an acknowledged write, within what the checks allow.
+    AllowedLoss,
+    /// The preview of a recovery says that a survivor lacks slots that moved to its group.
+    LostMove,
+    /// A recovery could not use rows that only a survivor had.
+    OnlyCopySetAside,
+    JsonAnswer,
+    Listing,
+    /// A first node whose cluster began with an import has lost its directory, and has come back under another id.
+    LostImportedNode,
+    /// The same after a restore.
+    LostRestoredNode,
 }
 
 /// Something that lasts.
@@ -167,6 +191,16 @@ pub(crate) enum During {
     Move,
     /// The cluster has begun with the version of release 0.3.0.
     Upgraded,
+    /// The cluster has begun with a restore or a recovery.
+    Successor,
+    /// The plan is adding, filling, emptying or removing groups.
+    Resize,
+    /// The operator recovers groups.
+    Recovery,
+    /// There is a hand-made group beside the planned ones.
+    HandMade,
+    /// The plan asks for this many replicas.
+    Replicas(usize),
 }
 
 /// What the seeds of `.ci/run` must reach.
@@ -206,6 +240,8 @@ const REQUIRED: &[(Event, During)] = &[
     (Event::Fence, During::Groups),
     (Event::WaitingFirstNode, During::Anything),
     (Event::StoppedTwin, During::Anything),
+    (Event::LostImportedNode, During::Anything),
+    (Event::LostRestoredNode, During::Anything),
     (Event::StrangerAtRejoin, During::Anything),
     (Event::FollowedRestore, During::Groups),
     (Event::FollowedRecovery, During::Groups),
@@ -276,6 +312,11 @@ const REQUIRED_ON_DISK: &[(Event, During)] = &[
 const REQUIRED_ON_TABLES: &[(Event, During)] = &[
     (Event::StateFetched, During::Anything),
     (Event::Shrunk, During::Anything),
+    (Event::Held(Moment::Fold), During::Anything),
+    (Event::Held(Moment::Checkpoint), During::Anything),
+    (Event::Held(Moment::Rewrite), During::Anything),
+    (Event::ExceededQuota, During::Anything),
+    (Event::LaggingRepairSource, During::Anything),
     (Event::Struck(Moment::Fold), During::Anything),
     (Event::Acknowledgement, During::FullDisk),
     (Event::Purge, During::Groups),
@@ -336,6 +377,32 @@ const REQUIRED_WITH_MOVES: &[(Event, During)] = &[
     (Event::GroupRecovery, During::Anything),
     (Event::Recovery, During::Anything),
     (Event::CutAfterMove, During::Anything),
+    (Event::MovedSlots, During::HandMade),
+    (Event::MovedSlots, During::Successor),
+    (Event::MovedSlots, During::Change),
+    (Event::MovedSlots, During::Replicas(1)),
+    (Event::MovedSlots, During::Replicas(2)),
+    (Event::MovedSlots, During::Replicas(3)),
+    (Event::MovedSlots, During::Replicas(4)),
+    (Event::MovedSlots, During::Replicas(5)),
+    (Event::Acknowledgement, During::Recovery),
+    (Event::CountedCopies, During::Anything),
+    (Event::CheckedBackup, During::Resize),
+    (Event::CheckedBackup, During::Outage),
+    (Event::CheckedBackup, During::HandMade),
+    (Event::Recovery, During::HandMade),
+    (Event::LostMove, During::Anything),
+    (Event::AllowedLoss, During::Anything),
+    (Event::ClientOfRecoveredGroup, During::Anything),
+    (Event::JsonAnswer, During::Anything),
+    (Event::Listing, During::Resize),
+    (Event::HeldMove, During::Anything),
+    (Event::Held(Moment::Fold), During::Anything),
+    (Event::Held(Moment::Halt), During::Anything),
+    (Event::ExceededQuota, During::Anything),
+    (Event::Drain, During::Anything),
+    (Event::Healing, During::Anything),
+    (Event::Replacement, During::Anything),
 ];
 
 /// How often each event has happened during each condition.

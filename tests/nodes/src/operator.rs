@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
+use crate::application::Application;
 use crate::faults::victim;
 use crate::meetings::During;
-use crate::scene::{SECOND, Scene};
+use crate::scene::{Scene, UNTIL_FURTHER_NOTICE};
 use crate::{absence, damage, diverging, doctor, doubt, groups, machines, service, twin};
 
 #[derive(Clone, Copy, Debug)]
@@ -127,7 +128,7 @@ pub(crate) async fn last_task(scene: &Scene) {
 }
 
 /// Now and then, one or two disks are slow for the whole `task`.
-pub(crate) async fn perhaps_on_slow_disks(scene: &Scene, task: impl Future<Output = ()>) {
+pub(crate) async fn perhaps_on_slow_disks<A: Application>(scene: &Scene<A>, task: impl Future<Output = ()>) {
     if !scene.chance.one_in(5) {
         return task.await;
     }
@@ -136,15 +137,15 @@ pub(crate) async fn perhaps_on_slow_disks(scene: &Scene, task: impl Future<Outpu
     let syncs = scene.millis(30, 200);
     scene.tell(format_args!("during the next task, each sync of the nodes {slow:?} takes {syncs:?} longer"));
     set(syncs);
-    scene.lasts(During::SlowDisks, 86_400 * SECOND);
+    scene.lasts(During::SlowDisks, UNTIL_FURTHER_NOTICE);
     task.await;
     scene.lasts(During::SlowDisks, Duration::ZERO);
     set(Duration::ZERO);
 }
 
 /// Notes that members change while `change` runs.
-pub(crate) async fn changing(scene: &Scene, change: impl Future<Output = ()>) {
-    scene.lasts(During::Change, 86_400 * SECOND);
+pub(crate) async fn changing<A: Application>(scene: &Scene<A>, change: impl Future<Output = ()>) {
+    scene.lasts(During::Change, UNTIL_FURTHER_NOTICE);
     change.await;
     scene.lasts(During::Change, Default::default());
 }

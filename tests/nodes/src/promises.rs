@@ -8,6 +8,7 @@ use openraft_adapters::simulation::{Disk, Shown};
 use openraft_node::engine::{AppendResult, Engine, LogIdOptionExt, Replica, Reply, Vote};
 use openraft_node::{BasicNode, LogId};
 
+use crate::application::Application;
 use crate::durable::Found;
 use crate::excuses::Case;
 use crate::scene::{Scene, directory};
@@ -111,7 +112,7 @@ pub(crate) struct Promises {
 }
 
 /// Checks the start or the command of a replica.
-pub(crate) fn observe(scene: &Scene, shown: &Shown<'_>) {
+pub(crate) fn observe<A: Application>(scene: &Scene<A>, shown: &Shown<'_>) {
     let replica = *shown.replica.downcast_ref().expect("the nodes have the types of `node`");
     let mut promises = scene.promises.lock();
     let mut check = Check {
@@ -128,8 +129,8 @@ pub(crate) fn observe(scene: &Scene, shown: &Shown<'_>) {
     }
 }
 
-struct Check<'a> {
-    scene: &'a Scene,
+struct Check<'a, A: Application> {
+    scene: &'a Scene<A>,
     promises: &'a mut Promises,
     group: u64,
     replica: Replica<u64>,
@@ -137,7 +138,7 @@ struct Check<'a> {
     disk: &'a Disk,
 }
 
-impl Check<'_> {
+impl<A: Application> Check<'_, A> {
     fn store(&mut self) -> &mut Store {
         self.promises.stores.entry((self.group, self.replica)).or_default()
     }
@@ -189,7 +190,9 @@ impl Check<'_> {
         let Some(promise) = Promise::of(command) else { return };
         self.note(promise);
         self.require_durable(promise);
-        if let Promise::Purges(upto) = promise {
+        if let Promise::Purges(upto) = promise
+            && self.scene.of_ledger().is_some()
+        {
             self.require_synced_state(upto);
         }
     }
@@ -275,7 +278,7 @@ impl Check<'_> {
 }
 
 /// The acknowledged writes of `group` that the replica on node `id` has promised to keep. The node need not run.
-pub(crate) fn writes_on(scene: &Scene, id: u64, group: u64) -> BTreeSet<u64> {
+pub(crate) fn writes_on<A: Application>(scene: &Scene<A>, id: u64, group: u64) -> BTreeSet<u64> {
     let (machine, promises) = (Some(scene.cluster.address(id).ip()), scene.promises.lock());
     let identity = |store: &Store| store.found.as_ref().map(|found| found.group_id);
     let of_group = || promises.stores.iter().filter(|((of, _), _)| *of == group).map(|(_, store)| store);

@@ -18,6 +18,7 @@ use openraft_adapters::simulation::{Machine, sleep};
 use openraft_adapters::system::net::SimulatedSocket;
 use openraft_adapters::system::simulated;
 
+use crate::application::Application;
 use crate::faults::heal_lines;
 use crate::meetings::Event;
 use crate::scene::Scene;
@@ -32,7 +33,7 @@ impl Drop for Borrowed {
 }
 
 /// Leads the connections of the other nodes to node `id` to `instead`, from now on.
-pub(crate) fn divert(scene: &Scene, id: u64, instead: SocketAddr) {
+pub(crate) fn divert<A: Application>(scene: &Scene<A>, id: u64, instead: SocketAddr) {
     let address = scene.cluster.address(id);
     for other in scene.members().into_iter().filter(|other| *other != id) {
         scene.lines().redirect(scene.cluster.address(other).ip(), address, instead);
@@ -41,7 +42,7 @@ pub(crate) fn divert(scene: &Scene, id: u64, instead: SocketAddr) {
 }
 
 /// Puts a proxy between node `id` and the other nodes.
-pub(crate) async fn stand_before(scene: &Scene, number: u64, id: u64, duration: Duration) {
+pub(crate) async fn stand_before<A: Application>(scene: &Scene<A>, number: u64, id: u64, duration: Duration) {
     let (machine, patience) = (Borrowed(scene.cluster.world().machine()), scene.millis(8, 60));
     scene.tell(format_args!(
         "{number}: a proxy that waits {patience:?} stands before node {id} for {duration:?}"
@@ -76,8 +77,8 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
 }
 
 /// Serves one connection, until one of its two halves ends.
-async fn pass_on(
-    scene: Scene,
+async fn pass_on<A: Application>(
+    scene: Scene<A>,
     tasks: Tasks,
     accepted: Box<dyn SimulatedSocket>,
     to_node: Box<dyn SimulatedSocket>,

@@ -7,20 +7,20 @@ use futures::future::join_all;
 use openraft_adapters::simulation::sleep;
 use openraft_node::Group;
 
+use crate::application::Application;
 use crate::ask::ask_group;
-use crate::clients::keep_writing;
+
 use crate::faults::heal_lines;
-use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
 use crate::service::until_calm;
 
-fn addresses(scene: &Scene, ids: impl IntoIterator<Item = u64>) -> Vec<IpAddr> {
+pub(crate) fn addresses<A: Application>(scene: &Scene<A>, ids: impl IntoIterator<Item = u64>) -> Vec<IpAddr> {
     ids.into_iter().map(|id| scene.cluster.address(id).ip()).collect()
 }
 
 /// `from` loses its connections to `others`, and cannot make new ones.
-fn disconnect(scene: &Scene, from: IpAddr, others: &[IpAddr]) {
+pub(crate) fn disconnect<A: Application>(scene: &Scene<A>, from: IpAddr, others: &[IpAddr]) {
     for other in others {
         scene.lines().block_dials(from, *other);
         scene.lines().reset(from, *other);
@@ -28,19 +28,19 @@ fn disconnect(scene: &Scene, from: IpAddr, others: &[IpAddr]) {
 }
 
 /// The same, while replies are on their way.
-async fn take_replies(scene: &Scene, from: IpAddr, others: &[IpAddr]) {
+async fn take_replies<A: Application>(scene: &Scene<A>, from: IpAddr, others: &[IpAddr]) {
     others.iter().for_each(|other| scene.lines().slow_down(from, *other, scene.millis(100, 400)));
     sleep(scene.millis(1_000, 3_000)).await;
     disconnect(scene, from, others);
 }
 
 /// The clients lose their replies. If a state keeps only a few sessions, all of theirs end before they can ask again.
-pub(crate) async fn cut_off_clients(scene: &Scene, number: u64) {
+pub(crate) async fn cut_off_clients<A: Application>(scene: &Scene<A>, number: u64) {
     scene.tell(format_args!("{number}: the clients will lose their connections"));
     take_replies(scene, scene.cluster.address_of_clients(), &addresses(scene, scene.members())).await;
     let end_sessions = async |group| {
         let id = scene.pick(scene.members().into_iter().filter(|id| scene.replica(*id, group).is_some()))?;
-        let open = async |replica: Group<Ledger>| replica.open_session().await;
+        let open = async |replica: Group<A>| replica.open_session().await;
         let sessions = 0..scene.settings.conditions.client_sessions?;
         let opened = join_all(sessions.map(|_| ask_group(&scene.cluster, (id, group), open))).await;
         opened.iter().all(Result::is_ok).then(|| scene.count(Event::EndOfSessions, group))
@@ -61,7 +61,7 @@ pub(crate) async fn cut_off_gateway_without_replica(scene: &Scene) {
 }
 
 /// The clients reach only node `id`, which passes their writes on, and then loses the replies.
-pub(crate) async fn cut_off_gateway(scene: &Scene, number: u64, id: u64) {
+pub(crate) async fn cut_off_gateway<A: Application>(scene: &Scene<A>, number: u64, id: u64) {
     scene.tell(format_args!("{number}: the clients reach only node {id}, which will lose its connections"));
     let others = addresses(scene, scene.members().into_iter().filter(|other| *other != id));
     disconnect(scene, scene.cluster.address_of_clients(), &others);
@@ -78,7 +78,7 @@ pub(crate) async fn cut_off_gateway(scene: &Scene, number: u64, id: u64) {
     tokio::select! {
         biased;
         () = losing => {}
-        () = keep_writing(scene, &gateway) => {}
+        () = A::keep_writing(scene, &gateway) => {}
     }
     heal_lines(scene);
 }

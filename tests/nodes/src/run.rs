@@ -11,16 +11,18 @@ use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
 use openraft_simulation::sim::{Failure, Options, Report};
 use rand::rngs::SmallRng;
-use rand::seq::IndexedRandom;
+
 use rand::{Rng, SeedableRng};
 
+use crate::application::Application;
 use crate::excuses::Excuses;
 use crate::meetings::Meetings;
 use crate::scene::{SECOND, Scene};
-use crate::settings::{Ending, Settings, States, Step};
+use crate::schedule::Schedule;
+use crate::settings::{Ending, Settings, States};
 use crate::{
     backups, blackout, clients, differing, faults, features, first_node, groups, operator, planned, recovery,
-    replies, service, succession, supervisor, tools, verdict, watch,
+    replies, service, succession, supervisor, verdict, watch, windows,
 };
 
 /// How long anything may take once the faults have ended. A group at rest may need minutes to miss a replica.
@@ -91,19 +93,33 @@ enum With {
 }
 
 fn run_with(options: &Options, states: States, with: &[With]) -> Result<Outcome, Box<Failure>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime of one thread").block_on(simulate(options, states, with))
-}
-
-async fn simulate(options: &Options, states: States, with: &[With]) -> Result<Outcome, Box<Failure>> {
     let (mut plan, has_plan) =
         (SmallRng::seed_from_u64(options.seed ^ 0x5e77_1465), with.contains(&With::Plan));
     let settings = Settings::draw(options.seed, &mut plan, states);
     let settings = if with.contains(&With::Tables) { settings.with_tables(&mut plan) } else { settings };
-    let scene = Scene::new(
-        options.seed,
-        if has_plan { settings.with_plan(options.seed, &mut plan) } else { settings },
-    );
+    let settings = if has_plan { settings.with_plan(options.seed, &mut plan) } else { settings };
+    simulate(options, settings, async |scene, made| {
+        play(scene, options, plan, made).await;
+        verdict::history(scene);
+    })
+}
+
+/// Runs `play` in a new scene, until it ends or a check fails. It notes the numbers of the steps that it carries out.
+pub(crate) fn simulate<A: Application>(
+    options: &Options,
+    settings: Settings,
+    play: impl AsyncFnOnce(&Scene<A>, &mut BTreeSet<u64>),
+) -> Result<Outcome, Box<Failure>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime of one thread").block_on(outcome_of(options, settings, play))
+}
+
+async fn outcome_of<A: Application>(
+    options: &Options,
+    settings: Settings,
+    play: impl AsyncFnOnce(&Scene<A>, &mut BTreeSet<u64>),
+) -> Result<Outcome, Box<Failure>> {
+    let scene = Scene::new(options.seed, settings);
     scene.tell(format_args!(
         "{} nodes, {} groups, {:?}; {:?}",
         scene.settings.nodes, scene.settings.groups, scene.settings.credentials.access, scene.settings.steps
@@ -118,7 +134,7 @@ async fn simulate(options: &Options, states: States, with: &[With]) -> Result<Ou
     tokio::select! {
         biased;
         () = has_failed => {}
-        () = play(&scene, options, plan, &mut made).boxed() => verdict::history(&scene),
+        () = play(&scene, &mut made).boxed_local() => {}
     }
     // Its tasks hold the scene.
     drop(std::mem::take(&mut *scene.lasting.lock()));
@@ -142,7 +158,7 @@ async fn simulate(options: &Options, states: States, with: &[With]) -> Result<Ou
 }
 
 /// Fails the run if `work` takes too long. The time begins again when the simulation interrupts a recovery.
-async fn in_time(scene: &Scene, what: &str, work: impl Future<Output = ()>) {
+pub(crate) async fn in_time<A: Application>(scene: &Scene<A>, what: &str, work: impl Future<Output = ()>) {
     let (mut work, mut left) = (pin!(work), PATIENCE);
     scene.obstacle.lock().clear();
     while Env::tokio().timeout(left, &mut work).await.is_err() {
@@ -157,7 +173,7 @@ async fn in_time(scene: &Scene, what: &str, work: impl Future<Output = ()>) {
 }
 
 /// Like [`in_time`]. An error of `story` fails the run too.
-async fn tell_story(scene: &Scene, what: &str, story: BoxFuture<'_, Result<(), String>>) {
+async fn tell_story<A: Application>(scene: &Scene<A>, what: &str, story: BoxFuture<'_, Result<(), String>>) {
     in_time(scene, what, story.map(|done| done.unwrap_or_else(|cause| scene.fail(cause)))).await;
 }
 
@@ -188,46 +204,24 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     in_time(scene, "the founding", founding).await;
     let client = |id| scene.begin(clients::work(scene.clone(), id, options.seed));
     let clients: Vec<_> = (1..=scene.settings.clients).map(client).collect();
-    // The operator's task is polled here, so that it can be left alone while the cluster shows that it serves.
-    let mut task: Option<BoxFuture<'_, ()>> = None;
+
     // Short runs reach more endings in the same time.
     let steps = options.steps / [1, 1, 3][plan.random_range(0..3)];
     let calm_ms = plan.random_range(1_500..6_000);
-    // Steps have the odd numbers, and tasks the even ones. The last task has 0.
-    for number in (1..).step_by(2) {
-        let pause = plan.random_range(0..calm_ms);
-        let step = *scene.settings.steps.choose(&mut plan).expect("there are steps");
-        let is_due = !scene.settings.is_sparse || plan.random_ratio(1, 8);
-        let next = scene.settings.tasks.choose(&mut plan);
-        let operating = async {
-            if let Some(running) = &mut task {
-                running.await;
-                task = None;
-            }
-            std::future::pending::<()>().await;
-        };
-        let _ = Env::tokio().timeout(Duration::from_millis(pause), operating).await;
-        if scene.cluster.world().steps() >= steps {
-            break;
-        }
-        if is_due && options.faults.has(number) && !scene.book().is_calm {
-            let running = match step {
-                Step::Fault(fault) => scene.begin(faults::cause(scene.clone(), number, fault)),
-                Step::Tool(tool) => scene.begin(tools::call(scene.clone(), number, tool)),
-            };
-            scene.lasting.lock().push(running);
-            made.insert(number);
-        }
-        if task.is_none() && options.faults.has(number + 1) {
-            task = match has_plan {
-                true => Some(planned::tasks::carry_out(scene, number + 1).boxed()),
-                false => next.map(|next| operator::carry_out(scene, number + 1, *next).boxed()),
-            };
-            task = task.map(|task| operator::perhaps_on_slow_disks(scene, task).boxed());
-            made.extend(task.is_some().then_some(number + 1));
-        }
-    }
-    scene.calm_down();
+    let has_tables = scene.settings.table_memory.is_some();
+    let schedule = Schedule {
+        last_step: steps,
+        least_number: if has_tables { 7 } else { 0 },
+        calm_ms,
+        fixed_step: &|number| {
+            (has_tables && matches!(number % 12, 1 | 5)).then(|| windows::open(scene.clone(), number).boxed())
+        },
+        task: &|number, drawn| match has_plan {
+            true => Some(planned::tasks::carry_out(scene, number).boxed()),
+            false => drawn.map(|task| operator::carry_out(scene, number, task).boxed()),
+        },
+    };
+    let task = schedule.follow(scene, options, &mut plan, made).await;
     if scene.settings.ending == Ending::Recovery {
         drop((watch, plan_watch, clients, task));
         return tell_story(scene, "the recovery", recovery::recover(scene, supervisor).boxed()).await;

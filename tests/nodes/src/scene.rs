@@ -1,5 +1,6 @@
 //! `Scene`: the cluster, the book and the chance that all parts of a run share.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
@@ -18,9 +19,11 @@ use rand::seq::IteratorRandom;
 
 use crate::access::Access;
 use crate::aims::Aims;
+use crate::application::Application;
 use crate::ask::ask_group;
+use crate::blueprint::{Admits, Blueprint};
 use crate::book::Book;
-use crate::database;
+
 use crate::durable::Reader;
 use crate::faults::heal_all;
 use crate::ledger::{Ledger, Write, Written};
@@ -28,21 +31,29 @@ use crate::meetings::{During, Event};
 use crate::promises::{self, Promises};
 use crate::settings::Settings;
 
-pub(crate) type Cluster = TestCluster<Ledger>;
-pub(crate) type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
-pub(crate) type Metrics = RaftMetrics<NodeTypes<Ledger>>;
+pub(crate) type Cluster<A = Ledger> = TestCluster<A>;
+pub(crate) type Builder<A = Ledger> = NodeBuilder<NodeTypes<A>, OfApp<A>>;
+pub(crate) type Metrics<A = Ledger> = RaftMetrics<NodeTypes<A>>;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
+/// Longer than any run.
+pub(crate) const UNTIL_FURTHER_NOTICE: Duration = Duration::from_secs(86_400);
 
 pub(crate) fn directory() -> &'static Path {
-    Path::new(Cluster::DIRECTORY)
+    Path::new(<Cluster>::DIRECTORY)
 }
 
-#[derive(Clone)]
-pub(crate) struct Scene(Arc<Parts>);
+pub(crate) struct Scene<A: Application = Ledger>(Arc<Parts<A>>);
 
-pub(crate) struct Parts {
-    pub(crate) cluster: Cluster,
+impl<A: Application> Clone for Scene<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+pub(crate) struct Parts<A: Application> {
+    pub(crate) cluster: Cluster<A>,
+    pub(crate) model: A::Model,
     pub(crate) settings: Arc<Settings>,
     pub(crate) chance: Chance,
     book: Mutex<Book>,
@@ -55,15 +66,15 @@ pub(crate) struct Parts {
     pub(crate) obstacle: Mutex<String>,
 }
 
-impl std::ops::Deref for Scene {
-    type Target = Parts;
+impl<A: Application> std::ops::Deref for Scene<A> {
+    type Target = Parts<A>;
 
-    fn deref(&self) -> &Parts {
+    fn deref(&self) -> &Parts<A> {
         &self.0
     }
 }
 
-impl Witness for Scene {
+impl<A: Application> Witness for Scene<A> {
     fn panicked(&self, message: String) {
         self.fail(format!("a task of the simulation has panicked: {message}"));
     }
@@ -78,86 +89,29 @@ impl Drop for Running {
     }
 }
 
-/// Who may join a cluster.
-#[derive(Clone, Copy)]
-pub(crate) enum Admits {
-    Anybody,
-    Nobody,
+/// A scene that may have ended. Nodes have only this, so that they do not keep their own cluster alive.
+pub(crate) struct WeakScene<A: Application = Ledger>(Weak<Parts<A>>);
+
+impl<A: Application> Clone for WeakScene<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
 }
 
-/// A scene that may have ended. Nodes have only this, so that they do not keep their own cluster alive.
-#[derive(Clone)]
-pub(crate) struct WeakScene(Weak<Parts>);
-
-impl WeakScene {
-    pub(crate) fn with<T>(&self, work: impl FnOnce(&Scene) -> T) -> Option<T> {
+impl<A: Application> WeakScene<A> {
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&Scene<A>) -> T) -> Option<T> {
         self.0.upgrade().map(|parts| work(&Scene(parts)))
     }
 }
 
-/// Makes the builders of the nodes of one cluster, with the configuration of this run.
-#[derive(Clone)]
-struct Blueprint {
-    scene: WeakScene,
-    settings: Arc<Settings>,
-    chance: Chance,
-    admits: Admits,
-    /// Whether it is the run's own cluster.
-    is_own: bool,
-}
-
-impl Blueprint {
-    fn cluster(self, world: &World, founders: Vec<u64>) -> Cluster {
-        let same = self.clone();
-        let build = move |id, builder| self.configure(id, builder);
-        Cluster::of_builders(world.clone(), founders, move |id| same.create(id), build)
-    }
-
-    fn create(&self, id: u64) -> Builder {
-        // Only a state in memory has `admit_if`.
-        let is_on_disk =
-            matches!(self.admits, Admits::Anybody) && self.settings.states.are_on_disk(id, &self.chance);
-        database::note_start(is_on_disk);
-        match self.settings.table_memory {
-            _ if !is_on_disk => Node::builder(id, directory()),
-            // It may get the directory of a node that has tables.
-            Some(bytes) if self.settings.states.await_tables(id, &self.chance) => {
-                Node::builder_on_disk(id, directory(), database::open_any).table_memory(bytes)
-            }
-            Some(bytes) => Node::builder_on_disk(id, directory(), database::open_tables).table_memory(bytes),
-            None => Node::builder_on_disk(id, directory(), database::open_journal),
-        }
-    }
-
-    fn configure(&self, id: u64, builder: Builder) -> Builder {
-        let Self { scene, settings, chance, admits, is_own } = self;
-        let builder = match admits {
-            Admits::Anybody => builder,
-            Admits::Nobody => builder.admit_if(|_, _, _| Err("this cluster is complete".to_owned())),
-        };
-        let is_old = *is_own && scene.with(|scene| scene.book().starts_old_program(id)) == Some(true);
-        let builder = settings.features.give_to_node(scene, is_old, builder);
-        let builder = settings.credentials.give_to_node(builder).first_version(settings.first_version);
-        let builder =
-            builder.state_hash(Ledger::hash).compare_states_every(3 * SECOND).fence_differing_states();
-        let builder = builder
-            .serve_clients()
-            .config(|config| *config = chance.draw(|rng| settings.config_of_a_start(rng)));
-        if let Some(planned) = settings.planned.filter(|_| matches!(admits, Admits::Anybody)) {
-            return planned.give_to_node(id, builder);
-        }
-        if settings.spreads_leaders { builder.spread_leaders() } else { builder }
-    }
-}
-
-impl Scene {
+impl<A: Application> Scene<A> {
     pub(crate) fn new(seed: u64, settings: Settings) -> Self {
         let (world, chance) = (World::new(seed, settings.conditions.clone()), Chance::new(!seed));
         let settings = Arc::new(settings);
         let mut book = Book { members: (1..=settings.nodes).collect(), ..Book::default() };
         book.groups.entry(0).or_default().holders = book.members.clone();
         book.old_programs.extend(book.members.iter().filter(|_| settings.features.has_versions));
-        Self(Arc::new_cyclic(|parts| {
+        Self(Arc::new_cyclic(|parts: &Weak<Parts<A>>| {
             let scene = WeakScene(parts.clone());
             let observer = scene.clone();
             world.observe(move |shown| {
@@ -179,7 +133,8 @@ impl Scene {
                 chance,
                 book: Mutex::new(book),
                 promises: Mutex::default(),
-                reader: Reader::start(),
+                model: A::Model::default(),
+                reader: Reader::start(A::opener),
                 aims: Aims::default(),
                 lasting: Mutex::default(),
                 obstacle: Mutex::default(),
@@ -188,11 +143,25 @@ impl Scene {
     }
 
     /// The machine for the only founder of another cluster.
-    pub(crate) fn other_cluster(&self, founder: u64, admits: Admits) -> Cluster {
-        let (scene, settings, chance) =
-            (WeakScene(Arc::downgrade(&self.0)), self.settings.clone(), self.chance.clone());
+    pub(crate) fn other_cluster(&self, founder: u64) -> Cluster<A> {
+        self.cluster_for(Arc::downgrade(&self.0), founder, Admits::Anybody)
+    }
+
+    /// The same for a cluster that nobody can join. It runs a ledger, whatever the scene's application is.
+    pub(crate) fn stranger(&self, founder: u64) -> Cluster {
+        let scene = self.of_ledger().map(|scene| Arc::downgrade(&scene.0));
+        self.cluster_for(scene.unwrap_or_default(), founder, Admits::Nobody)
+    }
+
+    fn cluster_for<B: Application>(&self, scene: Weak<Parts<B>>, founder: u64, admits: Admits) -> Cluster<B> {
+        let (scene, settings, chance) = (WeakScene(scene), self.settings.clone(), self.chance.clone());
         Blueprint { scene, settings, chance, admits, is_own: false }
             .cluster(self.cluster.world(), vec![founder])
+    }
+
+    /// This scene, if it runs a ledger. Some checks need the ledger's single history per group.
+    pub(crate) fn of_ledger(&self) -> Option<&Scene> {
+        (self as &dyn Any).downcast_ref()
     }
 
     pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
@@ -264,7 +233,7 @@ impl Scene {
 
     /// Whether a member sends a snapshot to another.
     pub(crate) fn sends_snapshot(&self) -> bool {
-        let sends = |node: &Node<Ledger>| !node.raft_node().snapshot_transfers().list().is_empty();
+        let sends = |node: &Node<A>| !node.raft_node().snapshot_transfers().list().is_empty();
         self.members().into_iter().any(|id| self.cluster.look(id, sends) == Ok(true))
     }
 
@@ -340,6 +309,65 @@ impl Scene {
         self.book().groups.get(&group).map(|group| group.acknowledged.clone()).unwrap_or_default()
     }
 
+    pub(crate) fn metrics(&self, id: u64, group: u64) -> Option<Metrics<A>> {
+        self.cluster.look(id, |node| Some(node.group(group)?.raft().metrics().borrow().clone())).ok()?
+    }
+
+    pub(crate) fn replica(&self, id: u64, group: u64) -> Option<Replica<u64>> {
+        self.cluster.look(id, |node| Some(node.group(group)?.raft().replica())).ok()?
+    }
+
+    pub(crate) fn pick<T>(&self, among: impl IntoIterator<Item = T>) -> Option<T> {
+        let among: Vec<_> = among.into_iter().collect();
+        self.chance.draw(|rng| among.into_iter().choose(rng))
+    }
+
+    /// Whether a complication is left out, which it is once in `times`. A sparse run has time for all.
+    pub(crate) fn spares(&self, times: u32) -> bool {
+        !self.settings.is_sparse && self.chance.one_in(times)
+    }
+
+    pub(crate) fn below(&self, end: u64) -> u64 {
+        self.chance.draw(|rng| rng.random_range(0..end))
+    }
+
+    pub(crate) fn millis(&self, from: u64, to: u64) -> Duration {
+        Duration::from_millis(from + self.below(to - from))
+    }
+
+    /// Like [`until`](Self::until), for what must not take longer than `limit`.
+    pub(crate) async fn within<T, F>(
+        &self,
+        limit: Duration,
+        what: impl Display,
+        attempt: impl FnMut() -> F,
+    ) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, String>>,
+    {
+        let done = Env::tokio().timeout(limit, self.until(what, attempt)).await;
+        done.map_err(|_| format!("after {limit:?} of {}", self.obstacle.lock()))
+    }
+
+    /// Repeats `attempt` until it succeeds. `what` is its aim.
+    pub(crate) async fn until<T, F>(&self, what: impl Display, mut attempt: impl FnMut() -> F) -> T
+    where
+        F: Future<Output = Result<T, String>>,
+    {
+        let mut pause = SECOND / 16;
+        loop {
+            match attempt().await {
+                Ok(done) => return done,
+                Err(cause) => *self.obstacle.lock() = format!("{what}: {cause}"),
+            }
+            sleep(pause).await;
+            pause = SECOND.min(2 * pause);
+        }
+    }
+}
+
+/// The writes of a ledger.
+impl Scene {
     /// Checks a state of `group`, of which `whose` says where it was found.
     pub(crate) fn check(&self, whose: impl Display, group: u64, state: &Ledger, due: &BTreeSet<u64>) {
         let checked = self.book().groups.get_mut(&group).map(|group| group.check(state, due));
@@ -396,61 +424,5 @@ impl Scene {
             .groups
             .entry(group)
             .and_modify(|known| known.last_applied = known.last_applied.max(index));
-    }
-
-    pub(crate) fn metrics(&self, id: u64, group: u64) -> Option<Metrics> {
-        self.cluster.look(id, |node| Some(node.group(group)?.raft().metrics().borrow().clone())).ok()?
-    }
-
-    pub(crate) fn replica(&self, id: u64, group: u64) -> Option<Replica<u64>> {
-        self.cluster.look(id, |node| Some(node.group(group)?.raft().replica())).ok()?
-    }
-
-    pub(crate) fn pick<T>(&self, among: impl IntoIterator<Item = T>) -> Option<T> {
-        let among: Vec<_> = among.into_iter().collect();
-        self.chance.draw(|rng| among.into_iter().choose(rng))
-    }
-
-    /// Whether a complication is left out, which it is once in `times`. A sparse run has time for all.
-    pub(crate) fn spares(&self, times: u32) -> bool {
-        !self.settings.is_sparse && self.chance.one_in(times)
-    }
-
-    pub(crate) fn below(&self, end: u64) -> u64 {
-        self.chance.draw(|rng| rng.random_range(0..end))
-    }
-
-    pub(crate) fn millis(&self, from: u64, to: u64) -> Duration {
-        Duration::from_millis(from + self.below(to - from))
-    }
-
-    /// Like [`until`](Self::until), for what must not take longer than `limit`.
-    pub(crate) async fn within<T, F>(
-        &self,
-        limit: Duration,
-        what: impl Display,
-        attempt: impl FnMut() -> F,
-    ) -> Result<T, String>
-    where
-        F: Future<Output = Result<T, String>>,
-    {
-        let done = Env::tokio().timeout(limit, self.until(what, attempt)).await;
-        done.map_err(|_| format!("after {limit:?} of {}", self.obstacle.lock()))
-    }
-
-    /// Repeats `attempt` until it succeeds. `what` is its aim.
-    pub(crate) async fn until<T, F>(&self, what: impl Display, mut attempt: impl FnMut() -> F) -> T
-    where
-        F: Future<Output = Result<T, String>>,
-    {
-        let mut pause = SECOND / 16;
-        loop {
-            match attempt().await {
-                Ok(done) => return done,
-                Err(cause) => *self.obstacle.lock() = format!("{what}: {cause}"),
-            }
-            sleep(pause).await;
-            pause = SECOND.min(2 * pause);
-        }
     }
 }

@@ -7,6 +7,7 @@ use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{Node, WriteError};
 
+use crate::application::Application;
 use crate::ask::ask;
 use crate::backups;
 use crate::doctor::{Stop, Stopped};
@@ -29,13 +30,13 @@ pub(crate) async fn until_calm(scene: &Scene) {
 }
 
 /// Waits until all members run, and the supervisor has no restart left to do after a failed call of a disk.
-pub(crate) async fn until_settled(scene: &Scene) {
+pub(crate) async fn until_settled<A: Application>(scene: &Scene<A>) {
     while !scene.members().into_iter().all(|id| scene.is_away(id) || scene.book().settled.contains(&id)) {
         sleep(SECOND / 2).await;
     }
 }
 
-pub(crate) fn let_faults_begin(scene: &Scene) {
+pub(crate) fn let_faults_begin<A: Application>(scene: &Scene<A>) {
     // After the last step of a run, no fault begins anyway.
     scene.book().is_calm = false;
 }

@@ -14,9 +14,11 @@ use crate::access::{Access, Credentials};
 use crate::aims::Moment;
 use crate::faults::Fault;
 use crate::features::Features;
+use crate::moves::Moves;
 use crate::operator::Task;
 use crate::planned::Planned;
 use crate::tools::Tool;
+use crate::workload::Workload;
 
 /// What may happen at any time.
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +105,8 @@ pub(crate) struct Settings {
     pub(crate) states: States,
     /// The memory of the library's tables, if states on disk are in these.
     pub(crate) table_memory: Option<u64>,
+    /// What each write does with tables, besides setting its key.
+    pub(crate) workload: Workload,
     pub(crate) nodes: u64,
     /// How many groups there are at first, besides the group 0.
     pub(crate) groups: u64,
@@ -217,6 +221,7 @@ impl Settings {
         Self {
             states,
             table_memory: None,
+            workload: Workload(seed),
             nodes: nodes[rng.random_range(0..4)],
             groups,
             planned: None,
@@ -241,7 +246,13 @@ impl Settings {
 
     /// The same with tables. Disks fill more often, and the operator shrinks files.
     pub(crate) fn with_tables(mut self, rng: &mut SmallRng) -> Self {
-        let more = [Fault::FullDisk, Fault::NearlyFullDisk, Fault::Aimed(Moment::Fold), Fault::Shrinking];
+        let more = [
+            Fault::FullDisk,
+            Fault::NearlyFullDisk,
+            Fault::Quota,
+            Fault::Aimed(Moment::Fold),
+            Fault::Shrinking,
+        ];
         self.steps.extend(more.into_iter().map(Step::Fault).filter(|_| rng.random_bool(0.5)));
         if matches!(self.states, States::Converting(_)) {
             let aimed =
@@ -286,6 +297,10 @@ impl Settings {
             },
             ..self
         }
+    }
+
+    pub(crate) fn moves(&self) -> Option<Moves> {
+        self.planned?.moves
     }
 
     /// How long `group` is idle before it rests, if it does.

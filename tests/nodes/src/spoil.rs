@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::simulation::{BLOCK_BYTES, Disk, Image};
 
+use crate::application::Application;
 use crate::database::{self, is_state};
 use crate::ledger::Ledger;
 use crate::meetings::Event;
@@ -74,8 +75,8 @@ impl Files {
 }
 
 /// The directory of a node.
-pub(crate) struct Target<'a> {
-    pub(crate) scene: &'a Scene,
+pub(crate) struct Target<'a, A: Application = Ledger> {
+    pub(crate) scene: &'a Scene<A>,
     pub(crate) id: u64,
     pub(crate) disk: Disk,
     machine: IpAddr,
@@ -83,15 +84,15 @@ pub(crate) struct Target<'a> {
     older: Option<Image>,
 }
 
-impl<'a> Target<'a> {
+impl<'a, A: Application> Target<'a, A> {
     /// The directory of a node of the cluster.
-    pub(crate) fn of(scene: &'a Scene, id: u64) -> Self {
+    pub(crate) fn of(scene: &'a Scene<A>, id: u64) -> Self {
         let older = scene.book().copies.get(&id).cloned();
         Self { older, ..Self::in_cluster(scene, &scene.cluster, id) }
     }
 
     /// The directory of a node of any cluster.
-    pub(crate) fn in_cluster(scene: &'a Scene, cluster: &Cluster, id: u64) -> Self {
+    pub(crate) fn in_cluster(scene: &'a Scene<A>, cluster: &Cluster<A>, id: u64) -> Self {
         let machine = cluster.machine(id);
         Self { scene, id, disk: machine.disk().clone(), machine: machine.address(), older: None }
     }

@@ -8,16 +8,17 @@ use std::time::Duration;
 use openraft_adapters::simulation::sleep;
 use openraft_node::Node;
 
+use crate::application::Application;
 use crate::ask::ask;
 use crate::faults::heal_lines;
 use crate::ledger::Ledger;
 use crate::meetings::During;
 use crate::proxy::divert;
-use crate::scene::{Admits, Scene};
+use crate::scene::Scene;
 
 /// Lets the other nodes find a stranger where node `id` was.
-pub(crate) async fn take_address(scene: &Scene, number: u64, id: u64, duration: Duration) {
-    let stranger = scene.other_cluster(id, Admits::Nobody);
+pub(crate) async fn take_address<A: Application>(scene: &Scene<A>, number: u64, id: u64, duration: Duration) {
+    let stranger = scene.stranger(id);
     let groups: Vec<_> =
         scene.groups().into_iter().skip(1).map(|group| (group, scene.chance.one_in(2))).collect();
     let prepare = async move |node: Node<Ledger>| {

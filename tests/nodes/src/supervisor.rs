@@ -7,6 +7,7 @@ use openraft_adapters::simulation::{DiskCounts, sleep};
 use openraft_node::GroupInfo;
 
 use crate::absence::Absence;
+use crate::application::Application;
 use crate::excuses::Case;
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
@@ -51,7 +52,7 @@ struct Unit {
     due: Option<Duration>,
 }
 
-pub(crate) async fn supervise(scene: Scene) {
+pub(crate) async fn supervise<A: Application>(scene: Scene<A>) {
     let mut units = BTreeMap::<u64, Unit>::new();
     loop {
         for id in scene.members() {
@@ -63,7 +64,7 @@ pub(crate) async fn supervise(scene: Scene) {
 }
 
 /// Whether the simulation keeps node `id` from its work now. A node that stops without a fault has failed the run.
-fn has_fault(scene: &Scene, id: u64) -> bool {
+fn has_fault<A: Application>(scene: &Scene<A>, id: u64) -> bool {
     let machine = scene.cluster.machine(id);
     let is_settled = scene.book().settled.contains(&id);
     if scene.book().made_up_for.contains(&id) {
@@ -78,7 +79,7 @@ fn has_fault(scene: &Scene, id: u64) -> bool {
         || scene.members().into_iter().any(is_obstructed)
 }
 
-fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
+fn tend<A: Application>(scene: &Scene<A>, id: u64, unit: &mut Unit) {
     let counts = scene.cluster.machine(id).disk().counts();
     let last = std::mem::replace(&mut unit.last, counts);
     for (event, happened) in [
@@ -148,8 +149,8 @@ fn tend(scene: &Scene, id: u64, unit: &mut Unit) {
 }
 
 /// The order to recover a group stops its replicas. Returns whether this is one, and says so.
-fn excuse_halt(
-    scene: &Scene,
+fn excuse_halt<A: Application>(
+    scene: &Scene<A>,
     id: u64,
     unit: &mut Unit,
     GroupInfo { group, waiting_for, .. }: &GroupInfo,
@@ -164,7 +165,7 @@ fn excuse_halt(
 }
 
 /// However a node has ended, it has left nothing damaged. A start would often mend that before anybody sees it.
-fn check_directory(scene: &Scene, id: u64) {
+fn check_directory<A: Application>(scene: &Scene<A>, id: u64) {
     let machine = scene.cluster.machine(id);
     if !scene.is_damaged(id) {
         scene.forget_repaired_harm(id);

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use crate::database::{Shown, show};
 use crate::journal::{self, Content};
 use crate::ledger::{Ballast, FLAWS, Ledger, POSITION, Position, Write, Written};
+use crate::workload::{self, Scope, Workload};
 
 /// The name of the write that has set each key.
 const KEYS: Table = Table::new("keys");
@@ -37,6 +38,8 @@ const COMPARES_NAMES_ONE_IN: u64 = 16;
 
 pub(crate) struct Tabled {
     group: u64,
+    /// Its rows are not part of snapshots or the hash, so they may differ between replicas.
+    workload: Workload,
     /// `None` until the first call that needs it, which reads it from the tables.
     model: Mutex<Option<Ledger>>,
     /// The model after the last batch that was published.
@@ -44,8 +47,8 @@ pub(crate) struct Tabled {
 }
 
 impl Tabled {
-    pub(crate) fn new(group: u64) -> Self {
-        Self { group, model: Mutex::default(), shown: Arc::default() }
+    pub(crate) fn new(group: u64, workload: Workload) -> Self {
+        Self { group, workload, model: Mutex::default(), shown: Arc::default() }
     }
 
     /// No lock may be held during a read of the disk.
@@ -147,6 +150,9 @@ impl TableApp for Tabled {
         if let Err(wrong) = note_recent(tables, log_id.index, write.name) {
             model.wrong.get_or_insert(wrong);
         }
+        if let Ok(Err(wrong)) = self.workload.apply(tables, Scope::Plain, write.name) {
+            model.wrong.get_or_insert(wrong);
+        }
         if written != expected {
             model
                 .wrong
@@ -165,6 +171,9 @@ impl TableApp for Tabled {
         let mut model = self.take_model(tables);
         let with_names = model.position.index.is_multiple_of(COMPARES_NAMES_ONE_IN);
         let found = ledger_in(tables, with_names);
+        if let Ok(Err(wrong)) = workload::verify(tables, Scope::Plain) {
+            model.wrong.get_or_insert(wrong);
+        }
         tables.check()?;
         if (&found.keys, found.position) != (&model.keys, model.position)
             || with_names && found.names != model.names

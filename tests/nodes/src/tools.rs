@@ -2,6 +2,7 @@
 
 use openraft_node::Node;
 
+use crate::application::Application;
 use crate::ask::{ask, ask_group, state_of};
 use crate::faults::victim;
 use crate::ledger::Ledger;
@@ -36,7 +37,7 @@ impl Tool {
     ];
 }
 
-pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
+pub(crate) async fn call<A: Application>(scene: Scene<A>, number: u64, tool: Tool) {
     let (id, group) = (victim(&scene), scene.pick(scene.groups()).unwrap_or(0));
     if scene.book().twin == Some((group, id)) {
         return;
@@ -47,7 +48,11 @@ pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
     match tool {
         Tool::BackupBesideCut => backups::from_a_source_that_is_behind(&scene, group).await,
         Tool::Backup => backups::after_each_write(&scene, id).await,
-        Tool::Ready => probe(&scene, id).await,
+        Tool::Ready => {
+            if let Some(scene) = scene.of_ledger() {
+                probe(scene, id).await
+            }
+        }
         Tool::Snapshot => take_snapshot(scene.clone(), id, group).await,
         Tool::Transfer => {
             ask_group(cluster, (id, group), async move |replica| replica.transfer_leader(to).await)
@@ -62,13 +67,13 @@ pub(crate) async fn call(scene: Scene, number: u64, tool: Tool) {
     }
 }
 
-pub(crate) async fn take_snapshot(scene: Scene, id: u64, group: u64) {
+pub(crate) async fn take_snapshot<A: Application>(scene: Scene<A>, id: u64, group: u64) {
     ask_group(&scene.cluster, (id, group), async |replica| replica.raft().trigger().snapshot().await)
         .await
         .ok();
 }
 
-pub(crate) async fn raise_version(scene: &Scene, id: u64) {
+pub(crate) async fn raise_version<A: Application>(scene: &Scene<A>, id: u64) {
     let raised = ask(&scene.cluster, id, async |node| node.raft_node().raise_version(None).await).await.ok();
     let before = scene.book().version;
     if raised > before.max(Some(scene.settings.first_version)) {

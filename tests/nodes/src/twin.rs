@@ -4,10 +4,10 @@
 use openraft_adapters::simulation::sleep;
 use openraft_node::{GroupError, Node};
 
+use crate::application::Application;
 use crate::ask::{ask, ask_group};
 use crate::backups;
 use crate::faults::heal_lines;
-use crate::ledger::Ledger;
 use crate::meetings::Event;
 use crate::scene::Scene;
 
@@ -51,9 +51,9 @@ pub(crate) async fn create(scene: &Scene, group: u64, id: u64) {
 }
 
 /// Tries once to destroy the twin, if there may be one.
-pub(crate) async fn try_to_destroy(scene: &Scene) -> Result<(), String> {
+pub(crate) async fn try_to_destroy<A: Application>(scene: &Scene<A>) -> Result<(), String> {
     let Some((group, id)) = scene.book().twin else { return Ok(()) };
-    let destroy = async move |node: Node<Ledger>| match node.groups().destroy(group).await {
+    let destroy = async move |node: Node<A>| match node.groups().destroy(group).await {
         Err(GroupError::Destroyed { .. } | GroupError::NoReplica { .. }) => Ok(()),
         result => result,
     };

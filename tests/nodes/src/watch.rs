@@ -7,9 +7,9 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::engine::Replica;
 use openraft_node::{LogId, Misfit, Node, ServerState};
 
+use crate::application::Application;
 use crate::ask::peek;
 use crate::clients::ask_deposed_leader;
-use crate::ledger::Ledger;
 use crate::meetings::{During, Event};
 use crate::scene::{Metrics, SECOND, Scene};
 
@@ -25,7 +25,7 @@ struct Seen {
     applied: Option<(Replica<u64>, u64)>,
 }
 
-pub(crate) async fn watch(scene: Scene) {
+pub(crate) async fn watch<A: Application>(scene: Scene<A>) {
     let mut replicas = BTreeMap::<(u64, u64), Seen>::new();
     // By group and term.
     let mut leaders = BTreeMap::new();
@@ -43,7 +43,7 @@ pub(crate) async fn watch(scene: Scene) {
         {
             let is_twin = scene.book().twin == Some((group, id));
             let Some(metrics) = scene.metrics(id, group).filter(|_| !is_twin) else { continue };
-            check_state(&scene, id, group);
+            scene.of_ledger().inspect(|scene| check_state(scene, id, group));
             crate::fencing::note(&scene, group, &metrics);
             let seen = replicas.entry((id, group)).or_default();
             check_reach(&scene, group, &metrics, seen);
@@ -56,7 +56,9 @@ pub(crate) async fn watch(scene: Scene) {
                         scene.tell(format_args!("node {id} leads the group {group} in term {term}"));
                         scene.book().elections += 1;
                         scene.count(Event::Election, group);
-                        let read = |old| scene.begin(ask_deposed_leader(scene.clone(), group, old, id));
+                        let read = |old| {
+                            Some(scene.begin(ask_deposed_leader(scene.of_ledger()?.clone(), group, old, id)))
+                        };
                         // While the clients pause, a leader that is cut off is to go on resting.
                         let (is_quiet, cut_off) = {
                             let book = scene.book();
@@ -64,7 +66,7 @@ pub(crate) async fn watch(scene: Scene) {
                         };
                         let old = deposed_leader(&scene, group, term)
                             .filter(|old| !is_quiet || cut_off != Some(*old));
-                        reads.extend(old.map(read));
+                        reads.extend(old.and_then(read));
                     }
                     Some(other) if other != id => {
                         scene.fail(format!(
@@ -79,8 +81,8 @@ pub(crate) async fn watch(scene: Scene) {
 }
 
 /// A node that takes itself for the leader of `group`, in a term before `term`.
-fn deposed_leader(scene: &Scene, group: u64, term: u64) -> Option<u64> {
-    let is_deposed = |metrics: Metrics| metrics.state == ServerState::Leader && metrics.vote.term < term;
+fn deposed_leader<A: Application>(scene: &Scene<A>, group: u64, term: u64) -> Option<u64> {
+    let is_deposed = |metrics: Metrics<A>| metrics.state == ServerState::Leader && metrics.vote.term < term;
     scene.members().into_iter().find(|id| scene.metrics(*id, group).is_some_and(is_deposed))
 }
 
@@ -95,9 +97,9 @@ fn check_state(scene: &Scene, id: u64, group: u64) {
 }
 
 /// A node must not delete a replica that it should have, nor take a group for destroyed that goes on.
-fn check_ends(scene: &Scene, id: u64) {
+fn check_ends<A: Application>(scene: &Scene<A>, id: u64) {
     // A node that shuts down lists no groups.
-    let list = |node: &Node<Ledger>| node.closing().now_or_never().is_none().then(|| node.groups().list());
+    let list = |node: &Node<A>| node.closing().now_or_never().is_none().then(|| node.groups().list());
     let Ok(Some(listed)) = scene.cluster.look(id, list) else { return };
     for group in scene.groups_of(id).into_iter().skip(1).filter(|_| !scene.is_damaged(id)) {
         if listed.iter().all(|info| info.group != group) {
@@ -112,7 +114,7 @@ fn check_ends(scene: &Scene, id: u64) {
 }
 
 /// A replica that takes part in its group must have all entries that it has ever applied.
-fn check_reach(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
+fn check_reach<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>, seen: &mut Seen) {
     let (id, Some(replica)) = (metrics.id, scene.replica(metrics.id, group)) else { return };
     let can_know = scene.book().older != Some(id);
     let before = seen.applied.filter(|(of, _)| *of == replica && can_know).map(|(_, index)| index);
@@ -126,12 +128,12 @@ fn check_reach(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
 }
 
 /// Only damage may cost a replica its state on disk, and states never differ unless one is spoilt.
-fn check_loss(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
+fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>, seen: &mut Seen) {
     if scene.book().has_spoilt_state {
         return;
     }
     let id = metrics.id;
-    let is_fenced = |node: &Node<Ledger>| Some(node.group(group)?.raft().state_fence()?.is_raised());
+    let is_fenced = |node: &Node<A>| Some(node.group(group)?.raft().state_fence()?.is_raised());
     if scene.cluster.look(id, is_fenced) == Ok(Some(true)) {
         scene.fail(format!("node {id} has fenced its sound state of the group {group}"));
     }
@@ -151,7 +153,7 @@ fn check_loss(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
     }
 }
 
-fn notice(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
+fn notice<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>, seen: &mut Seen) {
     let (id, purged) = (metrics.id, metrics.purged.map(|purged| purged.index));
     if metrics.repaired_entries > seen.repaired_entries {
         scene.tell(format_args!("node {id} has repaired entries of the group {group}"));
@@ -180,6 +182,6 @@ fn notice(scene: &Scene, group: u64, metrics: &Metrics, seen: &mut Seen) {
             misfit.map_or(format!("entry {:?} is damaged", metrics.damaged), |misfit| format!("{misfit:?}"));
         scene.fail(format!("node {id} reports of the group {group} what no fault has caused: {found}"));
     }
-    let Metrics { repaired_entries, snapshot, misfit, .. } = *metrics;
+    let Metrics::<A> { repaired_entries, snapshot, misfit, .. } = *metrics;
     *seen = Seen { repaired_entries, purged, snapshot, misfit, ..*seen };
 }

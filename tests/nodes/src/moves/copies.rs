@@ -1,157 +1,151 @@
-//! Counts the copies of rows on the nodes' disks, independently of what the library says about them.
+//! Counts the copies of each key's rows in the replicas' tables, independently of what the library says about them.
+//!
+//! No replica may delete the rows of a key before enough nodes have applied them in one other group. What a node has applied
+//! is durable on it, which `promises` checks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use openraft_adapters::system::fs;
+use openraft_adapters::system::thread;
 use openraft_node::tables::View;
-use openraft_node::{Consistency, Node, StateError};
+use openraft_node::{LogId, SLOTS, StateError};
 use parking_lot::Mutex;
 
-use super::Checked;
-use super::registers::{self, WRITES_TABLE};
-use super::site::{Cluster, REPLICAS, Site, State};
-use super::users::{HOT_KEYS, KEYS, Way, key_of, read};
+use crate::workload::{SUMMARIES, Summary};
 
-/// Every replica looks at one key in so many after each batch. That is about one for each move.
-const SAMPLED: usize = 8;
+/// How many writes each key has. A key has one history, so this also says which.
+pub(super) type Counts = BTreeMap<String, usize>;
 
-/// Checks that no replica deletes the rows of a key before enough nodes have had them in another group.
+/// Where a write was executed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Execution {
+    pub(super) name: u64,
+    pub(super) group: u64,
+    pub(super) log_id: LogId<u64>,
+}
+
+/// Makes every replica of a group wait after one step of a move.
+#[derive(Debug)]
+pub(super) struct Hold {
+    pub(super) group: u64,
+    pub(super) duration: Duration,
+    /// By node: how many more steps it lets pass. It is removed when it begins to wait.
+    pub(super) passes: BTreeMap<u64, u64>,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Census(Mutex<Counts>);
-
-#[derive(Debug, Default)]
-struct Counts {
-    /// By key, group and node: the most writes that the replica has ever applied. A replica that replays its log after a
+pub(super) struct Census {
+    /// By key, then by group and node: the most writes that the replica has ever applied. One that replays its log after a
     /// crash still has them on its disk.
-    most: BTreeMap<(u64, u64, u64), usize>,
-    has_ended: bool,
-    violation: Option<String>,
+    most: BTreeMap<String, BTreeMap<(u64, u64), usize>>,
+    /// By node and group.
+    running: BTreeMap<(u64, u64), Weak<Mutex<Tally>>>,
+    /// By key, then by the number of earlier writes.
+    pub(super) executions: BTreeMap<String, BTreeMap<usize, Execution>>,
+    /// The key, group and count of each deletion that was checked. Other replicas repeat it later.
+    pub(super) deletions: BTreeSet<(String, u64, usize)>,
+    /// How many copies the rule requires now.
+    pub(super) needed: usize,
+    /// A recovery has given keys a second history, so counts can no longer be compared.
+    pub(super) has_ended: bool,
+    pub(super) hold: Option<Hold>,
+    pub(super) violation: Option<String>,
 }
 
 impl Census {
-    /// Call this before nodes are lost for good. Then fewer copies are allowed.
-    pub(super) fn end(&self) {
-        self.0.lock().has_ended = true;
+    /// What the running replicas of node `id` have, by group.
+    pub(super) fn on(&self, id: u64) -> BTreeMap<u64, Counts> {
+        let replicas = self.running.range((id, 0)..(id + 1, 0));
+        replicas
+            .filter_map(|((_, group), tally)| Some((*group, tally.upgrade()?.lock().counts.clone())))
+            .collect()
     }
 
-    pub(super) fn check(&self) -> Checked {
-        self.0.lock().violation.clone().map_or(Ok(()), Err)
+    /// The names of all writes that some replica has executed.
+    pub(super) fn executed(&self) -> BTreeSet<u64> {
+        self.executions.values().flatten().map(|(_, write)| write.name).collect()
     }
+
+    /// The most nodes that have had `count` writes of `key` in any one group other than `group`.
+    pub(super) fn copies_elsewhere(&self, key: &str, group: u64, count: usize) -> usize {
+        let mut copies = BTreeMap::<u64, usize>::new();
+        for ((other, _), most) in self.most.get(key).into_iter().flatten() {
+            *copies.entry(*other).or_default() += usize::from(*other != group && *most >= count);
+        }
+        copies.into_values().max().unwrap_or(0)
+    }
+
+    fn compare(&mut self, (node, group): (u64, u64), before: &Counts, now: &Counts) {
+        for (key, count) in now.iter().filter(|(key, count)| before.get(*key) != Some(count)) {
+            let most = self.most.entry(key.clone()).or_default().entry((group, node)).or_default();
+            *most = (*count).max(*most);
+        }
+        for (key, &had) in before.iter().filter(|(key, had)| now.get(*key) < Some(had)) {
+            let (copies, needed) = (self.copies_elsewhere(key, group, had), self.needed);
+            if self.deletions.insert((key.clone(), group, had)) && copies < needed {
+                self.violation.get_or_insert(format!(
+                    "node {node} deletes {key} in group {group}, which leaves {copies} of {needed} copies"
+                ));
+            }
+        }
+    }
+
+    fn wait_after_step(&mut self, (node, group): (u64, u64)) -> Option<Duration> {
+        let hold = self.hold.as_mut().filter(|hold| hold.group == group)?;
+        let left = hold.passes.remove(&node)?.checked_sub(1);
+        hold.passes.extend(left.map(|left| (node, left)));
+        left.is_none().then_some(hold.duration)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Tally {
+    /// After the last batch.
+    counts: Counts,
+    /// Whether the current batch has a client's write. The steps of a move have none.
+    has_write: bool,
 }
 
 /// One replica's part in the [`Census`].
 #[derive(Debug)]
 pub(super) struct Counter {
-    census: Arc<Census>,
+    census: Arc<Mutex<Census>>,
     node: u64,
     group: u64,
-    /// How many writes each sampled key had after the last batch.
-    before: Mutex<BTreeMap<u64, usize>>,
+    tally: Arc<Mutex<Tally>>,
 }
 
 impl Counter {
-    pub(super) fn new(census: &Arc<Census>, node: u64, group: u64) -> Self {
-        Self { census: census.clone(), node, group, before: Mutex::default() }
+    pub(super) fn new(census: Arc<Mutex<Census>>, node: u64, group: u64) -> Self {
+        Self { census, node, group, tally: Arc::default() }
     }
 
+    /// Notes that the write `name` follows `place` earlier writes of `key`.
+    pub(super) fn note(&self, key: &str, place: usize, name: u64, log_id: LogId<u64>) {
+        self.tally.lock().has_write = true;
+        let execution = Execution { name, group: self.group, log_id };
+        self.census.lock().executions.entry(key.to_owned()).or_default().insert(place, execution);
+    }
+
+    /// Call this after each batch.
     pub(super) fn count(&self, tables: &View) -> Result<(), StateError> {
-        let Self { node, group, .. } = *self;
-        for key in (HOT_KEYS..KEYS).step_by(SAMPLED).filter(|_| group != 0) {
-            let writes = registers::read(tables, &key_of(key))?.writes.len();
-            let had = self.before.lock().insert(key, writes).unwrap_or(0);
-            let mut counts = self.census.0.lock();
-            let most = counts.most.entry((key, group, node)).or_default();
-            *most = writes.max(*most);
-            if writes > 0 || had == 0 || counts.has_ended {
-                continue;
-            }
-            let of_key = counts.most.range((key, 0, 0)..(key + 1, 0, 0));
-            let elsewhere = of_key.filter(|((_, other, _), most)| *other != group && **most >= had);
-            let holders: BTreeSet<u64> = elsewhere.map(|((.., node), _)| *node).collect();
-            if holders.len() < REPLICAS.into() {
-                counts.violation.get_or_insert(format!(
-                    "node {node} deletes key {key} in group {group}, and only the nodes {holders:?} have it elsewhere"
-                ));
-            }
+        if self.census.lock().has_ended {
+            return Ok(());
         }
+        let (replica, mut counts) = ((self.node, self.group), Counts::new());
+        tables.list_slots(SUMMARIES, &[], SLOTS - 1, |key, _, summary| {
+            counts.insert(String::from_utf8_lossy(key).into_owned(), Summary::decode(summary).commands);
+            true
+        })?;
+        let wait = {
+            let (mut census, mut tally) = (self.census.lock(), self.tally.lock());
+            census.running.insert(replica, Arc::downgrade(&self.tally));
+            census.compare(replica, &tally.counts, &counts);
+            let before = std::mem::replace(&mut *tally, Tally { counts, has_write: false });
+            if before.has_write { None } else { census.wait_after_step(replica) }
+        };
+        wait.into_iter().for_each(thread::sleep);
         Ok(())
     }
-}
-
-/// The key and the name of writes.
-pub(super) type Writes = BTreeSet<(String, u64)>;
-
-/// The writes that the replicas of the remaining members have applied, whether or not they serve them.
-pub(super) async fn surviving_writes(site: &Site) -> Result<Writes, String> {
-    let in_tables = |tables: &View| {
-        let (tables, mut writes) = (tables.limited_to(None), Writes::new());
-        for key in (0..KEYS).map(key_of) {
-            writes.extend(
-                registers::read(&tables, &key)?.writes.into_iter().map(|(name, _)| (key.clone(), name)),
-            );
-        }
-        Ok(writes)
-    };
-    let on_node = async move |node: Node<State>| {
-        let mut writes = Writes::new();
-        for info in node.groups().list() {
-            if let Some(replica) = node.group(info.group) {
-                // A replica that is just being deleted has nothing that the others lack.
-                writes.extend(replica.read_with(Consistency::Stale, in_tables).await.unwrap_or_default());
-            }
-        }
-        writes
-    };
-    let mut writes = Writes::new();
-    for id in site.members() {
-        writes.extend(site.cluster.on(id, on_node).await.map_err(|down| down.to_string())?);
-    }
-    Ok(writes)
-}
-
-/// Each of `writes` must be served, or be in a file that was set aside.
-pub(super) async fn check_kept(site: &Site, writes: &Writes) -> Checked {
-    let mut missing = writes.clone();
-    for key in (0..KEYS).map(key_of) {
-        let register =
-            site.until(&format!("reading {key}"), async || read(site, Way::Node, &key).await).await?;
-        for (name, _) in register.writes {
-            missing.remove(&(key.clone(), name));
-        }
-    }
-    let are_in_files = async || {
-        let lost = &missing - &writes_in_files(site)?;
-        if lost.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("these are neither served nor set aside: {lost:?}"))
-        }
-    };
-    site.until("keeping the writes that survivors had", are_in_files).await
-}
-
-fn writes_in_files(site: &Site) -> Result<Writes, String> {
-    let mut writes = Writes::new();
-    for machine in site.members().into_iter().map(|id| site.cluster.machine(id)) {
-        let files = machine.disk().files(Path::new(Cluster::DIRECTORY)).into_iter().map(|(path, _)| path);
-        for path in files.filter(|path| path.extension().is_some_and(|it| it == "jsonl")) {
-            let program = machine.program().ok_or("a member is down")?;
-            for line in program.call(|| fs::read_to_string(&path)).map_err(|error| error.to_string())?.lines()
-            {
-                let field = |name: &str| line.split_once(&format!("\"{name}\":\""))?.1.split('"').next();
-                let (Some(WRITES_TABLE), Some(key), Some(value)) =
-                    (field("table"), field("routing_key"), field("value"))
-                else {
-                    continue;
-                };
-                let key =
-                    (0..key.len()).step_by(2).filter_map(|at| u8::from_str_radix(&key[at..at + 2], 16).ok());
-                let name = u64::from_str_radix(&value[..16], 16).map_err(|error| error.to_string())?;
-                writes.insert((key.map(char::from).collect(), name));
-            }
-        }
-    }
-    Ok(writes)
 }

@@ -1,212 +1,154 @@
-//! Runs in which slots move between groups. All parts are futures of one task, and the first violation ends it.
+//! Runs in which slots move between groups. They share the scene, faults, supervisor and operator of the runs with a plan.
 //!
-//! - `registers`: the application. `users`: who writes, reads and lists. `record`: what they were told.
-//! - `site`: what all parts share. `faults`: what happens to processes and lines. `operator`: resizes, and takes backups.
-//! - `endings`: a restore, and recoveries. `verdict`: the checks at the end. `copies`: which disks have which rows.
-//!
-//! Three to five nodes keep 200 compare-and-set registers in slotted tables. The operator resizes to
-//! between one and five groups. In a quarter of the seeds the plan also splits large groups. Another
-//! quarter start at the cluster version of release 0.3.0, which must refuse a resize until it is raised.
-//!
-//! Throughout a run, reads show every acknowledged write, no write is applied twice or after a refusal, the
-//! versions of a key rise, a listing has each key exactly once, and no node stops on its own. No replica
-//! deletes rows before three nodes have them in another group. Histories, which include listed values,
-//! must be linearizable until the ending, which the seed modulo 4 selects:
-//!
-//! - 0: a resize under load. Nothing may be lost.
-//! - 1: a backup taken during a resize is restored. Writes that were not acknowledged when the backup began
-//!   may be lost.
-//! - 2: the source or target of a move loses two nodes, and the groups without a majority are recovered.
-//!   Writes in the slots that `recover-groups` names may be lost, unless a survivor has applied them. Those
-//!   must be served, or be set aside in a file.
-//! - 3: all nodes lose power during a move, and the cluster is recovered. With four or five nodes, all
-//!   directories are combined and nothing may be lost. With three, one directory is used, which may lose
-//!   the writes since shortly after the faults and the slots reported as emptied.
-//!
-//! Afterwards, each group must serve exactly its planned slots. One more resize must finish within three
-//! minutes without losing a write or reviving a lost one. A watcher that saw a lost write must be told of
-//! the cut, the cluster must be healthy, and no replica may differ.
+//! - `registers`: the application, and `application` its part in the scene. `settings`: what a seed draws.
+//! - `users`: who writes, reads and lists, also through the `json` routes. `record`: what they were told.
+//! - `operator`: resizes. `backups`: restores each backup and compares it with the record. `hand_made`: a group outside the plan.
+//! - `faults`: those that are aimed at a move.
+//! - `copies`: which replicas have which rows. `survivors`: what a recovery must keep.
+//! - `new_cluster` and `lost_groups`: restores and recoveries. `returning`: replaced nodes come back.
+//! - `verdict`: the checks at the end.
 
+mod application;
+mod backups;
 mod copies;
-mod endings;
 mod faults;
+mod hand_made;
+mod json;
+mod lost_groups;
+mod new_cluster;
 mod operator;
 mod record;
 mod registers;
-mod site;
+mod returning;
+mod settings;
+mod survivors;
 mod users;
 mod verdict;
 
-use std::cell::RefCell;
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use futures::FutureExt;
-use futures::future::{LocalBoxFuture, select_all};
 use openraft_adapters::simulation::sleep;
-use openraft_node::SlotSet;
-use openraft_simulation::sim::{Failure, Options, Report};
+use openraft_node::tables::Store;
+use openraft_simulation::sim::{Failure, Options};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 
+pub(crate) use self::hand_made::HAND_MADE;
 pub use self::registers::{Done, Register, Registers, Set, Stray};
-use self::site::{Site, State};
-use self::verdict::Due;
-use crate::run::Outcome;
+pub(crate) use self::settings::Moves;
+use self::settings::{Beginning, Ending};
+use crate::faults::heal_lines;
+use crate::meetings::During;
+use crate::run::{Outcome, in_time, simulate};
+use crate::scene::{SECOND, UNTIL_FURTHER_NOTICE};
+use crate::schedule::Schedule;
+use crate::{planned, service, supervisor, watch, windows};
 
-const SECOND: Duration = Duration::from_secs(1);
-/// How long the faults go on, unless the steps of the run are used up before.
-const FAULTS_FOR: Duration = Duration::from_secs(40);
-const USERS: u64 = 5;
+type State = Store<Registers>;
+type Scene = crate::scene::Scene<State>;
 
 /// An error is a violation, in a sentence.
 type Checked = Result<(), String>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
-    Sound,
-    /// Of a backup that was taken while slots moved.
-    Restore,
-    /// The source or the target of a move loses its majority.
-    LostGroups,
-    /// Of the whole cluster, during a move.
-    Recovery,
-}
 
 /// Simulates one cluster whose groups are split and merged, on virtual time and on a tokio runtime of its own.
 ///
 /// # Errors
 /// The first violation, with the end of the story that led to it.
 pub fn run_with_moves(options: &Options) -> Result<Outcome, Box<Failure>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime of one thread").block_on(simulate(options))
+    let mut rng = SmallRng::seed_from_u64(options.seed ^ 0x5107_5107);
+    let settings = settings::draw(options.seed, &mut rng);
+    simulate(options, settings, async |scene, made| play(scene, options, rng, made).await)
 }
 
-async fn simulate(options: &Options) -> Result<Outcome, Box<Failure>> {
-    let ending =
-        [Ending::Sound, Ending::Restore, Ending::LostGroups, Ending::Recovery][(options.seed % 4) as usize];
-    // The group 0 must keep its majority when two nodes are lost.
-    let least_nodes = if ending == Ending::LostGroups { 5 } else { 3 };
-    // A recovery may refuse a directory with damage that nobody has met yet. The runs with `--tables` judge that.
-    let site = Site::new(options.seed, least_nodes, matches!(ending, Ending::Sound | Ending::Restore));
-    site.cluster.ids().into_iter().for_each(|id| site.cluster.launch(id));
-    let played = beside(vec![site.supervise().boxed_local()], play(&site, options, ending)).await;
-    let world = site.cluster.world();
-    let panic = world.take_panics().first().map(|panic| format!("a task has panicked: {panic}"));
-    let (record, story, faults) = (site.record.take(), site.story.take(), site.faults.take());
-    if let Some(what) = panic.or(played.err()) {
-        let events = story[story.len().saturating_sub(options.shown)..].to_vec();
-        return Err(Box::new(Failure { seed: options.seed, step: world.steps(), what, events, faults }));
+async fn play(scene: &Scene, options: &Options, rng: SmallRng, made: &mut BTreeSet<u64>) {
+    let _supervisor = scene.begin(supervisor::supervise(scene.clone()));
+    let _observer = scene.begin(operator::observe(scene.clone()));
+    in_time(scene, "the beginning", begin(scene).boxed()).await;
+
+    // These assume that each group has one history.
+    let mut running = users::start(scene);
+    running.push(scene.begin(users::keep_listing(scene.clone())));
+    running.push(scene.begin(watch::watch(scene.clone())));
+    running.push(scene.begin(planned::checks::watch(scene.clone())));
+    disturb(scene, options, rng, made).boxed_local().await;
+
+    let ending = match scene.moves().ending {
+        Ending::Intact => async {
+            operator::resize_to_the_end(scene).await;
+            drop(running)
+        }
+        .boxed(),
+        Ending::Restore => new_cluster::restore_during_a_resize(scene, running).boxed(),
+        Ending::LostGroups => lost_groups::lose_and_recover(scene, running).boxed(),
+        Ending::Recovery => new_cluster::recover_during_a_move(scene, running).boxed(),
+    };
+    in_time(scene, "the ending", ending).await;
+    in_time(scene, "the last checks", verdict::check(scene).boxed()).await;
+
+    let (mut record, mut book) = (scene.record(), scene.book());
+    book.history = std::mem::take(&mut record.history);
+    book.groups.entry(0).or_default().acknowledged = std::mem::take(&mut record.acknowledged);
+}
+
+async fn begin(scene: &Scene) {
+    let Moves { beginning, has_hand_made_group, .. } = scene.moves();
+    scene.tell(format_args!("{:?}", scene.settings.planned));
+    let conditions = [
+        (During::Replicas(planned::replicas(scene)), true),
+        (During::HandMade, has_hand_made_group),
+        (During::Upgraded, beginning == Beginning::Upgrade),
+        (During::Successor, matches!(beginning, Beginning::Restore | Beginning::Recovery)),
+    ];
+    for (during, _) in conditions.into_iter().filter(|(_, holds)| *holds) {
+        scene.lasts(during, UNTIL_FURTHER_NOTICE);
     }
-    let report = Report {
-        steps: world.steps(),
-        faults: faults.len() as u64,
-        commits: record.acknowledged,
-        operations: record.history.len() as u64,
-        digest: world.digest(),
-        ..Report::default()
-    };
-    Ok(Outcome { report, meetings: site.meetings.take(), excuses: Default::default(), time: site.now() })
-}
-
-/// Does `work` while `others` run. These end only with a violation, and are dropped when `work` is done.
-async fn beside<T>(
-    others: Vec<LocalBoxFuture<'_, Checked>>,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    let work = Box::pin(work);
-    tokio::select! {
-        biased;
-        (ended, ..) = select_all(others) => Err(ended.expect_err("only a violation ends it")),
-        done = work => done,
+    heal_lines(scene);
+    planned::tasks::until_whole(scene).await;
+    hand_made::create(scene).await;
+    users::with_each_key(scene, |key| async move { users::set(scene, &key).await }).await;
+    scene.tell("all keys are written");
+    match beginning {
+        Beginning::Bootstrap => {}
+        Beginning::Upgrade => operator::check_that_nothing_moves(scene).await,
+        Beginning::Restore => new_cluster::restore(scene, backups::take(scene).await.bytes).await,
+        Beginning::Recovery => drop(new_cluster::recover(scene, &scene.members()).await),
     }
 }
 
-fn all_users(site: &Site) -> Vec<LocalBoxFuture<'_, Checked>> {
-    let each = (1..=USERS).map(|user| users::work(site, user).boxed_local());
-    each.chain([users::keep_listing(site).boxed_local()]).collect()
-}
-
-/// The faults and the operator. Returns the last backup, when the cluster is healthy again.
-async fn disturb(site: &Site, options: &Options) -> Result<Option<operator::Taken>, String> {
-    let (backup, world) = (RefCell::new(None), site.cluster.world());
-    let (end, last_step) = (site.now() + FAULTS_FOR, world.steps() + options.steps);
-    let lanes = (0..faults::LANES).map(|lane| faults::keep_causing(site, options, lane).boxed_local());
-    let waiting = async {
-        while site.now() < end && world.steps() < last_step {
-            sleep(SECOND / 10).await;
-        }
-        Ok(())
+/// Causes faults while the operator resizes and replaces machines. Returns when the cluster is healthy again.
+async fn disturb(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BTreeSet<u64>) {
+    let resizing = scene.begin(operator::keep_ordering(scene.clone()));
+    let schedule = Schedule {
+        last_step: scene.cluster.world().steps() + options.steps,
+        least_number: 11,
+        calm_ms: rng.random_range(3_000..7_000),
+        fixed_step: &|number| match number % 12 {
+            1 | 7 => Some(faults::hold_a_move(scene.clone(), number).boxed()),
+            3 => Some(faults::cause(scene.clone(), number).boxed()),
+            9 => Some(windows::open(scene.clone(), number).boxed()),
+            _ => None,
+        },
+        // Most tasks block moves for a while, so the operator rests between them.
+        task: &|number, _| {
+            (number % 8 == 6)
+                .then(|| planned::tasks::carry_out(scene, number).then(|()| hand_made::spread(scene)).boxed())
+        },
     };
-    let others =
-        [operator::keep_ordering(site, &backup).boxed_local(), faults::keep_counting(site).boxed_local()];
-    beside(lanes.chain(others).collect(), waiting).await?;
-    faults::heal(site);
-    operator::raise_version(site).await?;
-    // An order that is still on its way must not replace a later one.
-    sleep(5 * SECOND).await;
-    verdict::until_healthy(site).await?;
-    Ok(backup.take())
-}
-
-/// Runs the clients through the faults, and on until `last` is done. Their history must be linearizable.
-async fn under_load<T>(
-    site: &Site,
-    options: &Options,
-    last: impl AsyncFnOnce(Option<operator::Taken>) -> Result<T, String>,
-) -> Result<T, String> {
-    let work = async move {
-        let backup = disturb(site, options).await?;
-        last(backup).await
+    let task = schedule.follow(scene, options, &mut rng, made).await;
+    drop(resizing);
+    scene.tell("the faults have ended; the operator finishes");
+    scene.book().is_quiet = true;
+    let finishing = async {
+        if let Some(task) = task {
+            task.await;
+        }
+        operator::raise_version(scene).await;
+        // A request that is still on its way must not replace a later one.
+        sleep(5 * SECOND).await;
+        service::until_settled(scene).await;
+        verdict::until_healthy(scene).await;
     };
-    let done = beside(all_users(site), work).await?;
-    site.record.borrow().check_history()?;
-    Ok(done)
-}
-
-async fn play(site: &Site, options: &Options, ending: Ending) -> Checked {
-    let client = site.connect::<State>(10 * SECOND);
-    users::set(site, client.get(), "key 0").await?;
-    users::with_each_key(async |key: String| users::set(site, client.get(), &key).await).await?;
-    drop(client);
-    site.tell(format_args!("all keys are written; the ending will be {ending:?}"));
-    if site.is_upgraded {
-        operator::check_that_nothing_moves(site).await?;
-    }
-    let due = match ending {
-        Ending::Sound => {
-            under_load(site, options, async |_| operator::resize_to_the_end(site).await).await?;
-            Due::all()
-        }
-        Ending::Restore => {
-            let choose = async |earlier: Option<operator::Taken>| {
-                if let Some(taken) = earlier.filter(|_| site.chance.one_in(2)) {
-                    return Ok(taken);
-                }
-                operator::until_moving(site).await?;
-                site.until("a backup", async || operator::backup(site).await).await
-            };
-            let taken = under_load(site, options, choose).await?;
-            endings::restore(site, &taken.bytes).await?;
-            Due { before: taken.begun, except: SlotSet::default() }
-        }
-        Ending::LostGroups => {
-            let moving = under_load(site, options, async |_| operator::until_moving(site).await).await?;
-            Due { except: endings::recover_groups(site, moving).await?, ..Due::all() }
-        }
-        Ending::Recovery => {
-            let wait = async |_: Option<operator::Taken>| {
-                // Every replica gets what was acknowledged until now.
-                let spread = site.instant();
-                sleep(3 * SECOND).await;
-                operator::until_moving(site).await.map(|_| spread)
-            };
-            let (spread, members) = (under_load(site, options, wait).await?, site.members());
-            if members.len() == 3 {
-                // One node has all groups, and they may be of different moments.
-                Due { before: spread, except: endings::recover_cluster(site, &[site.any_member()]).await? }
-            } else {
-                endings::recover_cluster(site, &members).await?;
-                Due::all()
-            }
-        }
-    };
-    Box::pin(verdict::check(site, &due)).await
+    in_time(scene, "the operator's task", finishing).await;
+    scene.book().is_quiet = false;
 }

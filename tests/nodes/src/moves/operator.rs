@@ -1,134 +1,170 @@
 //! The operator, who resizes, stops that, and takes backups.
 
-use std::cell::RefCell;
-
-use futures::TryStreamExt;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{BackupError, Consistency, Node, Resize, SlotMove, WriteError};
+use openraft_node::{PlanStatus, Resize, SlotMove, WriteError};
 
-use super::Checked;
-use super::site::{Site, State};
-use crate::meetings::Event;
+use super::settings::Beginning;
+use super::{HAND_MADE, Scene, backups};
+use crate::meetings::{During, Event};
+use crate::planned::replicas;
+use crate::scene::SECOND;
 
-const MOST_GROUPS: u64 = 5;
+const MOST_GROUPS: u64 = 4;
 
-/// A backup that has succeeded.
-pub(super) struct Taken {
-    /// The instant before it was asked for.
-    pub(super) begun: u64,
-    pub(super) bytes: Vec<u8>,
+pub(super) async fn progress(scene: &Scene) -> Result<Resize, String> {
+    scene.ask(async |node| node.resize_progress().await).await
 }
 
-pub(super) async fn progress(site: &Site) -> Result<Resize, String> {
-    site.ask(async |node| node.resize_progress().await).await
+pub(super) fn voters(plan: &PlanStatus, group: u64) -> Vec<u64> {
+    plan.groups.iter().filter(|row| row.group == group).flat_map(|row| row.voters.clone()).collect()
 }
 
-/// Orders another number of groups than there is, and returns it.
-async fn resize(site: &Site) -> Result<u16, String> {
-    let present = u64::from(progress(site).await?.groups);
-    let groups = (1 + (present + site.below(MOST_GROUPS - 1)) % MOST_GROUPS) as u16;
-    site.tell(format_args!("the operator resizes from {present} groups to {groups}"));
-    site.ask(async move |node| node.resize(groups).await).await.map(|_| groups)
+/// Keeps the book and the census in step with the plan, and reports what the census finds.
+pub(super) async fn observe(scene: Scene) {
+    let (mut before, mut deletions, mut short_until) = (None::<PlanStatus>, 0, scene.now());
+    loop {
+        sleep(SECOND / 10).await;
+        // A source that has lost a store needs one copy fewer. Its deletion may be applied a little after the repair.
+        if { scene.book().has_void_replicas } || scene.present(0) != scene.members() {
+            short_until = scene.now() + 5 * SECOND;
+        }
+        let mut census = scene.census();
+        census.needed = (replicas(&scene) - usize::from(scene.now() < short_until)).max(1);
+        census.violation.take().into_iter().for_each(|what| scene.fail(what));
+        if std::mem::replace(&mut deletions, census.deletions.len()) < deletions {
+            scene.count(Event::CountedCopies, 0);
+        }
+        let needed = if census.has_ended { 0 } else { census.needed };
+        drop(census);
+        let Some(plan) = scene.plan() else { continue };
+        note_groups(&scene, &plan);
+        if let Some(before) = before.filter(|before| before.slots != plan.slots) {
+            scene.lasts(During::Resize, 5 * SECOND);
+            check_new_owners(&scene, &before, &plan, needed);
+        }
+        before = Some(plan);
+    }
 }
 
-pub(super) async fn backup(site: &Site) -> Result<Taken, String> {
-    // The later groups are taken only when the earlier ones are read.
-    let pause = site.millis(0, 500) * site.below(2) as u32;
-    let take = async move |node: Node<State>| {
-        let pieces = node.raft_node().backup(Consistency::Linearizable).await?;
-        let pieces = pieces.and_then(async |piece| {
-            sleep(pause).await;
-            Ok(piece)
-        });
-        Ok::<_, BackupError>(pieces.try_collect::<Vec<_>>().await?.concat())
-    };
-    site.tell("the operator begins a backup");
-    let begun = site.instant();
-    let bytes: Vec<u8> = site.ask(take).await?;
-    site.tell(format_args!("the backup has {} bytes", bytes.len()));
-    site.count(Event::Backup);
-    Ok(Taken { begun, bytes })
+fn note_groups(scene: &Scene, plan: &PlanStatus) {
+    let mut book = scene.book();
+    let others = [0].into_iter().chain((book.last_group == HAND_MADE).then_some(HAND_MADE));
+    let groups: Vec<u64> = plan.groups.iter().map(|row| row.group).chain(others).collect();
+    book.groups.retain(|group, _| groups.contains(group));
+    groups.into_iter().for_each(|group| _ = book.groups.entry(group).or_default());
+}
+
+/// New writes to moved slots have only as many copies as their new group has voters.
+fn check_new_owners(scene: &Scene, before: &PlanStatus, plan: &PlanStatus, needed: usize) {
+    let mut earlier = before.slots.owners();
+    for (group, slots) in plan.slots.owners() {
+        let (gained, voters) = (&slots - &earlier.remove(&group).unwrap_or_default(), voters(plan, group));
+        if !gained.is_empty() {
+            scene.tell(format_args!("slots {gained} now belong to group {group}, on {voters:?}"));
+            scene.count(Event::MovedSlots, 0);
+            if voters.len() < needed {
+                scene.fail(format!(
+                    "slots {gained} have moved to group {group}, which has only the voters {voters:?}"
+                ));
+            }
+        }
+    }
+}
+
+/// Requests a different number of groups, and returns it.
+pub(super) async fn resize(scene: &Scene) -> Result<u16, String> {
+    let present = u64::from(progress(scene).await?.groups);
+    resize_to(scene, (1 + (present + scene.below(MOST_GROUPS - 1)) % MOST_GROUPS) as u16).await
+}
+
+pub(super) async fn resize_to(scene: &Scene, groups: u16) -> Result<u16, String> {
+    scene.tell(format_args!("the operator resizes to {groups} groups"));
+    scene.lasts(During::Resize, 5 * SECOND);
+    scene.ask(async move |node| node.resize(groups).await).await.map(|_| groups)
+}
+
+pub(super) async fn stop_resize(scene: &Scene) -> Result<(), String> {
+    scene.tell("the operator stops the resize");
+    scene.ask(async |node| node.stop_resize().await).await.map(drop)
 }
 
 /// Call this before the version is raised.
-pub(super) async fn check_that_nothing_moves(site: &Site) -> Checked {
-    let order = async || site.ask(async |node| Ok::<_, String>(node.resize(MOST_GROUPS as u16).await)).await;
-    match site.until("ordering a resize", order).await? {
-        Err(WriteError::Refused { reason }) if reason.contains("raise-version") => Ok(()),
-        other => Err(format!("before the version is raised, a resize gets {other:?}")),
+pub(super) async fn check_that_nothing_moves(scene: &Scene) {
+    let order = || scene.ask(async |node| Ok::<_, String>(node.resize(MOST_GROUPS as u16).await));
+    match scene.until("requesting a resize", order).await {
+        Err(WriteError::Refused { reason }) if reason.contains("raise-version") => {}
+        other => scene.fail(format!("before the version is raised, a resize gets {other:?}")),
     }
 }
 
-/// Does nothing if the cluster has the newest one.
-pub(super) async fn raise_version(site: &Site) -> Checked {
-    if site.is_upgraded {
-        site.tell("the operator raises the version");
-        let raise = async || site.ask(async |node| node.raft_node().raise_version(None).await).await;
-        site.until("raising the version", raise).await?;
+/// Does nothing if the cluster has begun with the newest one.
+pub(super) async fn raise_version(scene: &Scene) {
+    if scene.moves().beginning == Beginning::Upgrade {
+        scene.tell("the operator raises the version");
+        scene
+            .until("raising the version", || {
+                scene.ask(async |node| node.raft_node().raise_version(None).await)
+            })
+            .await;
     }
-    Ok(())
 }
 
-/// Gives orders for ever, and keeps the `last` backup. Any order may fail while there are faults.
-pub(super) async fn keep_ordering(site: &Site, last: &RefCell<Option<Taken>>) -> Checked {
-    if site.is_upgraded {
-        sleep(site.millis(0, 6_000)).await;
-        *last.borrow_mut() = backup(site).await.ok();
-        raise_version(site).await?;
+/// Any request may fail while there are faults.
+pub(super) async fn keep_ordering(scene: Scene) {
+    if scene.moves().beginning == Beginning::Upgrade {
+        backups::take_and_check(&scene).await.ok();
+        scene.lasts(During::Resize, 5 * SECOND);
+        raise_version(&scene).await;
     }
     loop {
-        let is_idle = progress(site).await.is_ok_and(|progress| progress.goal.is_none());
-        let done = match site.below(10) {
-            choice if is_idle || choice == 0 => resize(site).await.map(drop),
-            1 => {
-                site.tell("the operator stops the resize");
-                site.ask(async |node| node.stop_resize().await).await.map(drop)
+        // Some tasks wait until the plan no longer changes.
+        if !{ scene.book().is_calm } {
+            let is_idle = progress(&scene).await.is_ok_and(|progress| progress.goal.is_none());
+            let done = match scene.below(12) {
+                choice if is_idle || choice == 0 => resize(&scene).await.map(drop),
+                1 => stop_resize(&scene).await,
+                2 | 3 => backups::take_and_check(&scene).await,
+                _ => Ok(()),
+            };
+            if let Err(cause) = done {
+                scene.tell(format_args!("the request fails: {cause}"));
             }
-            2 | 3 => backup(site).await.map(|taken| *last.borrow_mut() = Some(taken)),
-            _ => Ok(()),
-        };
-        if let Err(cause) = done {
-            site.tell(format_args!("the order fails: {cause}"));
         }
-        sleep(site.millis(500, 4_000)).await;
+        sleep(scene.millis(500, 3_000)).await;
     }
 }
 
-/// Returns at some moment of a move, and orders a resize if none is under way.
-pub(super) async fn until_moving(site: &Site) -> Result<SlotMove, String> {
-    let moving = async || {
-        let progress = progress(site).await?;
-        if progress.goal.is_none() && progress.moving.is_none() {
-            resize(site).await?;
+/// Returns early in a move, and requests a resize if none is under way.
+pub(super) async fn until_moving(scene: &Scene) -> SlotMove {
+    loop {
+        match progress(scene).await {
+            Ok(Resize { moving: Some(moving), .. }) => {
+                scene.tell(format_args!("{moving:?}"));
+                scene.lasts(During::Move, SECOND / 4);
+                return moving;
+            }
+            Ok(Resize { goal: None, .. }) => drop(resize(scene).await),
+            other => *scene.obstacle.lock() = format!("waiting for a move: {other:?}"),
         }
-        progress.moving.ok_or_else(|| format!("{progress:?}"))
-    };
-    let moving = site.until("beginning a move", moving).await?;
-    site.tell(format_args!("{moving:?}"));
-    Ok(moving)
+        sleep(scene.millis(10, 100)).await;
+    }
 }
 
-/// Waits until no slots move, and none are to.
-pub(super) async fn until_at_rest(site: &Site) -> Result<Resize, String> {
-    let rests = async || {
-        let progress = progress(site).await?;
-        if progress.goal.is_none() && progress.moving.is_none() {
-            Ok(progress)
-        } else {
-            Err(format!("{progress:?}"))
-        }
+/// Waits until no slots move, and none are about to.
+pub(super) async fn until_at_rest(scene: &Scene) -> Resize {
+    let rests = async || match progress(scene).await? {
+        progress @ Resize { goal: None, moving: None, .. } => Ok(progress),
+        progress => Err(format!("{progress:?}")),
     };
-    site.until("the end of a resize", rests).await
+    scene.until("waiting for the end of a resize", rests).await
 }
 
 /// Without faults, a resize must reach its goal.
-pub(super) async fn resize_to_the_end(site: &Site) -> Checked {
-    let groups = site.until("ordering a resize", async || resize(site).await).await?;
-    let ended = until_at_rest(site).await?;
-    let may_have_more = site.splits || !ended.too_large.is_empty();
-    if ended.groups == groups || (may_have_more && ended.groups > groups) {
-        Ok(())
-    } else {
-        Err(format!("a resize to {groups} groups ends with {ended:?}"))
+pub(super) async fn resize_to_the_end(scene: &Scene) {
+    let groups = scene.until("requesting a resize", || resize(scene)).await;
+    let ended = until_at_rest(scene).await;
+    let may_have_more = scene.moves().splits || !ended.too_large.is_empty();
+    if ended.groups < groups || (ended.groups > groups && !may_have_more) {
+        scene.fail(format!("a resize to {groups} groups ends with {ended:?}"));
     }
 }

@@ -1,10 +1,11 @@
-//! `Registers`: an application with keys, whose rows are in two slotted tables.
+//! `Registers`: an application with keys, whose rows are in slotted tables.
 
 use openraft_node::tables::{SlottedTable, Store, Table, TableApp, View, Writer};
 use openraft_node::{Key, Keys, LogId, Opening, Protocol, SlotSet, StateError};
 use serde::{Deserialize, Serialize};
 
 use super::copies::Counter;
+use crate::workload::{SUMMARIES, Scope, TABLES, Workload, verify};
 
 /// The table that clients may list.
 pub(super) const LISTED: &str = "registers";
@@ -33,6 +34,8 @@ pub struct Set {
     pub ballast: usize,
     /// A row that it also writes.
     pub stray: Option<Stray>,
+    /// What else it does with the rows of its key.
+    pub workload: Option<Workload>,
 }
 
 /// A row that cannot move with the key of its command.
@@ -62,6 +65,8 @@ pub struct Register {
     pub writes: Vec<(u64, u64)>,
     /// For a query without a key: the slots that the group serves, if it checks keys.
     pub served: Option<SlotSet>,
+    /// What is wrong with the rows of its workload.
+    pub flaw: Option<String>,
 }
 
 impl Set {
@@ -89,7 +94,7 @@ impl Protocol for Registers {
 
     fn keys() -> Option<Keys<Self>> {
         let keys = Keys::<Self>::new(|set| set.key.as_ref().map(Key::of), |key| key.as_ref().map(Key::of));
-        Some(keys.listed(&[LISTED]))
+        Some(keys.listed(&[LISTED, SUMMARIES, TABLES[0], TABLES[1], TABLES[2]]))
     }
 }
 
@@ -107,7 +112,7 @@ pub(super) fn numbers(bytes: &[u8]) -> Vec<u64> {
     bytes.as_chunks::<8>().0.iter().map(|number| u64::from_be_bytes(*number)).collect()
 }
 
-pub(super) fn read(tables: &View, key: &str) -> Result<Register, StateError> {
+fn read(tables: &View, key: &str) -> Result<Register, StateError> {
     let copies = numbers(&tables.get(VALUES.of(key), VALUE)?.unwrap_or_default());
     assert!(copies.iter().all(|copy| *copy == copies[0]), "the value of {key} is mixed: {copies:?}");
     let mut writes = Vec::new();
@@ -115,11 +120,11 @@ pub(super) fn read(tables: &View, key: &str) -> Result<Register, StateError> {
         let write = numbers(&row?.1);
         writes.push((write[0], write[1]));
     }
-    Ok(Register { value: copies.first().copied(), writes, served: None })
+    Ok(Register { value: copies.first().copied(), writes, ..Register::default() })
 }
 
 impl TableApp for Registers {
-    fn apply(&self, tables: &mut Writer, _: LogId<u64>, set: &Set) -> Result<Done, StateError> {
+    fn apply(&self, tables: &mut Writer, log_id: LogId<u64>, set: &Set) -> Result<Done, StateError> {
         let version = tables.version();
         let Some(key) = set.key.as_deref() else { return Ok(Done { found: None, version }) };
         let (before, name) = (read(tables, key)?, set.name.to_be_bytes());
@@ -128,10 +133,15 @@ impl TableApp for Registers {
         if set.expect.is_none_or(|expected| expected == before.value) {
             tables.put(VALUES.of(key), VALUE, name.repeat(1 + set.ballast / name.len()));
         }
+        if let Some(workload) = set.workload {
+            workload.apply(tables, Scope::Key(key), set.name)?.map_err(StateError::new)?;
+        }
         match &set.stray {
             Some(Stray::OfKey(other)) => tables.put(VALUES.of(other), VALUE, name),
             Some(Stray::Plain) => tables.put(PLAIN, key, name),
-            None => {}
+            None => {
+                self.0.iter().for_each(|counter| counter.note(key, before.writes.len(), set.name, log_id))
+            }
         }
         Ok(Done { found: before.value, version })
     }
@@ -142,7 +152,9 @@ impl TableApp for Registers {
 
     fn query(tables: &View, key: Option<String>) -> Result<Register, StateError> {
         match key {
-            Some(key) => read(tables, &key),
+            Some(key) => {
+                Ok(Register { flaw: verify(tables, Scope::Key(&key))?.err(), ..read(tables, &key)? })
+            }
             None => Ok(Register { served: tables.slots().cloned(), ..Register::default() }),
         }
     }

@@ -1,29 +1,104 @@
-//! The clients, which write, read and list.
+//! The clients, which write, read and list through every entry point.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::join_all;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Client, Consistency, Listing, SlotMap, WriteError, slot_of};
+use openraft_node::api::Effect;
+use openraft_node::{Client, Consistency, Listing, Page, WriteError, slot_of};
 
-use super::registers::{Done, LISTED, Register, Set, WithoutKeys, numbers};
-use super::site::{Site, State};
-use super::{Checked, SECOND};
+use super::json::JsonClient;
+use super::record::Failed;
+use super::registers::{LISTED, WithoutKeys, numbers};
+use super::{Checked, Done, HAND_MADE, Register, Scene, Set, State, Stray, hand_made};
+use crate::ask::{ask, ask_group};
 use crate::meetings::Event;
+use crate::scene::{Running, SECOND};
 
-pub(super) const KEYS: u64 = 200;
-/// Half of the calls are for so many keys, so that clients meet.
-pub(super) const HOT_KEYS: u64 = 16;
-const BALLAST_BYTES: u64 = 400;
+const USERS: u64 = 4;
+const KEYS: u64 = 72;
+/// A third of the calls are for this many keys, so that clients meet.
+const HOT_KEYS: usize = 8;
+const BALLAST_BYTES: u64 = 300;
+/// Such a row spans many pieces of a move, or makes its slot too large to move.
+const HEAVY_BYTES: u64 = 50_000;
 
-pub(super) fn key_of(number: u64) -> String {
-    format!("key {number}")
+/// The first keys are in the slots at which an even plan of up to four groups begins or ends a range. Some later ones share a
+/// slot with those, and some are too long for a length of one byte.
+pub(super) fn planned_keys() -> Vec<String> {
+    let on_borders =
+        [13022, 12660, 737, 11749, 5226, 26198, 11953, 2735, 9591, 3974, 4840, 4464, 19728, 22470]
+            .map(|number: u64| format!("key-{number}"));
+    let others = (on_borders.len() as u64..KEYS)
+        .map(|number| format!("key-{number}{}", "x".repeat(if number % 30 == 0 { 130 } else { 0 })));
+    on_borders.into_iter().chain(others).collect()
+}
+
+/// The keys that `group` owns, according to the newest plan.
+pub(super) fn keys_of(scene: &Scene, group: u64) -> Vec<String> {
+    if group == HAND_MADE {
+        return hand_made::keys(scene);
+    }
+    let Some(plan) = scene.plan() else { return Vec::new() };
+    planned_keys().into_iter().filter(|key| plan.slots.group_of(slot_of(key.as_bytes())) == group).collect()
 }
 
 /// Does `work` with every key, several at a time.
-pub(super) async fn with_each_key(work: impl AsyncFn(String) -> Checked) -> Checked {
-    stream::iter(0..KEYS).map(Ok).try_for_each_concurrent(20, |number| work(key_of(number))).await
+pub(super) async fn with_each_key<F: Future>(
+    scene: &Scene,
+    work: impl Fn(String) -> F,
+) -> BTreeMap<String, F::Output> {
+    let keys = [planned_keys(), hand_made::keys(scene)].concat();
+    let calls: Vec<F> = keys.iter().cloned().map(work).collect();
+    let results: Vec<_> = stream::iter(calls).buffered(24).collect().await;
+    keys.into_iter().zip(results).collect()
+}
+
+/// One caller's connections. They are dropped on its own machine, because elsewhere they would close in a random order.
+pub(super) struct User {
+    scene: Scene,
+    clients: Option<(Client<State>, Client<WithoutKeys>)>,
+    json: JsonClient,
+}
+
+impl User {
+    /// Each of its calls may take `within`.
+    pub(super) fn new(scene: &Scene, ids: impl IntoIterator<Item = u64>, within: Duration) -> Self {
+        let addresses: Vec<_> = ids.into_iter().map(|id| scene.cluster.address(id).to_string()).collect();
+        let credentials = &scene.settings.credentials;
+        let clients = scene.cluster.as_client(|| {
+            (
+                credentials.give_to_client(Client::connect(addresses.clone()).within(within)),
+                credentials.give_to_client(Client::connect(addresses).within(within)),
+            )
+        });
+        Self { scene: scene.clone(), clients: Some(clients), json: JsonClient::default() }
+    }
+
+    fn clients(&self) -> &(Client<State>, Client<WithoutKeys>) {
+        self.clients.as_ref().expect("only `drop` takes them")
+    }
+
+    pub(super) fn client(&self) -> &Client<State> {
+        &self.clients().0
+    }
+
+    /// The entry points that remember group ids. JSON requests go to node `id`.
+    pub(super) fn remote_ways(&self, id: u64) -> [Way<'_>; 3] {
+        [Way::Client(self.client()), Way::Named(&self.clients().1), Way::Json(&self.json, id)]
+    }
+
+    pub(super) fn any_way(&self, id: u64) -> Way<'_> {
+        self.remote_ways(id).get(self.scene.below(4) as usize).copied().unwrap_or(Way::Node(id))
+    }
+}
+
+impl Drop for User {
+    fn drop(&mut self) {
+        self.scene.cluster.as_client(|| self.clients = None);
+    }
 }
 
 /// How a call reaches the cluster.
@@ -33,129 +108,219 @@ pub(super) enum Way<'a> {
     /// The caller names the key.
     Named(&'a Client<WithoutKeys>),
     /// The caller names a group that has had the key.
-    Group(&'a Client<State>, &'a SlotMap),
-    Node,
+    Group(&'a Client<State>, u64),
+    Json(&'a JsonClient, u64),
+    Node(u64),
+    /// A node and a group.
+    Replica(u64, u64),
 }
 
-/// Writes, and notes the outcome.
-pub(super) async fn write(
-    site: &Site,
-    user: u64,
+impl Way<'_> {
+    /// From within node `id`.
+    pub(super) fn local(id: u64, key: &str) -> Self {
+        if hand_made::has(key) { Self::Replica(id, HAND_MADE) } else { Self::Node(id) }
+    }
+
+    async fn write(self, scene: &Scene, key: &str, set: Set) -> Result<Done, Failed> {
+        let answered = match self {
+            Self::Client(client) => Ok(client.write(set).boxed().await),
+            Self::Named(client) => Ok(client.key(key).write(set).boxed().await),
+            Self::Group(client, group) => Ok(client.group(group).write(set).boxed().await),
+            Self::Json(client, id) => return client.post(scene, id, &route(scene, "write", key), set).await,
+            Self::Node(id) => {
+                ask(&scene.cluster, id, async |node| Ok::<_, String>(node.write(set).await)).await
+            }
+            Self::Replica(id, group) => {
+                ask_group(&scene.cluster, (id, group), async |replica| {
+                    Ok::<_, String>(replica.write(set).await)
+                })
+                .await
+            }
+        };
+        if let Ok(Err(WriteError::Moved { .. })) = answered {
+            scene.count(Event::FormerOwner, 0);
+        }
+        answered
+            .map_err(Failed::unknown)?
+            .map_err(|error| Failed { effect: error.code().effect(), reason: error.to_string() })
+    }
+
+    /// Reads without checking the answer.
+    pub(super) async fn read(self, scene: &Scene, key: &str) -> Result<Register, String> {
+        let by_lease = scene.settings.config.lease_reads && scene.chance.one_in(2);
+        let (query, how) =
+            (Some(key.to_owned()), if by_lease { Consistency::Lease } else { Consistency::Linearizable });
+        let answered = match self {
+            Self::Client(client) => client.read(query, how).boxed().await,
+            Self::Named(client) => client.key(key).read(query, how).boxed().await,
+            Self::Group(client, group) => client.group(group).read(query, how).boxed().await,
+            Self::Json(client, id) => {
+                return Ok(client.post(scene, id, &route(scene, "read", key), query).await?);
+            }
+            Self::Node(id) => {
+                return ask(&scene.cluster, id, async move |node| node.read(query, how).await).await;
+            }
+            Self::Replica(id, group) => {
+                return ask_group(&scene.cluster, (id, group), async move |replica| {
+                    replica.read(query, how).await
+                })
+                .await;
+            }
+        };
+        answered.map_err(|error| error.to_string())
+    }
+
+    pub(super) async fn list(self, scene: &Scene, listing: Listing) -> Result<Page, String> {
+        let answered = match self {
+            Self::Client(client) | Self::Group(client, _) => client.list(&listing).boxed().await,
+            Self::Named(client) => client.list(&listing).boxed().await,
+            Self::Json(client, id) => return Ok(client.post(scene, id, "list", listing).await?),
+            Self::Node(id) | Self::Replica(id, _) => {
+                return ask(&scene.cluster, id, async move |node| node.list(&listing).await).await;
+            }
+        };
+        answered.map_err(|error| error.to_string())
+    }
+}
+
+fn route(scene: &Scene, call: &str, key: &str) -> String {
+    if scene.chance.one_in(3) { format!("{call}?key={key}") } else { call.to_owned() }
+}
+
+/// Writes without a condition, and notes the outcome. Succeeds if the write is acknowledged.
+pub(super) async fn write(scene: &Scene, way: Way<'_>, key: &str) -> Checked {
+    write_with(scene, way, key, false, None).await
+}
+
+async fn write_with(
+    scene: &Scene,
     way: Way<'_>,
     key: &str,
     has_condition: bool,
-) -> Result<Done, WriteError> {
-    let set = site.record.borrow_mut().begin_write(user, key, has_condition);
-    let sent = Set { ballast: site.below(BALLAST_BYTES) as usize, ..set.clone() };
-    let result = match way {
-        Way::Client(client) => Box::pin(client.write(sent)).await,
-        Way::Named(client) => Box::pin(client.key(key).write(sent)).await,
-        Way::Group(client, slots) => {
-            Box::pin(client.group(slots.group_of(slot_of(key.as_bytes()))).write(sent)).await
-        }
-        Way::Node => {
-            let written = site.ask(async move |node| Ok::<_, String>(node.write(sent).await)).await;
-            written.unwrap_or_else(|reason| Err(WriteError::OutcomeUnknown { reason }))
-        }
-    };
-    site.record.borrow_mut().end_write(&set, &result);
-    match result {
-        Ok(_) => site.count(Event::Acknowledgement),
-        Err(WriteError::OutcomeUnknown { .. }) => site.count(Event::UnknownOutcome),
-        Err(WriteError::Moved { .. }) => site.count(Event::FormerOwner),
+    stray: Option<Stray>,
+) -> Checked {
+    // Splits would never end if a single slot could exceed their limit.
+    let is_heavy = !scene.moves().splits && scene.chance.one_in(10 * scene.settings.heavy_one_in);
+    let (ballast, workload) = (
+        scene.below(if is_heavy { HEAVY_BYTES } else { BALLAST_BYTES }) as usize,
+        Some(scene.settings.workload),
+    );
+    let set = Set { ballast, stray, workload, ..scene.record().begin_write(key, has_condition) };
+    let result = way.write(scene, key, set.clone()).boxed().await;
+    scene.require(scene.record().end_write(&set, &result));
+    match &result {
+        Ok(_) => scene.count(Event::Acknowledgement, 0),
+        Err(Failed { effect: Effect::Unknown, .. }) => scene.count(Event::UnknownOutcome, 0),
         Err(_) => {}
     }
-    result
+    Ok(result.map(drop)?)
 }
 
-pub(super) async fn read(site: &Site, way: Way<'_>, key: &str) -> Result<Register, String> {
-    let (query, fresh) = (Some(key.to_owned()), Consistency::Linearizable);
-    let result = match way {
-        Way::Client(client) => Box::pin(client.read(query, fresh)).await,
-        Way::Named(client) => Box::pin(client.key(key).read(query, fresh)).await,
-        Way::Group(client, slots) => {
-            Box::pin(client.group(slots.group_of(slot_of(key.as_bytes()))).read(query, fresh)).await
-        }
-        Way::Node => return site.ask(async move |node| node.read(query, fresh).await).await,
-    };
-    result.map_err(|error| error.to_string())
+/// Reads, and checks the answer against the record.
+pub(super) async fn read(scene: &Scene, way: Way<'_>, key: &str) -> Result<Register, String> {
+    let begun = scene.record().instant();
+    let register = way.read(scene, key).boxed().await?;
+    let mut record = scene.record();
+    record.note_read(begun, key, register.value);
+    scene.require(record.check(key, &register, begun));
+    Ok(register)
 }
 
 /// Writes to `key` until that is acknowledged.
-pub(super) async fn set(site: &Site, client: &Client<State>, key: &str) -> Checked {
-    let attempt = async || {
-        write(site, 0, Way::Client(client), key, false).await.map(drop).map_err(|error| error.to_string())
-    };
-    site.until(&format!("writing to {key}"), attempt).await
+pub(super) async fn set(scene: &Scene, key: &str) {
+    scene.until(format!("writing to {key}"), || write(scene, Way::local(scene.any_member(), key), key)).await;
 }
 
-/// Writes to many keys at once. The record has the outcomes.
-pub(super) async fn write_many(site: &Site, client: &Client<State>) {
-    let one = async |user| write(site, user, Way::Client(client), &key_of(site.below(KEYS)), false).await;
-    join_all((100..124).map(one)).await;
+/// Reads and checks every register.
+pub(super) async fn read_all(scene: &Scene) -> BTreeMap<String, Register> {
+    with_each_key(scene, |key| async move {
+        scene
+            .until(format!("reading {key}"), || read(scene, Way::local(scene.any_member(), &key), &key))
+            .await
+    })
+    .await
 }
 
-/// Runs one client. Returns only after a violation.
-pub(super) async fn work(site: &Site, user: u64) -> Checked {
-    // An impatient one gives up while a fault lasts.
-    let within = if user.is_multiple_of(2) { site.millis(2_000, 4_000) } else { 15 * SECOND };
-    let (keyed, keyless) = (site.connect::<State>(within), site.connect::<WithoutKeys>(within));
-    let mut slots = site.slots().await?;
-    loop {
-        if let Some(Ok(plan)) = site.chance.one_in(12).then(|| site.plan()) {
-            slots = plan.slots;
-        }
-        sleep(site.millis(1, 500)).await;
-        let key = key_of(site.below(if site.chance.one_in(2) { HOT_KEYS } else { KEYS }));
-        let way = match site.below(7) {
-            0 | 1 => Way::Client(keyed.get()),
-            2 | 3 => Way::Named(keyless.get()),
-            4 | 5 => Way::Node,
-            _ => Way::Group(keyed.get(), &slots),
-        };
-        if site.chance.one_in(3) {
-            let at = site.record.borrow_mut().begin_read(user, &key);
-            let register = read(site, way, &key).await.ok();
-            site.record.borrow_mut().end_read(at, register.as_ref())?;
-        } else {
-            // The record has the outcome.
-            let _ = write(site, user, way, &key, site.chance.one_in(3)).await;
-        }
-    }
-}
-
-/// Lists all registers, with pauses in which slots move. Each key must be there once, and each row counts as a read.
-pub(super) async fn list(site: &Site, client: &Client<State>) -> Checked {
-    let mut counts: BTreeMap<String, u32> = (0..KEYS).map(|number| (key_of(number), 0)).collect();
-    let mut next = Some(Listing::of(LISTED).at_most(10 + site.below(60) as u32));
-    while let Some(listing) = next {
-        let fetch = async || {
-            if site.chance.one_in(2) {
-                return client.list(&listing).await.map_err(|error| error.to_string());
+/// Writes and reads `keys` through the nodes `ids`, in quick succession and until it is dropped.
+pub(super) async fn keep_using(scene: &Scene, ids: Vec<u64>, keys: Vec<String>) {
+    let work = async || {
+        let user = User::new(scene, ids.clone(), 5 * SECOND);
+        loop {
+            sleep(scene.millis(20, 400)).await;
+            let (Some(id), Some(key)) = (scene.pick(ids.clone()), scene.pick(keys.clone())) else { continue };
+            if scene.chance.one_in(3) {
+                read(scene, user.any_way(id), &key).await.ok();
+            } else {
+                write(scene, user.any_way(id), &key).await.ok();
             }
-            let listing = listing.clone();
-            site.ask(async move |node| node.list(&listing).await).await
-        };
-        let begun = site.instant();
-        let page = site.until("a page of a listing", fetch).await?;
-        for row in &page.rows {
-            let key = String::from_utf8_lossy(&row.routing_key).into_owned();
-            *counts.get_mut(&key).ok_or_else(|| format!("a listing has {key}, which nobody wrote"))? += 1;
-            site.record.borrow_mut().note_listed(begun, &key, numbers(&row.value).first().copied());
         }
-        next = page.next;
-        sleep(site.millis(0, 400)).await;
-    }
-    match counts.iter().find(|(_, count)| **count != 1) {
-        Some((key, count)) => Err(format!("a listing has {key} {count} times")),
-        None => Ok(()),
+    };
+    join_all([work(), work(), work()]).await;
+}
+
+pub(super) fn start(scene: &Scene) -> Vec<Running> {
+    (0..USERS).map(|_| scene.begin(work(scene.clone()))).collect()
+}
+
+async fn work(scene: Scene) {
+    let keys = [planned_keys(), hand_made::keys(&scene)].concat();
+    loop {
+        // An impatient one gives up while a fault lasts.
+        let within = if scene.chance.one_in(2) { scene.millis(2_000, 4_000) } else { 15 * SECOND };
+        let (user, old_plan) = (User::new(&scene, scene.members(), within), scene.plan());
+        for _ in 0..40 {
+            sleep(scene.millis(1, 800)).await;
+            if scene.book().is_quiet {
+                continue;
+            }
+            let among = if scene.chance.one_in(3) { HOT_KEYS } else { keys.len() };
+            let key = &keys[scene.below(among as u64) as usize];
+            let way = match &old_plan {
+                _ if hand_made::has(key) => Way::Group(user.client(), HAND_MADE),
+                Some(plan) if scene.chance.one_in(6) => {
+                    Way::Group(user.client(), plan.slots.group_of(slot_of(key.as_bytes())))
+                }
+                _ => user.any_way(scene.any_member()),
+            };
+            if scene.chance.one_in(3) {
+                read(&scene, way, key).await.ok();
+            } else {
+                write_with(&scene, way, key, scene.chance.one_in(3), stray(&scene, key)).await.ok();
+            }
+        }
     }
 }
 
-/// Returns only after a violation.
-pub(super) async fn keep_listing(site: &Site) -> Checked {
-    let client = site.connect::<State>(5 * SECOND);
+/// Some commands also write to another slot, and must be rolled back. All groups check that by the time slots have moved.
+fn stray(scene: &Scene, key: &str) -> Option<Stray> {
+    let is_checked = !hand_made::has(key) && !scene.census().deletions.is_empty();
+    let other = (is_checked && scene.chance.one_in(12)).then(|| scene.pick(planned_keys()))??;
+    (slot_of(other.as_bytes()) != slot_of(key.as_bytes())).then_some(Stray::OfKey(other))
+}
+
+/// Lists all registers repeatedly, with pauses in which slots move. Each key must appear once, and each row counts as a read.
+pub(super) async fn keep_listing(scene: Scene) {
     loop {
-        list(site, client.get()).await?;
+        let (user, mut listed) = (User::new(&scene, scene.members(), 5 * SECOND), Vec::new());
+        let mut next = Some(Listing::of(LISTED).at_most(4 + scene.below(30) as u32));
+        while let Some(listing) = next.clone() {
+            sleep(scene.millis(50, 1_000)).await;
+            let begun = scene.record().instant();
+            let Ok(page) = user.any_way(scene.any_member()).list(&scene, listing).await else { continue };
+            for row in page.rows {
+                let key = String::from_utf8_lossy(&row.routing_key).into_owned();
+                scene.record().note_read(begun, &key, numbers(&row.value).first().copied());
+                listed.push(key);
+            }
+            next = page.next;
+        }
+        let expected = planned_keys();
+        for key in expected.iter().chain(&listed) {
+            let count = listed.iter().filter(|other| *other == key).count();
+            if count != usize::from(expected.contains(key)) {
+                scene.fail(format!("a listing has {key} {count} times"));
+            }
+        }
+        scene.count(Event::Listing, 0);
     }
 }

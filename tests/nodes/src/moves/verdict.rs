@@ -1,117 +1,186 @@
 //! The checks of a cluster without faults.
 
+use std::collections::BTreeMap;
+
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Client, Consistency, ReadError, SlotMap, SlotSet, Verdict, slot_of};
+use openraft_node::tables::View;
+use openraft_node::{
+    Client, Consistency, ListedRow, Listing, ReadError, SLOTS, SlotMap, SlotSet, StateError, Verdict, slot_of,
+};
 
 use super::operator::{resize_to_the_end, until_at_rest};
-use super::site::{Site, State};
-use super::users::{self, Way, with_each_key};
-use super::{Checked, SECOND};
+use super::registers::{LISTED, numbers};
+use super::users::{self, User};
+use super::{Checked, Register, Scene, State, backups, hand_made};
+use crate::ask::ask_group;
 use crate::meetings::Event;
+use crate::planned::confirmed_plan;
+use crate::scene::SECOND;
+use crate::workload::{Rows, SUMMARIES, Summary, TABLES};
+use crate::{service, watch};
 
-/// The writes that a cluster must have: all that were acknowledged before an instant, except in some slots.
-pub(super) struct Due {
-    pub(super) before: u64,
-    pub(super) except: SlotSet,
+/// Waits until the nodes call the cluster healthy. A replica that differs fails at once.
+pub(super) async fn until_healthy(scene: &Scene) {
+    let is_healthy = async || {
+        let health =
+            scene.ask(async |node| Ok::<_, String>(node.raft_node().groups_health(2 * SECOND).await)).await?;
+        if !health.differing.is_empty() {
+            scene.fail(format!("replicas differ: {:?}", health.differing));
+        }
+        match health.verdict {
+            Some(Verdict::Healthy) => Ok(()),
+            _ => Err(format!("{}: {:?}", health.summary, health.faults())),
+        }
+    };
+    scene.until("getting healthy", is_healthy).await;
 }
 
-impl Due {
-    pub(super) fn all() -> Self {
-        Self { before: u64::MAX, except: SlotSet::default() }
+/// What is `served` after a cut must stay, and what it has lost must not come back.
+pub(super) fn accept_losses(scene: &Scene, served: &BTreeMap<String, Register>) {
+    served.iter().for_each(|(key, register)| scene.record().continue_from(key, register));
+    if !scene.record().lost.is_empty() {
+        scene.count(Event::AllowedLoss, 0);
     }
 }
 
-/// Waits until the nodes call the cluster healthy. A replica that differs fails at once.
-pub(super) async fn until_healthy(site: &Site) -> Checked {
-    let is_decided = async || {
-        let health = site.ask(async |node| Ok::<_, String>(node.raft_node().groups_health(2 * SECOND).await));
-        let health = health.await?;
-        if health.verdict == Some(Verdict::Healthy) || !health.differing.is_empty() {
-            Ok(health.differing)
-        } else {
-            Err(format!("{}: {:?}", health.summary, health.faults()))
-        }
-    };
-    let differing = site.until("getting healthy", is_decided).await?;
-    if differing.is_empty() { Ok(()) } else { Err(format!("replicas differ: {differing:?}")) }
-}
-
 /// The plan gives each slot to one group. So each group must serve exactly what the plan gives it.
-async fn check_owners(site: &Site, client: &Client<State>) -> Checked {
+async fn check_owners(scene: &Scene, client: &Client<State>) -> SlotMap {
     let agree = async || {
-        for (group, planned) in site.plan()?.slots.owners() {
+        let slots = confirmed_plan(scene).await?.slots;
+        for (group, planned) in slots.owners() {
             let served = match client.group(group).read(None, Consistency::Linearizable).await {
-                Ok(answer) => answer.served.ok_or_else(|| format!("the group {group} checks no keys"))?,
+                Ok(answer) => answer.served.ok_or_else(|| format!("group {group} checks no keys"))?,
                 Err(ReadError::Moved { .. }) => SlotSet::default(),
-                Err(error) => return Err(format!("the group {group}: {error}")),
+                Err(error) => return Err(format!("group {group}: {error}")),
             };
             if served != planned {
-                return Err(format!(
-                    "the group {group} serves the slots {served}, and should serve {planned}"
-                ));
+                return Err(format!("group {group} serves the slots {served}, and should serve {planned}"));
             }
         }
-        Ok(())
+        Ok(slots)
     };
-    site.until("serving each slot in one group", agree).await
+    scene.until("serving each slot in one group", agree).await
 }
 
-/// Checks every register. Then it writes to those that are empty, and to some others, whose versions must go on rising.
-async fn check_keys(site: &Site, client: &Client<State>, due: &Due) -> Checked {
-    with_each_key(async |key: String| {
-        let read = async || users::read(site, Way::Client(client), &key).await;
-        let register = site.until(&format!("reading {key}"), read).await?;
-        let before = if due.except.contains(slot_of(key.as_bytes())) { 0 } else { due.before };
-        site.record.borrow().check(&key, &register, before)?;
-        site.record.borrow_mut().go_on_from(&key, &register);
-        if register.value.is_none() || site.chance.one_in(5) {
-            users::set(site, client, &key).await?;
-        }
-        Ok(())
-    })
-    .await
+/// A watcher that has seen the lost `version` of `key` must be told. Then it continues.
+async fn check_watcher(scene: &Scene, client: &Client<State>, key: &str, version: u64) -> Checked {
+    let watcher = client.key(key);
+    let beyond = async |version| {
+        Env::tokio().timeout(20 * SECOND, Box::pin(watcher.applied_beyond(version))).await.ok()
+    };
+    let told = beyond(version).await;
+    if !matches!(told, Some(Err(ReadError::HistoryCut(_)))) {
+        return Err(format!("a watcher has seen the lost version {version} of {key}, and gets {told:?}"));
+    }
+    let anew = beyond(0).await.and_then(Result::ok).ok_or(format!("a watcher of {key} cannot start over"))?;
+    users::set(scene, key).await;
+    match beyond(anew).await {
+        Some(Ok(_)) => Ok(()),
+        told => Err(format!("a watcher of {key} has started over at {anew}, and gets {told:?}")),
+    }
 }
 
-/// A watcher that has seen a lost write must be told, also if its slot has moved since the plan had these `slots`. Then it goes on.
-async fn check_watchers(site: &Site, client: &Client<State>, slots: &SlotMap) -> Checked {
-    let now = site.slots().await?;
-    let lost = site.record.borrow().lost.clone();
-    for (key, version) in lost {
-        let (watcher, slot) = (client.key(&key), slot_of(key.as_bytes()));
-        let beyond = async |version| {
-            Env::tokio().timeout(20 * SECOND, Box::pin(watcher.applied_beyond(version))).await.ok()
-        };
-        let told = beyond(version).await;
-        if !matches!(told, Some(Err(ReadError::HistoryCut(_)))) {
-            return Err(format!("a watcher has seen the lost version {version} of {key}, and gets {told:?}"));
+async fn list(scene: &Scene, user: &User, table: &str) -> Vec<ListedRow> {
+    let (mut rows, mut next) = (Vec::new(), Some(Listing::of(table).at_most(10 + scene.below(60) as u32)));
+    while let Some(listing) = next {
+        let page = scene
+            .until("listing a table", || user.any_way(scene.any_member()).list(scene, listing.clone()))
+            .await;
+        rows.extend(page.rows);
+        next = page.next;
+    }
+    rows
+}
+
+/// The listings of all tables must have exactly the rows of the registers. Their pages also end within a routing key.
+async fn check_listings(scene: &Scene, user: &User) -> Checked {
+    let registers = users::read_all(scene).await;
+    let mut listed = BTreeMap::<Vec<u8>, Rows>::new();
+    for (at, table) in TABLES.into_iter().enumerate() {
+        for ListedRow { routing_key, key, value, .. } in list(scene, user, table).await {
+            if listed.entry(routing_key).or_default()[at].insert(key, value).is_some() {
+                return Err(format!("a listing of {table} repeats a row"));
+            }
         }
-        let anew =
-            beyond(0).await.and_then(Result::ok).ok_or(format!("a watcher of {key} cannot begin anew"))?;
-        users::set(site, client, &key).await?;
-        if let told @ (None | Some(Err(_))) = beyond(anew).await {
-            return Err(format!("a watcher of {key} has begun anew at {anew}, and gets {told:?}"));
-        }
-        if slots.group_of(slot) != now.group_of(slot) {
-            site.count(Event::CutAfterMove);
+    }
+    let (summaries, values) = (list(scene, user, SUMMARIES).await, list(scene, user, LISTED).await);
+    for (key, register) in registers.iter().filter(|(key, _)| !hand_made::has(key)) {
+        let is_own = |row: &&ListedRow| row.routing_key == key.as_bytes();
+        let summary = Summary::of(register.writes.len(), &listed.remove(key.as_bytes()).unwrap_or_default());
+        if !summaries.iter().filter(is_own).map(|row| Summary::decode(&row.value)).eq([summary])
+            || !values.iter().filter(is_own).map(|row| numbers(&row.value)[0]).eq(register.value)
+        {
+            return Err(format!("the listed rows of {key} differ from {register:?}"));
         }
     }
     Ok(())
 }
 
-/// The cluster has what is `due`, and keeps it through one more resize.
-pub(super) async fn check(site: &Site, due: &Due) -> Checked {
-    let client = site.connect::<State>(10 * SECOND);
-    until_at_rest(site).await?;
-    check_owners(site, client.get()).await?;
-    check_keys(site, client.get(), due).await?;
-    let slots = site.slots().await?;
-    resize_to_the_end(site).await?;
-    check_owners(site, client.get()).await?;
-    check_watchers(site, client.get(), &slots).await?;
-    check_keys(site, client.get(), &Due::all()).await?;
-    users::list(site, client.get()).await?;
-    // The replicas compare their states twice in this time.
+/// Once moves have ended, no replica keeps rows of slots that its group does not serve.
+async fn check_leftovers(scene: &Scene) {
+    let are_gone = async || {
+        for row in confirmed_plan(scene).await?.groups {
+            let id = scene.pick(row.voters).ok_or("a group has no voters")?;
+            let foreign = ask_group(&scene.cluster, (id, row.group), async |replica| {
+                replica.read_with(Consistency::Linearizable, foreign_table).await
+            });
+            if let Some(table) = foreign.await? {
+                return Err(format!("group {} has some in the table {table}", row.group));
+            }
+        }
+        Ok(())
+    };
+    scene.require(scene.within(90 * SECOND, "waiting for the deletion of moved rows", are_gone).await);
+}
+
+fn foreign_table(tables: &View) -> Result<Option<String>, StateError> {
+    let (foreign, mut found) =
+        (&SlotSet::from(0..=SLOTS - 1) - &tables.slots().cloned().unwrap_or_default(), None);
+    tables.limited_to(None).visit_slots(&foreign, |table, _, _, _| {
+        found = Some(table.to_owned());
+        false
+    })?;
+    Ok(found)
+}
+
+/// The cluster keeps what it has through one more resize, and through a backup or a power failure.
+pub(super) async fn check(scene: &Scene) {
+    service::until_settled(scene).await;
+    let _watch = scene.begin(watch::watch(scene.clone()));
+    let user = User::new(scene, scene.members(), 10 * SECOND);
+    until_at_rest(scene).await;
+    let before = check_owners(scene, user.client()).await;
+    let registers = &users::read_all(scene).await;
+    // The versions of these writes must exceed all earlier ones.
+    users::with_each_key(scene, |key| async move {
+        if registers[&key].value.is_none() || scene.chance.one_in(5) {
+            users::set(scene, &key).await;
+        }
+    })
+    .await;
+    resize_to_the_end(scene).await;
+    let now = check_owners(scene, user.client()).await;
+    let mut lost = scene.record().lost.clone();
+    // Versions survive a cut only in planned groups.
+    lost.retain(|key, _| !hand_made::has(key));
+    for (key, version) in lost {
+        scene.require(check_watcher(scene, user.client(), &key, version).await);
+        let slot = slot_of(key.as_bytes());
+        if before.group_of(slot) != now.group_of(slot) {
+            scene.count(Event::CutAfterMove, 0);
+        }
+    }
+    check_leftovers(scene).await;
+    if scene.chance.one_in(2) {
+        backups::check(scene, backups::take(scene).await, scene.chance.one_in(4)).await;
+    } else {
+        scene.tell("all nodes lose power");
+        scene.members().into_iter().for_each(|id| scene.cluster.crash(id));
+    }
+    // The replicas compare their states in this time.
     sleep(7 * SECOND).await;
-    until_healthy(site).await
+    until_healthy(scene).await;
+    scene.require(check_listings(scene, &user).await);
+    scene.require(scene.record().check_history());
 }

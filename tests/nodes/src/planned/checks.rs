@@ -11,22 +11,32 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{LogId, PlanStatus, ServerState};
 
 use super::{Planned, replicas, until_plan};
+use crate::application::Application;
 use crate::meetings::Event;
+use crate::moves::HAND_MADE;
 use crate::scene::{SECOND, Scene};
 
 /// Checks the members of all groups, several times a second.
-pub(crate) async fn watch(scene: Scene) {
+pub(crate) async fn watch<A: Application>(scene: Scene<A>) {
+    let mut ids = BTreeMap::new();
     let mut newest = BTreeMap::<u64, (Option<LogId<u64>>, BTreeSet<u64>)>::new();
     loop {
         sleep(SECOND / 20).await;
         for (id, group) in
             scene.members().into_iter().flat_map(|id| scene.groups().into_iter().map(move |it| (id, it)))
         {
-            let Some(metrics) = scene.metrics(id, group).filter(|_| group > 0) else { continue };
+            let Some(metrics) = scene.metrics(id, group).filter(|_| group > 0 && group != HAND_MADE) else {
+                continue;
+            };
             let (stated, voters) = (metrics.membership.log_id, metrics.membership.membership.voter_ids());
             let (known, before) = newest.entry(group).or_default();
             if metrics.state != ServerState::Leader || stated > metrics.committed || stated <= *known {
                 continue;
+            }
+            // A resize may remove a group, and later create another one with its number.
+            let group_id = scene.cluster.look(id, |node| node.group(group)?.status().cluster_id).ok();
+            if scene.settings.moves().is_some() && ids.insert(group, group_id.clone()) != Some(group_id) {
+                before.clear();
             }
             if voters.len() < replicas(&scene).min(before.len()) && !scene.book().has_void_replicas {
                 scene.fail(format!("the group {group} has gone from the voters {before:?} to {voters:?}"));
@@ -63,7 +73,7 @@ fn is_final(plan: &PlanStatus, planned: Planned, nodes: &BTreeSet<u64>) -> bool 
 }
 
 /// Waits until the groups are spread evenly over `nodes`, and no longer move.
-pub(super) async fn until_final(scene: &Scene, nodes: &BTreeSet<u64>) -> PlanStatus {
+pub(crate) async fn until_final<A: Application>(scene: &Scene<A>, nodes: &BTreeSet<u64>) -> PlanStatus {
     let planned = scene.settings.planned.expect("the run has a plan");
     let mut before = None;
     loop {
@@ -78,8 +88,8 @@ pub(super) async fn until_final(scene: &Scene, nodes: &BTreeSet<u64>) -> PlanSta
 
 /// Waits until five of `nodes` vote in the group 0, or all, and returns the voters. If there are fewer than five, the
 /// `dead` ones may keep their votes.
-pub(super) async fn until_voters(
-    scene: &Scene,
+pub(crate) async fn until_voters<A: Application>(
+    scene: &Scene<A>,
     nodes: &BTreeSet<u64>,
     dead: &BTreeSet<u64>,
 ) -> BTreeSet<u64> {
@@ -95,7 +105,7 @@ pub(super) async fn until_voters(
 }
 
 /// Notes which nodes have which group now, for the checks that all runs share.
-pub(crate) fn note_holders(scene: &Scene) {
+pub(crate) fn note_holders<A: Application>(scene: &Scene<A>) {
     forget_holders(scene);
     for id in scene.members() {
         let groups = || scene.groups().into_iter();
@@ -109,12 +119,12 @@ pub(crate) fn note_holders(scene: &Scene) {
 }
 
 /// From now on, the plan may move the groups again.
-pub(crate) fn forget_holders(scene: &Scene) {
+pub(crate) fn forget_holders<A: Application>(scene: &Scene<A>) {
     scene.book().groups.values_mut().skip(1).for_each(|known| known.holders.clear());
 }
 
 /// Waits until the plan has nothing left to do, and notes where the groups must be from now on.
-pub(crate) async fn come_to_rest(scene: &Scene) {
+pub(crate) async fn come_to_rest<A: Application>(scene: &Scene<A>) {
     let nodes = scene.members();
     // A node that was dead may lose its vote just as it comes back.
     let plan = until_final(scene, &nodes).await;

@@ -15,6 +15,7 @@ use super::checks::until_voters;
 use super::tasks::{grow, leave_out, remove, switch_off};
 use super::{replicas, returning, until_plan};
 use crate::aims::{Aim, Moment};
+use crate::application::Application;
 use crate::ask::{ask, confirmed_state};
 use crate::book::Group;
 use crate::diverging::{self, Tail};
@@ -174,7 +175,7 @@ fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option
     (restarts, damaged)
 }
 
-async fn order(scene: &Scene, order: &GroupRecovery) -> Vec<LostGroup> {
+pub(crate) async fn order<A: Application>(scene: &Scene<A>, order: &GroupRecovery) -> Vec<LostGroup> {
     scene.book().recovered.extend(order.groups.iter().filter(|_| order.accepts_loss));
     let attempt = || {
         let mut order = order.clone();
@@ -313,7 +314,7 @@ async fn recover(
             never_served.insert(*group);
         }
         scene.tell(format_args!("the group {group} is recovered: {detail}"));
-        let kept = survivors.keys().filter_map(|id| applied[id].get(group)).flatten().copied().collect();
+        let kept = applied.values().filter_map(|writes| writes.get(group)).flatten().copied().collect();
         begin_history(scene, *group, kept);
     }
     let earlier = fencing::highest(scene, &scene.cluster);

@@ -12,9 +12,10 @@ use openraft_node::{ClusterVersion, GroupPlan, Node, PlanStatus};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use crate::application::Application;
 use crate::ask::ask;
-use crate::ledger::Ledger;
 use crate::meetings::Event;
+use crate::moves::Moves;
 use crate::scene::{Builder, Scene};
 
 /// A task that takes so long, and needs so many nodes, that chance alone would seldom see its end.
@@ -37,6 +38,8 @@ pub(crate) struct Planned {
     pub(crate) first_task: Option<FirstTask>,
     /// The groups are created by hand, in an older version, and the operator lets the plan adopt them.
     pub(crate) adopts: bool,
+    /// If slots move between the groups.
+    pub(crate) moves: Option<Moves>,
 }
 
 impl Planned {
@@ -56,6 +59,7 @@ impl Planned {
                 _ => None,
             },
             adopts: seed % 5 == 3,
+            moves: None,
         }
     }
 
@@ -64,19 +68,20 @@ impl Planned {
         id.checked_rem(self.zones).unwrap_or(id)
     }
 
-    pub(crate) fn give_to_node(&self, id: u64, builder: Builder) -> Builder {
+    pub(crate) fn give_to_node<A: Application>(&self, id: u64, builder: Builder<A>) -> Builder<A> {
         let plan = if self.adopts {
             GroupPlan::deferred()
         } else {
             GroupPlan::new(self.groups, self.replicas as u8)
         };
+        let plan = self.moves.map_or(plan, |moves| moves.give_to_plan(plan));
         let builder = builder.plan(plan.repair_after(self.repair_after));
         if self.zones > 0 { builder.zone(self.zone_of(id).to_string()) } else { builder }
     }
 }
 
 /// Raises the version, and lets the plan adopt the groups, if they still wait for that.
-pub(crate) async fn adopt(scene: &Scene) {
+pub(crate) async fn adopt<A: Application>(scene: &Scene<A>) {
     let Some(Planned { groups, replicas, .. }) =
         scene.settings.planned.filter(|_| scene.book().awaits_adoption)
     else {
@@ -84,7 +89,7 @@ pub(crate) async fn adopt(scene: &Scene) {
     };
     scene.tell("the plan adopts the groups");
     checks::forget_holders(scene);
-    let order = async move |node: Node<Ledger>| {
+    let order = async move |node: Node<A>| {
         node.raft_node().raise_version(None).await?;
         node.raft_node().adopt_groups(groups, replicas as u8).await
     };
@@ -94,13 +99,13 @@ pub(crate) async fn adopt(scene: &Scene) {
 }
 
 /// How many replicas each group should have.
-fn replicas(scene: &Scene) -> usize {
+pub(crate) fn replicas<A: Application>(scene: &Scene<A>) -> usize {
     scene.settings.planned.expect("the run has a plan").replicas
 }
 
 /// The plan, with all that was committed before the call.
-async fn confirmed_plan(scene: &Scene) -> Result<PlanStatus, String> {
-    let read = async |node: Node<Ledger>| {
+pub(crate) async fn confirmed_plan<A: Application>(scene: &Scene<A>) -> Result<PlanStatus, String> {
+    let read = async |node: Node<A>| {
         node.raft_node().confirm_read(Default::default()).await.map_err(|error| error.to_string())?;
         node.raft_node().plan().ok_or_else(|| format!("there is no plan: {:?}", node.status().waiting_for))
     };
@@ -108,7 +113,11 @@ async fn confirmed_plan(scene: &Scene) -> Result<PlanStatus, String> {
 }
 
 /// Waits for a plan that `is_right`.
-async fn until_plan(scene: &Scene, what: &str, is_right: impl Fn(&PlanStatus) -> bool) -> PlanStatus {
+pub(crate) async fn until_plan<A: Application>(
+    scene: &Scene<A>,
+    what: &str,
+    is_right: impl Fn(&PlanStatus) -> bool,
+) -> PlanStatus {
     let attempt = async || {
         let plan = confirmed_plan(scene).await?;
         if is_right(&plan) { Ok(plan) } else { Err(format!("{plan:?}")) }

@@ -5,17 +5,18 @@ use std::collections::BTreeSet;
 
 use futures::FutureExt;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Node, NodeState, PlanStatus, Removal};
+use openraft_node::{GroupError, Node, NodeState, PlanStatus, Removal};
 
 use super::checks::{until_final, until_voters};
 use super::{FirstTask, confirmed_plan, replicas, until_plan};
 use crate::absence::Absence;
+use crate::application::Application;
 use crate::ask::ask;
 use crate::excuses::AFTERMATH;
 use crate::faults::{heal_lines, leader};
-use crate::ledger::Ledger;
 use crate::machines::{LAST_NODE, give_new_store, wipe};
 use crate::meetings::Event;
+use crate::moves::HAND_MADE;
 use crate::operator::{changing, perhaps_on_slow_disks};
 use crate::scene::{SECOND, Scene};
 use crate::service::{let_faults_begin, until_settled};
@@ -32,12 +33,12 @@ enum Task {
     LostDisk,
 }
 
-pub(crate) async fn carry_out(scene: &Scene, number: u64) {
+pub(crate) async fn carry_out<A: Application>(scene: &Scene<A>, number: u64) {
     super::adopt(scene).await;
     let (id, nodes) = (scene.any_present(0), scene.members().len());
     let may_grow = scene.cluster.ids().last() < Some(&LAST_NODE) && nodes < 7;
     let first_task = scene.settings.planned.and_then(|planned| planned.first_task).filter(|_| number == 2);
-    let has_spare = nodes > replicas(scene);
+    let has_spare = nodes > replicas(scene).max(3);
     let task = match first_task {
         Some(FirstTask::Death) => Task::Death,
         Some(FirstTask::Partition) => Task::LongPartition,
@@ -55,6 +56,17 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64) {
             _ => Task::LostDisk,
         },
     };
+    let is_possible = match task {
+        Task::Death | Task::DamagedDisk | Task::LostDisk => replicas(scene) >= 3,
+        // It checks that the plan stays as it is, which a resize prevents.
+        Task::LongPartition => scene.settings.moves().is_none(),
+        // A removed node cannot hand over a group of which it has the only replica.
+        Task::RemovalWithoutDrain => has_spare && replicas(scene) == 2 || replicas(scene) >= 3,
+        Task::Drain | Task::NewNode => true,
+    };
+    if !is_possible {
+        return;
+    }
     scene.tell(format_args!("{number}: {task:?}"));
     let work = match task {
         Task::Drain => drain(scene, id).boxed(),
@@ -68,12 +80,12 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64) {
     changing(scene, work).await;
 }
 
-fn has_all_voters(scene: &Scene, plan: &PlanStatus) -> bool {
+fn has_all_voters<A: Application>(scene: &Scene<A>, plan: &PlanStatus) -> bool {
     plan.groups.iter().all(|group| !group.is_complete || group.voters.len() >= replicas(scene))
 }
 
 /// Ends all other faults, and waits until the cluster has nothing left to do.
-async fn calm_down(scene: &Scene) -> PlanStatus {
+async fn calm_down<A: Application>(scene: &Scene<A>) -> PlanStatus {
     scene.calm_down();
     sleep(SECOND / 2).await;
     until_settled(scene).await;
@@ -81,7 +93,7 @@ async fn calm_down(scene: &Scene) -> PlanStatus {
 }
 
 /// Does not wait until the node has its share, so the next task meets those moves.
-pub(super) async fn grow(scene: &Scene) {
+pub(crate) async fn grow<A: Application>(scene: &Scene<A>) {
     let new = scene.cluster.ids().last().map_or(1, |last| last + 1);
     scene.tell(format_args!("node {new} joins"));
     scene.cluster.set_joins(new, true);
@@ -92,18 +104,18 @@ pub(super) async fn grow(scene: &Scene) {
 }
 
 /// From now on, the operator does not ask this node.
-pub(super) fn leave_out(scene: &Scene, id: u64) {
+pub(crate) fn leave_out<A: Application>(scene: &Scene<A>, id: u64) {
     scene.book().groups.entry(0).or_default().holders.remove(&id);
 }
 
-pub(super) async fn remove(scene: &Scene, how: Removal) {
+pub(crate) async fn remove<A: Application>(scene: &Scene<A>, how: Removal) {
     let attempt =
         || ask(&scene.cluster, scene.any_present(0), async move |node| node.raft_node().remove(how).await);
     scene.until(format!("removing node {}", how.id), attempt).await;
     scene.tell(format_args!("node {} is removed", how.id));
 }
 
-pub(super) fn switch_off(scene: &Scene, id: u64) {
+pub(crate) fn switch_off<A: Application>(scene: &Scene<A>, id: u64) {
     let mut book = scene.book();
     book.members.remove(&id);
     book.held.remove(&id);
@@ -112,7 +124,14 @@ pub(super) fn switch_off(scene: &Scene, id: u64) {
     scene.cluster.crash(id);
 }
 
-async fn drain(scene: &Scene, id: u64) {
+async fn drain<A: Application>(scene: &Scene<A>, id: u64) {
+    if scene.groups().contains(&HAND_MADE) {
+        let leave = async |node: Node<A>| match node.groups().leave(HAND_MADE).await {
+            Err(GroupError::NoReplica { .. }) => Ok(()),
+            result => result,
+        };
+        scene.until("leaving the hand-made group", || ask(&scene.cluster, id, leave)).await;
+    }
     let order = async || {
         let progress =
             ask(&scene.cluster, scene.any_present(0), async move |node| node.raft_node().drain(id).await)
@@ -122,7 +141,7 @@ async fn drain(scene: &Scene, id: u64) {
     if scene.chance.one_in(4) {
         order().await.ok();
         sleep(scene.millis(0, 3_000)).await;
-        let cancel = async move |node: Node<Ledger>| node.raft_node().cancel_drain(id).await;
+        let cancel = async move |node: Node<A>| node.raft_node().cancel_drain(id).await;
         scene.until(format!("cancelling the drain of node {id}"), || ask(&scene.cluster, id, cancel)).await;
         return;
     }
@@ -149,7 +168,7 @@ async fn drain(scene: &Scene, id: u64) {
 }
 
 /// The highest term that a running replica of `group` has.
-fn term_of(scene: &Scene, group: u64) -> u64 {
+fn term_of<A: Application>(scene: &Scene<A>, group: u64) -> u64 {
     scene
         .members()
         .into_iter()
@@ -160,7 +179,7 @@ fn term_of(scene: &Scene, group: u64) -> u64 {
 }
 
 /// One node dies, and perhaps another one after the cluster has healed. Nobody does anything meanwhile.
-async fn die(scene: &Scene, first: u64) {
+async fn die<A: Application>(scene: &Scene<A>, first: u64) {
     until_plan(scene, "all groups have their voters", |plan| has_all_voters(scene, plan)).await;
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
     let (mut dead, mut next) = (BTreeSet::new(), Some(first));
@@ -204,7 +223,7 @@ async fn die(scene: &Scene, first: u64) {
 }
 
 /// Two nodes are cut off, or one only from the leader, for longer than a dead node may be silent. No data may move.
-async fn partition(scene: &Scene) {
+async fn partition<A: Application>(scene: &Scene<A>) {
     let before = calm_down(scene).await;
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
     let one = leader(scene, 0).unwrap_or_else(|| scene.any_present(0));
@@ -235,7 +254,7 @@ async fn partition(scene: &Scene) {
 }
 
 /// The node goes on running. No group may drop it before it has a successor.
-async fn remove_running(scene: &Scene, id: u64) {
+async fn remove_running<A: Application>(scene: &Scene<A>, id: u64) {
     calm_down(scene).await;
     leave_out(scene, id);
     scene.book().away = Some((id, Absence::CutOff(Vec::new())));
@@ -257,7 +276,7 @@ async fn remove_running(scene: &Scene, id: u64) {
 }
 
 /// This may also happen while the groups are created, or move.
-async fn lose_disk(scene: &Scene, id: u64) {
+async fn lose_disk<A: Application>(scene: &Scene<A>, id: u64) {
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
     let plan = until_plan(scene, "all groups have their voters", |plan| has_all_voters(scene, plan)).await;
     let store =
@@ -276,7 +295,7 @@ async fn lose_disk(scene: &Scene, id: u64) {
     book.has_void_replicas = false;
 }
 
-async fn damage_disk(scene: &Scene) {
+async fn damage_disk<A: Application>(scene: &Scene<A>) {
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
     until_whole(scene).await;
     scene.book().has_void_replicas = true;
@@ -286,12 +305,12 @@ async fn damage_disk(scene: &Scene) {
 }
 
 /// Gives node `id` a new store, and waits until the plan has made its replicas again.
-pub(crate) async fn replace_store(scene: &Scene, id: u64, old_store: &str) {
+pub(crate) async fn replace_store<A: Application>(scene: &Scene<A>, id: u64, old_store: &str) {
     give_new_store(scene, id, old_store).await;
     until_whole(scene).await;
 }
 
-async fn until_whole(scene: &Scene) {
+pub(crate) async fn until_whole<A: Application>(scene: &Scene<A>) {
     let is_whole =
         |plan: &PlanStatus| has_all_voters(scene, plan) && plan.groups.iter().all(|group| group.is_settled);
     until_plan(scene, "all groups are whole again", is_whole).await;

@@ -4,43 +4,46 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use openraft_adapters::simulation::{Machine, Strike};
-use openraft_node::{Combination, Comparison, RecoveryError, Survivor};
+use openraft_node::{Combination, Comparison, RecoveryError, SlotSet, Survivor};
 
-use crate::database::opener;
+use crate::application::Application;
 use crate::durable::{Found, Replicas};
 use crate::meetings::Event;
 use crate::scene::Scene;
 
-pub(super) fn place(id: u64) -> PathBuf {
+pub(crate) fn place(id: u64) -> PathBuf {
     format!("/survivors/{id}").into()
 }
 
-async fn survivor(dir: PathBuf) -> Result<Survivor, RecoveryError> {
-    Survivor::open_with(dir, Some(&opener())).await
+async fn survivor<A: Application>(dir: PathBuf) -> Result<Survivor, RecoveryError> {
+    Survivor::open_with(dir, Some(&A::opener())).await
 }
 
 /// The directories that the command names.
 #[derive(Clone, Debug)]
-pub(super) enum Sources {
+pub(crate) enum Sources {
     /// Besides the one that is recovered.
     FillFrom(Vec<PathBuf>),
     /// That one among them.
     Combine(Vec<PathBuf>),
 }
 
-pub(super) struct Advice {
-    pub(super) id: u64,
-    pub(super) sources: Sources,
+pub(crate) struct Advice {
+    pub(crate) id: u64,
+    pub(crate) sources: Sources,
     /// Of what the other directories have.
-    pub(super) loses_nothing: bool,
+    pub(crate) loses_nothing: bool,
     /// Of what this one has had.
-    pub(super) changes_nothing: bool,
+    pub(crate) changes_nothing: bool,
+    /// The slots whose rows the preview says are left behind in some directory, and are in none.
+    pub(crate) lost_slots: SlotSet,
+    pub(crate) missing_slots: SlotSet,
 }
 
 /// The directory that the comparison advises. If it advises none, or with `combines`, the combination of all. If there is
 /// none either, any directory that can be recovered.
-pub(super) async fn advice(
-    scene: &Scene,
+pub(crate) async fn advice<A: Application>(
+    scene: &Scene<A>,
     workshop: &Machine,
     survivors: &BTreeSet<u64>,
     combines: bool,
@@ -48,7 +51,7 @@ pub(super) async fn advice(
     let mut opened = Vec::new();
     let program = workshop.start();
     for id in survivors {
-        match program.run(survivor(place(*id))).await.ok_or("the tool has ended")? {
+        match program.run(survivor::<A>(place(*id))).await.ok_or("the tool has ended")? {
             Ok(survivor) => opened.push(survivor),
             // A node may not have joined yet.
             Err(error) => scene.tell(format_args!("the directory of node {id} is left out: {error}")),
@@ -68,7 +71,15 @@ pub(super) async fn advice(
             .ok_or("it names another directory")?;
         let (sources, loses_nothing) =
             (Sources::Combine(ids.into_iter().map(place).collect()), combination.losses.is_empty());
-        return Ok(Some(Advice { id, sources, loses_nothing, changes_nothing: false }));
+        let Combination { lost_slots, missing_slots, .. } = combination;
+        return Ok(Some(Advice {
+            id,
+            sources,
+            loses_nothing,
+            changes_nothing: false,
+            lost_slots,
+            missing_slots,
+        }));
     }
     scene.tell(format_args!("{comparison:?}"));
     let possible = comparison.choices.iter().enumerate().filter(|(_, choice)| choice.obstacle.is_none());
@@ -78,12 +89,14 @@ pub(super) async fn advice(
         sources: Sources::FillFrom(comparison.choices[at].fill_from.clone()),
         loses_nothing: comparison.best.is_some(),
         changes_nothing: comparison.choices[at].changes.is_empty(),
+        lost_slots: comparison.choices[at].lost_slots.clone(),
+        missing_slots: comparison.choices[at].missing_slots.clone(),
     }))
 }
 
 /// Recovers the directory of node `id`. If the power fails or the tool is killed, the operator repeats the command.
-pub(super) async fn carry_out(
-    scene: &Scene,
+pub(crate) async fn carry_out<A: Application>(
+    scene: &Scene<A>,
     workshop: &Machine,
     id: u64,
     sources: Sources,
@@ -107,7 +120,7 @@ pub(super) async fn carry_out(
         // Says whether it has changed the directory.
         let recover = async move {
             let (Sources::FillFrom(dirs) | Sources::Combine(dirs)) = &sources;
-            let (own, mut opened) = (survivor(place(id)).await?, Vec::new());
+            let (own, mut opened) = (survivor::<A>(place(id)).await?, Vec::new());
             if let Sources::Combine(_) = sources {
                 // If an earlier attempt was complete, the directories are of different clusters now.
                 if own.needs_no_recovery() && dirs.len() > 1 {
@@ -115,12 +128,12 @@ pub(super) async fn carry_out(
                 }
                 drop(own);
                 for dir in dirs {
-                    opened.push(survivor(dir.clone()).await?);
+                    opened.push(survivor::<A>(dir.clone()).await?);
                 }
                 return Survivor::combine(opened, Some(&address)).await?.carry_out().await.map(|()| true);
             }
             for dir in dirs {
-                opened.push(survivor(dir.clone()).await?);
+                opened.push(survivor::<A>(dir.clone()).await?);
             }
             own.prepare(Some(&address), opened).await?.carry_out().await.map(|()| true)
         };
@@ -146,7 +159,12 @@ pub(super) async fn carry_out(
 }
 
 /// The operator might start the node in its old cluster now. So it must have all entries that it had `before`, or be barred.
-fn check_unfinished(scene: &Scene, workshop: &Machine, id: u64, before: &Replicas) -> Result<(), String> {
+fn check_unfinished<A: Application>(
+    scene: &Scene<A>,
+    workshop: &Machine,
+    id: u64,
+    before: &Replicas,
+) -> Result<(), String> {
     let after = scene.reader.replicas(workshop.disk(), &place(id)).unwrap_or_default();
     let is_of_old_cluster =
         after.iter().any(|(key, found)| key.0 == 0 && before.contains_key(key) && !found.is_barred);

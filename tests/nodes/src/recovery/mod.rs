@@ -1,7 +1,7 @@
 //! The cluster loses machines for good, perhaps a majority. The operator makes a new cluster from the
 //! directories that are left, as `raftctl recover` advises (`command`).
 
-mod command;
+pub(crate) mod command;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,14 @@ use openraft_adapters::simulation::{Machine, sleep};
 use openraft_node::Node;
 
 use self::command::{Advice, Sources, advice, carry_out, place};
+use crate::application::Application;
 use crate::ask::{ask, confirmed_state, peek};
 use crate::diverging::{self, Diverged, Tail};
 use crate::excuses::Case;
 use crate::faults::leader;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
-use crate::scene::{Admits, Cluster, Running, SECOND, Scene, directory};
+use crate::scene::{Cluster, Running, SECOND, Scene, directory};
 use crate::spoil::{Files, Harm, Target};
 use crate::{absence, backups, fencing, planned, promises};
 
@@ -109,7 +110,7 @@ pub(crate) async fn recover(scene: &Scene, supervisor: Running) -> Result<(), St
     scene.tell(format_args!("node {id} is recovered, with {sources:?}; it is advised: {loses_nothing}"));
     let is_combined = matches!(sources, Sources::Combine(_));
     judge_advice(scene, &survivors, is_combined, loses_nothing);
-    let recovered = scene.other_cluster(id, Admits::Anybody);
+    let recovered = scene.other_cluster(id);
     carry_out(scene, &workshop, id, sources, recovered.address(id).to_string()).await?;
     move_in(scene, &workshop, &recovered, id).await?;
     let twin = scene.book().twin.map(|(group, _)| group);
@@ -244,7 +245,12 @@ async fn write_marked(scene: &Scene, recovered: &Cluster, id: u64, mark: &str) {
 }
 
 /// Starts node `id` on the directory that was recovered in the `workshop`.
-async fn move_in(scene: &Scene, workshop: &Machine, recovered: &Cluster, id: u64) -> Result<(), String> {
+pub(crate) async fn move_in<A: Application>(
+    scene: &Scene<A>,
+    workshop: &Machine,
+    recovered: &Cluster<A>,
+    id: u64,
+) -> Result<(), String> {
     // What the tool has reported is durable.
     workshop.cut_power();
     let copy = workshop.disk().copy(&place(id)).ok_or("the directory is gone")?;
@@ -253,7 +259,11 @@ async fn move_in(scene: &Scene, workshop: &Machine, recovered: &Cluster, id: u64
 }
 
 /// Starts the only node of a restored or recovered cluster. The power may fail while it raises its log indexes.
-pub(crate) async fn first_start(scene: &Scene, cluster: &Cluster, id: u64) -> Result<(), String> {
+pub(crate) async fn first_start<A: Application>(
+    scene: &Scene<A>,
+    cluster: &Cluster<A>,
+    id: u64,
+) -> Result<(), String> {
     if scene.chance.one_in(2) {
         let disk = cluster.machine(id).disk().clone();
         disk.cut_power_after(scene.below(60) as u32);
