@@ -1,10 +1,12 @@
 //! Quarantine: a member whose directory is not what its cluster counts on neither votes nor acknowledges.
 //! `Misfit` says why.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::Engine;
 use super::append::Envelope;
+use super::state::Role;
 use crate::{Command, LogIdOptionExt, Node, NodeId, Timestamp, Vote, vote};
 
 /// Why a member is quarantined: its directory is not the one that the cluster counts on. It
@@ -35,6 +37,10 @@ pub enum Misfit {
     Contradicted,
 }
 
+/// How many terms a node skips after a restart. The least is more than it is likely to have forgotten. The most keeps
+/// terms far behind the microsecond clock to which a recovery jumps.
+const SKIPPED_AFTER_RESTART: Range<u64> = 1 << 10..1 << 16;
+
 /// The reason for a quarantine that a stored promise cap stands for.
 pub(super) fn stored_misfit(promise_cap: Duration) -> Option<Misfit> {
     match promise_cap {
@@ -64,6 +70,27 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.quarantine(now);
     }
 
+    /// Makes this node's next campaign skip some terms. Call it after a restart, with a new `random` number each time.
+    ///
+    /// A node that was restored from a volume snapshot could otherwise win a term that it has won before. It would
+    /// then give different entries the same log ids, and no comparison of logs could tell the histories apart.
+    pub fn avoid_forgotten_terms(&mut self, random: u64) {
+        self.enter("avoid_forgotten_terms");
+        let Range { start, end } = SKIPPED_AFTER_RESTART;
+        self.timing.terms_to_skip = start + random % (end - start);
+    }
+
+    /// While a new leader has not yet ordered [`Command::SaveCommitted`] for its first entry: until when the driver should
+    /// hold proposals back.
+    ///
+    /// The commit hint then reaches the disk with the first write of the term. If a rolled-back voter later helps to
+    /// erase that term, this node can prove it even after a power failure.
+    pub fn awaits_first_commit_until(&self) -> Option<Timestamp> {
+        let Role::Leader(leader) = &self.state.role else { return None };
+        (self.state.apply_ordered < Some(leader.first_own))
+            .then(|| self.timing.leader.began + self.config.election_timeout_min)
+    }
+
     /// Called when a leader's message shows that this log lacks the committed entry at `index`, or has
     /// another one there.
     pub(super) fn disagree_at(&mut self, now: Timestamp, index: u64) {
@@ -88,7 +115,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         }
     }
 
-    /// Called when a peer's log has entries of one leader of a term, and this log has entries of another. This node's
+    /// Called when a peer's log ids prove that its history has diverged from this log. This node's entries
     /// may be the only copy of acknowledged writes, even if a restart has made it forget that they are committed.
     pub(super) fn note_rival_entries(&mut self, now: Timestamp) {
         self.quarantine_durably(now, vote::CONTRADICTED);
