@@ -63,10 +63,13 @@ impl<A: DiskApp> DiskMachine<A> {
         self.save(departure, ENTRY_WAITS).boxed().await
     }
 
+    pub(super) fn departure_by_snapshot(&self, new: &Stored) -> Option<Departure> {
+        Departure::by_snapshot(self.slot_table()?, new.sessions::<AnyTypes>().ok()?.plan())
+    }
+
     /// Call this before the state gives way to a `new` one.
     pub(super) async fn save_before_snapshot(&mut self, new: &Stored) -> Result<(), Failure> {
-        let departure = |table| Departure::by_snapshot(table, new.sessions::<AnyTypes>().ok()?.plan());
-        let Some(departure) = self.slot_table().and_then(departure) else { return Ok(()) };
+        let Some(departure) = self.departure_by_snapshot(new) else { return Ok(()) };
         self.save(departure, SNAPSHOT_WAITS).boxed().await
     }
 
@@ -112,7 +115,7 @@ fn has_rows(opened: &Opened, slots: &SlotSet) -> Result<bool, StateError> {
 }
 
 /// If the node stops first, the file stays.
-async fn remove_if_safe(file: PathBuf, answer: impl Future<Output = Option<Rows>>) {
+pub(super) async fn remove_if_safe(file: PathBuf, answer: impl Future<Output = Option<Rows>>) {
     if answer.await == Some(Rows::Safe) {
         tracing::info!(file = %file.display(), "removing rows that were set aside, because their owner has them");
         // A file that stays only takes up space.

@@ -308,6 +308,7 @@ impl<A: DiskApp> DiskMachine<A> {
 
     pub(super) async fn install_received(&mut self, meta: &Meta) -> Result<(), StorageError> {
         let part = self.state.take_received(meta)?;
+        let part = self.save_unapplied(part).boxed().await?;
         self.install(part).await?;
         *self.state.lineage.lock() = Lineage::of(meta);
         Ok(())

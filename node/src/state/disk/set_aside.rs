@@ -111,7 +111,7 @@ fn write_rows(tables: &View, slots: &SlotSet, path: &Path) -> Result<io::Result<
     Ok(written.and_then(|()| out.flush()).and_then(|()| out.get_ref().sync_all()).map(|()| hasher.finalize()))
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text

@@ -191,10 +191,19 @@ impl Drop for Opened {
 }
 
 impl Part {
-    /// Applies entries that directly follow this state, syncs it, and returns its new description.
-    pub(super) fn apply<A: DiskApp>(&self, entries: &EntryRange<NodeTypes<A>>) -> Result<Meta, StateError> {
+    fn open(&self) -> Result<(Box<dyn Database>, Stored), StateError> {
         let database = self.site.opener.open(self.site.owner.group, &self.dir)?;
         let stored = database.view()?.records()?.ok_or_else(|| StateError::new("its records are missing"))?;
+        Ok((database, stored))
+    }
+
+    pub(super) fn records(&self) -> Result<Stored, StateError> {
+        self.open().map(|(_, stored)| stored)
+    }
+
+    /// Applies entries that directly follow this state, syncs it, and returns its new description.
+    pub(super) fn apply<A: DiskApp>(&self, entries: &EntryRange<NodeTypes<A>>) -> Result<Meta, StateError> {
+        let (database, stored) = self.open()?;
         let mut ledger = Ledger::<A> { sessions: stored.sessions()?, position: stored.position };
         ledger.apply(database.typed(), entries)?;
         database.sync().map(|()| ledger.position.meta())

@@ -1,4 +1,4 @@
-//! A replica that was replaced while it was down may have the last copy of moved rows when it returns.
+//! A replica that was replaced or left behind while it was down may have the last copy of moved rows when it returns.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,13 @@ use crate::lost_groups::remove;
 
 /// Group 1 is on nodes 5 to 7. Group 2 is on nodes 1 to 3, and has the lower half of the slots.
 async fn on_separate_nodes() -> Cluster {
-    let cluster = start(7, GroupPlan::new(1, 3)).await;
+    let cluster = Cluster::start_on_disk(7, 1, Registers::open, |_, builder| {
+        builder.serve_clients().plan(GroupPlan::new(1, 3)).config(|config| {
+            (config.snapshot_keep_entries, config.purge_pin_bytes) = (0, 0);
+        })
+    })
+    .await;
+    until_keys_are_checked(&cluster).await;
     resize(&cluster, 2).await;
     place(&cluster, 1, [5, 6, 7]).await;
     place(&cluster, 2, [1, 2, 3]).await;
@@ -42,9 +48,8 @@ async fn saved_on_return(cluster: &Cluster) -> BTreeSet<String> {
     cluster.machine(3).program().unwrap().call(|| saved_keys(Cluster::DIRECTORY, 1))
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_removed_replica_keeps_an_acknowledged_write_that_it_has_not_applied() {
-    let cluster = on_separate_nodes().await;
+/// Crashes node 3 after it has acknowledged a write, and before it applies it. Returns the key.
+async fn crash_with_an_unapplied_write(cluster: &Cluster) -> String {
     let last =
         (0..100).map(|number| format!("unapplied {number}")).find(|key| is_in_lower_half(key)).unwrap();
     // Node 3 must acknowledge the write.
@@ -52,6 +57,36 @@ async fn a_removed_replica_keeps_an_acknowledged_write_that_it_has_not_applied()
     cluster.client_of([1]).write(Set::of(&last, 1)).await.unwrap();
     cluster.crash(3);
     cluster.restart(2).await.unwrap();
+    last
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_does_not_discard_an_unapplied_write_until_its_new_owner_answers() {
+    let cluster = on_separate_nodes().await;
+    let last = crash_with_an_unapplied_write(&cluster).await;
+    sleep(5 * SECOND).await;
+    resize(&cluster, 1).await;
+    for id in [1, 2] {
+        let purge =
+            async |node: Node<Store<Registers>>| node.group(2).unwrap().raft().trigger().snapshot().await;
+        cluster.on(id, purge).await.unwrap().unwrap();
+    }
+    sleep(5 * SECOND).await;
+    (5..=7).for_each(|id| cluster.crash(id));
+
+    cluster.restart(3).await.unwrap();
+    sleep(30 * SECOND).await;
+    let files = set_aside(&cluster, 3, "commands-group-2-");
+    let saved = cluster.machine(3).program().unwrap().call(|| fs::read_to_string(&files[0])).unwrap();
+    assert!(saved.contains(&last), "{saved}");
+    (5..=7).for_each(|id| cluster.launch(id));
+    until(SECOND, || set_aside(&cluster, 3, "commands").is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_replica_keeps_an_acknowledged_write_that_it_has_not_applied() {
+    let cluster = on_separate_nodes().await;
+    let last = crash_with_an_unapplied_write(&cluster).await;
     merge_without_node_3(&cluster).await;
     (5..=7).for_each(|id| cluster.crash(id));
 

@@ -19,7 +19,9 @@ use crate::full_disks::use_up_spare_room;
 pub(crate) fn saved_keys(dir: &str, name: u64) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     let files = fs::list(Path::new(dir)).unwrap().into_iter();
-    for file in files.filter(|file| file.extension().is_some_and(|it| it == "jsonl")) {
+    for file in files.filter(|file| {
+        file.extension().is_some_and(|it| it == "jsonl") && file.to_string_lossy().contains("-rows-")
+    }) {
         for line in fs::read_to_string(&file).unwrap().lines() {
             let row: serde_json::Value = serde_json::from_str(line).unwrap();
             let [key, value] = ["routing_key", "value"].map(|field| row[field].as_str().unwrap());
