@@ -190,15 +190,25 @@ async fn fail_beside_a_contradiction_in(marked: &str) {
     let root = tempfile::tempdir().unwrap();
     let [dir, source] = ["damaged", "source"].map(|name| root.path().join(name));
     written(&dir, true).await;
+    // Both have the same entries up to a second snapshot, which only the source keeps.
+    let (snapshots, older) = (dir.join("snapshots"), root.path().join("older"));
+    copy_dir(&snapshots, &older);
+    let node = alone(&dir).await;
+    drop(soon(node.raft_node().backup(Consistency::Linearizable)).await.unwrap());
+    end([node]).await;
     copy_dir(&dir, &source);
-    // Both get the same entries until the source takes its snapshot.
-    let nodes = [alone(&dir).await, alone(&source).await];
-    drop(soon(nodes[1].raft_node().backup(Consistency::Linearizable)).await.unwrap());
-    soon(async { while !nodes[1].raft().trigger().purge().await.unwrap() {} }).await;
-    for number in 20..23 {
-        nodes[0].write(word(number)).await.unwrap();
+    fs::remove_dir_all(&snapshots).unwrap();
+    fs::rename(older, snapshots).unwrap();
+    {
+        let store = openraft_storage_sled::SledStore::<T>::open_existing(&source).unwrap();
+        let covered = store.snapshots(0).current().unwrap().meta.last_log_id.unwrap();
+        flushed(|io| store.log(0).purge(covered, io)).await.unwrap();
     }
-    end(nodes).await;
+    let node = alone(&dir).await;
+    for number in 20..23 {
+        node.write(word(number)).await.unwrap();
+    }
+    end([node]).await;
     {
         let store = openraft_storage_sled::SledStore::<T>::open_existing(&root.path().join(marked)).unwrap();
         let log = store.log(0);
