@@ -72,11 +72,18 @@ async fn a_snapshot_does_not_discard_an_unapplied_write_until_its_new_owner_answ
         cluster.on(id, purge).await.unwrap().unwrap();
     }
     sleep(5 * SECOND).await;
+    // The old leader knows what node 3 has, and would tell it to apply the write.
+    for id in [1, 2] {
+        cluster.crash(id);
+        cluster.restart(id).await.unwrap();
+    }
     (5..=7).for_each(|id| cluster.crash(id));
 
     cluster.restart(3).await.unwrap();
-    sleep(30 * SECOND).await;
+    until(SECOND, || !set_aside(&cluster, 3, "rows").is_empty()).await;
     let files = set_aside(&cluster, 3, "commands-group-2-");
+    assert_eq!(files.len(), 1, "{:?}", set_aside(&cluster, 3, ""));
+
     let saved = cluster.machine(3).program().unwrap().call(|| fs::read_to_string(&files[0])).unwrap();
     assert!(saved.contains(&last), "{saved}");
     (5..=7).for_each(|id| cluster.launch(id));
