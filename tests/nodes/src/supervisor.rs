@@ -148,7 +148,7 @@ fn tend<A: Application>(scene: &Scene<A>, id: u64, unit: &mut Unit) {
     }
 }
 
-/// The order to recover a group stops its replicas. Returns whether this is one, and says so.
+/// The order to recover a group stops its replicas, and so does a merge that they have missed. Returns whether this is one, and says so.
 fn excuse_halt<A: Application>(
     scene: &Scene<A>,
     id: u64,
@@ -156,10 +156,11 @@ fn excuse_halt<A: Application>(
     GroupInfo { group, waiting_for, .. }: &GroupInfo,
 ) -> bool {
     let is_ordered = scene.book().recovered.contains(group);
-    let is_halted = is_ordered && waiting_for.contains("stopped for group recovery");
+    let is_merged = scene.settings.planned.is_some() && !scene.groups().contains(group);
+    let is_halted = (is_ordered || is_merged) && waiting_for.contains("stopped for group recovery");
     if is_halted && unit.halted.insert(*group) {
         let what = format_args!("node {id} halts its replica of the group {group}");
-        scene.excuse_if(Some("the recovery of that was ordered"), Case::Life, what);
+        scene.excuse_if(Some("its recovery was ordered, or the plan has removed it"), Case::Life, what);
     }
     is_halted
 }
