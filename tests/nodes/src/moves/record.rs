@@ -114,8 +114,10 @@ impl Record {
 
     /// A new write, whose name is its place in the history.
     pub(super) fn begin_write(&mut self, key: &str, has_condition: bool) -> Set {
-        let at = self.call(if has_condition { Op::Cas } else { Op::Put }, key);
-        let (name, expect) = (at as u64, has_condition.then(|| self.seen.get(key).copied().flatten()));
+        // JSON cannot tell the condition "has no value" from no condition.
+        let expect = self.seen.get(key).copied().filter(|seen| has_condition && seen.is_some());
+        let at = self.call(if expect.is_some() { Op::Cas } else { Op::Put }, key);
+        let name = at as u64;
         (self.history[at].value, self.history[at].expect) = (text(Some(name)), text(expect.flatten()));
         let writes = self.writes.entry(key.to_owned()).or_default();
         let above = writes.values().filter_map(|write| Some(write.reply?.version)).max();
