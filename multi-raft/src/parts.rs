@@ -89,9 +89,9 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// Says whether the group with this number and this id may admit a new replica. After an error, that waits and
     /// asks again. It must not block. Default: all may join.
     pub admits: Admits<C>,
-    /// Says whether the replica with this group number and store may delete its data, now that its group has removed it.
-    /// If not, it asks again later. It must not block. Default: always.
-    pub may_delete_removed: Arc<dyn Fn(u64, StoreId) -> bool + Send + Sync>,
+    /// Says whether the replica with this group number, store and next log index may delete its data, now that its group has
+    /// removed it. If not, it asks again later. It must not block. Default: always.
+    pub may_delete_removed: Arc<dyn Fn(u64, StoreId, u64) -> bool + Send + Sync>,
     /// Says whether a group that this node creates may have had an earlier history, which a restore or a recovery has
     /// lost. Then it begins after a [cut](openraft_adapters::HistoryCut). It must not block. Default: no group has.
     pub may_have_history: Arc<dyn Fn(u64) -> bool + Send + Sync>,
@@ -136,7 +136,7 @@ impl<C: RaftTypeConfig> MultiParts<C> {
             members: Arc::new(|| Some(BTreeMap::new())),
             on_start: None,
             admits: Arc::new(|_, _, _| Ok(())),
-            may_delete_removed: Arc::new(|_, _| true),
+            may_delete_removed: Arc::new(|_, _, _| true),
             may_have_history: Arc::new(|_| false),
             env: Env::tokio(),
             probe: None,

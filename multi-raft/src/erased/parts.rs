@@ -33,7 +33,7 @@ pub(crate) struct Parts<C: RaftTypeConfig> {
     pub(crate) version: Getter<ClusterVersion>,
     pub(crate) members: Getter<Option<BTreeMap<C::NodeId, C::Node>>>,
     pub(crate) admits: Admits<C>,
-    pub(crate) may_delete_removed: Arc<dyn Fn(u64, StoreId) -> bool + Send + Sync>,
+    pub(crate) may_delete_removed: Arc<dyn Fn(u64, StoreId, u64) -> bool + Send + Sync>,
     pub(crate) may_have_history: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     pub(crate) env: Env,
 }

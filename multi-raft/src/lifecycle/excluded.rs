@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use openraft_adapters::{GroupQuestion, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
+use openraft_engine::LogIdOptionExt;
 
 use crate::error::GroupError;
 use crate::lifecycle::destroying::note_destroyed;
@@ -24,11 +25,16 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
         // After an error it still has no leader, and asks again.
         Some(GroupReply::Ended { group_id }) => drop(note_destroyed(replicas, group, group_id, None).await),
         // The replica stays leaderless, so it asks again.
-        Some(GroupReply::NoMember)
-            if !(replicas.parts.may_delete_removed)(running.group, running.raft.replica().store_id) => {}
+        Some(GroupReply::NoMember) if !may_delete(replicas, running) => {}
         Some(GroupReply::NoMember) => remove_excluded(replicas, running, GroupStage::Removed, admitted).await,
         _ => {}
     }
+}
+
+/// See [`MultiParts::may_delete_removed`](crate::MultiParts::may_delete_removed).
+pub(crate) fn may_delete<C: RaftTypeConfig>(replicas: &Replicas<C>, running: &Running<C>) -> bool {
+    let log_end = running.raft.metrics().borrow().last_log.next_index();
+    (replicas.parts.may_delete_removed)(running.group, running.raft.replica().store_id, log_end)
 }
 
 /// Removes a replica that was refused before any member had admitted it. So the caller may try something

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft_adapters::{GroupStage, RaftTypeConfig};
 
 use crate::error::GroupError;
-use crate::lifecycle::excluded::forget_if_never_admitted;
+use crate::lifecycle::excluded::{forget_if_never_admitted, may_delete};
 use crate::lifecycle::replicas::Replicas;
 use crate::upkeep::survey::SurveyCache;
 
@@ -17,10 +17,7 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
     }
     for running in replicas.running_of(&survey.removed) {
         // Since the survey, a new replica may have taken the place of the removed one.
-        if !running.was_removed()
-            || running.may_be_last_copy()
-            || !(replicas.parts.may_delete_removed)(running.group, running.raft.replica().store_id)
-        {
+        if !running.was_removed() || running.may_be_last_copy() || !may_delete(replicas, &running) {
             continue;
         }
         let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(&running));

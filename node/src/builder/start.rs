@@ -184,7 +184,7 @@ async fn start_groups<C: NodeTypeConfig>(
         {
             let planning = planning.clone();
             parts.may_delete_removed =
-                Arc::new(move |group, store| planning.may_delete_removed(group, store));
+                Arc::new(move |group, store, log_end| planning.may_delete_removed(group, store, log_end));
         }
         parts.admits = Arc::new(move |group, group_id, new| planning.admits(&own(), group, group_id, new));
     }

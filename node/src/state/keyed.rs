@@ -126,4 +126,9 @@ impl<A: Protocol> Keyed for GroupStates<A> {
     async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError> {
         self.usable(group)?.set_aside(slots, dir).await
     }
+
+    #[cfg(feature = "sled")]
+    async fn set_aside_entries(&self, group: u64, first: u64) -> Result<(), String> {
+        self.get(group).ok_or("its replica has stopped")?.set_aside_entries(first).await
+    }
 }

@@ -55,6 +55,12 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
     async fn set_aside(self: Arc<Self>, _: SlotSet, _: PathBuf) -> Result<(), ReadError> {
         Ok(())
     }
+
+    /// The same for the log entries from an index on.
+    #[cfg(feature = "sled")]
+    async fn set_aside_entries(&self, _first: u64) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 pub(crate) type SharedState<A> = Arc<dyn AnyState<A>>;

@@ -53,6 +53,13 @@ impl Departure {
         (!slots.is_empty()).then_some(Self { slots, former })
     }
 
+    /// What its unapplied entries may hold, if its group has been in a move since. They may have brought it any slot.
+    pub(crate) fn of_log(table: &PlanTable, new: &PlanTable) -> Option<Self> {
+        let former: Holdings = rows::read(table, HOLDINGS).unwrap_or_default();
+        let later: Holdings = rows::read(new, HOLDINGS)?;
+        (later.epoch > former.epoch).then_some(Self { slots: SlotSet::all(), former })
+    }
+
     /// `None` if an owner does not answer, or does not have the slots at the moment.
     pub(super) async fn judge(&self, node: &Replica, planning: &Planning) -> Option<Rows> {
         let view = planning.confirmed_view(node).await.ok()??;

@@ -43,6 +43,10 @@ pub(crate) trait Keyed: Send + Sync {
     /// Writes the rows that `group` has of `slots` to a file in `dir`. Fails with `Refused` if the file cannot be written, and
     /// with another error if the state cannot be read.
     async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError>;
+
+    /// The same for its log entries from index `first` on.
+    #[cfg(feature = "sled")]
+    async fn set_aside_entries(&self, group: u64, first: u64) -> Result<(), String>;
 }
 
 /// Whether the requests of this node go to the groups of their keys. That is so from the start if a plan is to come.

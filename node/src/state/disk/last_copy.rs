@@ -26,7 +26,7 @@ use crate::plan::slots::departures::{Departure, Rows};
 /// How long an entry waits for the owner. Clients of the group wait too, and the rows are usually those of one move.
 const ENTRY_WAITS: Duration = Duration::from_millis(500);
 /// A snapshot waits longer, because it may cover a whole resize.
-const SNAPSHOT_WAITS: Duration = Duration::from_secs(10);
+pub(super) const SNAPSHOT_WAITS: Duration = Duration::from_secs(10);
 
 const SAVING: &str = "setting aside moved rows of";
 
@@ -48,7 +48,7 @@ impl<A: DiskApp> DiskMachine<A> {
         A::TABLES.is_some() && self.group != 0 && A::keys().is_some()
     }
 
-    fn slot_table(&self) -> Option<&PlanTable> {
+    pub(super) fn slot_table(&self) -> Option<&PlanTable> {
         self.ledger.as_ref().filter(|_| self.has_movable_rows()).map(|ledger| ledger.sessions.plan())
     }
 
@@ -63,13 +63,10 @@ impl<A: DiskApp> DiskMachine<A> {
         self.save(departure, ENTRY_WAITS).boxed().await
     }
 
-    pub(super) fn departure_by_snapshot(&self, new: &Stored) -> Option<Departure> {
-        Departure::by_snapshot(self.slot_table()?, new.sessions::<AnyTypes>().ok()?.plan())
-    }
-
     /// Call this before the state gives way to a `new` one.
     pub(super) async fn save_before_snapshot(&mut self, new: &Stored) -> Result<(), Failure> {
-        let Some(departure) = self.departure_by_snapshot(new) else { return Ok(()) };
+        let departure = |table| Departure::by_snapshot(table, new.sessions::<AnyTypes>().ok()?.plan());
+        let Some(departure) = self.slot_table().and_then(departure) else { return Ok(()) };
         self.save(departure, SNAPSHOT_WAITS).boxed().await
     }
 

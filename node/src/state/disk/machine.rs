@@ -63,6 +63,7 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
         snapshots: Arc<dyn SnapshotStore<NodeTypes<A>>>,
     ) -> Box<dyn RaftStateMachine<NodeTypes<A>>> {
         let reader: Arc<DiskReader<A>> = downcast(state);
+        reader.store.get_or_init(|| context.store.clone());
         context.settings.table_memory.inspect(|bytes| _ = self.0.pool.budget_bytes.set(*bytes));
         Box::new(DiskMachine {
             state: reader.state.clone(),

@@ -10,7 +10,7 @@
 //! - `checkpoint` is what stands in the store in the place of a snapshot.
 //! - `reader` answers queries, `sharing` lets them share a view, and `held` keeps one between them.
 //!   `slots` reads the rows that are listed or moved, and `set_aside` saves those that a recovery deletes.
-//!   `last_copy` decides when a replica must do that on its own, and `unapplied` saves the commands that they lack.
+//!   `last_copy` decides when a replica must do that on its own, and `unapplied` saves the entries that they lack.
 //! - `rehash` gives a hash to tables that have none.
 //! - `offline` reads the state of a node that does not run, and `salvage` extracts rows from it.
 

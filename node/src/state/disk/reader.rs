@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,6 +11,7 @@ use futures::StreamExt;
 use futures::stream::{BoxStream, try_unfold};
 use openraft_adapters::{DurableState, SnapshotSource, StorageError, UNKNOWN_LENGTH};
 use openraft_client::{ReadError, SlotSet};
+use openraft_storage_sled::SledStore;
 use tokio::sync::Semaphore;
 
 use super::app::DiskApp;
@@ -21,7 +22,9 @@ use super::set_aside::Destination;
 use super::sharing::SharedReads;
 use super::site::Opened;
 use super::state::DiskState;
+use super::unapplied;
 use crate::base::threads::{Lane, QUERIES_AT_ONCE};
+use crate::base::types::NodeTypes;
 use crate::plan::slots::keyed::{moved, without_tables};
 use crate::plan::slots::messages::Look;
 use crate::state::{AnyState, Gauges};
@@ -33,6 +36,8 @@ const FOR_STREAMS: Patience =
 
 pub(crate) struct DiskReader<A: DiskApp> {
     pub(super) state: Arc<DiskState>,
+    /// It has the replica's log.
+    pub(super) store: OnceLock<Weak<SledStore<NodeTypes<A>>>>,
     pub(super) queries: Arc<Semaphore>,
     pub(super) lane: Lane,
     streams: Arc<Semaphore>,
@@ -47,6 +52,7 @@ impl<A: DiskApp> DiskReader<A> {
         let (queries, streams) = (Semaphore::new(QUERIES_AT_ONCE as usize), Semaphore::new(STREAMS_AT_ONCE));
         Self {
             state: Arc::new(DiskState::new()),
+            store: OnceLock::new(),
             queries: queries.into(),
             lane: Lane::new(),
             streams: streams.into(),
@@ -106,6 +112,15 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
             state.checked(&opened, view.and_then(|view| state.row_files.write(tables(&view), &slots, &to)))
         });
         written.await?.map(drop).map_err(|reason| ReadError::Refused { reason })
+    }
+
+    async fn set_aside_entries(&self, first: u64) -> Result<(), String> {
+        let store = self.store.get().and_then(Weak::upgrade).ok_or("the node has stopped")?;
+        let site = self.state.site().map_err(|error| error.to_string())?;
+        let (group, spare_bytes) = (site.owner.group, site.disk.spare_bytes());
+        let to = Destination { dir: store.dir().to_owned(), group, spare_bytes, is_provisional: false };
+        let saved = unapplied::save(&*store.log(group), first, to).await;
+        saved.map(drop).map_err(|error| format!("its unapplied entries cannot be set aside: {error}"))
     }
 }
 

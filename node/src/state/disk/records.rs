@@ -22,7 +22,7 @@ use super::error::StateError;
 pub(crate) const RECORDS: Table = Table::local("records");
 
 const FORMAT: u8 = 1;
-const HEAD: &[u8] = b"h";
+pub(super) const HEAD: &[u8] = b"h";
 const MEMBERSHIP: &[u8] = b"m";
 const SESSION: u8 = b's';
 const PLAN: u8 = b'p';

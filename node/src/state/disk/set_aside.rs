@@ -14,7 +14,7 @@ use openraft_client::SlotSet;
 use openraft_tables::View;
 
 use super::error::StateError;
-use super::records::{RECORDS, key_of_row, row_in};
+use super::records::{HEAD, RECORDS, key_of_row, row_in};
 use crate::plan::slots::holdings::HOLDINGS;
 
 /// A row takes at most this many times its weight in the file.
@@ -36,12 +36,17 @@ pub(super) struct Destination {
 /// Writes the files of one replica, one at a time, and remembers the last for retries. That a file exists proves nothing:
 /// after a failed sync, the next one may succeed without storing its name.
 #[derive(Default)]
-pub(super) struct RowFiles(SlowMutex<Option<(u64, SlotSet)>>);
+pub(super) struct RowFiles(SlowMutex<Option<SavedRows>>);
+
+/// The generation of the holdings, the slots, and the head record if writes can change them.
+type SavedRows = (u64, SlotSet, Option<Vec<u8>>);
 
 impl RowFiles {
     pub(super) fn write(&self, tables: &View, slots: &SlotSet, to: &Destination) -> Written {
         // The rows of slots that a group does not serve change only with its holdings.
-        let (mut last, rows) = (self.0.lock(), Some((generation(tables)?, slots.clone())));
+        let is_served = tables.slots().is_some_and(|served| !(served & slots).is_empty());
+        let head = if is_served { tables.get(RECORDS, HEAD)? } else { None };
+        let (mut last, rows) = (self.0.lock(), Some((generation(tables)?, slots.clone(), head)));
         if *last == rows {
             return Ok(Ok(None));
         }

@@ -1,25 +1,26 @@
-//! Saves the commands that a snapshot would discard from a replica's log, if their slots have moved to another group.
+//! Saves the unapplied entries of a replica that has missed a move, before a snapshot or a removal discards its log.
 //!
-//! The replica may have acknowledged them without applying them, so the rows that `last_copy` saves can lack them. The file
-//! is removed once the new owner confirms that it has lost nothing.
+//! The replica may have acknowledged writes without applying them, so the rows that it sets aside can lack them.
 
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use futures::FutureExt;
 use openraft_adapters::system::data_dir::SET_ASIDE;
 use openraft_adapters::system::fs::{self, File, Open};
-use openraft_adapters::{EntryPayload, EntryRange, StorageError, codec};
+use openraft_adapters::{Entry, EntryPayload, RaftLogStorage, RaftTypeConfig, StorageError, codec};
 use openraft_engine::LogIdOptionExt;
 
 use super::app::DiskApp;
-use super::last_copy::remove_if_safe;
+use super::last_copy::{SNAPSHOT_WAITS, remove_if_safe};
 use super::machine::DiskMachine;
-use super::set_aside::hex;
+use super::set_aside::{Destination, hex};
 use super::site::Part;
+use crate::base::any_types::AnyTypes;
 use crate::base::threads::CHANGES;
-use crate::base::types::NodeTypes;
+use crate::plan::slots::departures::{Departure, Rows};
 
-const SAVING: &str = "setting aside unapplied commands of";
+const SAVING: &str = "setting aside unapplied entries of";
 const READ_BYTES: u64 = 1 << 20;
 
 impl<A: DiskApp> DiskMachine<A> {
@@ -32,56 +33,101 @@ impl<A: DiskApp> DiskMachine<A> {
         let store =
             self.context.store.upgrade().ok_or_else(|| site.failed(SAVING, "the node has stopped"))?;
         let log = store.log(self.group);
-        let (first, end) = (applied.next_index(), log.log_state().await?.last_log_id.next_index());
-        if first >= end {
+        if log.log_state().await?.last_log_id <= applied {
             return Ok(part);
         }
         let (new, part) = CHANGES.run(false, move || (part.records(), part)).await;
-        let new = new.map_err(|error| site.failed(SAVING, error))?;
-        let Some(departure) = self.departure_by_snapshot(&new) else { return Ok(part) };
-
-        let (mut next, mut max_bytes, mut lines) = (first, READ_BYTES, String::new());
-        while next < end {
-            match log.reader().read(next..end, max_bytes).await {
-                Ok(entries) if !entries.is_empty() => {
-                    next += entries.len() as u64;
-                    lines.extend(commands::<A>(&entries));
-                }
-                // Continue one entry at a time, and skip only those that are corrupt.
-                _ if max_bytes > 0 => max_bytes = 0,
-                _ => next += 1,
+        let new = new.and_then(|new| new.sessions::<AnyTypes>());
+        let new = new.map_err(|error| self.state.failed(&site, SAVING, &error))?;
+        let Some(departure) = self.slot_table().and_then(|table| Departure::of_log(table, new.plan())) else {
+            return Ok(part);
+        };
+        let answer = self.context.departures.ask(departure).boxed().shared();
+        let rows = site.env.timeout(SNAPSHOT_WAITS, answer.clone()).await.ok().flatten();
+        if rows != Some(Rows::Safe) {
+            let (dir, spare_bytes) = (store.dir().to_owned(), site.disk.spare_bytes());
+            let to = Destination { dir, group: self.group, spare_bytes, is_provisional: rows.is_none() };
+            let file =
+                save(&*log, applied.next_index(), to).await.map_err(|error| site.failed(SAVING, error))?;
+            if let Some(file) = file {
+                site.env.spawn("unconfirmed-entries", remove_if_safe(file, answer));
             }
         }
-        if lines.is_empty() {
-            return Ok(part);
-        }
-        let (group, checksum) = (self.group, crc32fast::hash(lines.as_bytes()));
-        let dir = store.dir().to_owned();
-        let file =
-            dir.join(format!("{SET_ASIDE}commands-group-{group}-{first}-{checksum:08x}-unconfirmed.jsonl"));
-        let written = CHANGES.run(false, move || write(&dir, &file, &lines).map(|()| file)).await;
-        let file = written.map_err(|error| site.failed(SAVING, error))?;
-        tracing::warn!(group, file = %file.display(), "set aside unapplied commands that may be the only copy");
-        site.env.spawn("unconfirmed-commands", remove_if_safe(file, self.context.departures.ask(departure)));
         Ok(part)
     }
 }
 
-/// One line of JSON for each command.
-fn commands<A: DiskApp>(entries: &EntryRange<NodeTypes<A>>) -> impl Iterator<Item = String> {
-    entries.iter().filter_map(|entry| {
-        let EntryPayload::Normal(command) = &entry.payload else { return None };
-        let (text, postcard) = (format!("{command:?}"), hex(&codec::encode_value(command)));
-        let line = serde_json::json!({ "index": entry.log_id.index, "command": text, "postcard": postcard });
-        Some(format!("{line}\n"))
-    })
+/// Writes the entries from index `first` on to a file, unless none of them has any data.
+pub(super) async fn save<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    first: u64,
+    Destination { dir, group, spare_bytes, is_provisional }: Destination,
+) -> io::Result<Option<PathBuf>> {
+    let partial = dir.join(format!("{SET_ASIDE}entries-group-{group}.partial"));
+    let written = write_entries(log, first, &partial, spare_bytes.unwrap_or(u64::MAX)).await;
+    let give_name = move || {
+        let Some((file, checksum)) = written.inspect_err(|_| drop(fs::remove_file(&partial)))? else {
+            return Ok(None);
+        };
+        let kind = if is_provisional { "-unconfirmed" } else { "" };
+        let path = dir.join(format!("{SET_ASIDE}entries-group-{group}-{first}-{checksum:08x}{kind}.jsonl"));
+        file.sync_all()?;
+        fs::rename(&partial, &path)?;
+        fs::sync_dir(&dir)?;
+        tracing::warn!(group, file = %path.display(), "set aside unapplied entries that may be the only copy");
+        Ok(Some(path))
+    };
+    CHANGES.run(false, give_name).await
 }
 
-fn write(dir: &Path, path: &Path, lines: &str) -> io::Result<()> {
-    let partial = path.with_extension("partial");
-    let mut file = File::private(&partial, Open::Emptied)?;
-    let written = file.write_all(lines.as_bytes()).and_then(|()| file.sync_all());
-    written.inspect_err(|_| drop(fs::remove_file(&partial)))?;
-    fs::rename(&partial, path)?;
-    fs::sync_dir(dir)
+/// Returns the file and its checksum.
+async fn write_entries<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    first: u64,
+    path: &Path,
+    mut spare_bytes: u64,
+) -> io::Result<Option<(File, u32)>> {
+    let state = log.log_state().await.map_err(io::Error::other)?;
+    let (mut next, end) = (first.max(state.purged.next_index()), state.last_log_id.next_index());
+    let (mut file, mut hasher, mut max_bytes) = (None, crc32fast::Hasher::new(), READ_BYTES);
+    while next < end {
+        let mut lines = String::new();
+        match log.reader().read(next..end, max_bytes).await {
+            Ok(entries) => {
+                next += entries.len().max(1) as u64;
+                lines.extend(entries.iter().filter_map(line));
+            }
+            // Continue one entry at a time, and skip only those that are corrupt.
+            Err(_) if max_bytes > 0 => max_bytes = 0,
+            Err(_) if log.damaged().iter().any(|damaged| damaged.contains(&next)) => next += 1,
+            Err(error) => return Err(io::Error::other(error)),
+        }
+        if lines.is_empty() {
+            continue;
+        }
+        let left = spare_bytes.checked_sub(lines.len() as u64);
+        spare_bytes =
+            left.ok_or_else(|| io::Error::other("there is no space for them: free some disk space"))?;
+        hasher.update(lines.as_bytes());
+        let path = path.to_owned();
+        let append = move || {
+            let mut file = file.map_or_else(|| File::private(&path, Open::Emptied), Ok)?;
+            file.write_all(lines.as_bytes()).map(|()| file)
+        };
+        file = Some(CHANGES.run(false, append).await?);
+    }
+    Ok(file.map(|file| (file, hasher.finalize())))
+}
+
+/// The JSON for a command, or for a step of a move, which may carry rows.
+fn line<C: RaftTypeConfig>(entry: &Entry<C>) -> Option<String> {
+    let index = entry.log_id.index;
+    let line = match &entry.payload {
+        EntryPayload::Normal(command) => {
+            let (text, postcard) = (format!("{command:?}"), hex(&codec::encode_value(command)));
+            serde_json::json!({ "index": index, "command": text, "postcard": postcard })
+        }
+        _ => serde_json::json!({ "index": index, "move": hex(entry.plan_change()?) }),
+    };
+    Some(format!("{line}\n"))
 }

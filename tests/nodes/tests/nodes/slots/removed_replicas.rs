@@ -81,13 +81,13 @@ async fn a_snapshot_does_not_discard_an_unapplied_write_until_its_new_owner_answ
 
     cluster.restart(3).await.unwrap();
     until(SECOND, || !set_aside(&cluster, 3, "rows").is_empty()).await;
-    let files = set_aside(&cluster, 3, "commands-group-2-");
+    let files = set_aside(&cluster, 3, "entries-group-2-");
     assert_eq!(files.len(), 1, "{:?}", set_aside(&cluster, 3, ""));
 
     let saved = cluster.machine(3).program().unwrap().call(|| fs::read_to_string(&files[0])).unwrap();
     assert!(saved.contains(&last), "{saved}");
     (5..=7).for_each(|id| cluster.launch(id));
-    until(SECOND, || set_aside(&cluster, 3, "commands").is_empty()).await;
+    until(SECOND, || set_aside(&cluster, 3, "entries").is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,7 +99,8 @@ async fn a_removed_replica_keeps_an_acknowledged_write_that_it_has_not_applied()
 
     let saved = saved_on_return(&cluster).await;
     assert_eq!(saved, (0..KEYS).map(key).filter(|key| is_in_lower_half(key)).collect());
-    let (files, program) = (set_aside(&cluster, 3, "group-2-"), cluster.machine(3).program().unwrap());
+    let (files, program) =
+        (set_aside(&cluster, 3, "entries-group-2-"), cluster.machine(3).program().unwrap());
     let mut contents = files.iter().map(|file| program.call(|| fs::read(file)).unwrap());
     assert!(contents.any(|bytes| bytes.windows(last.len()).any(|it| it == last.as_bytes())), "{files:?}");
 }
