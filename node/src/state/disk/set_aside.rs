@@ -44,7 +44,7 @@ type SavedRows = (u64, SlotSet, Option<Vec<u8>>);
 impl RowFiles {
     pub(super) fn write(&self, tables: &View, slots: &SlotSet, to: &Destination) -> Written {
         // The rows of slots that a group does not serve change only with its holdings.
-        let is_served = tables.slots().is_some_and(|served| !(served & slots).is_empty());
+        let is_served = tables.slots().is_none_or(|served| !(served & slots).is_empty());
         let head = if is_served { tables.get(RECORDS, HEAD)? } else { None };
         let (mut last, rows) = (self.0.lock(), Some((generation(tables)?, slots.clone(), head)));
         if *last == rows {

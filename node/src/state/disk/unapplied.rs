@@ -10,12 +10,13 @@ use openraft_adapters::system::data_dir::SET_ASIDE;
 use openraft_adapters::system::fs::{self, File, Open};
 use openraft_adapters::{Entry, EntryPayload, RaftLogStorage, RaftTypeConfig, StorageError, codec};
 use openraft_engine::LogIdOptionExt;
+use serde_json::json;
 
 use super::app::DiskApp;
 use super::last_copy::{SNAPSHOT_WAITS, remove_if_safe};
 use super::machine::DiskMachine;
 use super::set_aside::{Destination, hex};
-use super::site::Part;
+use super::site::{Part, Site};
 use crate::base::any_types::AnyTypes;
 use crate::base::threads::CHANGES;
 use crate::plan::slots::departures::{Departure, Rows};
@@ -45,7 +46,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let answer = self.context.departures.ask(departure).boxed().shared();
         let rows = site.env.timeout(SNAPSHOT_WAITS, answer.clone()).await.ok().flatten();
         if rows != Some(Rows::Safe) {
-            let (dir, spare_bytes) = (store.dir().to_owned(), site.disk.spare_bytes());
+            let (dir, spare_bytes) = (store.dir().to_owned(), space_for_entries(&site));
             let to = Destination { dir, group: self.group, spare_bytes, is_provisional: rows.is_none() };
             let file =
                 save(&*log, applied.next_index(), to).await.map_err(|error| site.failed(SAVING, error))?;
@@ -55,6 +56,11 @@ impl<A: DiskApp> DiskMachine<A> {
         }
         Ok(part)
     }
+}
+
+/// Repairs and removals wait for the file, so it may use space that client writes may not.
+pub(super) fn space_for_entries(site: &Site) -> Option<u64> {
+    site.disk.status().map(|disk| disk.free_bytes.saturating_sub(disk.needed_bytes))
 }
 
 /// Writes the entries from index `first` on to a file, unless none of them has any data.
@@ -97,10 +103,14 @@ async fn write_entries<C: RaftTypeConfig>(
                 next += entries.len().max(1) as u64;
                 lines.extend(entries.iter().filter_map(line));
             }
-            // Continue one entry at a time, and skip only those that are corrupt.
+            // Continue one entry at a time, and name those that cannot be read.
             Err(_) if max_bytes > 0 => max_bytes = 0,
-            Err(_) if log.damaged().iter().any(|damaged| damaged.contains(&next)) => next += 1,
-            Err(error) => return Err(io::Error::other(error)),
+            Err(error) => {
+                // If the whole store has failed, the entry may still be intact.
+                log.log_state().await.map_err(io::Error::other)?;
+                lines = format!("{}\n", json!({ "index": next, "unreadable": error.to_string() }));
+                next += 1;
+            }
         }
         if lines.is_empty() {
             continue;
@@ -121,13 +131,14 @@ async fn write_entries<C: RaftTypeConfig>(
 
 /// The JSON for a command, or for a step of a move, which may carry rows.
 fn line<C: RaftTypeConfig>(entry: &Entry<C>) -> Option<String> {
-    let index = entry.log_id.index;
+    let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
     let line = match &entry.payload {
         EntryPayload::Normal(command) => {
             let (text, postcard) = (format!("{command:?}"), hex(&codec::encode_value(command)));
-            serde_json::json!({ "index": index, "command": text, "postcard": postcard })
+            let session = entry.session.as_ref().map(|session| format!("{session:?}"));
+            json!({ "term": term, "index": index, "session": session, "command": text, "postcard": postcard })
         }
-        _ => serde_json::json!({ "index": index, "move": hex(entry.plan_change()?) }),
+        _ => json!({ "term": term, "index": index, "move": hex(entry.plan_change()?) }),
     };
     Some(format!("{line}\n"))
 }
