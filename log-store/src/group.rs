@@ -46,7 +46,7 @@ pub(crate) enum Work<C: RaftTypeConfig> {
     Append(Box<dyn Batch<C>>),
     Truncate(u64),
     Purge(LogIdOf<C>),
-    /// Does not wake the writer, and is written together with the next write of another kind.
+    /// A commit hint. It is written with the next write of another kind, or alone if none comes soon.
     Committed(LogIdOf<C>),
     /// Entries that the log has already, but whose stored copies are damaged.
     Repair(Box<dyn Batch<C>>),
@@ -150,7 +150,7 @@ impl<C: RaftTypeConfig> Group<C> {
         match work {
             Work::Mark(_) => {}
             Work::Vote(vote) => state.save_vote(*vote),
-            Work::Committed(committed) => state.save_committed(*committed),
+            Work::Committed(committed) => return Ok(state.save_committed(*committed)),
             Work::Append(entries) => {
                 state
                     .append(entries.runs())

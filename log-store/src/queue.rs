@@ -14,6 +14,9 @@ use crate::group::{Group, Work};
 /// The most bytes in one round, unless a single write is larger. It limits how long the first write waits for
 /// the last.
 const ROUND_BYTES: u64 = 4 << 20;
+/// How long a commit hint waits for a write to share a round with. After that it gets a round of its own, because a
+/// replica can only detect that a rolled-back majority has lost an entry if it knows that the entry was committed.
+const HINT_WAITS: Duration = Duration::from_millis(80);
 
 pub(crate) struct Submission<C: RaftTypeConfig> {
     pub(crate) group: Arc<Group<C>>,
@@ -30,6 +33,8 @@ struct QueueState<C: RaftTypeConfig> {
     waiting: Vec<(u64, oneshot::Sender<()>)>,
     /// The writer sleeps, and the next write must wake it.
     sleeps: bool,
+    /// The writer sleeps without a deadline, so a commit hint must wake it too.
+    sleeps_indefinitely: bool,
     failed: Option<StorageError>,
     closed: bool,
 }
@@ -47,6 +52,7 @@ impl<C: RaftTypeConfig> Queue<C> {
             shown: 0,
             waiting: Vec::new(),
             sleeps: false,
+            sleeps_indefinitely: false,
             failed: None,
             closed: false,
         };
@@ -76,12 +82,14 @@ impl<C: RaftTypeConfig> Queue<C> {
                 }
                 _ => state.items.push(submission),
             }
-            return;
+        } else {
+            state.queued += 1;
+            submission.group.submitted.store(state.queued, Relaxed);
+            state.items.push(submission);
         }
-        state.queued += 1;
-        submission.group.submitted.store(state.queued, Relaxed);
-        state.items.push(submission);
-        if std::mem::take(&mut state.sleeps) {
+        let has_write = state.shown < state.queued;
+        if std::mem::take(&mut state.sleeps_indefinitely) || (has_write && std::mem::take(&mut state.sleeps))
+        {
             drop(state);
             self.work.notify_all();
         }
@@ -91,25 +99,23 @@ impl<C: RaftTypeConfig> Queue<C> {
     /// closed and empty.
     ///
     /// If the writer has other work that is `due_in` some time, it gets an empty list when that time is over,
-    /// and before the end.
+    /// and before the end. Commit hints are returned without a write only after that, once they have waited for one.
     pub(crate) fn take(&self, due_in: Option<Duration>) -> Option<Vec<Submission<C>>> {
+        if due_in == Some(Duration::ZERO) {
+            return Some(Vec::new());
+        }
         let mut state = self.lock();
-        // Committed log ids alone are not worth a round.
+        while due_in.is_none() && state.items.is_empty() && !state.closed {
+            state.sleeps_indefinitely = true;
+            self.work.wait(&mut state);
+        }
         let is_idle = |state: &mut QueueState<C>| {
             state.sleeps = state.shown == state.queued && !state.closed;
             state.sleeps
         };
-        match due_in {
-            Some(Duration::ZERO) => return Some(Vec::new()),
-            Some(longest) => self.work.wait_while_for(&mut state, is_idle, longest),
-            None => {
-                while is_idle(&mut state) {
-                    self.work.wait(&mut state);
-                }
-            }
-        }
+        self.work.wait_while_for(&mut state, is_idle, due_in.unwrap_or(HINT_WAITS));
         state.sleeps = false;
-        if state.shown == state.queued {
+        if state.items.is_empty() || (due_in.is_some() && state.shown == state.queued) {
             return due_in.map(|_| Vec::new());
         }
         let mut bytes = 0;
@@ -117,7 +123,7 @@ impl<C: RaftTypeConfig> Queue<C> {
             bytes += item.work.weight();
             bytes <= ROUND_BYTES
         });
-        // A round needs a write that counts, however large it is, because the loop above waits for those.
+        // A round includes the first write that is not a hint, however large it is.
         let first = state
             .items
             .iter()

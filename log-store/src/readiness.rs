@@ -30,6 +30,13 @@ impl<C: RaftTypeConfig> Writer<C> {
         Ok(())
     }
 
+    /// Whether [`make_ready`](Self::make_ready) has nothing to do.
+    pub(crate) fn is_ready(&self, len: usize) -> bool {
+        self.journal.active.as_ref().is_some_and(|active| active.has_room(len))
+            && self.journal.evidence.names(self.journal.reach)
+            && self.check_room(len).is_ok()
+    }
+
     /// Ends a start: stores the mark that it has found, or brings the evidence up to the end of the log. If
     /// something is short, the first round does this instead, so that the store opens on a full disk. From
     /// now on, the writer waits.

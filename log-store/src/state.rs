@@ -68,8 +68,9 @@ impl<C: RaftTypeConfig> GroupState<C> {
         self.vote = vote;
     }
 
-    pub(crate) fn save_committed(&mut self, committed: LogIdOf<C>) {
-        self.committed = Some(committed);
+    /// Returns whether the hint has changed.
+    pub(crate) fn save_committed(&mut self, committed: LogIdOf<C>) -> bool {
+        self.committed.replace(committed) != Some(committed)
     }
 
     /// Appends entries, or a run of them.

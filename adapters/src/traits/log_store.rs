@@ -178,7 +178,8 @@ pub trait RaftLogStorage<C: RaftTypeConfig>: Send + Sync + 'static {
     fn purge(&self, upto: LogIdOf<C>, flushed: IoFlushed);
 
     /// Saves the committed log id. This is only a hint: the store writes it with a later submission, and
-    /// reports no completion.
+    /// reports no completion. A store should write it soon even if nothing follows, because the hint is what lets a
+    /// replica [detect](openraft_engine::Misfit::Contradicted) that a rolled-back majority has lost its entries.
     fn save_committed(&self, committed: LogIdOf<C>);
 
     /// The last membership that the log has stated, also if its entry was purged. A node whose snapshot is

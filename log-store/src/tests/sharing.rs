@@ -46,6 +46,21 @@ fn committed_hints_that_wait_belong_to_their_groups() {
     assert_eq!(hints, [(1, 5), (2, 8)], "only an older hint of the same group is replaced");
 }
 
+#[tokio::test]
+async fn a_commit_hint_is_stored_without_a_later_write_unless_the_disk_is_full() {
+    for is_full in [false, true] {
+        let (disk, hint) = (MemoryDisk::new(3), LogId::new(1, 1, 2));
+        let store = open(&disk);
+        flushed(|io| store.log(7).append(entries(1, 0..3, 10), io)).await.unwrap();
+        is_full.then(|| disk.set_room(0));
+        store.log(7).save_committed(hint);
+        drop(store);
+        disk.restart();
+        let found = open(&disk).log(7).log_state().await.unwrap();
+        assert_eq!((found.last_log_id, found.committed), (Some(hint), (!is_full).then_some(hint)));
+    }
+}
+
 #[test]
 fn a_read_during_which_the_log_is_replaced_returns_the_new_one() {
     let disk = MemoryDisk::new(3);

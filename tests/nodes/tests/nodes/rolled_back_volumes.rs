@@ -116,6 +116,28 @@ async fn a_leader_that_loses_power_right_after_its_first_write_raises_the_alarm(
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_loss_of_a_single_write_to_an_idle_cluster_raises_the_alarm() {
+    for holder_leads in [true, false] {
+        let (cluster, dir) = (start(false).await, Path::new(Cluster::DIRECTORY));
+        write(&cluster, 1..2).await;
+        let leader = cluster.leader().await;
+        let (follower, absent) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let (holder, rolled_back) = if holder_leads { (leader, follower) } else { (follower, leader) };
+        let volume = cluster.machine(rolled_back).disk().durable_copy(dir).unwrap();
+        cluster.crash(absent);
+        write(&cluster, 2..3).await;
+        let written = metrics(&cluster, holder).last_log;
+
+        [holder, rolled_back].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(rolled_back).disk().put(dir, &volume);
+        elect(&cluster, absent, rolled_back).await;
+        write(&cluster, 10..13).await;
+        assert_raises_the_alarm(&cluster, holder).await;
+        assert_eq!(metrics(&cluster, holder).last_log, written, "the holder led: {holder_leads}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_first_node_that_is_rolled_back_to_when_it_was_alone_is_noticed() {
     let (cluster, dir) = (Cluster::start(1, 1).await, Path::new(Cluster::DIRECTORY));
     write(&cluster, 1..2).await;
