@@ -50,10 +50,11 @@ async fn a_write_takes_one_sync_and_the_files_of_the_evidence_are_synced_by_the_
         None
     });
     write(&cluster, 100).await;
-    let most = 2 * (1 + (cluster.world().age() - begun).as_millis() as u64 / 80);
+    // The commit hint of the last write gets a round of its own.
+    let most = 1 + 2 * (1 + (cluster.world().age() - begun).as_millis() as u64 / 80);
     sleep(10 * SECOND).await;
     let [of_segment, of_files] = counts.each_ref().map(|count| count.load(Relaxed));
-    assert!(of_segment == 100 && (1..=most).contains(&of_files), "{of_segment} and {of_files} of {most}");
+    assert!(of_segment == 101 && (1..=most).contains(&of_files), "{of_segment} and {of_files} of {most}");
 }
 
 #[tokio::test(start_paused = true)]
