@@ -159,6 +159,9 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
 
     /// Gives the members names, keyed by id. They appear in the status field `names`, on the status page and
     /// in the output of admin commands. `names` is called for every status request and must not block.
+    ///
+    /// A lone node with a member's name and address counts as that member without its directory, and is stopped, even if it
+    /// has bootstrapped a cluster with another [`name`](Self::name).
     pub fn member_names(mut self, names: impl Fn() -> BTreeMap<u64, String> + Send + Sync + 'static) -> Self {
         self.settings.names = Some(Arc::new(names));
         self

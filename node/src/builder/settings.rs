@@ -14,10 +14,10 @@ use tokio::net::TcpListener;
 use crate::arrival::alone::LISTENS_FOR;
 use crate::base::status::Details;
 use crate::cluster::expected::IsExpected;
+use crate::host::MemberNames;
 use crate::http::access::probes::ProbePaths;
 #[cfg(feature = "routes")]
 use crate::http::routes::Routes;
-use crate::observe::status::MemberNames;
 use crate::plan::{PlanSettings, Planning};
 use crate::safeguards::app_version::AppVersion;
 use crate::safeguards::comparison::{Comparisons, USUAL_PAUSE};

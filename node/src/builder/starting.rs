@@ -232,6 +232,7 @@ impl Starting {
             traffic: network.traffic,
             counters,
             transfers: network.transfers,
+            member_names: self.settings.names.clone(),
             disk,
             forwarder,
             room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),

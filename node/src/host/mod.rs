@@ -16,6 +16,7 @@ pub(crate) mod reasons;
 pub(crate) mod replica;
 pub(crate) mod role;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use futures::future::Shared;
@@ -37,6 +38,9 @@ use crate::erased::groups::{AnyGroupStatus, AnyGroups};
 use crate::erased::raft::AnyRaft;
 use crate::peers::forward::Forwarder;
 
+/// See [`NodeBuilder::member_names`](crate::NodeBuilder::member_names).
+pub(crate) type MemberNames = Arc<dyn Fn() -> BTreeMap<u64, String> + Send + Sync>;
+
 /// A reference to the host does not keep the node running. Only the [`Replica`](replica::Replica) of the
 /// group 0 does.
 pub(crate) struct Host {
@@ -45,6 +49,7 @@ pub(crate) struct Host {
     /// The address at which the other nodes reach this one.
     pub(crate) address: String,
     pub(crate) cluster_name: String,
+    pub(crate) member_names: Option<MemberNames>,
     pub(crate) started: Timestamp,
     /// The peers that cannot be reached or refuse messages. `None` if the network does not report them.
     pub(crate) troubles: Option<Troubles<u64>>,
@@ -114,6 +119,10 @@ impl Drop for OpenParts {
 impl Host {
     pub(crate) fn open(&self) -> MutexGuard<'_, Option<OpenParts>> {
         self.open.lock()
+    }
+
+    pub(crate) fn name_of(&self, id: u64) -> Option<String> {
+        self.member_names.as_ref()?().remove(&id)
     }
 
     /// Goes on to `phase`, unless the node is further already.

@@ -1,6 +1,5 @@
 //! Puts the status of a replica together, and collects that of the other members.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use crate::arrival::waiting::Waiting;
 use crate::base::at_address::may_name_peers;
 use crate::base::status::{Details, DiskStatus, FoundNode, MemberStatus, NodeStatus};
 use crate::erased::metrics::Metrics;
+use crate::host::MemberNames;
 use crate::host::reasons::waits_for_state;
 use crate::host::replica::Replica;
 use crate::peers::whois::Found;
@@ -29,9 +29,6 @@ use crate::safeguards::token::requirement::requires_token;
 
 /// How long a member may take to send its status.
 pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(1);
-
-/// See [`NodeBuilder::member_names`](crate::NodeBuilder::member_names).
-pub(crate) type MemberNames = Arc<dyn Fn() -> BTreeMap<u64, String> + Send + Sync>;
 
 /// The application's `details`, with the names of the members while they have any.
 pub(crate) fn with_names(details: Details, names: Option<MemberNames>) -> Details {

@@ -55,17 +55,21 @@ pub(crate) struct Dial {
 pub(crate) struct Place {
     pub(crate) cluster_name: String,
     pub(crate) id: u64,
+    /// Release 0.4.0 does not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) member_name: Option<String>,
     pub(crate) address: String,
     pub(crate) store_id: StoreId,
 }
 
 impl Place {
-    /// Whether both claim one address in a cluster of one name, with different stores. The ids may differ, because a
-    /// restored or imported member loses its id together with its directory.
+    /// Whether both claim one address with different stores, and share the name of their cluster or their own name. A
+    /// restored or imported member loses its id together with its directory, and in raft-meta its cluster's name too.
     pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
+        let is_namesake = self.member_name.is_some() && self.member_name == other.member_name;
         self.store_id != other.store_id
-            && self.cluster_name == other.cluster_name
             && self.address == other.address
+            && (self.cluster_name == other.cluster_name || is_namesake)
     }
 }
 
@@ -74,10 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duplicate_has_the_cluster_name_and_the_address_of_a_member_and_another_store() {
+    fn a_duplicate_has_a_members_address_and_one_of_its_names_but_another_store() {
         let place = |name: &str, id, address: &str, store| Place {
             cluster_name: name.to_owned(),
             id,
+            member_name: None,
             address: address.to_owned(),
             store_id: StoreId(store),
         };
@@ -87,5 +92,10 @@ mod tests {
         for other in [member.clone(), place("bank", 1, "a:1", 2), place("shop", 1, "b:1", 2)] {
             assert!(!other.is_duplicate_of(&member), "{other:?}");
         }
+        let named = |name: &str, place| Place { member_name: Some(name.to_owned()), ..place };
+        let member = named("first", member);
+        assert!(named("first", place("bank", 2, "a:1", 2)).is_duplicate_of(&member));
+        assert!(!named("other", place("bank", 1, "a:1", 2)).is_duplicate_of(&member));
+        assert!(!named("first", place("bank", 1, "b:1", 2)).is_duplicate_of(&member));
     }
 }

@@ -1,8 +1,8 @@
 //! Stops a duplicate: a node that has lost its directory, and has formed a second cluster on a new one.
 //!
 //! The leader of the first cluster asks each member that does not answer its messages who it is. If the node at
-//! that address has formed a cluster of the same name alone, the leader confirms its own membership, and sends a
-//! [`Claim`]. The node may have another id.
+//! that address has formed a cluster alone, and has the cluster's name or the member's, the leader confirms its own
+//! membership and sends a [`Claim`]. The node may have another id.
 //! The duplicate stops serving, writes a [`RejoinNote`], and ends. Its next start moves its files aside, and waits for `member replace`.
 //!
 //! A node takes a claim only if it has formed its cluster alone on an empty directory, and is still the only voter.
@@ -102,7 +102,7 @@ async fn confirmed_claim(node: &Replica, id: u64) -> Option<Claim> {
 fn place_of(node: &Replica, metrics: &Metrics, id: u64) -> Option<Place> {
     let member = metrics.membership.membership.nodes().get(&id)?;
     let (cluster_name, address) = (node.host.cluster_name.clone(), member.node.addr.clone());
-    Some(Place { cluster_name, id, address, store_id: member.store_id })
+    Some(Place { cluster_name, id, member_name: node.host.name_of(id), address, store_id: member.store_id })
 }
 
 // The part of the duplicate.

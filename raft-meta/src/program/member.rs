@@ -201,28 +201,6 @@ impl Process {
             .config(|config| set_timing(options, config)))
     }
 
-    /// Checks that these flags would not bootstrap a lone cluster with another name than `token` on an empty directory.
-    /// The library only stops a running duplicate if it has the name of the original cluster.
-    fn check_token(&self, token: &str) -> Result<(), Failure> {
-        let options = &self.options;
-        let bootstraps_alone = options.others.is_empty() && matches!(options.arrival, Ok(Arrival::Forms));
-        if !bootstraps_alone || token == options.token {
-            return Ok(());
-        }
-        let danger = format!(
-            "this cluster's token is {token:?}, but --initial-cluster-token is {:?}: if the data directory \
-             were lost, this member would bootstrap a second cluster unnoticed. Pass \
-             --initial-cluster-state existing, or set --initial-cluster-token to {token:?}",
-            options.token
-        );
-        // Release 0.4.0 recorded no imports, so its members still start after an upgrade.
-        if self.origin.is_imported() {
-            return Err(Failure::Usage(danger));
-        }
-        tracing::warn!("{danger}");
-        Ok(())
-    }
-
     async fn start(&self, shared: &Arc<Shared>) -> Result<Node<Store>, Failure> {
         let Self { options, peers, .. } = self;
         // As in etcd, a directory knows whose it is, whatever the flags say. One that was restored has the id that it was given.
@@ -245,7 +223,6 @@ impl Process {
             .map(|place| (place.id, place.cluster))
             .or(owner)
             .unwrap_or_else(|| (usual_id, options.token.clone()));
-        self.check_token(&token)?;
         shared.note_names([(id, options.settings.name.clone())]);
         let builder = self.builder(shared, id).await?.name(&token);
         let builder = if is_learner { builder.learner() } else { builder };

@@ -89,12 +89,6 @@ impl OriginFile {
         self.known(&cluster_id)
     }
 
-    /// Whether the store is recorded as belonging to an imported cluster. Call it before the node starts.
-    pub(super) fn is_imported(&self) -> bool {
-        let cluster_id = cluster_of(&self.data).ok().flatten();
-        cluster_id.and_then(|id| self.known(&id.to_string())) == Some(Origin::Imported)
-    }
-
     /// Copies the record from the member at `address`, unless this member has it already.
     pub(super) async fn learn(&self, peers: &Client, address: &str, cluster_id: &str) {
         if self.known(cluster_id).is_none()

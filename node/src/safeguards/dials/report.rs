@@ -59,5 +59,6 @@ pub(crate) fn place_if_alone(replica: &Replica) -> Option<Place> {
         }
     };
     let (cluster_name, address) = (host.cluster_name.clone(), host.address.clone());
-    is_alone.then_some(Place { cluster_name, id: me.node_id, address, store_id: me.store_id })
+    let (id, store_id) = (me.node_id, me.store_id);
+    is_alone.then(|| Place { cluster_name, id, member_name: host.name_of(id), address, store_id })
 }

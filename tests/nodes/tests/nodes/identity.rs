@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::TryStreamExt;
@@ -263,6 +263,39 @@ async fn a_first_node_that_comes_back_empty_under_another_cluster_name_waits_or_
         sleep(20 * SECOND).await;
         assert_eq!(says(&cluster, 1, "to be replaced"), !is_cut_off, "{:?}", status(&cluster, 1));
         assert_eq!(verdict_names_a_second_cluster(&cluster, 2).await, is_cut_off);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_node_with_another_cluster_name_is_a_duplicate_if_it_has_the_members_name() {
+    for (member_name, is_stopped) in [("first", true), ("stranger", false)] {
+        let is_wiped = Arc::new(AtomicBool::new(false));
+        let has_new_names = is_wiped.clone();
+        let cluster = Cluster::start_with(1, 1, move |id, node| {
+            match id == 1 && has_new_names.load(Ordering::SeqCst) {
+                true => node
+                    .serve_clients()
+                    .name("another")
+                    .member_names(move || [(1, member_name.to_owned())].into()),
+                false => node.member_names(|| [(1, "first".to_owned())].into()),
+            }
+        })
+        .await;
+        for id in [2, 3] {
+            cluster.join(id).await.unwrap();
+        }
+        sleep(5 * SECOND).await;
+        is_wiped.store(true, Ordering::SeqCst);
+        form_twin(&cluster).await;
+        cluster.heal();
+        sleep(20 * SECOND).await;
+        for _ in 0..2 {
+            let written = cluster.on(1, async |node| node.write(Write::named(9)).await).await;
+            assert_eq!(matches!(written, Ok(Ok(_))), !is_stopped, "{written:?}");
+            cluster.crash(1);
+            cluster.restart(1).await.unwrap();
+            assert_eq!(says(&cluster, 1, "to be replaced"), is_stopped, "{:?}", status(&cluster, 1));
+        }
     }
 }
 
