@@ -256,19 +256,17 @@ async fn an_imported_first_member_that_loses_its_directory_waits_until_it_is_add
     let alone = format!("--initial-cluster=m0=http://{}", processes.addresses[0][1]);
     let other_token = [alone.as_str(), "--data-dir=first", "--initial-cluster-token=shop"];
     processes.launch(0, &other_token);
-    assert_eq!(processes.nodes.wait_for_end(0).code(), Some(2));
-    assert!(processes.nodes.log(0).contains("would bootstrap a second cluster"));
-    processes.launch(0, &[other_token.as_slice(), &["--initial-cluster-state=existing"]].concat());
-    processes.wait_for(0);
-    processes.nodes.stop(0, "TERM");
-
-    launch_alone(&mut processes, "first");
     grow_to_three(&mut processes).await;
     wait_for_origin(&processes, "m2.etcd", "imported");
 
     processes.nodes.stop(0, "TERM");
-    launch_alone(&mut processes, "new");
+    // Nobody reaches it until it has bootstrapped a cluster under the token of its flags.
+    processes.nodes.kill(&[1, 2]);
+    processes.launch(0, &[other_token.as_slice(), &["--data-dir=new"]].concat());
+    processes.wait_for(0);
+    [1, 2].into_iter().for_each(|member| processes.launch(member, &["--initial-cluster-state=existing"]));
     eventually("its advice", || processes.nodes.log(0).contains("member remove 1`").then_some(()));
+    eventually("its old files", || processes.nodes.dir().join("new/set-aside-1").exists().then_some(()));
     eventually("its note", || processes.nodes.dir().join("new/rejoin").exists().then_some(()));
     processes.nodes.kill(&[0]);
     eventually("the removal", || processes.run("member remove 1").status.success().then_some(()));
