@@ -205,9 +205,11 @@ async fn old_rows_go_into_a_file_once_their_owner_has_served_without_them() {
 async fn a_replica_of_a_removed_group_is_set_aside_only_if_it_still_has_slots() {
     let cluster = merged_behind_the_back_of_node_3(GroupPlan::new(2, 3).keep_empty_for(5 * SECOND)).await;
     settled(&cluster, |plan| plan.groups.len() == 1).await;
-    cluster.restart(3).await.unwrap();
     let is_gone =
         |id| cluster.look(id, |node| node.groups().list().iter().all(|it| it.group != 2)) == Ok(true);
-    until(SECOND, || (3..=5).all(is_gone)).await;
+    // Otherwise node 3 could still catch up with them.
+    until(SECOND, || (4..=5).all(is_gone)).await;
+    cluster.restart(3).await.unwrap();
+    until(SECOND, || is_gone(3)).await;
     assert_eq!([3, 4, 5].map(|id| set_aside(&cluster, id, "group-2-1").is_empty()), [false, true, true]);
 }
