@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
-use openraft_engine::Replica;
+use openraft_engine::{LogIdOptionExt, Replica};
 use parking_lot::Mutex;
 
 use crate::concurrent::for_each;
@@ -112,7 +112,8 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
                     }
                     // Like a running replica that has lost its vote, it may be the last copy.
                     let state = owned.parts.store.log(group).log_state().await;
-                    if !state.is_ok_and(|state| !state.vote.is_lost()) {
+                    let may_delete = |end| (owned.parts.may_delete_removed)(group, record.store_id, end);
+                    if !state.is_ok_and(|it| !it.vote.is_lost() && may_delete(it.last_log_id.next_index())) {
                         return Ok(());
                     }
                     tracing::info!(

@@ -30,9 +30,22 @@ pub(super) struct Tended<'a> {
 }
 
 impl Tended<'_> {
+    /// A replica that has missed moves may have their rows in its log, or in part.
+    #[cfg(feature = "sled")]
+    fn may_delete(&self) -> bool {
+        let log_end = openraft_engine::LogIdOptionExt::next_index(&self.raft.metrics().last_log);
+        self.view.layout.epoch() == 0
+            || super::Planning::on(&self.node.host)
+                .is_none_or(|planning| planning.may_delete_removed(self.group, self.held.store, log_end))
+    }
+
     pub(super) async fn take(self, step: Step) -> Result<(), String> {
         let Self { groups, group, .. } = self;
         match step {
+            #[cfg(feature = "sled")]
+            Step::DropAbandoned(_) if !self.may_delete() => {
+                Err("its moved rows are being checked".to_owned())
+            }
             Step::DropAbandoned(id) => {
                 groups.drop_abandoned(group, id).await.map_err(|error| error.to_string())
             }

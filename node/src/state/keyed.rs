@@ -115,6 +115,11 @@ impl<A: Protocol> Keyed for GroupStates<A> {
     }
 
     #[cfg(feature = "sled")]
+    fn is_usable(&self, group: u64) -> bool {
+        self.usable(group).is_ok()
+    }
+
+    #[cfg(feature = "sled")]
     fn departures(&self) -> &crate::plan::slots::departures::Departures {
         &self.departures
     }
@@ -129,6 +134,7 @@ impl<A: Protocol> Keyed for GroupStates<A> {
 
     #[cfg(feature = "sled")]
     async fn set_aside_entries(&self, group: u64, first: u64) -> Result<(), String> {
-        self.get(group).ok_or("its replica has stopped")?.set_aside_entries(first).await
+        // The replica of `group` may have been unable to start.
+        self.get(0).ok_or("the node has stopped")?.set_aside_entries(group, first).await
     }
 }

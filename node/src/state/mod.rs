@@ -56,9 +56,9 @@ pub(crate) trait AnyState<A: Protocol>: Any + Send + Sync {
         Ok(())
     }
 
-    /// The same for the log entries from an index on.
+    /// The same for the log entries of any group on this node, from an index on.
     #[cfg(feature = "sled")]
-    async fn set_aside_entries(&self, _first: u64) -> Result<(), String> {
+    async fn set_aside_entries(&self, _group: u64, _first: u64) -> Result<(), String> {
         Ok(())
     }
 }

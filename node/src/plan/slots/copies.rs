@@ -41,6 +41,11 @@ impl SlotCopy {
         all
     }
 
+    /// All rows that a group's own `table` records. `None` if the group does not check keys.
+    pub(super) fn in_table(table: &PlanTable) -> Option<Vec<Self>> {
+        Some(Self::all(&rows::read(table, HOLDINGS)?, rows::read(table, LEFTOVERS).unwrap_or_default()))
+    }
+
     pub(super) fn is_whole(&self) -> bool {
         self.stage != Stage::Arriving
     }
@@ -88,9 +93,18 @@ pub(crate) struct Copies(pub(crate) Vec<(u64, SlotSet)>);
 impl Copies {
     /// The copies that a group's own table records. `None` if the group does not check keys.
     pub(crate) fn in_table(table: &PlanTable) -> Option<Self> {
-        let all =
-            SlotCopy::all(&rows::read(table, HOLDINGS)?, rows::read(table, LEFTOVERS).unwrap_or_default());
-        Some(Self(all.into_iter().filter(SlotCopy::is_whole).map(|copy| (copy.epoch, copy.slots)).collect()))
+        Some(Self::of(SlotCopy::in_table(table)?, true))
+    }
+
+    /// The partial copies instead: the pieces of a move that had arrived.
+    #[cfg(feature = "sled")]
+    pub(crate) fn partial_in_table(table: &PlanTable) -> Self {
+        Self::of(SlotCopy::in_table(table).unwrap_or_default(), false)
+    }
+
+    fn of(all: Vec<SlotCopy>, are_whole: bool) -> Self {
+        let chosen = all.into_iter().filter(|copy| copy.is_whole() == are_whole);
+        Self(chosen.map(|copy| (copy.epoch, copy.slots)).collect())
     }
 
     pub(crate) fn slots(&self) -> SlotSet {

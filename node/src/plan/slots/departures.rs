@@ -12,7 +12,7 @@ use openraft_engine::Backoff;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::calls::survey;
-use super::copies::{LEFTOVERS, SlotCopy};
+use super::copies::SlotCopy;
 use super::disposal::may_be_the_only_copy;
 use super::holdings::{HOLDINGS, Holdings, RowChange};
 use crate::host::replica::Replica;
@@ -37,19 +37,14 @@ impl Departure {
 
     /// What it gives up for a snapshot with the table `new`.
     pub(crate) fn by_snapshot(table: &PlanTable, new: &PlanTable) -> Option<Self> {
-        let read = |table| {
-            let holdings: Holdings = rows::read(table, HOLDINGS)?;
-            let copies = SlotCopy::all(&holdings, rows::read(table, LEFTOVERS).unwrap_or_default());
-            Some((holdings, copies))
-        };
+        let read = |table| rows::read::<Holdings>(table, HOLDINGS).zip(SlotCopy::in_table(table));
         let (later, copies) = read(new).filter(|(later, _)| later.epoch > 0)?;
         let (former, held) = match read(table) {
             Some((former, copies)) => (former, SlotCopy::slots(&copies, |_| true)),
             None => (Holdings::default(), SlotSet::all()),
         };
-        // Slots may have left, and come back without their rows. A new cut in this group marks all slots as lost, though.
-        let emptied = if later.cut == former.cut { later.lost_since(&former) } else { SlotSet::default() };
-        let slots = &held - &(&SlotCopy::slots(&copies, SlotCopy::is_whole) - &emptied);
+        // Slots may have left, and come back without their rows.
+        let slots = &held - &(&SlotCopy::slots(&copies, SlotCopy::is_whole) - &later.lost_since(&former));
         (!slots.is_empty()).then_some(Self { slots, former })
     }
 
@@ -58,6 +53,14 @@ impl Departure {
         let former: Holdings = rows::read(table, HOLDINGS).unwrap_or_default();
         let later: Holdings = rows::read(new, HOLDINGS)?;
         (later.epoch > former.epoch).then_some(Self { slots: SlotSet::all(), former })
+    }
+
+    /// What a replica without a usable state may have, if its group has been in a move from index `checkpoint_end` on.
+    /// `table` is the last one that the state has shown, or empty.
+    pub(crate) fn of_unusable_state(table: &PlanTable, new: &PlanTable, checkpoint_end: u64) -> Option<Self> {
+        let later: Holdings = rows::read(new, HOLDINGS)?;
+        (later.epoch > 0 && new.generation(HOLDINGS) >= Some(checkpoint_end))
+            .then(|| Self { slots: SlotSet::all(), former: rows::read(table, HOLDINGS).unwrap_or_default() })
     }
 
     /// `None` if an owner does not answer, or does not have the slots at the moment.

@@ -34,6 +34,10 @@ pub(crate) trait Keyed: Send + Sync {
 
     fn has_tables(&self, group: u64) -> bool;
 
+    /// False if the state of `group` is corrupt, missing or fenced, or if its replica does not run.
+    #[cfg(feature = "sled")]
+    fn is_usable(&self, group: u64) -> bool;
+
     #[cfg(feature = "sled")]
     fn departures(&self) -> &super::departures::Departures;
 

@@ -1,4 +1,4 @@
-//! Delays the deletion of a replica that its group has removed, until the rows of slots that have moved away are safe.
+//! Delays the deletion of a removed replica, or of a replica of a removed group, until the rows of moved slots are safe.
 //!
 //! The group vouches only for the slots that it has owned throughout. A replica that was down during a move also has others.
 
@@ -9,17 +9,23 @@ use openraft_engine::{LogIdOptionExt, StoreId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::copies::SlotCopy;
 use super::departures::{Departure, Rows};
 use super::holdings::{HOLDINGS, Holdings};
+use crate::cluster::discard::{Discard, drop_replica};
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
+use crate::plan::view::View;
 use crate::plan::{Planning, rows};
 
-/// The store and the end of the log of each removed replica, by group. A check no longer counts once the log has grown.
+/// The store of a removed replica, and the end of its log. A check no longer counts once the log has grown.
+type Checked = (StoreId, u64);
+
+/// The removed replicas of this node, by group.
 #[derive(Default)]
 pub(in crate::plan) struct RemovedReplicas {
-    waiting: Mutex<BTreeMap<u64, (StoreId, u64)>>,
-    released: Mutex<BTreeMap<u64, (StoreId, u64)>>,
+    waiting: Mutex<BTreeMap<u64, Checked>>,
+    released: Mutex<BTreeMap<u64, Checked>>,
     asked: Notify,
 }
 
@@ -27,8 +33,9 @@ impl Planning {
     /// Whether a removed replica may delete its data. If not, this starts a check, and the caller must ask again.
     pub(crate) fn may_delete_removed(&self, group: u64, store: StoreId, log_end: u64) -> bool {
         let RemovedReplicas { waiting, released, asked } = &self.removed_replicas;
-        let has_rows =
-            self.keyed.as_ref().is_some_and(|keyed| keyed.has_tables(group)) && self.is_open(group);
+        // All groups have the same kind of state as group 0. A replica that lags or is corrupt may not know that it is open.
+        let has_rows = self.keyed.as_ref().is_some_and(|keyed| keyed.has_tables(0))
+            && (self.is_open(group) || self.routes_by_key());
         if !has_rows || released.lock().remove(&group) == Some((store, log_end)) {
             return true;
         }
@@ -44,7 +51,7 @@ pub(in crate::plan) async fn run(node: &Replica, planning: &Planning) {
         asked.notified().await;
         let due = waiting.lock().clone();
         for (group, checked) in due {
-            match save_moved_rows(node, planning, group).await {
+            match save_moved_rows(node, planning, group, checked).await {
                 Ok(()) => _ = released.lock().insert(group, checked),
                 Err(reason) => tracing::warn!(group, reason, "a removed replica keeps its data for now"),
             }
@@ -53,25 +60,44 @@ pub(in crate::plan) async fn run(node: &Replica, planning: &Planning) {
     }
 }
 
-async fn save_moved_rows(node: &Replica, planning: &Planning, group: u64) -> Result<(), String> {
+async fn save_moved_rows(
+    node: &Replica,
+    planning: &Planning,
+    group: u64,
+    checked: Checked,
+) -> Result<(), String> {
     // A node that the cluster has removed can no longer read the plan.
     let dir = node.host.rejoining.dir.path().filter(|_| !node.raft.metrics().removed);
     let Some((dir, keyed)) = dir.zip(planning.keyed.as_ref()) else { return Ok(()) };
-    let raft = || Some(node.host.groups()?.replica(group)?.raft);
-    let Metrics { applied, last_log, .. } = raft().ok_or("it is not running")?.metrics();
-    let layout = planning.confirmed_view(node).await?.ok_or("there is no plan")?.layout;
-    let former: Holdings = rows::read(&planning.tables.table(group), HOLDINGS).unwrap_or_default();
+    let view = planning.confirmed_view(node).await?;
+    let is_planned = |view: &View| view.layout.groups().contains(&group) || view.group(group).is_some();
+    if !planning.is_open(group) && !view.as_ref().is_some_and(is_planned) {
+        return Ok(());
+    }
+    let layout = view.ok_or("there is no plan")?.layout;
+    let metrics = node.host.groups().and_then(|groups| Some(groups.replica(group)?.raft.metrics()));
+    let table = planning.tables.table(group);
+    let former: Holdings = rows::read(&table, HOLDINGS).unwrap_or_default();
     let is_at_risk = async |slots: SlotSet| {
         let departure = Departure { slots, former: former.clone() };
         !departure.slots.is_empty() && departure.judge(node, planning).await != Some(Rows::Safe)
     };
     let may_have_missed_a_move = layout.epoch() > former.epoch;
-    let mut held =
-        planning.copies(group).map_or_else(|| layout.first_slots_of(group), |copies| copies.slots());
+    // Part of a move counts too.
+    let held = SlotCopy::in_table(&table)
+        .map_or_else(|| layout.first_slots_of(group), |all| SlotCopy::slots(&all, |_| true));
+    let Some(Metrics { applied, last_log, .. }) = metrics.filter(|_| keyed.is_usable(group)) else {
+        let slots = if may_have_missed_a_move { SlotSet::all() } else { &held - &layout.slots_of(group) };
+        if !is_at_risk(slots).await {
+            return Ok(());
+        }
+        // The copy of a replica ends at its first corrupt entry, whereas this file continues after it.
+        keyed.set_aside_entries(group, 0).await?;
+        return set_aside_replica(node, group, checked).await;
+    };
     // Nobody will tell this replica to apply its last entries, which may have brought it any slot.
     if may_have_missed_a_move && last_log > applied && is_at_risk(SlotSet::all()).await {
         keyed.set_aside_entries(group, applied.next_index()).await?;
-        held = &held | &former.arriving();
     }
     let moved = &held - &layout.slots_of(group);
     // The others may have left too, and come back without their rows.
@@ -82,12 +108,17 @@ async fn save_moved_rows(node: &Replica, planning: &Planning, group: u64) -> Res
             at_risk = &at_risk | &slots;
         }
     }
-    // A corrupt or diverged state has no rows to rely on.
-    let is_unusable = raft().is_some_and(|raft| {
-        raft.state_loss().is_some() || raft.state_fence().is_some_and(|it| it.is_raised())
-    });
-    if at_risk.is_empty() || is_unusable {
+    if at_risk.is_empty() {
         return Ok(());
     }
     keyed.set_aside(group, at_risk, dir.to_owned()).await.map_err(|error| error.to_string())
+}
+
+/// An unusable state cannot export its rows, so this keeps what is left of it, together with its log.
+async fn set_aside_replica(node: &Replica, group: u64, checked: Checked) -> Result<(), String> {
+    let raft = node.host.groups().and_then(|groups| Some(groups.replica(group)?.raft));
+    if raft.is_some_and(|raft| (raft.replica().store_id, raft.metrics().last_log.next_index()) != checked) {
+        return Ok(());
+    }
+    drop_replica(node, Discard { group, force: true }).await.map(drop).map_err(|error| error.to_string())
 }

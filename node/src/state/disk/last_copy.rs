@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft_adapters::system::fs;
-use openraft_adapters::{EntryRange, PlanTable, RaftTypeConfig};
+use openraft_adapters::{EntryRange, PlanTable, RaftTypeConfig, StorageError};
 use openraft_client::SlotSet;
 
 use super::app::DiskApp;
 use super::error::StateError;
 use super::machine::DiskMachine;
-use super::records::Stored;
 use super::room::{Failure, PAUSES};
 use super::set_aside::Destination;
-use super::site::Opened;
+use super::site::{Opened, Part};
 use crate::base::any_types::AnyTypes;
 use crate::base::threads::CHANGES;
 use crate::base::types::NodeTypes;
@@ -29,6 +28,15 @@ const ENTRY_WAITS: Duration = Duration::from_millis(500);
 pub(super) const SNAPSHOT_WAITS: Duration = Duration::from_secs(10);
 
 const SAVING: &str = "setting aside moved rows of";
+
+/// What has become of the moved rows in a state that a snapshot replaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OldRows {
+    /// They are in a file or at their owner, or there are none.
+    Saved,
+    /// The state is corrupt, missing or fenced. What is left of it must be set aside.
+    Unreadable,
+}
 
 /// Splits `entries` so that only the first entry of a part can delete slots.
 pub(super) fn split<C: RaftTypeConfig>(entries: &EntryRange<C>) -> Vec<EntryRange<C>> {
@@ -48,7 +56,7 @@ impl<A: DiskApp> DiskMachine<A> {
         A::TABLES.is_some() && self.group != 0 && A::keys().is_some()
     }
 
-    pub(super) fn slot_table(&self) -> Option<&PlanTable> {
+    fn slot_table(&self) -> Option<&PlanTable> {
         self.ledger.as_ref().filter(|_| self.has_movable_rows()).map(|ledger| ledger.sessions.plan())
     }
 
@@ -63,11 +71,23 @@ impl<A: DiskApp> DiskMachine<A> {
         self.save(departure, ENTRY_WAITS).boxed().await
     }
 
-    /// Call this before the state gives way to a `new` one.
-    pub(super) async fn save_before_snapshot(&mut self, new: &Stored) -> Result<(), Failure> {
-        let departure = |table| Departure::by_snapshot(table, new.sessions::<AnyTypes>().ok()?.plan());
-        let Some(departure) = self.slot_table().and_then(departure) else { return Ok(()) };
-        self.save(departure, SNAPSHOT_WAITS).boxed().await
+    /// Call this before `part` is completed, because from then on even a restart discards the log.
+    pub(super) async fn save_before_snapshot(&mut self, part: Part) -> Result<(Part, OldRows), StorageError> {
+        if !self.has_movable_rows() {
+            return Ok((part, OldRows::Saved));
+        }
+        let site = self.state.site()?;
+        let (new, part) = CHANGES.run(false, move || (part.records(), part)).await;
+        let new = new.and_then(|new| new.sessions::<AnyTypes>());
+        let new = new.map_err(|error| self.state.failed(&site, SAVING, &error))?;
+        let is_usable = self.state.current().is_ok() && self.state.gauges.raised_fence().is_none();
+        let table = self.slot_table().filter(|_| is_usable);
+        let is_saved = match table.and_then(|table| Departure::by_snapshot(table, new.plan())) {
+            Some(departure) => self.save(departure, SNAPSHOT_WAITS).await.is_ok(),
+            None => is_usable,
+        };
+        let old = if is_saved { OldRows::Saved } else { OldRows::Unreadable };
+        self.save_log(new.plan(), old).await.map(|()| (part, old))
     }
 
     /// Returns once the rows are in a file, or are known to be safe.

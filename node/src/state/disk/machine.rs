@@ -26,7 +26,7 @@ use super::batch::{Ledger, Results};
 use super::database::StateOpener;
 use super::error::StateError;
 use super::incoming::Sink;
-use super::last_copy;
+use super::last_copy::{self, OldRows};
 use super::outgoing;
 use super::reader::DiskReader;
 use super::records::{Meta, Position, Stored};
@@ -287,13 +287,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let installed = async {
             let (opened, stored) = self.complete(part).await?;
             let number = opened.number;
-            // If its rows cannot be saved, the whole old state is set aside. A start does the same after a crash here.
-            let unsaved =
-                self.save_before_snapshot(&stored).await.err().and_then(|_| self.state.current().ok());
             let had_one = self.adopt(opened, &stored).await?;
-            if let Some(old) = unsaved {
-                *old.fate.lock() = Fate::IsSetAside;
-            }
             if !had_one {
                 CHANGES.run(false, move || site.set_others_aside(number)).await;
             }
@@ -309,8 +303,12 @@ impl<A: DiskApp> DiskMachine<A> {
 
     pub(super) async fn install_received(&mut self, meta: &Meta) -> Result<(), StorageError> {
         let part = self.state.take_received(meta)?;
-        let part = self.save_unapplied(part).boxed().await?;
+        let (part, old_rows) = self.save_before_snapshot(part).boxed().await?;
+        let unsaved = self.state.current().ok().filter(|_| old_rows == OldRows::Unreadable);
         self.install(part).await?;
+        if let Some(old) = unsaved {
+            *old.fate.lock() = Fate::IsSetAside;
+        }
         *self.state.lineage.lock() = Lineage::of(meta);
         Ok(())
     }

@@ -114,10 +114,10 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
         written.await?.map(drop).map_err(|reason| ReadError::Refused { reason })
     }
 
-    async fn set_aside_entries(&self, first: u64) -> Result<(), String> {
+    async fn set_aside_entries(&self, group: u64, first: u64) -> Result<(), String> {
         let store = self.store.get().and_then(Weak::upgrade).ok_or("the node has stopped")?;
         let site = self.state.site().map_err(|error| error.to_string())?;
-        let (group, spare_bytes) = (site.owner.group, unapplied::space_for_entries(&site));
+        let spare_bytes = unapplied::space_for_entries(&site);
         let to = Destination { dir: store.dir().to_owned(), group, spare_bytes, is_provisional: false };
         let saved = unapplied::save(&*store.log(group), first, to).await;
         saved.map(drop).map_err(|error| format!("its unapplied entries cannot be set aside: {error}"))

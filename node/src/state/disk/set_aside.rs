@@ -33,6 +33,23 @@ pub(super) struct Destination {
     pub(super) is_provisional: bool,
 }
 
+impl Destination {
+    /// Where a file of this `kind`, rows or entries, is written until it is complete.
+    pub(super) fn partial(&self, kind: &str) -> PathBuf {
+        self.dir.join(format!("{SET_ASIDE}{kind}-group-{}.partial", self.group))
+    }
+
+    /// Gives the synced partial file its name, durably. The name includes a checksum of the content, so a file replaces
+    /// only an earlier attempt.
+    pub(super) fn give_name(&self, kind: &str, index: u64, checksum: u32) -> io::Result<PathBuf> {
+        let (group, suffix) = (self.group, if self.is_provisional { "-unconfirmed" } else { "" });
+        let path =
+            self.dir.join(format!("{SET_ASIDE}{kind}-group-{group}-{index}-{checksum:08x}{suffix}.jsonl"));
+        fs::rename(&self.partial(kind), &path)?;
+        fs::sync_dir(&self.dir).map(|()| path)
+    }
+}
+
 /// Writes the files of one replica, one at a time, and remembers the last for retries. That a file exists proves nothing:
 /// after a failed sync, the next one may succeed without storing its name.
 #[derive(Default)]
@@ -64,9 +81,8 @@ fn generation(tables: &View) -> Result<u64, StateError> {
     Ok(holdings.map_or(0, |row| row.generation))
 }
 
-/// The name includes a checksum of the content, so a file replaces only an earlier attempt.
 pub(super) fn write(tables: &View, slots: &SlotSet, to: &Destination) -> Written {
-    let (Destination { dir, group, spare_bytes, is_provisional }, index) = (to, generation(tables)?);
+    let (Destination { dir, group, spare_bytes, .. }, index) = (to, generation(tables)?);
     let (most, mut weight) = (spare_bytes.map_or(u64::MAX, |spare| spare / GROWTH), 0);
     for range in slots.ranges() {
         let (fitting, of_range) = tables.weigh_slots(&range, most - weight)?;
@@ -78,12 +94,8 @@ pub(super) fn write(tables: &View, slots: &SlotSet, to: &Destination) -> Written
     if weight == 0 {
         return Ok(Ok(None));
     }
-    let partial = dir.join(format!("{SET_ASIDE}rows-group-{group}.partial"));
-    let give_name = |checksum: u32| {
-        let kind = if *is_provisional { "-unconfirmed" } else { "" };
-        let path = dir.join(format!("{SET_ASIDE}rows-group-{group}-{index}-{checksum:08x}{kind}.jsonl"));
-        fs::rename(&partial, &path).and_then(|()| fs::sync_dir(dir)).map(|()| Some(path))
-    };
+    let partial = to.partial("rows");
+    let give_name = |checksum| to.give_name("rows", index, checksum).map(Some);
     let failed = |error: io::Error| format!("writing {}: {error}", partial.display());
     let written =
         write_rows(tables, slots, &partial).map(|written| written.and_then(give_name).map_err(failed));

@@ -1,23 +1,24 @@
-//! Saves the unapplied entries of a replica that has missed a move, before a snapshot or a removal discards its log.
+//! Saves the log of a replica that has missed a move, before a snapshot or a removal discards it.
 //!
-//! The replica may have acknowledged writes without applying them, so the rows that it sets aside can lack them.
+//! The replica may have acknowledged writes without applying them, so the rows that it sets aside can lack them. If its
+//! state is unusable, it cannot set aside any rows, and every entry that it still has may matter.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use futures::FutureExt;
-use openraft_adapters::system::data_dir::SET_ASIDE;
 use openraft_adapters::system::fs::{self, File, Open};
-use openraft_adapters::{Entry, EntryPayload, RaftLogStorage, RaftTypeConfig, StorageError, codec};
+use openraft_adapters::{
+    Entry, EntryPayload, PlanTable, RaftLogStorage, RaftTypeConfig, StorageError, codec,
+};
 use openraft_engine::LogIdOptionExt;
 use serde_json::json;
 
 use super::app::DiskApp;
-use super::last_copy::{SNAPSHOT_WAITS, remove_if_safe};
+use super::last_copy::{OldRows, SNAPSHOT_WAITS, remove_if_safe};
 use super::machine::DiskMachine;
 use super::set_aside::{Destination, hex};
-use super::site::{Part, Site};
-use crate::base::any_types::AnyTypes;
+use super::site::Site;
 use crate::base::threads::CHANGES;
 use crate::plan::slots::departures::{Departure, Rows};
 
@@ -25,36 +26,40 @@ const SAVING: &str = "setting aside unapplied entries of";
 const READ_BYTES: u64 = 1 << 20;
 
 impl<A: DiskApp> DiskMachine<A> {
-    /// Call this before `part` is completed, because a restart after that discards the log too.
-    pub(super) async fn save_unapplied(&mut self, part: Part) -> Result<Part, StorageError> {
-        let Some(applied) = self.position().filter(|_| self.has_movable_rows()).map(|it| it.applied) else {
-            return Ok(part);
-        };
+    /// Call this before a snapshot with the table `new` discards the log.
+    pub(super) async fn save_log(&mut self, new: &PlanTable, old: OldRows) -> Result<(), StorageError> {
         let site = self.state.site()?;
         let store =
             self.context.store.upgrade().ok_or_else(|| site.failed(SAVING, "the node has stopped"))?;
-        let log = store.log(self.group);
-        if log.log_state().await?.last_log_id <= applied {
-            return Ok(part);
-        }
-        let (new, part) = CHANGES.run(false, move || (part.records(), part)).await;
-        let new = new.and_then(|new| new.sessions::<AnyTypes>());
-        let new = new.map_err(|error| self.state.failed(&site, SAVING, &error))?;
-        let Some(departure) = self.slot_table().and_then(|table| Departure::of_log(table, new.plan())) else {
-            return Ok(part);
+        let (log, table) = (store.log(self.group), self.state.gauges.plan());
+        let (first, departure) = match self.position().filter(|_| old == OldRows::Saved) {
+            Some(position) => (position.applied.next_index(), Departure::of_log(&table, new)),
+            None => {
+                let checkpoint = self.snapshots.current().and_then(|stored| stored.meta.last_log_id);
+                (0, Departure::of_unusable_state(&table, new, checkpoint.next_index()))
+            }
         };
+        let found = log.log_state().await?;
+        let has_entries = first.max(found.purged.next_index()) < found.last_log_id.next_index();
+        let Some(departure) = departure.filter(|_| has_entries) else { return Ok(()) };
         let answer = self.context.departures.ask(departure).boxed().shared();
         let rows = site.env.timeout(SNAPSHOT_WAITS, answer.clone()).await.ok().flatten();
         if rows != Some(Rows::Safe) {
             let (dir, spare_bytes) = (store.dir().to_owned(), space_for_entries(&site));
             let to = Destination { dir, group: self.group, spare_bytes, is_provisional: rows.is_none() };
-            let file =
-                save(&*log, applied.next_index(), to).await.map_err(|error| site.failed(SAVING, error))?;
-            if let Some(file) = file {
+            let failed = |error: io::Error| {
+                let cause = site.failed(SAVING, &error);
+                // A replica that is starting then tries again.
+                if site.lacks_room(&error.into()) {
+                    self.state.note_shortage(Some(cause.clone()));
+                }
+                cause
+            };
+            if let Some(file) = save(&*log, first, to).await.map_err(failed)? {
                 site.env.spawn("unconfirmed-entries", remove_if_safe(file, answer));
             }
         }
-        Ok(part)
+        Ok(())
     }
 }
 
@@ -67,19 +72,16 @@ pub(super) fn space_for_entries(site: &Site) -> Option<u64> {
 pub(super) async fn save<C: RaftTypeConfig>(
     log: &dyn RaftLogStorage<C>,
     first: u64,
-    Destination { dir, group, spare_bytes, is_provisional }: Destination,
+    to: Destination,
 ) -> io::Result<Option<PathBuf>> {
-    let partial = dir.join(format!("{SET_ASIDE}entries-group-{group}.partial"));
-    let written = write_entries(log, first, &partial, spare_bytes.unwrap_or(u64::MAX)).await;
+    let (group, partial) = (to.group, to.partial("entries"));
+    let written = write_entries(log, first, &partial, to.spare_bytes.unwrap_or(u64::MAX)).await;
     let give_name = move || {
         let Some((file, checksum)) = written.inspect_err(|_| drop(fs::remove_file(&partial)))? else {
             return Ok(None);
         };
-        let kind = if is_provisional { "-unconfirmed" } else { "" };
-        let path = dir.join(format!("{SET_ASIDE}entries-group-{group}-{first}-{checksum:08x}{kind}.jsonl"));
         file.sync_all()?;
-        fs::rename(&partial, &path)?;
-        fs::sync_dir(&dir)?;
+        let path = to.give_name("entries", first, checksum)?;
         tracing::warn!(group, file = %path.display(), "set aside unapplied entries that may be the only copy");
         Ok(Some(path))
     };
@@ -116,8 +118,9 @@ async fn write_entries<C: RaftTypeConfig>(
             continue;
         }
         let left = spare_bytes.checked_sub(lines.len() as u64);
-        spare_bytes =
-            left.ok_or_else(|| io::Error::other("there is no space for them: free some disk space"))?;
+        spare_bytes = left.ok_or_else(|| {
+            io::Error::new(io::ErrorKind::StorageFull, "there is no space for them: free some disk space")
+        })?;
         hasher.update(lines.as_bytes());
         let path = path.to_owned();
         let append = move || {

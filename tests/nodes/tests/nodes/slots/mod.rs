@@ -5,6 +5,8 @@ mod removed_replicas;
 mod returns;
 mod routing;
 pub(crate) mod saved_rows;
+mod second_faults;
+mod unusable_states;
 
 use std::fmt::Debug;
 use std::sync::Arc;

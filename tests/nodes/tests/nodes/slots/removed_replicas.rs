@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use openraft_adapters::simulation::{DiskCallKind, Strike};
 use openraft_adapters::system::fs;
 
 use super::last_copies::{place, recover, set_aside, until_served, upper_half};
@@ -11,9 +12,13 @@ use super::*;
 use crate::lost_groups::remove;
 
 /// Group 1 is on nodes 5 to 7. Group 2 is on nodes 1 to 3, and has the lower half of the slots.
-async fn on_separate_nodes() -> Cluster {
-    let cluster = Cluster::start_on_disk(7, 1, Registers::open, |_, builder| {
-        builder.serve_clients().plan(GroupPlan::new(1, 3)).config(|config| {
+pub(super) async fn on_separate_nodes() -> Cluster {
+    on_separate_nodes_with(GroupPlan::new(1, 3)).await
+}
+
+pub(super) async fn on_separate_nodes_with(plan: GroupPlan) -> Cluster {
+    let cluster = Cluster::start_on_disk(7, 1, Registers::open, move |_, builder| {
+        builder.serve_clients().plan(plan).config(|config| {
             (config.snapshot_keep_entries, config.purge_pin_bytes) = (0, 0);
         })
     })
@@ -27,12 +32,12 @@ async fn on_separate_nodes() -> Cluster {
     cluster
 }
 
-fn is_in_lower_half(key: &str) -> bool {
+pub(super) fn is_in_lower_half(key: &str) -> bool {
     !upper_half().contains(slot_of(key.as_bytes()))
 }
 
 /// Merges group 2 into group 1 while node 3 is down, and replaces that node's replica.
-async fn merge_without_node_3(cluster: &Cluster) {
+pub(super) async fn merge_without_node_3(cluster: &Cluster) {
     sleep(5 * SECOND).await;
     resize(cluster, 1).await;
     replace_node_3(cluster, 4).await;
@@ -40,16 +45,49 @@ async fn merge_without_node_3(cluster: &Cluster) {
     sleep(360 * SECOND).await;
 }
 
+pub(super) async fn checkpoint_group_2(cluster: &Cluster, id: u64) {
+    let purge = async |node: Node<Store<Registers>>| node.group(2).unwrap().raft().trigger().snapshot().await;
+    cluster.on(id, purge).await.unwrap().unwrap();
+    sleep(5 * SECOND).await;
+}
+
+/// Merges group 2 into group 1 while node 3 is down, so that it needs a snapshot.
+pub(super) async fn merge_and_purge_without_node_3(cluster: &Cluster) {
+    sleep(5 * SECOND).await;
+    resize(cluster, 1).await;
+    for id in [1, 2] {
+        checkpoint_group_2(cluster, id).await;
+    }
+    // The old leader knows what node 3 has, and would tell it to apply its last entries.
+    for id in [1, 2] {
+        cluster.crash(id);
+        cluster.restart(id).await.unwrap();
+    }
+}
+
 /// Starts node 3, and waits until its replica of group 2 is gone. Returns the keys that it has saved.
-async fn saved_on_return(cluster: &Cluster) -> BTreeSet<String> {
+pub(super) async fn saved_on_return(cluster: &Cluster) -> BTreeSet<String> {
     cluster.restart(3).await.unwrap();
     let is_gone = || cluster.look(3, |node| node.groups().list().iter().all(|it| it.group != 2)).unwrap();
     until(SECOND, is_gone).await;
     cluster.machine(3).program().unwrap().call(|| saved_keys(Cluster::DIRECTORY, 1))
 }
 
+pub(super) async fn until_node_3_has_caught_up(cluster: &Cluster) {
+    let applied = |id| cluster.look(id, |node| node.group(2).map(|it| it.raft().metrics().borrow().applied));
+    until(SECOND, || applied(3) == applied(1)).await;
+}
+
+/// Whether node 3 has `text` in a file below `set-aside-NAME`.
+pub(super) fn has_set_aside(cluster: &Cluster, name: &str, text: &str) -> bool {
+    let program = cluster.machine(3).program().unwrap();
+    let mut contents =
+        set_aside(cluster, 3, name).into_iter().map(|file| program.call(|| fs::read(&file)).unwrap());
+    contents.any(|bytes| bytes.windows(text.len()).any(|it| it == text.as_bytes()))
+}
+
 /// Crashes node 3 after it has acknowledged a write, and before it applies it. Returns the key.
-async fn crash_with_an_unapplied_write(cluster: &Cluster) -> String {
+pub(super) async fn crash_with_an_unapplied_write(cluster: &Cluster) -> String {
     let last =
         (0..100).map(|number| format!("unapplied {number}")).find(|key| is_in_lower_half(key)).unwrap();
     // Node 3 must acknowledge the write.
@@ -64,23 +102,11 @@ async fn crash_with_an_unapplied_write(cluster: &Cluster) -> String {
 async fn a_snapshot_does_not_discard_an_unapplied_write_until_its_new_owner_answers() {
     let cluster = on_separate_nodes().await;
     let last = crash_with_an_unapplied_write(&cluster).await;
-    sleep(5 * SECOND).await;
-    resize(&cluster, 1).await;
-    for id in [1, 2] {
-        let purge =
-            async |node: Node<Store<Registers>>| node.group(2).unwrap().raft().trigger().snapshot().await;
-        cluster.on(id, purge).await.unwrap().unwrap();
-    }
-    sleep(5 * SECOND).await;
-    // The old leader knows what node 3 has, and would tell it to apply the write.
-    for id in [1, 2] {
-        cluster.crash(id);
-        cluster.restart(id).await.unwrap();
-    }
+    merge_and_purge_without_node_3(&cluster).await;
     (5..=7).for_each(|id| cluster.crash(id));
 
     cluster.restart(3).await.unwrap();
-    until(SECOND, || !set_aside(&cluster, 3, "rows").is_empty()).await;
+    until_node_3_has_caught_up(&cluster).await;
     let files = set_aside(&cluster, 3, "entries-group-2-");
     assert_eq!(files.len(), 1, "{:?}", set_aside(&cluster, 3, ""));
 
@@ -88,6 +114,39 @@ async fn a_snapshot_does_not_discard_an_unapplied_write_until_its_new_owner_answ
     assert!(saved.contains(&last), "{saved}");
     (5..=7).for_each(|id| cluster.launch(id));
     until(SECOND, || set_aside(&cluster, 3, "entries").is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_discards_nothing_until_both_files_are_durable() {
+    use DiskCallKind::{Rename, Sync, Write};
+    for case @ (name, kind, strike) in [
+        ("entries", Write, Strike::Failure),
+        ("entries", Sync, Strike::PowerFailure),
+        ("entries", Rename, Strike::Failure),
+        ("rows", Write, Strike::PowerFailure),
+    ] {
+        let cluster = on_separate_nodes().await;
+        let last = crash_with_an_unapplied_write(&cluster).await;
+        merge_and_purge_without_node_3(&cluster).await;
+        (5..=7).for_each(|id| cluster.crash(id));
+        let (has_struck, name) = (Arc::new(AtomicBool::new(false)), format!("set-aside-{name}"));
+        let struck = has_struck.clone();
+        cluster.machine(3).disk().aim(move |call| {
+            let fits = call.kind == kind && call.path.to_string_lossy().contains(&name);
+            (fits && !struck.swap(true, Ordering::SeqCst)).then_some(strike)
+        });
+        cluster.restart(3).await.unwrap();
+        until(SECOND, || has_struck.load(Ordering::SeqCst)).await;
+        if strike == Strike::PowerFailure {
+            cluster.restart(3).await.unwrap();
+        }
+        until_node_3_has_caught_up(&cluster).await;
+        cluster.crash(3);
+        cluster.restart(3).await.unwrap();
+        assert!(has_set_aside(&cluster, "entries-group-2-", &last), "{case:?}");
+        let saved = cluster.machine(3).program().unwrap().call(|| saved_keys(Cluster::DIRECTORY, 1));
+        assert_eq!(saved, (0..KEYS).map(key).filter(|key| is_in_lower_half(key)).collect(), "{case:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,10 +158,7 @@ async fn a_removed_replica_keeps_an_acknowledged_write_that_it_has_not_applied()
 
     let saved = saved_on_return(&cluster).await;
     assert_eq!(saved, (0..KEYS).map(key).filter(|key| is_in_lower_half(key)).collect());
-    let (files, program) =
-        (set_aside(&cluster, 3, "entries-group-2-"), cluster.machine(3).program().unwrap());
-    let mut contents = files.iter().map(|file| program.call(|| fs::read(file)).unwrap());
-    assert!(contents.any(|bytes| bytes.windows(last.len()).any(|it| it == last.as_bytes())), "{files:?}");
+    assert!(has_set_aside(&cluster, "entries-group-2-", &last), "{:?}", set_aside(&cluster, 3, ""));
 }
 
 #[tokio::test(start_paused = true)]
