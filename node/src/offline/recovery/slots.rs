@@ -61,6 +61,18 @@ impl<'a> Replica<'a> {
         deleted
     }
 
+    /// The slots of which it has received a part that the new cluster, with these `owners` and `epochs`, may lack.
+    fn partial_rows_at_risk(&self, owners: &[Holdings], epochs: &Epochs) -> SlotSet {
+        let partial = self.table().map(Copies::partial_in_table).unwrap_or_default();
+        &self.superseded(owners, &partial.slots()) | &epochs.lacking(&partial)
+    }
+
+    /// Those of `slots` with which one of the `owners` has continued after losing rows.
+    fn superseded(&self, owners: &[Holdings], slots: &SlotSet) -> SlotSet {
+        let former = self.holdings().unwrap_or_default();
+        owners.iter().fold(SlotSet::default(), |all, owner| &all | &(&owner.lost_since(&former) & slots))
+    }
+
     fn holdings(&self) -> Option<Holdings> {
         codec::decode_value(&self.table()?.get(HOLDINGS)?.value).ok()
     }
@@ -140,6 +152,11 @@ impl Epochs {
             }
         }
         has_changed
+    }
+
+    /// The slots of `copies` that have no copy that is as recent.
+    fn lacking(&self, copies: &Copies) -> SlotSet {
+        copies.0.iter().fold(SlotSet::default(), |all, (at, slots)| &all | &self.before(*at, slots))
     }
 
     /// Those of `slots` that have no copy from `epoch` or later.
@@ -437,12 +454,13 @@ impl<'a> SlotInventory<'a> {
                     .is_some_and(|it| std::ptr::eq(it.found, theirs.found) && it.last == theirs.last);
                 report.note_dropped(dir, *group, &dropped, is_kept);
                 if !is_kept {
-                    report.needs_a_copy |= dir.dir == target.dir && !dropped.is_empty();
+                    let unused = &dropped | &theirs.partial_rows_at_risk(&owners, &moved_on);
+                    report.needs_a_copy |= dir.dir == target.dir && !unused.is_empty();
                     report.unused.extend(UnusedRows::of(
                         &dir.dir,
                         theirs.found,
                         theirs.last,
-                        &lost | &dropped,
+                        &lost | &unused,
                     ));
                 }
             }
@@ -473,12 +491,10 @@ impl<'a> SlotInventory<'a> {
 
     /// The [`dropped`](SlotReport::dropped) slots of one replica, if the new cluster has these `owners` and `epochs`.
     fn dropped_rows(&self, theirs: &Replica<'_>, owners: &[Holdings], epochs: &Epochs) -> SlotSet {
-        let (deleted, former) = (theirs.pending_deletions(), theirs.holdings().unwrap_or_default());
+        let deleted = theirs.pending_deletions();
         let held = self.held(theirs.found.group, theirs.table()).map(|held| held.copies.slots());
-        let had = &held.unwrap_or_default() | &deleted.slots();
-        let superseded = owners.iter().map(|owner| &owner.lost_since(&former) & &had);
-        let unowned = deleted.0.iter().map(|(at, slots)| epochs.before(*at, slots));
-        superseded.chain(unowned).fold(SlotSet::default(), |all, slots| &all | &slots)
+        &theirs.superseded(owners, &(&held.unwrap_or_default() | &deleted.slots()))
+            | &epochs.lacking(&deleted)
     }
 
     /// The slots that some log may write to after the kept entries. Those entries may follow corruption, or precede a

@@ -6,6 +6,7 @@ use openraft_adapters::{Entry, EntryPayload, PlanEdit, PlanTable, codec};
 use openraft_client::{SlotMap, SlotSet};
 
 use super::*;
+use crate::offline::examination::group::StateExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::slots::plans_that_keep_rows;
 use crate::plan::slots::holdings::{HOLDINGS, Holdings, Transit};
@@ -154,6 +155,20 @@ fn an_older_source_never_replaces_entries_that_may_be_writes() {
 fn lost_rows_in_the_directory_that_becomes_the_node_are_copied_aside() {
     let (_, combination) = both(&[before(), node("b", 4, [source().give(1).write()])]);
     assert!(combination.needs_a_copy() && combination.losses[0].contains("set-aside-before-recovery"));
+}
+
+#[test]
+fn part_of_a_move_is_written_to_a_file_unless_the_new_cluster_has_all_its_rows() {
+    let transit = Transit::Arriving { slots: MOVED.into(), content: Default::default(), received: 1 };
+    let partly = || target().edit(|it| (it.epoch, it.transit) = (1, transit.clone()));
+    let arrived = partly().edit(|it| it.transit = Transit::None).receive(1);
+    for (later, is_saved) in [(arrived.clone(), false), (arrived.give(2), true)] {
+        let mut behind = node("b", 5, [partly()]);
+        behind.groups[1].state = Some(StateExamination { is_used: true, ..Default::default() });
+        let (_, combination) = both(&[node("a", 9, [later.compact()]), behind]);
+        let announces_file = |caution: &String| caution.contains("b has of slots 1000-1999 are written to");
+        assert_eq!(combination.cautions.iter().any(announces_file), is_saved, "{combination:#?}");
+    }
 }
 
 #[test]
