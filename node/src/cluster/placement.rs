@@ -24,6 +24,9 @@ pub(crate) trait Placement: Send + Sync {
     /// Whether this node's replica of `group` refuses its slots, until it is reconciled with the plan.
     fn awaits_slots(&self, group: u64) -> bool;
 
+    /// Whether a member may have groups outside the plan.
+    fn may_have_own_groups(&self, own: &Replica) -> bool;
+
     /// Whether the application has keys.
     fn has_keys(&self) -> bool;
 

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory};
 use super::node_inventory::{HeldReplica, NodeInventory};
+use super::placement;
 use super::rejoin::{REJOIN_PATH, RejoinRequest, ReplacedNode};
 use super::removal::{Removing, change_as_found, in_doubt_if, while_an_inventory_holds};
 use crate::base::check;
@@ -252,8 +253,26 @@ async fn finish_replacement(own: &Replica, id: u64, confirmed: Confirmed) -> Res
         None => ReplacedNode::Removed,
     };
     let groups = plan.replicas.iter().map(|replica| replica.group).collect();
+    let seen_all = check_all_groups_seen(own, &inventory, id);
     remove_replicas(own, inventory, id, plan.replicas).await?;
-    Ok(Replacement { node, groups })
+    seen_all.map(|()| Replacement { node, groups })
+}
+
+/// Only its own members know a group outside the plan. It takes two of them to remove a third, so a single silent node cannot
+/// hide a group that this replacement could repair.
+fn check_all_groups_seen(own: &Replica, inventory: &Inventory, id: u64) -> Result<(), WriteError> {
+    let mut silent = inventory.unheard();
+    silent.remove(&id);
+    let may_have_groups =
+        placement::on(&own.host).map_or(own.host.groups().is_some(), |plan| plan.may_have_own_groups(own));
+    if silent.len() < 2 || !may_have_groups {
+        return Ok(());
+    }
+    Err(unfinished(format!(
+        "{} did not respond, and may have groups that still list an old replica of node {id}. Start them, \
+         or remove them if they are lost",
+        named("node", &silent)
+    )))
 }
 
 async fn tell_to_rejoin(

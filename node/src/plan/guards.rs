@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use openraft_engine::{ClusterId, Replica as Store};
+use openraft_engine::{ClusterId, ClusterVersion, Replica as Store};
 use openraft_multi::GroupError;
 
 use super::Planning;
+use super::own_groups::may_have_own_groups;
 use super::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
 use super::slots::holdings::{Gate, HOLDINGS};
 use super::view::View;
@@ -177,6 +178,11 @@ impl Placement for Planning {
     fn awaits_slots(&self, group: u64) -> bool {
         Gate::of(&self.tables.table(group), || self.tables.cuts(group))
             .is_some_and(|gate| !gate.is_reconciled)
+    }
+
+    fn may_have_own_groups(&self, own: &Replica) -> bool {
+        // An older cluster keeps no record of them.
+        own.raft.metrics().membership.membership.version() < ClusterVersion::PLAN || may_have_own_groups(own)
     }
 
     fn has_keys(&self) -> bool {

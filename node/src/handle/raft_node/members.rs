@@ -115,7 +115,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// # Errors
     /// Returns [`WriteError::Refused`] without changing anything if the cluster or a group has no majority
     /// without the node, if the node has the only copy of a group, or if a leader has contradicted its
-    /// committed entries. After [`WriteError::OutcomeUnknown`], call this again.
+    /// committed entries. After [`WriteError::OutcomeUnknown`], call this again. That is also the result
+    /// while two or more other members are unreachable and the application creates its own groups, because
+    /// one of those may still list the old store.
     ///
     /// # Cancellation
     /// If the future is dropped, a removal that has started still takes effect. If the leader had already

@@ -193,3 +193,35 @@ async fn no_group_is_recovered_while_a_removed_node_answers_whose_id_has_joined_
     let words = format!("still answers at {}", cluster.address(lost));
     assert!(found.state == LostState::Refused && found.detail.contains(&words), "{found:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_is_not_finished_while_silent_nodes_may_have_a_group_with_the_old_replica() {
+    let cluster = led_by_1(5, 1).await;
+    let join = async |id| {
+        let members = [cluster.address(4).to_string()];
+        cluster.on(id, async |node| node.groups().join(1, members).await.map(drop)).await.unwrap()
+    };
+    cluster.on(4, async |node| node.groups().lead(1).await.map(drop)).await.unwrap().unwrap();
+    for id in [3, 5] {
+        join(id).await.unwrap();
+    }
+    sleep(3 * SECOND).await;
+    // An interrupted replacement gets this far.
+    cluster.crash(3);
+    cluster.machine(3).disk().remove(Cluster::DIRECTORY.as_ref());
+    cluster.on(1, async |node| node.remove_member(3).await).await.unwrap().unwrap();
+    cluster.join(3).await.unwrap();
+    sleep(3 * SECOND).await;
+
+    [4, 5].into_iter().for_each(|id| cluster.crash(id));
+    let replaced = replace(&cluster, 1, 3).await;
+    let Err(WriteError::OutcomeUnknown { reason }) = replaced else { panic!("{replaced:?}") };
+    assert!(reason.contains("nodes 4") && reason.contains("old replica"), "{reason}");
+
+    for id in [4, 5] {
+        cluster.restart(id).await.unwrap();
+    }
+    sleep(10 * SECOND).await;
+    assert_eq!(replace(&cluster, 1, 3).await, Ok(ReplacedNode::TakesPart));
+    join(3).await.unwrap();
+}
