@@ -8,7 +8,7 @@ use openraft_client::{Consistency, WriteError};
 use openraft_engine::{BasicNode, MembershipChange};
 use tokio::sync::MutexGuard;
 
-use super::inventory::{self, INVENTORY_WITHIN, Inventory};
+use super::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory};
 use super::placement;
 use crate::base::deadline::{self, InTime};
 use crate::base::message::{Changed, LeaderRequest, VoterCheck, removal};
@@ -30,6 +30,9 @@ pub struct Removal {
     pub force: bool,
     /// Remove the node even if that leaves a group without a majority of voters that are reachable and in the
     /// cluster. Such a group accepts no writes once the node is switched off, and its data may be lost.
+    ///
+    /// The removal is still refused while the node is serving the only replica of a planned group, because
+    /// the plan cannot copy a group from a removed node. Drain the node first, or stop it to give up the group.
     pub despite_groups: bool,
 }
 
@@ -74,9 +77,40 @@ fn may_remove(change: &MembershipChange<u64, BasicNode>) -> bool {
 pub(crate) async fn remove(node: &Replica, how: Removal) -> Result<Option<u64>, WriteError> {
     let check = VoterCheck::skipped_if(how.force);
     match how.despite_groups {
-        true => submit::request(node, LeaderRequest::change(removal(how.id), check)).await,
+        true => {
+            Box::pin(check_only_replicas(node, how.id)).await?;
+            submit::request(node, LeaderRequest::change(removal(how.id), check)).await
+        }
         false => change_unless_needed(node, removal(how.id), check).await,
     }
+}
+
+/// Refuses to remove node `id` while it serves the only replica of a planned group. A removed node no longer gets the plan, so
+/// it could never admit a successor.
+async fn check_only_replicas(node: &Replica, id: u64) -> Result<(), WriteError> {
+    let planned = placement::on(&node.host).filter(|_| node.group().is_none());
+    let mut planned = planned.map(|plan| plan.planned_groups(node)).unwrap_or_default();
+    planned.retain(|_, group| group.holders == [id]);
+    if planned.is_empty() {
+        return Ok(());
+    }
+    let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+    let is_stranded = |group: &&FoundGroup<'_>| {
+        planned.get(&group.number).is_some_and(|planned| planned.id == group.id)
+            && group.has_majority(|voter| voter == id)
+    };
+    let stranded: BTreeSet<u64> =
+        inventory.groups().iter().filter(is_stranded).map(|group| group.number).collect();
+    if stranded.is_empty() {
+        return Ok(());
+    }
+    Err(WriteError::Refused {
+        reason: format!(
+            "node {id} is serving the only replica of {}, and the plan cannot copy a group from a removed \
+             node. Run `raftctl drain {id}` first. To give up that data instead, stop the node and retry",
+            named("group", &stranded)
+        ),
+    })
 }
 
 /// Changes the members, unless that removes a node of the cluster which a group needs.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use futures::FutureExt;
 use openraft_adapters::simulation::sleep;
-use openraft_node::{GroupError, Node, NodeState, PlanStatus, Removal};
+use openraft_node::{GroupError, Node, NodeState, PlanStatus, Removal, WriteError};
 
 use super::checks::{until_final, until_voters};
 use super::{FirstTask, confirmed_plan, replicas, until_plan};
@@ -60,8 +60,7 @@ pub(crate) async fn carry_out<A: Application>(scene: &Scene<A>, number: u64) {
         Task::Death | Task::DamagedDisk | Task::LostDisk => replicas(scene) >= 3,
         // It checks that the plan stays as it is, which a resize prevents.
         Task::LongPartition => scene.settings.moves().is_none(),
-        // A removed node cannot hand over a group of which it has the only replica.
-        Task::RemovalWithoutDrain => has_spare && replicas(scene) == 2 || replicas(scene) >= 3,
+        Task::RemovalWithoutDrain => has_spare || replicas(scene) >= 3,
         Task::Drain | Task::NewNode => true,
     };
     if !is_possible {
@@ -255,11 +254,16 @@ async fn partition<A: Application>(scene: &Scene<A>) {
 
 /// The node goes on running. No group may drop it before it has a successor.
 async fn remove_running<A: Application>(scene: &Scene<A>, id: u64) {
-    calm_down(scene).await;
-    leave_out(scene, id);
-    scene.book().away = Some((id, Absence::CutOff(Vec::new())));
+    let plan = calm_down(scene).await;
     let mut how = Removal::of(id);
     how.despite_groups = true;
+    if plan.groups.iter().any(|group| group.voters == [id]) {
+        check_refusal(scene, how).await;
+        let_faults_begin(scene);
+        return drain(scene, id).await;
+    }
+    leave_out(scene, id);
+    scene.book().away = Some((id, Absence::CutOff(Vec::new())));
     let removing = async {
         remove(scene, how).await;
         if scene.members().len() <= replicas(scene) {
@@ -273,6 +277,19 @@ async fn remove_running<A: Application>(scene: &Scene<A>, id: u64) {
     scene.book().away = None;
     switch_off(scene, id);
     let_faults_begin(scene);
+}
+
+/// A removed node could not hand over a group of which it has the only replica.
+async fn check_refusal<A: Application>(scene: &Scene<A>, how: Removal) {
+    let remove = async move |node: Node<A>| match node.raft_node().remove(how).await {
+        Err(WriteError::Refused { reason }) if reason.contains("raftctl drain") => Ok(false),
+        other => other.map(|_| true),
+    };
+    let attempt = || ask(&scene.cluster, scene.any_present(0), remove);
+    if scene.until(format!("removing node {}", how.id), attempt).await {
+        scene.fail(format!("node {} is removed while it serves the only replica of a group", how.id));
+    }
+    scene.count(Event::RefusedRemoval, 0);
 }
 
 /// This may also happen while the groups are created, or move.

@@ -239,6 +239,29 @@ async fn a_group_whose_only_replica_is_lost_is_reported_and_never_made_anew() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_running_node_with_the_only_replica_of_a_group_must_be_drained_even_despite_groups() {
+    let cluster = start(4, GroupPlan::new(4, 1), false).await;
+    let held = groups_on(&settled(&cluster, 1, |plan| groups_on(plan, 2).len() == 1).await, 2);
+    fill(&cluster.client(), 1..=4).await;
+    let mut how = openraft_node::Removal::of(2);
+    how.despite_groups = true;
+    let remove = async || cluster.on(1, async move |node| node.raft_node().remove(how).await).await.unwrap();
+    let removed = remove().await;
+    sleep(60 * SECOND).await;
+    let plan = cluster.look(1, |node| node.raft_node().plan()).unwrap().unwrap();
+    let on_node = cluster.look(2, |node| node.groups().list());
+    assert!(plan.groups.iter().all(|group| group.voters.len() == 1), "{plan:?} {on_node:?}");
+    let reason = refusal(removed);
+    assert!(reason.contains(&format!("group {}", held[0])) && reason.contains("raftctl drain 2"), "{reason}");
+
+    cluster.on(1, async |node| node.raft_node().drain(2).await).await.unwrap().unwrap();
+    settled(&cluster, 1, |plan| groups_on(plan, 2).is_empty()).await;
+    remove().await.unwrap();
+    cluster.crash(2);
+    check(&cluster.client_of([1]), 1..=4).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn groups_serve_without_the_group_0_also_after_a_restart() {
     let cluster = start(7, GroupPlan::new(7, 3), false).await;
     fill(&cluster.client(), 1..=7).await;
