@@ -65,7 +65,8 @@ pub(crate) async fn from_a_source_that_is_behind<A: Application>(scene: &Scene<A
         }
     };
     let healing = async {
-        sleep(scene.millis(3_000, 9_000)).await;
+        // A backup waits ten seconds for a group. After that, it must end with an error.
+        sleep(scene.millis(3_000, 18_000)).await;
         heal_lines(scene);
     };
     let (taken, ()) = tokio::join!(biased; take_with(scene, id, cut), healing);

@@ -50,7 +50,7 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// Besides the aimed ones, and those for tables.
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::PowerFailure,
         Self::PowerFailureAtDisk,
         Self::PowerFailureEverywhere,
@@ -66,6 +66,7 @@ impl Fault {
         Self::Stranger,
         Self::StalledDisk,
         Self::FullDisk,
+        Self::Quota,
         Self::FailingDisk,
         Self::LostReplies,
         Self::LostGateway,

@@ -25,7 +25,7 @@
 //!   nodes come back. `first_node`: the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
 //! - `fallbacks`: counts which of the library's fallback paths were taken.
-//! - `windows`: faults that follow a held snapshot or flush. `quota`: writes that fail although the disk reports free space.
+//! - `windows`: faults that follow a held snapshot, purge or flush. `quota`: writes that fail although the disk reports free space.
 //! - `application`: what the scene needs from an application. `blueprint`: how its nodes are built. `workload`: what it does
 //!   with its tables.
 //! - `run`: a whole run. `schedule`: when its faults and tasks begin.

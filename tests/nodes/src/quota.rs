@@ -10,6 +10,7 @@ use crate::database::is_state;
 use crate::faults::note_full;
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
+use crate::settings::States;
 use crate::tools::take_snapshot;
 
 /// A database file is sparse, so even a write within its length may need a new block.
@@ -22,14 +23,33 @@ fn of_all_but_sled(path: &Path, grows: bool) -> bool {
     grows && !path.iter().any(|name| name == "db")
 }
 
+/// After a snapshot of the volume, the log's files share their blocks with it, so each write needs a new one.
+fn of_log(path: &Path, _grows: bool) -> bool {
+    path.iter().any(|name| name == "log")
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Scope {
+    States,
+    AllButSled,
+    Log,
+}
+
 pub(crate) async fn impose<A: Application>(scene: &Scene<A>, number: u64, id: u64, duration: Duration) {
-    let (disk, only_states) = (scene.cluster.machine(id).disk().clone(), !scene.chance.one_in(3));
-    scene.tell(format_args!(
-        "{number}: node {id} is over its quota for {duration:?}; only for states: {only_states}"
-    ));
+    let scopes: &[Scope] = match scene.settings.states {
+        States::InMemory => &[Scope::AllButSled, Scope::Log],
+        _ => &[Scope::States, Scope::States, Scope::AllButSled, Scope::Log],
+    };
+    let (machine, scope) = (scene.cluster.machine(id), *scene.pick(scopes).expect("there are scopes"));
+    let disk = machine.disk();
+    scene.tell(format_args!("{number}: node {id} is over its quota for {duration:?}, in {scope:?}"));
     note_full(scene, id, duration);
     let refusals = disk.counts().refusals;
-    disk.set_quota(Some(if only_states { of_states } else { of_all_but_sled }));
+    disk.set_quota(Some(match scope {
+        Scope::States => of_states,
+        Scope::AllButSled => of_all_but_sled,
+        Scope::Log => of_log,
+    }));
     let _flush = scene.begin(take_snapshot(scene.clone(), id, scene.pick(scene.groups()).unwrap_or(0)));
     let end = scene.now() + duration;
     while scene.now() < end && disk.counts().refusals == refusals {
@@ -37,6 +57,10 @@ pub(crate) async fn impose<A: Application>(scene: &Scene<A>, number: u64, id: u6
     }
     if disk.counts().refusals > refusals {
         scene.count(Event::ExceededQuota, 0);
+        if scene.chance.one_in(3) {
+            scene.tell(format_args!("node {id} loses power, and must start over its quota"));
+            machine.cut_power();
+        }
     }
     sleep(end.saturating_sub(scene.now())).await;
     disk.set_quota(None);

@@ -214,7 +214,8 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         least_number: if has_tables { 7 } else { 0 },
         calm_ms,
         fixed_step: &|number| {
-            (has_tables && matches!(number % 12, 1 | 5)).then(|| windows::open(scene.clone(), number).boxed())
+            let is_window = if has_tables { matches!(number % 12, 1 | 5) } else { number % 12 == 3 };
+            is_window.then(|| windows::open(scene.clone(), number).boxed())
         },
         task: &|number, drawn| match has_plan {
             true => Some(planned::tasks::carry_out(scene, number).boxed()),

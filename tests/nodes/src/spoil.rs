@@ -118,6 +118,18 @@ impl<'a, A: Application> Target<'a, A> {
         is_spoilt
     }
 
+    /// Makes every block of the state of `group` unreadable. Returns whether that is on disk.
+    pub(crate) fn spoil_state(&self, group: u64) -> bool {
+        self.disk.write_back();
+        let mut files = self.disk.files(&directory().join(format!("app-states/{group}")));
+        files.retain(|(file, _)| is_state(file));
+        for (file, _) in &files {
+            self.note_harm();
+            self.disk.used_blocks(file).into_iter().for_each(|block| self.disk.spoil_block(file, block));
+        }
+        !files.is_empty()
+    }
+
     /// A group of the running node, and the name of a write that is the last one of its key there.
     pub(crate) fn recent_write(&self) -> Option<(u64, u64)> {
         let Self { scene, id, .. } = self;

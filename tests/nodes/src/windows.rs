@@ -1,5 +1,5 @@
-//! Holds short windows open. One thread stops at a random disk call of a flush, checkpoint, installation or rewrite. Clients
-//! keep writing, and then a fault hits the node, either inside the window or just after it.
+//! Holds short windows open. One thread stops at a random disk call of a flush, checkpoint, purge, installation or rewrite.
+//! Clients keep writing, and then a fault hits the node, either inside the window or just after it.
 
 use std::time::Duration;
 
@@ -10,16 +10,18 @@ use crate::aims::{Aim, Moment, leave_behind};
 use crate::application::Application;
 use crate::faults::{Fault, cause_on, shrink_state, victim};
 use crate::scene::Scene;
+use crate::settings::{Settings, States};
 use crate::tools::take_snapshot;
 
-const MOMENTS: [Moment; 6] = [
-    Moment::Fold,
-    Moment::Fold,
-    Moment::StateSync,
-    Moment::Checkpoint,
-    Moment::Installation,
-    Moment::Rewrite,
-];
+/// The windows that a run has, depending on where its states are.
+fn moments(settings: &Settings) -> &'static [Moment] {
+    use Moment::{Checkpoint, Fold, Installation, Purge, Rewrite, StateSync};
+    match settings.states {
+        _ if settings.table_memory.is_some() => &[Fold, Fold, StateSync, Checkpoint, Installation, Rewrite],
+        States::InMemory => &[Checkpoint, Checkpoint, Installation, Purge],
+        _ => &[StateSync, Checkpoint, Installation, Purge],
+    }
+}
 
 const FAULTS: [Fault; 8] = [
     Fault::PowerFailure,
@@ -33,7 +35,7 @@ const FAULTS: [Fault; 8] = [
 ];
 
 pub(crate) async fn open<A: Application>(scene: Scene<A>, number: u64) {
-    let (id, moment) = (victim(&scene), scene.pick(MOMENTS).expect("there are moments"));
+    let (id, moment) = (victim(&scene), *scene.pick(moments(&scene.settings)).expect("there are moments"));
     let has_replica =
         |group: &u64| scene.replica(id, *group).is_some() && scene.book().twin != Some((*group, id));
     let group = scene.pick(scene.groups().into_iter().filter(has_replica)).unwrap_or(0);

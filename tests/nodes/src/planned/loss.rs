@@ -20,7 +20,6 @@ use crate::ask::{ask, confirmed_state};
 use crate::book::Group;
 use crate::diverging::{self, Tail};
 use crate::faults::{heal_lines, leader};
-use crate::fencing;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::machines::LAST_NODE;
 use crate::meetings::Event;
@@ -28,6 +27,7 @@ use crate::recovery::{applied_on, writes_on};
 use crate::scene::{Running, SECOND, Scene};
 use crate::settings::States;
 use crate::spoil::Target;
+use crate::{fencing, windows};
 
 /// The other faults have ended. `users` end with the two nodes.
 pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
@@ -149,8 +149,8 @@ fn damage_last_write(scene: &Scene, id: u64, group: u64) -> bool {
     Target::of(scene, id).spoil_entry(&mark(group))
 }
 
-/// Gives the survivors of one group slow disks, and the best one of another a damaged entry. Returns the node that has
-/// most of the first group, and the damaged one with its group.
+/// Gives the survivors of one group slow disks, and the best one of another a damaged entry or state. Returns the node
+/// that has most of the first group, and the damaged one with its group.
 fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option<(u64, u64)>) {
     let best = |lost: &LostGroup| lost.survivors.iter().max_by_key(|(_, last)| **last).map(|(id, _)| *id);
     let differ = |lost: &&LostGroup| lost.survivors.values().min() != lost.survivors.values().max();
@@ -165,6 +165,11 @@ fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option
     let restarts = pair.and_then(best);
     let damaged = found.iter().find_map(|lost| {
         let id = best(lost).filter(|id| Some(*id) != restarts && !scene.chance.one_in(4))?;
+        let has_whole_log = scene.metrics(id, lost.group).is_some_and(|it| it.purged.is_none());
+        if has_whole_log && !scene.chance.one_in(3) && Target::of(scene, id).spoil_state(lost.group) {
+            scene.tell(format_args!("on node {id}, the state of group {} is unreadable", lost.group));
+            return Some((id, lost.group));
+        }
         let has_applied_all = scene.metrics(id, lost.group).is_some_and(|it| it.applied == it.last_log);
         (has_applied_all && damage_last_write(scene, id, lost.group)).then(|| {
             scene.tell(format_args!("on node {id}, the last write of the group {} is damaged", lost.group));
@@ -332,7 +337,15 @@ async fn recover(
     let survivors: BTreeSet<u64> = found.iter().flat_map(|lost| lost.survivors.keys().copied()).collect();
     let targets = survivors.into_iter().filter(|id| Some(*id) != damaged && !scene.chance.one_in(3));
     let moment = || if scene.chance.one_in(2) { Moment::Halt } else { Moment::AfterRecord };
-    let aims: Vec<_> = targets.map(|id| Aim::at(scene, &[scene.cluster.machine(id)], moment())).collect();
+    let (held, struck): (Vec<u64>, Vec<u64>) = targets.partition(|_| scene.chance.one_in(3));
+    let aims: Vec<_> =
+        struck.into_iter().map(|id| Aim::at(scene, &[scene.cluster.machine(id)], moment())).collect();
+    for id in held {
+        let groups = found.iter().filter(|lost| lost.survivors.contains_key(&id)).map(|lost| lost.group);
+        let (of_task, group, moment) = (scene.clone(), scene.pick(groups).unwrap_or(0), moment());
+        let running = scene.begin(async move { windows::hold(&of_task, 0, (id, group), moment).await });
+        scene.lasting.lock().push(running);
+    }
     let is_done = async || {
         let id = scene.any_present(0);
         if scene.chance.one_in(3) && Some(id) != damaged {
@@ -356,7 +369,7 @@ async fn recover(
             () = scene.until("recovering the groups", is_done) => {}
             () = watch_lists(scene, &found) => {}
         }
-        scene.members().into_iter().for_each(|id| scene.cluster.machine(id).disk().heal());
+        scene.calm_down();
         drop(aims);
         scene.count(Event::GroupRecovery, 0);
         for group in &recovery.groups {
