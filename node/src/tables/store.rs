@@ -103,6 +103,15 @@ impl<A: TableApp> Store<A> {
         &self.app
     }
 
+    /// The slots that the group serves in `view`, if it checks keys. The simulator recognizes the steps of a move by them.
+    ///
+    /// # Errors
+    /// Fails if the tables cannot be read.
+    #[doc(hidden)]
+    pub fn served_slots(view: &View) -> Result<Option<SlotSet>, StateError> {
+        Ok(holdings_in(view)?.map(|holdings| holdings.served))
+    }
+
     /// [`DiskApp::apply`], for a type of your own that passes all its calls on to this one.
     ///
     /// # Errors
@@ -212,7 +221,7 @@ impl<A: TableApp> DiskApp for Store<A> {
         }
         let view = self.tables.view();
         if shown.served.is_none() && A::keys().is_some() {
-            shown.served = Some(holdings_in(&view)?.map(|holdings| holdings.served));
+            shown.served = Some(Self::served_slots(&view)?);
         }
         Ok(view.limited_to(shown.served.clone().flatten()))
     }

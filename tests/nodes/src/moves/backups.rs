@@ -40,6 +40,19 @@ pub(super) async fn take(scene: &Scene) -> Taken {
     scene.until("taking a backup", || attempt(scene)).await
 }
 
+/// Call this while a move is held briefly, and there are no other faults. The backup must wait for that move, and keep the
+/// next one from starting.
+pub(super) async fn take_during_a_move(scene: &Scene) -> Taken {
+    match attempt(scene).await {
+        Ok(taken) => return taken,
+        Err(cause) if cause.contains("slots moved") => {
+            scene.fail(format!("a backup fails only because it has begun during a move: {cause}"));
+        }
+        Err(_) => {}
+    }
+    take(scene).await
+}
+
 /// Returns an error if the cluster gives no backup.
 pub(super) async fn take_and_check(scene: &Scene) -> Checked {
     check(scene, attempt(scene).await?, false).await;

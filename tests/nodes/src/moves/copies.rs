@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use openraft_adapters::system::thread;
 use openraft_node::tables::View;
-use openraft_node::{LogId, SLOTS, StateError};
+use openraft_node::{LogId, SLOTS, SlotSet, StateError};
 use parking_lot::Mutex;
 
+use super::State;
 use crate::workload::{SUMMARIES, Summary};
 
 /// How many writes each key has. A key has one history, so this also says which.
@@ -25,13 +26,53 @@ pub(super) struct Execution {
     pub(super) log_id: LogId<u64>,
 }
 
+/// A step of a move, as the replicas that apply it see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The source stops serving the slots.
+    Freeze,
+    /// The target gets some of the rows.
+    Piece,
+    /// The target begins to serve.
+    LastPiece,
+    /// The plan changes. After the last piece, it names the target.
+    Record,
+    /// The source deletes the rows.
+    Deletion,
+}
+
 /// Makes every replica of a group wait after one step of a move.
 #[derive(Debug)]
 pub(super) struct Hold {
-    pub(super) group: u64,
-    pub(super) duration: Duration,
-    /// By node: how many more steps it lets pass. It is removed when it begins to wait.
-    pub(super) passes: BTreeMap<u64, u64>,
+    /// Tells it from later holds.
+    pub(super) number: u64,
+    step: Step,
+    duration: Duration,
+    /// The group that is sending rows, if it is known.
+    source: Option<u64>,
+    /// The first group that takes the step.
+    group: Option<u64>,
+    /// By node: how often it lets the step pass. It is removed when it begins to wait.
+    passes: BTreeMap<u64, u64>,
+    has_begun: bool,
+}
+
+impl Hold {
+    pub(super) fn new(
+        number: u64,
+        step: Step,
+        duration: Duration,
+        nodes: BTreeSet<u64>,
+        passes: u64,
+    ) -> Self {
+        let passes = nodes.into_iter().map(|id| (id, passes)).collect();
+        Self { number, step, duration, source: None, group: None, passes, has_begun: false }
+    }
+
+    /// `None` until a replica waits.
+    pub(super) fn held_group(&self) -> Option<u64> {
+        self.group.filter(|_| self.has_begun)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -91,10 +132,23 @@ impl Census {
         }
     }
 
-    fn wait_after_step(&mut self, (node, group): (u64, u64)) -> Option<Duration> {
-        let hold = self.hold.as_mut().filter(|hold| hold.group == group)?;
+    fn wait_after(&mut self, step: Step, (node, group): (u64, u64)) -> Option<Duration> {
+        let hold = self.hold.as_mut()?;
+        match step {
+            Step::Freeze => hold.source = Some(group),
+            Step::LastPiece => hold.source = None,
+            // Other entries look like pieces too.
+            Step::Piece if hold.group.is_none() && hold.source.is_none_or(|source| source == group) => {
+                return None;
+            }
+            _ => {}
+        }
+        if hold.step != step || *hold.group.get_or_insert(group) != group {
+            return None;
+        }
         let left = hold.passes.remove(&node)?.checked_sub(1);
         hold.passes.extend(left.map(|left| (node, left)));
+        hold.has_begun |= left.is_none();
         left.is_none().then_some(hold.duration)
     }
 }
@@ -103,8 +157,28 @@ impl Census {
 struct Tally {
     /// After the last batch.
     counts: Counts,
+    served: Option<SlotSet>,
     /// Whether the current batch has a client's write. The steps of a move have none.
     has_write: bool,
+}
+
+impl Tally {
+    /// The step that a replica of `group` has taken with the batch that led to `next`.
+    fn step_to(&self, next: &Self, group: u64) -> Option<Step> {
+        if group == 0 {
+            return Some(Step::Record);
+        }
+        let (before, now) = self.served.as_ref().zip(next.served.as_ref())?;
+        if !(before - now).is_empty() {
+            Some(Step::Freeze)
+        } else if before != now {
+            Some(Step::LastPiece)
+        } else if self.counts.keys().any(|key| !next.counts.contains_key(key)) {
+            Some(Step::Deletion)
+        } else {
+            (!self.has_write).then_some(Step::Piece)
+        }
+    }
 }
 
 /// One replica's part in the [`Census`].
@@ -138,12 +212,15 @@ impl Counter {
             counts.insert(String::from_utf8_lossy(key).into_owned(), Summary::decode(summary).commands);
             true
         })?;
+        let served = State::served_slots(tables)?;
         let wait = {
             let (mut census, mut tally) = (self.census.lock(), self.tally.lock());
             census.running.insert(replica, Arc::downgrade(&self.tally));
             census.compare(replica, &tally.counts, &counts);
-            let before = std::mem::replace(&mut *tally, Tally { counts, has_write: false });
-            if before.has_write { None } else { census.wait_after_step(replica) }
+            let next = Tally { counts, served, has_write: false };
+            let step = tally.step_to(&next, self.group);
+            *tally = next;
+            step.and_then(|step| census.wait_after(step, replica))
         };
         wait.into_iter().for_each(thread::sleep);
         Ok(())

@@ -1,22 +1,25 @@
 //! Faults that are aimed at a move.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{join_all, select};
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{SLOTS, SlotMove, slot_of};
 
-use super::copies::Hold;
-use super::operator::{resize_to, until_moving, voters};
+use super::copies::{Hold, Step};
+use super::operator::{progress, resize, resize_to, until_moving, voters};
 use super::users::{self, User, Way};
-use super::{Scene, backups};
+use super::{Scene, State, backups};
+use crate::application::Application;
 use crate::ask::ask;
-use crate::faults::{heal_lines, leader, note_full};
+use crate::faults::{heal_lines, leader, leader_among, note_full};
 use crate::meetings::{During, Event};
 use crate::replies::{addresses, disconnect};
 use crate::scene::SECOND;
-use crate::windows;
+use crate::{aims, windows};
 
 /// How long a fault waits for a move.
 const AIMED_WITHIN: Duration = Duration::from_secs(5);
@@ -67,50 +70,133 @@ async fn a_move(scene: &Scene) -> Option<SlotMove> {
     Env::tokio().timeout(AIMED_WITHIN, until_moving(scene)).await.ok()
 }
 
-/// Holds the source, the target or the plan for `duration` after one of its next steps. Returns whether that has happened.
-pub(super) async fn hold(scene: &Scene, moving: SlotMove, duration: Duration) -> bool {
-    let (group, steps) = [(0, 2), (moving.from, 2), (moving.to, 9), (moving.to, 9)][scene.below(4) as usize];
-    let (passes, members, end) = (scene.below(steps), scene.members(), scene.now() + AIMED_WITHIN);
-    scene.census().hold =
-        Some(Hold { group, duration, passes: members.iter().map(|id| (*id, passes)).collect() });
+/// Holds one of the next moves for `duration`, after any of its steps. Returns the move and the step, if that has happened.
+pub(super) async fn hold(scene: &Scene, duration: Duration) -> Option<(SlotMove, Step)> {
+    let steps = [Step::Freeze, Step::Piece, Step::LastPiece, Step::Record, Step::Record, Step::Deletion];
+    let step = scene.pick(steps).expect("there are steps");
+    // Only a running group 0 can say which move it is. So that is asked one step earlier.
+    let (first, first_duration) =
+        if step == Step::Record { (Step::LastPiece, SECOND / 4) } else { (step, duration) };
+    hold_after(scene, first, first_duration).await?;
+    let moving = Env::tokio().timeout(SECOND / 4, progress(scene)).await.ok()?.ok()?.moving?;
+    if step == Step::Record {
+        hold_after(scene, step, duration).await?;
+    }
+    scene.tell(format_args!("{moving:?} is held for {duration:?}, after {step:?}"));
+    scene.lasts(During::Move, duration);
+    scene.count(Event::HeldMove, 0);
+    Some((moving, step))
+}
+
+/// Keeps slots moving until a group takes `step`, and returns that group. Gives up if another hold takes the place of this one.
+async fn hold_after(scene: &Scene, step: Step, duration: Duration) -> Option<u64> {
+    let passes = if step == Step::Piece { scene.below(3) } else { 0 };
+    let number = scene.record().instant();
+    scene.census().hold = Some(Hold::new(number, step, duration, scene.members(), passes));
+    let (end, _moving) = (scene.now() + 2 * AIMED_WITHIN, scene.begin(keep_moving(scene.clone())));
     while scene.now() < end {
         sleep(SECOND / 100).await;
-        if scene.census().hold.as_ref().is_some_and(|hold| hold.passes.len() < members.len()) {
-            scene.tell(format_args!("group {group} is held for {duration:?}, after {passes} steps"));
+        let held = scene.census().hold.as_ref().filter(|hold| hold.number == number)?.held_group();
+        if held.is_some() {
             scene.note_fault_until(scene.any_member(), scene.now() + duration);
-            scene.lasts(During::Move, duration);
-            scene.count(Event::HeldMove, 0);
-            return true;
+            return held;
         }
     }
     scene.census().hold = None;
-    false
+    None
+}
+
+async fn keep_moving(scene: Scene) {
+    loop {
+        if progress(&scene).await.is_ok_and(|progress| progress.goal.is_none()) {
+            resize(&scene).await.ok();
+        }
+        sleep(SECOND).await;
+    }
+}
+
+/// Uses the keys of `moving` for `duration`. Some writes go straight to the source and the target, so they reach whichever
+/// serves the keys, even if the plan does not say so yet.
+async fn use_keys(scene: &Scene, moving: SlotMove, duration: Duration) {
+    let mut keys = users::planned_keys();
+    keys.retain(|key| (moving.first..=moving.last).contains(&slot_of(key.as_bytes())));
+    let write_to = async |group| {
+        loop {
+            if let Some((id, key)) = leader(scene, group).zip(scene.pick(&keys)) {
+                users::write(scene, Way::Replica(id, group), key).await.ok();
+            }
+            sleep(scene.millis(100, 600)).await;
+        }
+    };
+    let routed = users::keep_using(scene, Vec::from_iter(scene.members()), keys.clone());
+    let using = async { futures::join!(routed, write_to(moving.from), write_to(moving.to)) };
+    let _ = Env::tokio().timeout(duration, using.boxed()).await;
+}
+
+/// Holds a move while clients use its keys. Returns while it is still held.
+pub(super) async fn enter_a_move(scene: &Scene) -> Option<SlotMove> {
+    let duration = scene.millis(1_000, 4_000);
+    let (moving, _) = hold(scene, duration).await?;
+    use_keys(scene, moving, duration / 3).await;
+    Some(moving)
 }
 
 /// Clients use the moving keys while the move is held, and a backup may begin. Then a fault hits one of the leaders.
 pub(super) async fn hold_a_move(scene: Scene, number: u64) {
     scene.tell(format_args!("{number}: a move will be held"));
-    let (Some(moving), duration) = (a_move(&scene).await, scene.millis(300, 2_500)) else { return };
-    if !hold(&scene, moving, duration).await {
-        return;
-    }
-    let mut keys = users::planned_keys();
-    keys.retain(|key| (moving.first..=moving.last).contains(&slot_of(key.as_bytes())));
+    let duration = scene.millis(300, 2_500);
+    let Some((moving, _)) = hold(&scene, duration).await else { return };
     let id = leader(&scene, [0, moving.from, moving.to][scene.below(3) as usize])
         .unwrap_or_else(|| scene.any_member());
     // Their calls outlast the fault, so that they learn the outcomes.
-    let using = async {
-        Env::tokio()
-            .timeout(duration + 2 * SECOND, users::keep_using(&scene, Vec::from_iter(scene.members()), keys))
-            .await
-    };
+    let using = use_keys(&scene, moving, duration + 2 * SECOND);
     let saving = async {
-        if scene.chance.one_in(6) {
+        if scene.chance.one_in(3) {
             backups::take_and_check(&scene).await.ok();
         }
     };
-    let _ =
-        futures::join!(using, saving, windows::close(&scene, number, id, duration, std::future::pending()));
+    futures::join!(using, saving, windows::close(&scene, number, id, duration, std::future::pending()));
+}
+
+/// A voter of the source is cut off with entries that it has not applied, and needs a snapshot or is replaced meanwhile. At
+/// first it comes back only to its leader, so it cannot ask what has become of the rows that have moved.
+pub(super) async fn miss_moves(scene: &Scene) -> Option<()> {
+    // The source of one move is likely to take part in the next.
+    let group = hold_after(scene, Step::Deletion, Duration::ZERO).await?;
+    let _moving = scene.begin(keep_moving(scene.clone()));
+    let (old, holders) = (leader(scene, group)?, voters(&scene.plan()?, group));
+    let id = *scene.pick(holders.iter().filter(|id| **id != old))?;
+    let has_unapplied = async {
+        while scene.metrics(id, group).is_none_or(|metrics| metrics.last_log <= metrics.committed) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let writing = async { Env::tokio().timeout(SECOND, State::touch(scene, old, group)).await };
+    select(pin!(has_unapplied), pin!(writing)).await;
+    if scene.members().len() > holders.len() && !scene.chance.one_in(3) {
+        let end = scene.now() + scene.settings.planned?.repair_after + 2 * AIMED_WITHIN;
+        scene.tell(format_args!("node {id} is cut off until group {group} has replaced it"));
+        scene.cluster.partition(&[id]);
+        while scene.now() < end && scene.plan().is_none_or(|plan| voters(&plan, group).contains(&id)) {
+            sleep(SECOND / 20).await;
+        }
+        heal_lines(scene);
+    } else {
+        aims::leave_behind(scene, id, group).await;
+    }
+    let others = &scene.members() - &[id].into();
+    let (reached, address) =
+        (leader_among(scene, group, others.clone())?, |id| scene.cluster.address(id).ip());
+    // A cut only delays what was sent.
+    scene.lines().reset(address(id), address(old));
+    scene.tell(format_args!("node {id} reaches only node {reached}"));
+    for other in others.into_iter().filter(|other| *other != reached) {
+        scene.lines().cut(address(id), address(other));
+    }
+    // A snapshot waits ten seconds for the answer.
+    sleep(scene.millis(12_000, 15_000)).await;
+    heal_lines(scene);
+    Some(())
 }
 
 async fn grow_on_full_disks(scene: &Scene, long: Duration) -> Option<()> {

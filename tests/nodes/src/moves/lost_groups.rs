@@ -35,8 +35,13 @@ pub(super) async fn lose_and_recover(scene: &Scene, running: Vec<Running>) {
     let user = returning::connect(scene).await;
 
     let moving = until_moving(scene).await;
-    let loses_target = scene.chance.one_in(2);
-    let lost = choose(scene, moving, count, loses_target).await;
+    let (moving, lost, loses_target) = if scene.chance.one_in(2) {
+        let (moving, lost) = choose_in_a_window(scene, moving, count).await;
+        (moving, lost, scene.chance.one_in(2))
+    } else {
+        let loses_target = scene.chance.one_in(2);
+        (moving, choose(scene, moving, count, loses_target).await, loses_target)
+    };
     scene.tell(format_args!("the nodes {lost:?} are lost"));
     drop(running);
     scene.record().cut(0);
@@ -105,13 +110,27 @@ async fn choose(scene: &Scene, moving: SlotMove, count: usize, loses_target: boo
     let (mut lost, others, loses_both) = (voters(&plan, group), voters(&plan, other), scene.chance.one_in(2));
     lost.sort_by_cached_key(|id| (loses_both && !others.contains(id), scene.below(100)));
     let spared = lost.split_off(count.min(lost.len()));
-    if scene.chance.one_in(2) {
-        faults::hold(scene, moving, scene.millis(100, 1_000)).await;
-    }
     if let Some(id) = scene.pick(spared).filter(|_| !scene.chance.one_in(4)) {
         faults::leave_behind(scene, id, moving).await;
     }
     lost
+}
+
+/// Holds a later move than `moving`, and returns it with `count` voters of one side. A survivor may have missed its steps.
+async fn choose_in_a_window(scene: &Scene, moving: SlotMove, count: usize) -> (SlotMove, Vec<u64>) {
+    let plan = scene.until("reading the plan", || confirmed_plan(scene)).await;
+    let of_source = scene.chance.one_in(2);
+    let side = |moving: SlotMove| if of_source { moving.from } else { moving.to };
+    let behind =
+        scene.pick(voters(&plan, side(moving))).filter(|_| replicas(scene) > 2 && scene.chance.one_in(2));
+    if let Some(id) = behind {
+        faults::leave_behind(scene, id, moving).await;
+    }
+    let moving = faults::enter_a_move(scene).await.unwrap_or(moving);
+    let mut lost = voters(&scene.plan().unwrap_or(plan), side(moving));
+    lost.sort_by_cached_key(|id| (Some(*id) == behind, scene.below(100)));
+    lost.truncate(count);
+    (moving, lost)
 }
 
 /// The operator gives up the remaining replicas of `group`, as if they were corrupt.

@@ -150,5 +150,16 @@ async fn disturb(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut
         verdict::until_healthy(scene).await;
     };
     in_time(scene, "the operator's task", finishing).await;
+    // Other faults would keep the slots from moving meanwhile.
+    if planned::replicas(scene) >= 3 && options.seed % 5 < 2 && options.faults.has(0) {
+        made.insert(0);
+        let missing = async {
+            faults::miss_moves(scene).await;
+            heal_lines(scene);
+            service::until_settled(scene).await;
+            verdict::until_healthy(scene).await;
+        };
+        in_time(scene, "catching up with missed moves", missing).await;
+    }
     scene.book().is_quiet = false;
 }

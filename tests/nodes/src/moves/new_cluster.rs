@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use openraft_adapters::simulation::sleep;
 use openraft_node::{GroupRecovery, LostState, SlotSet, slot_of};
 
+use super::copies::Step;
 use super::operator::{progress, until_moving};
 use super::{Scene, backups, faults, hand_made, survivors, users, verdict};
 use crate::faults::heal_lines;
@@ -90,8 +91,11 @@ pub(super) async fn restore(scene: &Scene, bytes: Vec<u8>) {
 
 /// Only the writes that were acknowledged after the backup began may be lost.
 pub(super) async fn restore_during_a_resize(scene: &Scene, running: Vec<Running>) {
-    faults::hold(scene, until_moving(scene).await, scene.millis(100, 4_000)).await;
-    let taken = backups::take(scene).await;
+    let taken = match faults::hold(scene, scene.millis(300, 4_000)).await {
+        // While group 0 is held, a backup cannot tell the plan to wait.
+        None | Some((_, Step::Record)) => backups::take(scene).await,
+        Some(_) => backups::take_during_a_move(scene).await,
+    };
     sleep(scene.millis(500, 2_000)).await;
     drop(running);
     scene.census().has_ended = true;
@@ -145,10 +149,12 @@ pub(super) async fn recover_during_a_move(scene: &Scene, running: Vec<Running>) 
         sleep(scene.millis(300, 4_000)).await;
         moving = until_moving(scene).await;
     }
-    faults::hold(scene, moving, scene.millis(100, 1_000)).await;
     if scene.chance.one_in(2) {
         faults::leave_behind(scene, behind, moving).await;
     }
+    faults::enter_a_move(scene).await;
+    // Reading a replica waits until it is no longer held. The move must not continue meanwhile.
+    members.iter().for_each(|id| scene.cluster.partition(&[*id]));
     held.extend(survivors::held_by(scene, &current).await);
     drop(running);
     for (id, image) in &snapshots {

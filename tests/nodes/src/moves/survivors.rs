@@ -55,7 +55,7 @@ impl Held {
 pub(super) async fn held_by(scene: &Scene, ids: &BTreeSet<u64>) -> Vec<Held> {
     let mut served = BTreeMap::new();
     for &node in ids {
-        let groups = scene.census().on(node).into_keys();
+        let groups = scene.census().on(node).into_keys().filter(|group| *group > 0);
         for group in groups {
             let read = ask_group(&scene.cluster, (node, group), async |replica| {
                 replica.read(None, Consistency::Stale).await
