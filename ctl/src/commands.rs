@@ -27,11 +27,11 @@ use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::resize::{self, ResizeOptions};
 use crate::resume::{self, ResumeOptions};
-use crate::{Command, Program, backup, doctor, go_back, groups, members, orders, recover, status};
+use crate::{Command, Program, backup, can_stop, doctor, go_back, groups, members, orders, recover, status};
 
 /// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
 /// `resume-cluster`, `groups resize`, `groups move`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
-/// `health --cluster` and `health --wait`.
+/// `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(Tree);
 
@@ -50,10 +50,14 @@ enum Tree {
         /// seconds, or a replica is quarantined.
         #[arg(long = "cluster", conflicts_with = "live")]
         whole_cluster: bool,
-        /// With --cluster: also fail if a member is unreachable, a group has too few replicas, or replicas
-        /// are moving.
+        /// With --cluster: also fail if a member is unreachable or catching up, a group has too few replicas,
+        /// or replicas are moving.
         #[arg(long, requires = "whole_cluster")]
         strict: bool,
+        /// Check only whether it is safe to stop this node now: each of its groups must keep a majority of
+        /// voters that are running and up to date.
+        #[arg(long, value_name = "ID", conflicts_with_all = ["live", "whole_cluster"])]
+        can_stop: Option<u64>,
     },
     #[command(args_conflicts_with_subcommands = true)]
     Groups {
@@ -200,13 +204,17 @@ impl Tree {
     async fn run(self, program: &Program, opener: Option<&StateOpener>) -> Result<(), Failure> {
         match self {
             Self::Status(options) => status::status(program.name, options).await,
-            Self::Health { options, wait, whole_cluster, strict } => {
+            Self::Health { options, wait, whole_cluster, strict, can_stop } => {
+                let wait = Duration::from_secs(wait.unwrap_or(0).into());
+                if let Some(id) = can_stop {
+                    return can_stop::check(options, id, wait).await;
+                }
                 let scope = match (whole_cluster, strict) {
                     (false, _) => Scope::Endpoints,
                     (true, false) => Scope::Cluster,
                     (true, true) => Scope::WholeCluster,
                 };
-                health::check_within(options, scope, Duration::from_secs(wait.unwrap_or(0).into())).await
+                health::check_within(options, scope, wait).await
             }
             Self::Groups { options, change } => match change.map(|change| *change) {
                 None => groups::groups(options).await,
@@ -246,7 +254,7 @@ impl From<Command> for Commands {
         Self(match command {
             Command::Status(options) => Tree::Status(options),
             Command::Health(options) => {
-                Tree::Health { options, wait: None, whole_cluster: false, strict: false }
+                Tree::Health { options, wait: None, whole_cluster: false, strict: false, can_stop: None }
             }
             Command::Groups(options) => Tree::Groups { options, change: None },
             Command::Member(command) => Tree::Member(command.into()),

@@ -22,12 +22,12 @@ use crate::wire::{self, ErrorBody};
 /// How long a group may be without a leader. An election takes less.
 const MAX_LEADERLESS: Duration = Duration::from_secs(10);
 /// The pause before the groups are looked at again.
-const PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const PAUSE: Duration = Duration::from_millis(500);
 /// How long members may take to answer if their groups only cause warnings. The check of a container must not
 /// time out because another node hangs.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long they may take otherwise.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What must be healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +162,11 @@ async fn health_of<'a>(client: &Client, endpoint: &'a str, call: &Call) -> (Heal
 }
 
 /// The state of the groups, from the first of the `found` members that tells it.
-async fn groups_health(client: &Client, found: &[Found], within: Duration) -> Result<GroupsHealth, String> {
+pub(crate) async fn groups_health(
+    client: &Client,
+    found: &[Found],
+    within: Duration,
+) -> Result<GroupsHealth, String> {
     let call =
         Call::new(Method::GET, format!("{}?within_ms={}", wire::GROUPS_HEALTH_PATH, within.as_millis()));
     let is_member = |(_, status): &&Found| {
@@ -261,7 +265,7 @@ fn check_groups(health: &GroupsHealth, lasting: Vec<u64>, scope: Scope, names: &
             Err("the group plan has not started yet: see the leader's status for the reason".to_owned())
         }
         _ if scope == Scope::WholeCluster && !is_whole(health) => {
-            Err("a member is unreachable, a group is not fully healthy, or replicas are still moving"
+            Err("a member is unreachable or catching up, a group is not fully healthy, or replicas are still moving"
                 .to_owned())
         }
         _ => Ok(()),

@@ -69,6 +69,7 @@ pub mod access;
 pub mod address;
 #[doc(hidden)]
 pub mod backup;
+mod can_stop;
 pub mod client;
 mod command;
 mod commands;

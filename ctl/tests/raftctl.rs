@@ -513,6 +513,21 @@ async fn a_strict_check_of_health_waits_for_the_plan() {
     done(&endpoints, &["health", "--cluster", "--strict", "--wait", "50"]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_can_stop_only_while_the_others_are_a_majority() {
+    let dir = tempfile::tempdir().unwrap();
+    let (nodes, endpoints) = cluster(dir.path()).await;
+    let safe = done(&endpoints, &["health", "--can-stop", "3", "--wait", "50"]).await;
+    assert_eq!(safe, "it is safe to stop node 3\n");
+    nodes[2].shutdown().await.unwrap();
+    let refused = failed(&endpoints, &["health", "--can-stop", "2", "--wait", "1"]).await;
+    assert!(refused.contains("it is not safe to stop node 2: group 0"), "{refused}");
+    assert!(failed(&endpoints, &["health", "--can-stop", "3"]).await.contains("node 3 did not respond"));
+    assert!(
+        failed(&endpoints, &["health", "--can-stop", "9", "--wait", "50"]).await.contains("not a member")
+    );
+}
+
 const NAMES: SlottedTable = Table::slotted("names");
 
 /// A set of names, each of which is its own key.

@@ -48,6 +48,7 @@ use crate::http::access::origins::Origins;
 use crate::http::clients::cluster_id::ClusterHeader;
 use crate::http::service::NodeService;
 use crate::observe::metrics::Certificates;
+use crate::observe::readiness::HasCaughtUp;
 use crate::observe::verdicts::Verdicts;
 use crate::peers::budget::RequestBudget;
 use crate::peers::forward::Forwarder;
@@ -273,6 +274,7 @@ impl Starting {
         let features = features.with(ClusterHeader::default());
         features
             .with(planning.clone())
+            .with(HasCaughtUp::default())
             .with(planning.clone().map(|planning| planning as Arc<dyn Placement>))
             .with(planning.clone().map(|planning| planning as Arc<dyn Calls>))
             .with(self.dials.clone())

@@ -38,6 +38,9 @@ pub(crate) struct NodeInventory {
     /// Whether it leads group 0. Release 0.4.0 does not report this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) leads: bool,
+    /// The end of its log of group 0. Release 0.4.0 does not report this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_log: Option<LogId<u64>>,
     /// Whether it can move its files aside and join again by itself.
     pub(crate) can_rejoin: bool,
     pub(crate) groups: Vec<HeldReplica>,
@@ -286,6 +289,7 @@ pub(crate) fn of(node: &Replica) -> NodeInventory {
         stopped: metrics.fatal.is_some(),
         quarantine: Quarantine::of(&metrics),
         leads: metrics.state == ServerState::Leader,
+        last_log: metrics.last_log,
         can_rejoin: node.host.rejoining.is_possible(),
         groups,
         lost_leaders: Dials::on(&node.host).lock().faults(),

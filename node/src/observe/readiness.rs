@@ -5,9 +5,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft_adapters::engine::LogIdOptionExt;
 use openraft_core::{Fatal, ReadPolicy};
+use tokio::sync::Mutex;
 
 use crate::base::error::ReadyError;
+use crate::base::sets::named;
 use crate::base::status::DiskStatus;
+use crate::cluster::inventory::lag::take_with_lag;
 use crate::erased::error::{CallError, TooManyReads};
 use crate::erased::metrics::Metrics;
 use crate::host::Phase;
@@ -21,6 +24,11 @@ const READY_LAG_ENTRIES: u64 = 1_000;
 /// The time limit of the readiness check, in which the node must reach the leader and apply the committed
 /// entries.
 const READY_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long the other members may take to report their groups. Many probes time out after a second.
+const GROUPS_WITHIN: Duration = Duration::from_millis(500);
+/// For how long after the start a leader that does not report in time keeps the node unready. It may always be that slow.
+const SILENT_LEADERS_FOR: Duration = Duration::from_secs(60);
 
 /// See [`RaftNode::ready`](crate::RaftNode::ready).
 pub(crate) async fn ready(node: &Replica) -> Result<(), ReadyError> {
@@ -92,7 +100,7 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
         let read = node.raft.ensure_linearizable(ReadPolicy::Follower);
         match node.host.env.timeout(READY_WITHIN, read).await {
             // An overloaded node counts as ready: it tells its clients to wait.
-            Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => Ok(()),
+            Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => check_groups(node).await,
             Ok(Err(error)) => Err(node.with_the_missing(format!("cannot reach the leader: {error}"))),
             Err(_) => Err(why_not_ready(node).unwrap_or_else(|| {
                 let disk = node.host.disk.status();
@@ -101,6 +109,33 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
             })),
         }
     })
+}
+
+/// Whether this node's replicas of the other groups have caught up since it started. They are not checked again after that,
+/// so that a burst of writes cannot make a serving node unready.
+#[derive(Default)]
+pub(crate) struct HasCaughtUp(Mutex<bool>);
+
+/// Fails while a replica that runs and has a leader is catching up after the start. A rolling restart that stopped the next
+/// node now would leave its group without a working majority.
+async fn check_groups(node: &Replica) -> Result<(), String> {
+    if node.group().is_some() {
+        return Ok(());
+    }
+    let mut has_caught_up = node.host.features.get::<HasCaughtUp>().0.lock().await;
+    if !*has_caught_up && node.host.running_groups().next().is_some() {
+        let inventory = take_with_lag(node, GROUPS_WITHIN).await;
+        let is_early = node.host.env.now().since(node.host.started) < SILENT_LEADERS_FOR;
+        let behind = inventory.awaited_by(node.raft.replica().node_id, is_early);
+        if !behind.is_empty() {
+            return Err(format!(
+                "the node has just started, and is catching up in {}",
+                named("group", &behind)
+            ));
+        }
+    }
+    *has_caught_up = true;
+    Ok(())
 }
 
 /// Why a node with a leader has not caught up in time. `is_writing` says whether some of its entries are not

@@ -1,17 +1,18 @@
 //! `GroupsHealth`: the verdict on a whole cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::lag::take_with_lag;
 use super::{FoundGroup, Inventory};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::base::status::Verdict;
 use crate::cluster::node_inventory::HeldReplica;
-use crate::cluster::{inventory, placement};
+use crate::cluster::placement;
 use crate::host::quarantine::{Quarantine, advice_for_groups};
 use crate::host::replica::Replica;
 use crate::safeguards::comparison::advice::advice;
@@ -29,7 +30,7 @@ pub struct GroupsHealth {
     /// The health status and the reasons for it, as one sentence.
     pub summary: String,
     /// How many more nodes can fail, in the worst case, without any group losing its majority. Includes group
-    /// 0.
+    /// 0. Voters that are [`behind`](Self::behind) do not count.
     pub bears_failures: usize,
     /// The number of groups.
     pub groups: usize,
@@ -68,6 +69,14 @@ pub struct GroupsHealth {
     /// confirmed their slots.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub awaiting_slots: Vec<u64>,
+    /// The members that vote in some group, and did not receive its latest entries within a second. A group that needs such
+    /// a voter commits nothing until it has caught up. Includes group 0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub behind: Vec<u64>,
+    /// For each member, the groups that would have no majority of up-to-date voters if it stopped now. It is safe to stop a
+    /// member whose list is empty, unless it is [`silent`](Self::silent). Includes group 0. Release 0.4.0 lists no members.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub needed_by: BTreeMap<u64, Vec<u64>>,
 }
 
 /// What `GET cluster/map` answers: the verdict, and each group but the group 0.
@@ -140,7 +149,7 @@ impl GroupsHealth {
         let thin = thin.map(|count| format!("; too few replicas in {count} of {} groups", self.groups));
         let verdict = self.verdict.map(|verdict| format!("the cluster is {verdict}: "));
         let (verdict, thin) = (verdict.unwrap_or_default(), thin.unwrap_or_default());
-        format!("{verdict}{lead}{thin}{}{}", self.of_refusals(), self.of_silent_nodes())
+        format!("{verdict}{lead}{thin}{}{}{}", self.of_lag(), self.of_refusals(), self.of_silent_nodes())
     }
 
     fn of_slots(&self) -> String {
@@ -149,6 +158,15 @@ impl GroupsHealth {
              see why",
             groups(&self.awaiting_slots)
         )
+    }
+
+    fn of_lag(&self) -> String {
+        match self.behind.is_empty() {
+            true => String::new(),
+            false => {
+                format!("; waiting for {} to catch up", named("node", &self.behind.iter().copied().collect()))
+            }
+        }
     }
 
     fn of_refusals(&self) -> &'static str {
@@ -182,6 +200,7 @@ impl GroupsHealth {
                     || !self.differing.is_empty()
                     || !self.refusing.is_empty()
                     || !self.silent.is_empty()
+                    || !self.behind.is_empty()
                 {
                     Verdict::Degraded
                 } else {
@@ -205,7 +224,8 @@ impl GroupsHealth {
         let states = if self.differing.is_empty() { "" } else { "; replicas have diverged" };
         let gaps = if self.uncompared.is_empty() { "" } else { "; some replicas are not being compared" };
         let summary = format!(
-            "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}",
+            "the cluster is {verdict}: {summary}{faults}{states}{gaps}{}{}{}",
+            self.of_lag(),
             self.of_refusals(),
             self.of_silent_nodes()
         );
@@ -226,8 +246,13 @@ impl Inventory {
         let unseen = self.unseen(&living).map(|(group, _)| group);
         let leaderless: BTreeSet<u64> = leaderless.iter().map(|group| group.number).chain(unseen).collect();
         let own = all.iter().filter(|group| !self.planned.contains_key(&group.number));
-        let (own_spare, is_whole) = self.of_group_0();
-        let spares = led.iter().map(|group| group.voters()).map(|(sets, working)| spare(&sets, &working));
+        let own_voters = self.working_in_group_0();
+        let is_led = self.has_leader && spare(&self.voter_sets, &own_voters).is_some();
+        let is_whole = self.voter_sets.iter().all(|voters| voters.is_subset(&own_voters));
+        let voters = led.iter().map(|group| (group.number, group.voters()));
+        let spares = voters
+            .chain([(GROUP, (self.voter_sets.clone(), own_voters))])
+            .map(|(group, (sets, working))| spare(&sets, &self.lag.current(group, &working)));
         let thin = led.iter().filter(|group| self.has_too_few(group)).map(|group| group.number);
         let moves = |group: &u64| self.planned.get(group).is_some_and(|planned| !planned.is_settled);
         let awaits_slots = |group: &FoundGroup<'_>| {
@@ -245,12 +270,7 @@ impl Inventory {
             node_inventory.lost_leaders.iter().map(move |sentence| format!("node {id} reports: {sentence}"))
         });
         let health = GroupsHealth {
-            bears_failures: spares
-                .chain([own_spare])
-                .min()
-                .flatten()
-                .filter(|_| leaderless.is_empty())
-                .unwrap_or(0),
+            bears_failures: spares.min().flatten().filter(|_| is_led && leaderless.is_empty()).unwrap_or(0),
             groups: own.count() + self.planned.values().filter(|planned| !planned.is_spare).count(),
             awaiting_slots: led
                 .iter()
@@ -258,12 +278,9 @@ impl Inventory {
                 .map(|group| group.number)
                 .collect(),
             leaderless: leaderless.into_iter().collect(),
-            too_few_replicas: own_spare
-                .filter(|_| !is_whole)
-                .map(|_| GROUP)
-                .into_iter()
-                .chain(thin)
-                .collect(),
+            too_few_replicas: (is_led && !is_whole).then_some(GROUP).into_iter().chain(thin).collect(),
+            behind: self.lag.nodes(),
+            needed_by: self.needed_by(),
             moving: led.iter().map(|group| group.number).filter(moves).collect(),
             misfits: misfits.collect(),
             silent: self.silent().into_iter().collect(),
@@ -279,20 +296,7 @@ impl Inventory {
                 .collect(),
             ..GroupsHealth::default()
         };
-        health.judged(own_spare.is_some())
-    }
-
-    /// How many voters of the group 0 may fail, if it has a leader, and whether all take part.
-    fn of_group_0(&self) -> (Option<usize>, bool) {
-        let works = |id: &u64| {
-            let store = self.members.get(id).map(|(store, _)| *store);
-            self.answers
-                .get(id)
-                .is_some_and(|it| Some(it.store_id) == store && !it.stopped && it.quarantine.is_none())
-        };
-        let voters = || self.voter_sets.iter().flatten().copied();
-        let spare = spare(&self.voter_sets, &voters().filter(works).collect());
-        (spare.filter(|_| self.has_leader), voters().all(|id| works(&id)))
+        health.judged(is_led)
     }
 
     /// A planned group has a further voter while one moves.
@@ -307,7 +311,7 @@ impl Inventory {
 
 /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
 pub(crate) async fn groups_health(node: &Replica, within: Duration) -> GroupsHealth {
-    judge(node, &inventory::take(node, None, within).await)
+    judge(node, &take_with_lag(node, within).await)
 }
 
 fn judge(node: &Replica, inventory: &Inventory) -> GroupsHealth {
@@ -320,7 +324,7 @@ fn judge(node: &Replica, inventory: &Inventory) -> GroupsHealth {
 
 #[cfg(feature = "routes")]
 pub(crate) async fn group_map(node: &Replica) -> GroupMap {
-    let inventory = inventory::take(node, None, super::INVENTORY_WITHIN).await;
+    let inventory = take_with_lag(node, super::INVENTORY_WITHIN).await;
     let living = inventory.living_groups();
     let found = living.iter().map(|group| {
         let (voter_sets, working) = group.voters();

@@ -4,6 +4,7 @@
 //! plan has it. `health` makes the verdict on the cluster from it.
 
 pub(crate) mod health;
+pub(crate) mod lag;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft_engine::{ClusterId, LogId, StoreId};
 
+use self::lag::Lag;
 use super::node_inventory::{self, HeldReplica, NodeInventory};
 use super::placement;
 use crate::base::sets::is_quorum;
@@ -38,6 +40,8 @@ pub(crate) struct Inventory {
     pub(crate) planned: BTreeMap<u64, Planned>,
     /// By the id of the node.
     pub(crate) answers: BTreeMap<u64, NodeInventory>,
+    /// Empty unless this comes from [`lag::take_with_lag`].
+    pub(crate) lag: Lag,
 }
 
 /// What the plan says of a group.
@@ -250,6 +254,16 @@ impl Inventory {
         self.answers.get(&node).is_some_and(|found| Some(found.store_id) == store)
     }
 
+    /// The voters of group 0 that answer with their store, and are neither stopped nor quarantined.
+    fn working_in_group_0(&self) -> BTreeSet<u64> {
+        let works = |id: &u64| {
+            self.answers_with(*id, self.members.get(id).map(|(store, _)| *store))
+                && !self.answers[id].stopped
+                && self.answers[id].quarantine.is_none()
+        };
+        self.voter_sets.iter().flatten().copied().filter(works).collect()
+    }
+
     /// The members that do not answer.
     pub(crate) fn silent(&self) -> BTreeSet<u64> {
         self.members.keys().filter(|id| !self.answers.contains_key(id)).copied().collect()
@@ -305,6 +319,6 @@ fn members_now(node: &Replica) -> Inventory {
         voter_sets: membership.voters().to_vec(),
         has_leader: metrics.current_leader.is_some(),
         planned: placement::on(&node.host).map(|plan| plan.planned_groups(node)).unwrap_or_default(),
-        answers: BTreeMap::new(),
+        ..Inventory::default()
     }
 }

@@ -21,6 +21,7 @@ pub(crate) fn cluster(count: u64, answering: &[u64]) -> Inventory {
         has_leader: true,
         planned: BTreeMap::new(),
         answers: answering.iter().map(answer).collect(),
+        lag: Lag::default(),
     }
 }
 
@@ -252,4 +253,51 @@ fn a_cluster_with_a_silent_learner_is_degraded() {
 #[test]
 fn of_many_groups_a_message_names_the_first() {
     assert!(named("group", &(1..=25).collect()).ends_with("19, 20 and 5 more"));
+}
+
+/// Nodes 1 to 3 have group 7. In `group`, their logs end at these indexes.
+fn with_logs(group: u64, ends: [u64; 3]) -> Inventory {
+    let mut inventory = cluster(3, &[1, 2, 3]).with(7, &[1, 2, 3]);
+    for (answer, end) in inventory.answers.values_mut().zip(ends) {
+        let log = if group == 0 { &mut answer.last_log } else { &mut answer.groups[0].last_log };
+        *log = Some(LogId::new(1, 1, end));
+    }
+    Inventory { lag: Lag::of(&inventory), ..inventory }
+}
+
+#[test]
+fn a_voter_that_is_behind_adds_no_fault_tolerance_but_still_counts_for_a_removal() {
+    for group in [0, 7] {
+        let inventory = with_logs(group, [9, 9, 5]);
+        let health = inventory.health();
+        assert_eq!((health.verdict, health.bears_failures), (Some(Verdict::Degraded), 0));
+        assert!(health.summary.ends_with("waiting for node 3 to catch up") && health.faults().is_empty());
+        assert_eq!(health.needed_by, [(1, vec![group]), (2, vec![group]), (3, vec![])].into());
+        assert!(inventory.needs(1).is_empty());
+    }
+}
+
+#[test]
+fn a_voter_is_not_behind_once_it_has_the_entries_that_it_lacked_at_first() {
+    for (later_end, behind) in [(8, vec![3]), (9, vec![])] {
+        let mut inventory = with_logs(7, [9, 9, 5]);
+        inventory.lag.update(&with_logs(7, [90, 90, later_end]).answers[&3]);
+        assert_eq!(inventory.health().behind, behind);
+    }
+}
+
+#[test]
+fn a_member_can_stop_if_each_of_its_groups_keeps_a_majority() {
+    let inventory = cluster(5, &[1, 2, 3, 4]).with(7, &[1, 2, 3]).with(8, &[1, 2, 5]).with(9, &[3]);
+    let expected = [(1, vec![8]), (2, vec![8]), (3, vec![9]), (4, vec![]), (5, vec![])];
+    assert_eq!(inventory.health().needed_by, expected.into());
+}
+
+#[test]
+fn an_isolated_node_or_a_failed_disk_makes_no_other_member_dispensable() {
+    assert!(cluster(3, &[1]).health().needed_by.values().all(|groups| *groups == [0]));
+    let unseen = cluster(5, &[1, 2, 3, 4]).planning(7, &[5]);
+    assert_eq!(unseen.health().needed_by[&5], [7]);
+    let failed = cluster(3, &[1, 2, 3]).changed(3, |node| node.shortages.failure = Some(String::new()));
+    assert_eq!(failed.health().needed_by, [(1, vec![0]), (2, vec![0]), (3, vec![])].into());
 }

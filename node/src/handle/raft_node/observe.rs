@@ -51,6 +51,9 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// Like [`why_not_ready`](Self::why_not_ready), but checks with the leader. The node is ready if, within
     /// one second, it has everything that was committed when you made the call.
     ///
+    /// After a start, it also waits for the node's voters in other groups to catch up, unless they have failed or have no
+    /// leader. Once they have, those groups no longer affect the result.
+    ///
     /// # Errors
     /// Returns a message for operators that explains why the node is not ready.
     pub async fn check_ready(&self) -> Result<(), String> {

@@ -50,7 +50,7 @@ function duration(seconds) {
 // The verdict
 
 /** What the operator should do, the most urgent first. */
-function advice({ verdict, silent, leaderless, misfits, undialled = [], differing = [], refusing = [], bears_failures, too_few_replicas }) {
+function advice({ verdict, silent, leaderless, misfits, undialled = [], differing = [], refusing = [], behind = [], bears_failures, too_few_replicas }) {
   const steps = [];
   if (silent.length) {
     steps.push(`Start ${named(silent)}, or fix the network between the nodes.`);
@@ -59,6 +59,8 @@ function advice({ verdict, silent, leaderless, misfits, undialled = [], differin
       : "If a disk is lost, use raftctl member replace. Do not stop any other node in the meantime.");
   } else if (verdict === "down") {
     steps.push("All members are responding, so an election may be in progress. If this persists, run raftctl health --cluster.");
+  } else if (behind.length) {
+    steps.push(`Wait for ${named(behind)} to catch up before you stop another node.`);
   } else if (too_few_replicas.length && !misfits.length) {
     steps.push("Wait for the replicas to catch up. raftctl groups shows what they are waiting for.");
   } else if (bears_failures === 0 && !misfits.length) {

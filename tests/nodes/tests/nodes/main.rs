@@ -8,6 +8,7 @@ mod fencing_tokens;
 mod full_disks;
 mod group_backups;
 mod identity;
+mod lagging_voters;
 mod lost_groups;
 mod lost_states;
 mod missing_hashes;

@@ -1,0 +1,85 @@
+//! `health --can-stop`: whether the cluster keeps serving if one node stops now.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft_node::GroupsHealth;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::health::{CHECK_TIMEOUT, PAUSE, groups_health};
+use crate::names::names_of;
+use crate::options::HealthOptions;
+use crate::status::{check_one_cluster, node_status};
+use crate::table::Found;
+
+/// How many groups a message names.
+const NAMED_GROUPS: usize = 8;
+
+#[derive(Serialize)]
+struct Answer<'a> {
+    id: u64,
+    can_stop: bool,
+    /// The groups that would lose their majority.
+    needed_by: &'a [u64],
+}
+
+/// Succeeds once it is safe to stop node `id`, and fails if it still is not after `wait`.
+pub(crate) async fn check(options: HealthOptions, id: u64, wait: Duration) -> Result<(), Failure> {
+    let (client, end) = (options.cluster.client()?, Instant::now() + wait);
+    let (found, health) = loop {
+        let found = join_all(client.endpoints().iter().map(|endpoint| node_status(&client, endpoint))).await;
+        check_one_cluster(&found)?;
+        let health = health_from_any(&client, &found).await;
+        let must_wait = |health: &GroupsHealth| {
+            health.silent.contains(&id) || health.needed_by.get(&id).is_some_and(|groups| !groups.is_empty())
+        };
+        if !health.as_ref().map_or(true, must_wait) || Instant::now() >= end {
+            break (found, health?);
+        }
+        sleep(PAUSE).await;
+    };
+    let names = names_of(&found);
+    let groups =
+        health.needed_by.get(&id).ok_or_else(|| Failure::error(format!("node {id} is not a member")))?;
+    if health.silent.contains(&id) {
+        let reason = format!("node {id} did not respond, so it is unknown which groups need it");
+        return Err(Failure::error(names.annotate(&reason)));
+    }
+    let answer = Answer { id, can_stop: groups.is_empty(), needed_by: groups };
+    if answer.can_stop {
+        return options.output.show(&answer, names.annotate(&format!("it is safe to stop node {id}\n")));
+    }
+    options.output.show(&answer, String::new())?;
+    Err(Failure::error(names.annotate(&format!(
+        "it is not safe to stop node {id}: {} would have no majority of up-to-date voters. Currently {}",
+        listed(groups),
+        health.summary
+    ))))
+}
+
+/// During an upgrade, only some members can answer.
+async fn health_from_any(client: &Client, found: &[Found]) -> Result<GroupsHealth, Failure> {
+    for one in found.chunks(1) {
+        match groups_health(client, one, CHECK_TIMEOUT).await {
+            Ok(health) if !health.needed_by.is_empty() => return Ok(health),
+            _ => {}
+        }
+    }
+    let failures: Vec<_> = found.iter().filter_map(|(_, status)| status.as_ref().err().cloned()).collect();
+    Err(Failure::error(match failures.len() == found.len() {
+        true => failures.join("; "),
+        false => "no endpoint is a member that runs release 0.5.0 or later; use `health --cluster --strict` instead".to_owned(),
+    }))
+}
+
+fn listed(groups: &[u64]) -> String {
+    let first: Vec<_> = groups.iter().take(NAMED_GROUPS).map(u64::to_string).collect();
+    match groups.len() {
+        1 => format!("group {}", first[0]),
+        ..=NAMED_GROUPS => format!("groups {}", first.join(", ")),
+        count => format!("groups {} and {} more", first.join(", "), count - NAMED_GROUPS),
+    }
+}
