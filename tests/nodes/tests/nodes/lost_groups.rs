@@ -239,6 +239,8 @@ async fn if_the_heir_dies_while_a_learner_catches_up_the_group_goes_on_from_the_
     }
     sleep(SECOND).await;
     lose(&cluster, other, [lost, gone]).await;
+    // The log takes several round trips, and each must last longer than the metrics lag behind.
+    cluster.world().lines().slow_down(cluster.address(heir).ip(), cluster.address(other).ip(), SECOND / 50);
     order(&cluster, other, 1, true, false).await;
     let has_entries =
         |node: &Node<Ledger>| node.group(1).is_some_and(|it| it.status().last_log_index.is_some());
