@@ -51,7 +51,10 @@ pub(super) async fn place_to_take(
     let own_store = match owner {
         None => None,
         Some(_) => match read_store(&options.data).await {
-            Some((own, _)) if note.as_deref().is_some_and(waits) => Some(own.replica.store_id.to_string()),
+            // A duplicate may have been killed while it replaced its store.
+            found if note.as_deref().is_some_and(waits) => {
+                found.map(|(own, _)| own.replica.store_id.to_string())
+            }
             // Once it has been admitted, a removal counts for more than the earlier `member replace`.
             Some((own, false)) if own.cluster_id.is_some() || note.is_none() => {
                 Some(own.replica.store_id.to_string())
