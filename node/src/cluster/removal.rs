@@ -98,6 +98,8 @@ async fn check_only_replicas(node: &Replica, id: u64) -> Result<(), WriteError> 
     let is_stranded = |group: &&FoundGroup<'_>| {
         planned.get(&group.number).is_some_and(|planned| planned.id == group.id)
             && group.has_majority(|voter| voter == id)
+            // The plan may not have recorded yet that a successor has joined.
+            && group.replicas.get(&id).is_some_and(|held| held.info.learners.is_empty())
     };
     let stranded: BTreeSet<u64> =
         inventory.groups().iter().filter(is_stranded).map(|group| group.number).collect();
