@@ -352,6 +352,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let committed = memberships.first().filter(|stored| stored.log_id <= self.state.committed);
         let is_named =
             memberships.iter().any(|stored| stored.membership.nodes().contains_key(&request.from.node_id));
+        // An only voter has written every membership after its last one. If it does not know the candidate's admission,
+        // it may have been rolled back, and the candidate must keep its data and its vote.
+        if self.is_lone_voter() && request.admitted > self.membership().log_id {
+            return false;
+        }
         committed.is_some_and(|stored| {
             !stored.membership.is_empty() && !is_named && request.last_log_id <= self.state.committed
         })
