@@ -139,6 +139,10 @@ impl Evidence {
         self.unsynced.as_ref().map(|age| SYNCED_AFTER.saturating_sub(age.elapsed()))
     }
 
+    pub(crate) fn is_synced(&self) -> bool {
+        self.unsynced.is_none()
+    }
+
     fn behind(&self) -> usize {
         usize::from(self.slots[1].reach < self.slots[0].reach)
     }
