@@ -80,13 +80,13 @@ pub use sessions::{
 #[doc(hidden)]
 pub use testing::fuzzing;
 pub use traits::{
-    AppendEntriesRequest, AppendStream, Durable, DurableState, FormReply, FormRequest, FormationNetwork,
-    FormationServer, GroupNetwork, GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupServer,
-    GroupStage, GroupStore, Identity, IdentityStore, IoFlushed, JoinNetwork, JoinReply, JoinRequest,
-    JoinServer, LOWEST_RATE, LogPart, LogState, MailboxMap, RaftLogReader, RaftLogStorage, RaftNetwork,
-    RaftNetworkFactory, RaftServer, RaftStateMachine, ReadLogRequest, ReadSnapshotRequest, SendSnapshot,
-    SimpleLogStore, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotPart, SnapshotSink, SnapshotSource,
-    SnapshotStore, StateFault, UNKNOWN_LENGTH, flushed, transfer_time,
+    AppendEntriesRequest, AppendStream, Durable, DurableState, EncodedLogId, FormReply, FormRequest,
+    FormationNetwork, FormationServer, GroupNetwork, GroupQuestion, GroupRecord, GroupReply, GroupRequest,
+    GroupServer, GroupStage, GroupStore, Identity, IdentityStore, IoFlushed, JoinNetwork, JoinReply,
+    JoinRequest, JoinServer, LOWEST_RATE, LogPart, LogState, MailboxMap, RaftLogReader, RaftLogStorage,
+    RaftNetwork, RaftNetworkFactory, RaftServer, RaftStateMachine, ReadLogRequest, ReadSnapshotRequest,
+    SendSnapshot, SimpleLogStore, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotPart, SnapshotSink,
+    SnapshotSource, SnapshotStore, StateFault, UNKNOWN_LENGTH, flushed, transfer_time,
 };
 #[doc(hidden)]
 pub use tuning::Tuning;

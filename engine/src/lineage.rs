@@ -46,7 +46,8 @@ struct StepBack {
     entries: u64,
 }
 
-fn may_precede<NID: NodeId>(earlier: &LogId<NID>, later: &LogId<NID>) -> bool {
+/// Whether one log can have both entries, in this order.
+pub(crate) fn may_precede<NID: NodeId>(earlier: &LogId<NID>, later: &LogId<NID>) -> bool {
     earlier.index < later.index && earlier.leader_id.may_precede(&later.leader_id)
 }
 

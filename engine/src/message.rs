@@ -61,6 +61,9 @@ pub struct VoteReply<NID> {
     pub last_log_id: Option<LogId<NID>>,
     /// Whether the candidate was removed: the voter's committed membership does not contain it, and the
     /// candidate's log does not reach beyond what the voter knows to be committed.
+    ///
+    /// If `last_log_id` is `None` too, the voter's history does not even have the candidate's admission. A candidate
+    /// that knows its admission to be committed then reports a rollback. Release 0.4.0 reads an ordinary removal.
     pub removed: bool,
 }
 

@@ -9,7 +9,8 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use openraft_adapters::{
-    GroupQuestion, GroupReply, GroupRequest, GroupServer, JoinReply, JoinRequest, RaftTypeConfig,
+    EncodedLogId, GroupQuestion, GroupReply, GroupRequest, GroupServer, JoinReply, JoinRequest,
+    RaftTypeConfig,
 };
 use openraft_engine::ClusterId;
 
@@ -146,7 +147,10 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
                     JoinReply::Refused { reason } => refused(reason),
                 }
             }
-            GroupQuestion::Leave | GroupQuestion::StillMember | GroupQuestion::Destroy
+            GroupQuestion::Leave
+            | GroupQuestion::StillMember
+            | GroupQuestion::StillMemberAfter { .. }
+            | GroupQuestion::Destroy
                 if !running.leads() =>
             {
                 name_leader(&running)
@@ -160,6 +164,11 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
                 Ok(_) => GroupReply::NoMember,
                 Err(reply) => reply,
             },
+            GroupQuestion::StillMemberAfter { committed } => match running.confirmed_membership().await {
+                Ok(stored) if stored.membership.knows(&from) => done,
+                Ok(_) => answer_non_member(&running, &committed).await,
+                Err(reply) => reply,
+            },
             GroupQuestion::Destroy if named.is_none() && !running.knows(&from) => {
                 not_now("only a member may destroy the group, and this replica is still joining it")
             }
@@ -170,6 +179,22 @@ impl<C: RaftTypeConfig> GroupRequestHandler<C> {
             }
             other => refused(format!("this release does not support the request {other:?}")),
         }
+    }
+}
+
+/// A confirmed leader's answer to a replica outside its membership. That leader has every committed entry, unless a
+/// voter was rolled back.
+async fn answer_non_member<C: RaftTypeConfig>(
+    running: &Running<C>,
+    committed: &EncodedLogId,
+) -> GroupReply<C::Node> {
+    let Some(committed) = committed.decode() else {
+        return refused("the log id in the request cannot be decoded".to_owned());
+    };
+    match running.raft.lacks(committed).await {
+        Ok(true) => GroupReply::OtherHistory,
+        Ok(false) => GroupReply::NoMember,
+        Err(stopped) => not_now(stopped),
     }
 }
 

@@ -176,7 +176,12 @@ impl<C: RaftTypeConfig> Peers<'_, C> {
                 Ok(GroupReply::AskLeader { node }) if members.iter().all(|known| known.1 != node) => {
                     members.push((None, node));
                 }
-                Ok(reply @ (GroupReply::Done { .. } | GroupReply::Ended { .. } | GroupReply::NoMember)) => {
+                Ok(
+                    reply @ (GroupReply::Done { .. }
+                    | GroupReply::Ended { .. }
+                    | GroupReply::NoMember
+                    | GroupReply::OtherHistory),
+                ) => {
                     return Some(reply);
                 }
                 _ => {}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use openraft_engine::{ClusterId, Node, NodeId, Replica, StoreId};
+use openraft_engine::{ClusterId, LogId, Node, NodeId, Replica, StoreId};
 use serde::{Deserialize, Serialize};
 
 use crate::{NetworkError, RaftLogStorage, RaftServer, RaftTypeConfig, SnapshotStore, StorageError};
@@ -224,6 +224,28 @@ pub enum GroupQuestion<N: Node> {
     /// asked node has a group with this number. If it has, it answers [`GroupReply::Done`],
     /// [`GroupReply::Failed`] or [`GroupReply::NoMember`].
     StillMember,
+    /// Like [`StillMember`](Self::StillMember), but the answer may also be [`GroupReply::OtherHistory`]. Sent from
+    /// cluster version 11 on.
+    StillMemberAfter {
+        /// The last entry that the replica knows to be committed.
+        committed: EncodedLogId,
+    },
+}
+
+/// A log id in a message whose type does not name the type of node ids.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncodedLogId(Vec<u8>);
+
+impl EncodedLogId {
+    /// Encodes `log_id`. `None` if its node id cannot be serialized.
+    pub fn new<NID: NodeId>(log_id: &LogId<NID>) -> Option<Self> {
+        postcard::to_stdvec(log_id).ok().map(Self)
+    }
+
+    /// `None` if the bytes are not a log id with such node ids.
+    pub fn decode<NID: NodeId>(&self) -> Option<LogId<NID>> {
+        postcard::from_bytes(&self.0).ok()
+    }
 }
 
 /// The answer to a [`GroupRequest`].
@@ -279,6 +301,9 @@ pub enum GroupReply<N: Node> {
     Creating,
     /// This node has a replica of a group with this number, which could not be started.
     Failed,
+    /// The replica that asks is not a member, and the group lacks an entry that the replica knows to be committed. So a
+    /// voter was rolled back, and the replica must keep its data.
+    OtherHistory,
 }
 
 impl<N: Node> GroupReply<N> {

@@ -12,8 +12,8 @@ mod state_machine;
 
 pub use durable::{Durable, SimpleLogStore};
 pub use groups::{
-    GroupNetwork, GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupServer, GroupStage, GroupStore,
-    MailboxMap,
+    EncodedLogId, GroupNetwork, GroupQuestion, GroupRecord, GroupReply, GroupRequest, GroupServer,
+    GroupStage, GroupStore, MailboxMap,
 };
 pub use identity::{FormReply, FormRequest, FormationNetwork, FormationServer, Identity, IdentityStore};
 pub use join::{JoinNetwork, JoinReply, JoinRequest, JoinServer};

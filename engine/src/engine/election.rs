@@ -23,6 +23,8 @@ pub(super) enum VoteAnswer {
     Refused,
     /// Refused, because the candidate is no longer a member.
     Removed,
+    /// Refused, because the candidate is not a member, and the entry that admitted it is not in this history.
+    NeverAdmitted,
 }
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {
@@ -216,8 +218,13 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.send_vote_reply(token, round, VoteAnswer::Refused);
         }
         if self.has_removed(&request) {
-            return self.send_vote_reply(token, round, VoteAnswer::Removed);
+            let answer = match self.lacks_admission(request.admitted) {
+                true => VoteAnswer::NeverAdmitted,
+                false => VoteAnswer::Removed,
+            };
+            return self.send_vote_reply(token, round, answer);
         }
+        self.note_log_of_stranger(now, &request);
         // A quiescent leader has asked nobody for a while. Its next heartbeat shows whether it still leads.
         self.wake(now);
         let bound = self.is_bound(now, request.deposes) || self.refuses_while_quiescent(now, &request);
@@ -270,7 +277,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             _ => return,
         };
         if reply.removed {
-            return self.hear_of_removal();
+            // Only a rollback can erase a committed admission.
+            let is_admitted = self.admitted().is_some_and(|admitted| Some(admitted) <= self.state.committed);
+            return match reply.last_log_id {
+                None if is_admitted => self.note_rival_entries(now),
+                _ => self.hear_of_removal(),
+            };
         }
         // A grant states the vote that was granted. The answer to a pre-vote states the voter's own vote,
         // which has not changed.
@@ -352,11 +364,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let committed = memberships.first().filter(|stored| stored.log_id <= self.state.committed);
         let is_named =
             memberships.iter().any(|stored| stored.membership.nodes().contains_key(&request.from.node_id));
-        // An only voter has written every membership after its last one. If it does not know the candidate's admission,
-        // it may have been rolled back, and the candidate must keep its data and its vote.
-        if self.is_lone_voter() && request.admitted > self.membership().log_id {
-            return false;
-        }
         committed.is_some_and(|stored| {
             !stored.membership.is_empty() && !is_named && request.last_log_id <= self.state.committed
         })

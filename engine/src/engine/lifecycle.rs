@@ -68,6 +68,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 apply_ordered: found.applied,
                 applied: found.applied,
                 snapshot: None,
+                lineage: Box::default(),
                 building_snapshot: false,
                 snapshot_failed_at: 0,
                 installing: None,
@@ -106,6 +107,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     fn restore_snapshot(&mut self, snapshot: &crate::SnapshotMeta<NID, N>) {
         let Some(last) = snapshot.last_log_id else { return };
         self.state.snapshot = Some(last);
+        self.keep_lineage(snapshot);
         if last.index >= self.state.log.purged().next_index() && !self.state.log.holds(&last) {
             self.drop_log_for(last);
         }

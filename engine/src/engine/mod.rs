@@ -11,6 +11,7 @@ mod damage;
 mod draw_times;
 mod election;
 mod headers;
+mod history;
 mod leader;
 mod lease;
 mod lifecycle;

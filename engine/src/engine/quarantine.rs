@@ -70,6 +70,15 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.quarantine(now);
     }
 
+    /// The driver reports that a confirmed leader's history [lacks](Self::lacks) an entry that is committed here. This
+    /// node is quarantined as [`Misfit::Contradicted`], and keeps its log.
+    pub fn handle_contradiction(&mut self, now: Timestamp) {
+        self.enter("handle_contradiction");
+        if !self.state.set_back {
+            self.note_rival_entries(now);
+        }
+    }
+
     /// Makes this node's next campaign skip some terms. Call it after a restart, with a new `random` number each time.
     ///
     /// A node that was restored from a volume snapshot could otherwise win a term that it has won before. It would

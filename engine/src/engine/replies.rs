@@ -110,8 +110,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             from: self.config.replica,
             vote: self.stated_vote(),
             granted: answer == VoteAnswer::Granted,
-            last_log_id: self.state.log.last(),
-            removed: answer == VoteAnswer::Removed,
+            last_log_id: self.state.log.last().filter(|_| answer != VoteAnswer::NeverAdmitted),
+            removed: matches!(answer, VoteAnswer::Removed | VoteAnswer::NeverAdmitted),
         };
         self.respond(token, Reply::Vote(reply));
     }

@@ -314,6 +314,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.order_apply();
         }
         self.state.snapshot = self.state.snapshot.max(Some(last));
+        self.keep_lineage(&meta);
         self.timing.snapshot = None;
         if self.state.log.holds(&last) {
             self.state.lane.cover(last.index + 1);

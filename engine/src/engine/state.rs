@@ -59,6 +59,8 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     pub(crate) applied: Option<LogId<NID>>,
     /// The last entry that the current durable snapshot covers.
     pub(crate) snapshot: Option<LogId<NID>>,
+    /// The log ids of its [`Lineage`](crate::Lineage) before that entry.
+    pub(crate) lineage: Box<[LogId<NID>]>,
     pub(crate) building_snapshot: bool,
     /// How many entries were applied when building a snapshot last failed. The next attempt counts entries
     /// from there.

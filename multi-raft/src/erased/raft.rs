@@ -63,6 +63,7 @@ pub(crate) trait AnyRaft<C: RaftTypeConfig>: Any + Send + Sync {
     async fn transfer_leader(&self, to: Option<C::NodeId>) -> Result<(), String>;
     async fn current_snapshot(&self) -> Result<Option<Snapshot<C>>, StorageError>;
     async fn trigger(&self, action: Action) -> Result<bool, Fatal>;
+    async fn lacks(&self, log_id: LogIdOf<C>) -> Result<bool, Fatal>;
     async fn shutdown(&self) -> Result<(), Fatal>;
 }
 
@@ -74,6 +75,7 @@ pub(crate) enum Action {
     DoubtLeader,
     Snapshot,
     Purge,
+    Contradiction,
 }
 
 /// Reads a replica's metrics, like the receiver from [`Raft::metrics`].
@@ -222,7 +224,12 @@ impl<C: RaftTypeConfig> AnyRaft<IdsOf<C>> for TypedRaft<C> {
             Action::DoubtLeader => trigger.doubt_leader().await,
             Action::Snapshot => trigger.snapshot().await,
             Action::Purge => trigger.purge().await,
+            Action::Contradiction => trigger.contradiction().await,
         }
+    }
+
+    async fn lacks(&self, log_id: LogIdOf<C>) -> Result<bool, Fatal> {
+        self.raft.trigger().lacks(log_id).await
     }
 
     async fn shutdown(&self) -> Result<(), Fatal> {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use openraft_adapters::{GroupQuestion, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
-use openraft_engine::LogIdOptionExt;
+use openraft_adapters::{EncodedLogId, GroupQuestion, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
+use openraft_engine::{ClusterVersion, LogIdOptionExt};
 
+use crate::erased::raft::Action;
 use crate::error::GroupError;
 use crate::lifecycle::destroying::note_destroyed;
 use crate::lifecycle::replicas::Replicas;
@@ -19,15 +20,27 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
 ) {
     let (group, group_id) = (running.group, running.identity.group_id());
     let admitted = running.admitted();
-    let request =
-        replicas.peers().question(group, group_id, running.raft.replica(), GroupQuestion::StillMember);
+    let request = replicas.peers().question(group, group_id, running.raft.replica(), still_member(running));
     match replicas.peers().ask_members(members, request).await {
         // After an error it still has no leader, and asks again.
         Some(GroupReply::Ended { group_id }) => drop(note_destroyed(replicas, group, group_id, None).await),
         // The replica stays leaderless, so it asks again.
         Some(GroupReply::NoMember) if !may_delete(replicas, running) => {}
         Some(GroupReply::NoMember) => remove_excluded(replicas, running, GroupStage::Removed, admitted).await,
+        // A replica that has stopped asks again after its next start.
+        Some(GroupReply::OtherHistory) => drop(running.raft.trigger(Action::Contradiction).await),
         _ => {}
+    }
+}
+
+/// Names the last committed entry, if every member understands that and the answer comes from this very group.
+fn still_member<C: RaftTypeConfig>(running: &Running<C>) -> GroupQuestion<C::Node> {
+    let metrics = running.raft.metrics().borrow();
+    let is_understood = metrics.membership.membership.version() >= ClusterVersion::SAFE_RECOVERY;
+    let committed = metrics.committed.filter(|_| is_understood && running.identity.group_id().is_some());
+    match committed.as_ref().and_then(EncodedLogId::new) {
+        Some(committed) => GroupQuestion::StillMemberAfter { committed },
+        None => GroupQuestion::StillMember,
     }
 }
 

@@ -47,6 +47,7 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                 );
                 self.last_snapshot.note_built(took);
                 self.check_room();
+                self.engine.note_lineage(&meta);
                 self.engine.handle_snapshot_built(now, meta.last_log_id);
                 self.checkpoint_if_owed();
             }
@@ -199,6 +200,11 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     Triggered::Purge => self.engine.trigger_purge(now),
                     Triggered::ForgetLeader => self.engine.forget_leader(),
                     Triggered::DoubtLeader => self.engine.doubt_leader(now),
+                    Triggered::Lacks(log_id) => self.engine.lacks(&log_id),
+                    Triggered::Contradiction => {
+                        self.engine.handle_contradiction(now);
+                        true
+                    }
                 };
                 // The caller may have gone.
                 let _ = tx.send(done);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use openraft_adapters::{RaftTypeConfig, StorageError};
+use openraft_adapters::{LogIdOf, RaftTypeConfig, StorageError};
 use tokio::sync::oneshot;
 
 use crate::inbox::message::{Notification, RaftMsg, Triggered};
@@ -109,7 +109,19 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.raft.shared.inbox.notify(Notification::EntriesDamaged { error });
     }
 
-    async fn ask(&self, what: Triggered) -> Result<bool, Fatal> {
+    /// For `openraft-multi`: see `Engine::lacks`.
+    #[doc(hidden)]
+    pub async fn lacks(&self, log_id: LogIdOf<C>) -> Result<bool, Fatal> {
+        self.ask(Triggered::Lacks(log_id)).await
+    }
+
+    /// For `openraft-multi`: see `Engine::handle_contradiction`.
+    #[doc(hidden)]
+    pub async fn contradiction(&self) -> Result<bool, Fatal> {
+        self.ask(Triggered::Contradiction).await
+    }
+
+    async fn ask(&self, what: Triggered<C>) -> Result<bool, Fatal> {
         let (tx, rx) = oneshot::channel();
         self.raft.send(RaftMsg::Trigger { what, tx })?;
         match rx.await {

@@ -131,7 +131,7 @@ pub(crate) enum RaftMsg<C: RaftTypeConfig> {
     /// A caller hands leadership over.
     TransferLeader { to: Option<C::NodeId>, tx: oneshot::Sender<Result<(), TransferRefused<C::NodeId>>> },
     /// A caller triggers an action. The answer says whether there was anything to do.
-    Trigger { what: Triggered, tx: oneshot::Sender<bool> },
+    Trigger { what: Triggered<C>, tx: oneshot::Sender<bool> },
     /// A replication task has put a report into its outbox.
     UpdateReplicationMatched { target: C::NodeId, session: u64 },
     /// A peer has answered a vote request.
@@ -161,8 +161,7 @@ pub(crate) enum VoterCheck {
 }
 
 /// What a caller may want done now.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Triggered {
+pub(crate) enum Triggered<C: RaftTypeConfig> {
     Elect,
     Heartbeat,
     RetryFollowers,
@@ -170,6 +169,9 @@ pub(crate) enum Triggered {
     Purge,
     ForgetLeader,
     DoubtLeader,
+    /// Only asks whether the history lacks this entry.
+    Lacks(LogIdOf<C>),
+    Contradiction,
 }
 
 /// How a node makes sure that a read is linearizable.

@@ -12,6 +12,7 @@ mod damage;
 mod edges;
 mod elections;
 mod forming;
+mod histories;
 mod leases;
 mod lies;
 mod misfits;

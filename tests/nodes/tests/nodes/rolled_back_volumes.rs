@@ -5,22 +5,28 @@ use std::ops::Range;
 use std::path::Path;
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Misfit, NodeBuilder, NodeTypes, OfApp, RaftMetrics};
+use openraft_node::{Misfit, Node, NodeBuilder, NodeTypes, OfApp, RaftMetrics};
 use openraft_node_simulation::{Ledger, Write, open_journal};
 
 use crate::{Cluster, SECOND};
 
-/// The log is purged after every 20 entries.
+type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
+
 async fn start(is_on_disk: bool) -> Cluster {
-    let purging = |_, node: NodeBuilder<_, OfApp<Ledger>>| {
-        node.serve_clients().state_hash(Ledger::hash).fence_differing_states().config(|config| {
+    start_with(3, 1, is_on_disk, |node| node.state_hash(Ledger::hash).fence_differing_states()).await
+}
+
+/// The log is purged after every 20 entries.
+async fn start_with(nodes: u64, seed: u64, is_on_disk: bool, more: fn(Builder) -> Builder) -> Cluster {
+    let purging = move |_, node: Builder| {
+        more(node).serve_clients().config(|config| {
             (config.snapshot_every_entries, config.snapshot_keep_entries) = (Some(20), 0);
             config.purge_pin_bytes = 0;
         })
     };
     match is_on_disk {
-        true => Cluster::start_on_disk(3, 1, open_journal, purging).await,
-        false => Cluster::start_with(3, 1, purging).await,
+        true => Cluster::start_on_disk(nodes, seed, open_journal, purging).await,
+        false => Cluster::start_with(nodes, seed, purging).await,
     }
 }
 
@@ -156,4 +162,75 @@ async fn a_first_node_that_is_rolled_back_to_when_it_was_alone_is_noticed() {
     write(&cluster, 10..11).await;
     cluster.restart(2).await.unwrap();
     assert_raises_the_alarm(&cluster, 3).await;
+}
+
+/// The random terms after a restart decide which side is ahead, so the seeds cover both orders.
+#[tokio::test(start_paused = true)]
+async fn a_member_whose_admission_was_rolled_back_raises_the_alarm() {
+    for (seed, later_writes) in [(1, 1), (2, 1), (3, 50), (4, 50), (5, 1), (6, 50)] {
+        let (cluster, dir) = (start_with(1, seed, false, |node| node).await, Path::new(Cluster::DIRECTORY));
+        write(&cluster, 1..2).await;
+        let volume = cluster.machine(1).disk().durable_copy(dir).unwrap();
+        cluster.crash(1);
+        cluster.restart(1).await.unwrap();
+        cluster.join(2).await.unwrap();
+        sleep(5 * SECOND).await;
+        write(&cluster, 2..4).await;
+        let written = metrics(&cluster, 2).last_log;
+
+        [1, 2].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(1).disk().put(dir, &volume);
+        cluster.restart(1).await.unwrap();
+        cluster.join(3).await.unwrap();
+        write(&cluster, 10..10 + later_writes).await;
+        assert_raises_the_alarm(&cluster, 2).await;
+        assert_eq!(metrics(&cluster, 2).last_log, written, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_whose_admission_was_rolled_back_keeps_its_data_and_raises_the_alarm() {
+    for (seed, is_on_disk, later_writes) in [(1, false, 1), (2, true, 1), (3, false, 50), (4, true, 50)] {
+        let (cluster, dir) =
+            (start_with(3, seed, is_on_disk, |node| node).await, Path::new(Cluster::DIRECTORY));
+        let leader = cluster.leader().await;
+        let (founder, holder) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let write_in_group = async |names: Range<u64>| {
+            let writing = async move |node: Node<Ledger>| {
+                let group = node.groups().lead(1).await.unwrap();
+                for name in names {
+                    group.write(Write::named(name)).await.unwrap();
+                }
+            };
+            cluster.on(founder, writing).await.unwrap();
+            sleep(SECOND).await;
+        };
+        let of_holder = || {
+            let metrics = |node: &Node<Ledger>| Some(node.groups().get(1)?.raft().metrics().borrow().clone());
+            cluster.look(holder, metrics).unwrap().map(|metrics| (metrics.last_log, metrics.misfit))
+        };
+        // A node's first group is recorded in group 0. With an entry after the copy, group 0 would notice the rollback.
+        cluster.on(holder, async |node| node.groups().lead(2).await.map(drop)).await.unwrap().unwrap();
+        sleep(5 * SECOND).await;
+        write_in_group(1..2).await;
+        let volume = cluster.machine(founder).disk().durable_copy(dir).unwrap();
+        let members = [cluster.address(founder).to_string()];
+        cluster
+            .on(holder, async |node| node.groups().join(1, members).await.map(drop))
+            .await
+            .unwrap()
+            .unwrap();
+        sleep(3 * SECOND).await;
+        write_in_group(2..4).await;
+        let (written, _) = of_holder().unwrap();
+
+        [founder, holder].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(founder).disk().put(dir, &volume);
+        cluster.restart(founder).await.unwrap();
+        sleep(3 * SECOND).await;
+        write_in_group(10..10 + later_writes).await;
+        cluster.restart(holder).await.unwrap();
+        sleep(30 * SECOND).await;
+        assert_eq!(of_holder(), Some((written, Some(Misfit::Contradicted))), "seed {seed}");
+    }
 }

@@ -1,0 +1,59 @@
+//! Checks whether a node outside the membership belongs to this history.
+//!
+//! Leaders send nothing to such a node, so the checks of appends and snapshots never see its log. Usually it was
+//! removed. But a rolled-back majority can also forget its admission, and it may then hold the only copy of
+//! acknowledged writes.
+
+use super::Engine;
+use crate::lineage::may_precede;
+use crate::{LeaderId, Lineage, LogId, Node, NodeId, SnapshotMeta, Timestamp, VoteRequest};
+
+impl<NID: NodeId, N: Node> Engine<NID, N> {
+    /// Whether `log_id` is certainly not in this node's log, nor among the entries that it has purged. Of those, it
+    /// knows only the current snapshot's [`Lineage`].
+    ///
+    /// If a quorum has confirmed this leader since the entry was committed, `true` proves a rollback.
+    pub fn lacks(&self, log_id: &LogId<NID>) -> bool {
+        let log = &self.state.log;
+        // The first membership is in every history, even where a restore has left no entry for it.
+        if log_id.index == 0 || log.holds(log_id) {
+            return false;
+        }
+        let fits =
+            |known: &LogId<NID>| known == log_id || may_precede(known, log_id) || may_precede(log_id, known);
+        !log.may_have_purged(log_id) || !self.state.lineage.iter().all(fits)
+    }
+
+    /// Remembers the [`Lineage`] of a snapshot that this node has built, for [`lacks`](Self::lacks).
+    pub fn note_lineage(&mut self, snapshot: &SnapshotMeta<NID, N>) {
+        self.enter("note_lineage");
+        self.keep_lineage(snapshot);
+    }
+
+    pub(super) fn keep_lineage(&mut self, snapshot: &SnapshotMeta<NID, N>) {
+        let lineage = Lineage::of(snapshot);
+        self.state.lineage =
+            lineage.log_ids().split_last().map(|(_, earlier)| earlier.into()).unwrap_or_default();
+    }
+
+    /// Whether this history certainly lacks the membership entry that admitted a candidate.
+    pub(super) fn lacks_admission(&self, admitted: Option<LogId<NID>>) -> bool {
+        admitted.is_some_and(|entry| {
+            (entry.index > 0 && admitted > self.membership().log_id) || self.lacks(&entry)
+        })
+    }
+
+    /// Steps down if a candidate outside the membership has entries of a later leader. Normally this leader was replaced
+    /// already. After a rollback it was not, and only the next term's commits can show the candidate what happened.
+    pub(super) fn note_log_of_stranger(&mut self, now: Timestamp, request: &VoteRequest<NID>) {
+        let Some(LogId { leader_id, .. }) = request.last_log_id else { return };
+        let own = LeaderId { term: self.state.vote.term, node_id: self.state.vote.node_id };
+        let is_later = leader_id > own && leader_id.term < request.vote.term;
+        if is_later && !self.membership().membership.knows(&request.from) {
+            self.state.seen_term = self.state.seen_term.max(leader_id.term);
+            if self.is_leader() {
+                self.become_follower(now);
+            }
+        }
+    }
+}
