@@ -62,8 +62,8 @@ pub struct VoteReply<NID> {
     /// Whether the candidate was removed: the voter's committed membership does not contain it, and the
     /// candidate's log does not reach beyond what the voter knows to be committed.
     ///
-    /// If `last_log_id` is `None` too, the voter's history does not even have the candidate's admission. A candidate
-    /// that knows its admission to be committed then reports a rollback. Release 0.4.0 reads an ordinary removal.
+    /// If `last_log_id` is `None` too, the voter's history does not even have the candidate's admission. If the
+    /// candidate knows that to be committed, the voter was rolled back. Release 0.4.0 reads an ordinary removal.
     pub removed: bool,
 }
 

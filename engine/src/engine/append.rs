@@ -181,6 +181,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         self.state.leader_forgotten = false;
         // A leader sends only to members, so this node may have been admitted again.
         self.state.removed = false;
+        self.state.forgotten_by = Box::default();
         self.update_watches(now);
         self.timing.election = None;
         if self.is_voter() {

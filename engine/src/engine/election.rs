@@ -269,6 +269,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             self.state.seen_term = self.state.seen_term.max(reply.vote.term);
             self.skip_terms(&reply);
         }
+        let admitted = self.admitted();
         let answers = match &mut self.state.role {
             Role::PreCandidate(pre) if reply.pre_vote && asked == pre.vote => &mut pre.answers,
             Role::Candidate(candidate) if !reply.pre_vote && asked == self.state.vote => {
@@ -278,9 +279,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         };
         if reply.removed {
             // Only a rollback can erase a committed admission.
-            let is_admitted = self.admitted().is_some_and(|admitted| Some(admitted) <= self.state.committed);
+            let is_admitted = admitted.is_some() && admitted <= self.state.committed;
             return match reply.last_log_id {
-                None if is_admitted => self.note_rival_entries(now),
+                None if is_admitted => self.note_forgotten_by(now, reply.from.node_id),
                 _ => self.hear_of_removal(),
             };
         }

@@ -55,6 +55,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 seen_term: found.vote.term,
                 role: Role::Follower,
                 removed: false,
+                forgotten_by: Box::default(),
                 set_back: false,
                 was_member: false,
                 log,

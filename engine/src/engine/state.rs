@@ -37,6 +37,8 @@ pub(crate) struct State<NID: NodeId, N: Node> {
     /// A member has told this node that it was removed. This node does not campaign until a leader sends it a
     /// message.
     pub(crate) removed: bool,
+    /// The voters that have answered, since a leader last sent a message, that they never admitted this node.
+    pub(crate) forgotten_by: Box<[NID]>,
     /// This store is not what the cluster counts on, so the node is quarantined: see `Misfit`.
     pub(crate) set_back: bool,
     /// Whether any membership that this node has known since its start names it, with its store.

@@ -1,9 +1,10 @@
 //! Removes a replica that its group has refused, or does not count as a member any more.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft_adapters::{EncodedLogId, GroupQuestion, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
-use openraft_engine::{ClusterVersion, LogIdOptionExt};
+use openraft_engine::LogIdOptionExt;
 
 use crate::erased::raft::Action;
 use crate::error::GroupError;
@@ -12,6 +13,9 @@ use crate::lifecycle::replicas::Replicas;
 use crate::peers::Addressee;
 use crate::running::replica::Running;
 
+/// The leader of the other history may be a rolled-back minority. A leader on this side would quarantine that instead.
+const ELECTIONS_AWAITED: u32 = 10;
+
 /// Asks `members` whether this replica is still one, and removes it if not.
 pub(crate) async fn check_member<C: RaftTypeConfig>(
     replicas: &Arc<Replicas<C>>,
@@ -19,28 +23,40 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
     members: Vec<Addressee<C>>,
 ) {
     let (group, group_id) = (running.group, running.identity.group_id());
-    let admitted = running.admitted();
-    let request = replicas.peers().question(group, group_id, running.raft.replica(), still_member(running));
+    let (admitted, committed) = (running.admitted(), running.comparable_commit());
+    let request =
+        replicas.peers().question(group, group_id, running.raft.replica(), still_member::<C>(committed));
     match replicas.peers().ask_members(members, request).await {
         // After an error it still has no leader, and asks again.
         Some(GroupReply::Ended { group_id }) => drop(note_destroyed(replicas, group, group_id, None).await),
         // The replica stays leaderless, so it asks again.
         Some(GroupReply::NoMember) if !may_delete(replicas, running) => {}
         Some(GroupReply::NoMember) => remove_excluded(replicas, running, GroupStage::Removed, admitted).await,
-        // A replica that has stopped asks again after its next start.
-        Some(GroupReply::OtherHistory) => drop(running.raft.trigger(Action::Contradiction).await),
+        Some(GroupReply::OtherHistory) => note_other_history(replicas, running, committed.next_index()).await,
         _ => {}
     }
 }
 
-/// Names the last committed entry, if every member understands that and the answer comes from this very group.
-fn still_member<C: RaftTypeConfig>(running: &Running<C>) -> GroupQuestion<C::Node> {
-    let metrics = running.raft.metrics().borrow();
-    let is_understood = metrics.membership.membership.version() >= ClusterVersion::SAFE_RECOVERY;
-    let committed = metrics.committed.filter(|_| is_understood && running.identity.group_id().is_some());
+/// Asks whether a replica is still a member, and whether the leader has the entry that it knows to be `committed`.
+pub(crate) fn still_member<C: RaftTypeConfig>(committed: Option<LogIdOf<C>>) -> GroupQuestion<C::Node> {
     match committed.as_ref().and_then(EncodedLogId::new) {
         Some(committed) => GroupQuestion::StillMemberAfter { committed },
         None => GroupQuestion::StillMember,
+    }
+}
+
+/// Quarantines a replica once its own side has had the time to elect a leader, and has committed nothing.
+async fn note_other_history<C: RaftTypeConfig>(replicas: &Replicas<C>, running: &Running<C>, committed: u64) {
+    let now = replicas.parts.env.now();
+    let since = {
+        let mut known = running.contradicted.lock();
+        known.take_if(|(_, index)| *index != committed);
+        known.get_or_insert((now, committed)).0
+    };
+    let patience = Duration::from_millis(replicas.parts.config.election_timeout_max_ms) * ELECTIONS_AWAITED;
+    if now.since(since) >= patience {
+        // A replica that has stopped asks again after its next start.
+        let _ = running.raft.trigger(Action::Contradiction).await;
     }
 }
 

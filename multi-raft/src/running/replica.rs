@@ -8,7 +8,9 @@ use openraft_adapters::{
     GroupReply, GroupStage, JoinServer, LogIdOf, RaftTypeConfig, ReplicaOf, StoredMembershipOf,
 };
 use openraft_core::ReadPolicy;
-use openraft_engine::{ChangePrecondition, ClusterId, MembershipChange, Misfit, Node, Replica, Timestamp};
+use openraft_engine::{
+    ChangePrecondition, ClusterId, ClusterVersion, MembershipChange, Misfit, Node, Replica, Timestamp,
+};
 use parking_lot::Mutex;
 
 use crate::erased::metrics::Metrics;
@@ -26,6 +28,8 @@ pub(crate) struct Running<C: RaftTypeConfig> {
     pub(crate) admission: Box<dyn JoinServer<C>>,
     /// Whether the log has said that this replica has failed.
     pub(crate) failure_is_logged: AtomicBool,
+    /// When a leader first answered that it lacks this replica's last committed entry, and that entry's index.
+    pub(crate) contradicted: Mutex<Option<(Timestamp, u64)>>,
     pub(super) asked: Arc<JoinAttempts>,
     pub(super) arriving: Mutex<Arc<Arriving>>,
     /// What [`MultiParts::on_start`](crate::MultiParts::on_start) has returned.
@@ -74,6 +78,23 @@ impl<C: RaftTypeConfig> Running<C> {
     /// Whether this replica knows that its group has removed it.
     pub(crate) fn was_removed(&self) -> bool {
         self.raft.metrics().borrow().removed
+    }
+
+    /// The last committed entry, if this replica can ask a leader whether it has that. Every member must understand the
+    /// question, and the answer must come from this very group.
+    pub(crate) fn comparable_commit(&self) -> Option<LogIdOf<C>> {
+        let metrics = self.raft.metrics().borrow();
+        let is_understood = metrics.membership.membership.version() >= ClusterVersion::SAFE_RECOVERY;
+        metrics.committed.filter(|_| is_understood && self.identity.group_id().is_some())
+    }
+
+    /// Whether this replica knows of its removal only from a voter's answer, and a leader should first compare histories.
+    /// A rolled-back majority may have replaced the only replica with some acknowledged writes.
+    pub(crate) fn awaits_word_of_leader(&self) -> bool {
+        let metrics = self.raft.metrics().borrow();
+        let is_in_own_log = metrics.membership.log_id <= metrics.committed
+            && !metrics.membership.membership.knows(&self.raft.replica());
+        metrics.removed && !is_in_own_log && self.comparable_commit().is_some()
     }
 
     /// Whether this replica and its group disagree about what was written. It may have entries that no other

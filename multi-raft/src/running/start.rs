@@ -104,6 +104,7 @@ pub(crate) async fn finish_start<C: RaftTypeConfig>(
         identity,
         admission,
         failure_is_logged: AtomicBool::new(false),
+        contradicted: Default::default(),
         asked,
         arriving,
     }))

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use openraft_adapters::{GroupQuestion, GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
-use openraft_engine::{LogIdOptionExt, Replica};
+use openraft_adapters::{GroupRecord, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
+use openraft_engine::{ClusterVersion, LogIdOptionExt, Replica};
 use parking_lot::Mutex;
 
 use crate::concurrent::for_each;
 use crate::lifecycle::destroying::note_destroyed;
-use crate::lifecycle::excluded::check_member;
+use crate::lifecycle::excluded::{check_member, still_member};
 use crate::lifecycle::leaving::ask_to_leave;
 use crate::lifecycle::replicas::Replicas;
 use crate::running::arrival::Standing;
@@ -73,9 +73,10 @@ impl LostGroups {
         surveys: &SurveyCache<C>,
         mut doubted: BTreeSet<u64>,
     ) {
-        doubted.extend(&surveys.current(replicas).leaderless);
+        let survey = surveys.current(replicas);
+        doubted.extend(survey.leaderless.iter().chain(&survey.removed));
         let mut asking = replicas.running_of(&Vec::from_iter(doubted));
-        asking.retain(|running| running.standing() == Standing::Member);
+        asking.retain(|running| running.standing() == Standing::Member || running.awaits_word_of_leader());
         let last = self.asked_last.load(Ordering::Relaxed);
         let next = asking.partition_point(|running| running.group <= last);
         asking.rotate_left(next);
@@ -98,7 +99,8 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
     restoring.retain(|(_, record)| record.group_id.is_some());
     for_each(restoring, |(group, record)| async move {
         let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
-        let request = replicas.peers().question(group, record.group_id, me, GroupQuestion::StillMember);
+        let committed = stored_commit(replicas, group).await;
+        let request = replicas.peers().question(group, record.group_id, me, still_member::<C>(committed));
         // After an error the replica is still listed, and asks again.
         match replicas.peers().ask_members(Vec::new(), request).await {
             Some(GroupReply::Ended { group_id }) => {
@@ -124,8 +126,18 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
                 };
                 drop(replicas.carry_out(group, Box::pin(work)).await);
             }
+            Some(GroupReply::OtherHistory) => tracing::error!(
+                group,
+                "the group lacks entries that this replica has committed, so a voter was rolled back; keeping this replica's log"
+            ),
             _ => {}
         }
     })
     .await;
+}
+
+/// Like `Running::comparable_commit`, for a replica that cannot start.
+async fn stored_commit<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64) -> Option<LogIdOf<C>> {
+    let state = replicas.parts.store.log(group).log_state().await.ok()?;
+    state.committed.max(state.purged).filter(|_| (replicas.parts.version)() >= ClusterVersion::SAFE_RECOVERY)
 }

@@ -20,6 +20,9 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
         if !running.was_removed() || running.may_be_last_copy() || !may_delete(replicas, &running) {
             continue;
         }
+        if running.awaits_word_of_leader() {
+            continue;
+        }
         let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(&running));
         let work = async move {
             owned.stop(&running).await;

@@ -188,7 +188,12 @@ impl Keeper<'_> {
             if metrics.is_broken() {
                 return Local::Useless;
             }
-            if metrics.removed {
+            // One that has only heard of its removal waits for a leader's word, which a replaced group never gives.
+            let stored = &metrics.membership;
+            if metrics.removed
+                && stored.log_id <= metrics.committed
+                && !stored.membership.knows(&replica.raft.replica())
+            {
                 return Local::Removed;
             }
             let since = before.get(&group).copied().unwrap_or(now);

@@ -62,6 +62,22 @@ fn a_forgotten_candidate_is_quarantined_only_if_it_knows_that_its_admission_was_
 }
 
 #[test]
+fn a_candidate_that_only_a_minority_has_forgotten_keeps_campaigning() {
+    let mut state = found(&[1, 2, 3], &[11]);
+    (state.applied, state.committed_hint) = (state.last_log_id, state.last_log_id);
+    let mut node = Bench::with(config(3), state);
+    while node.engine.role() != ServerState::Candidate {
+        node.deadline();
+        node.flush();
+    }
+    for (voter, expected) in [(1, None), (1, None), (2, Some(Misfit::Contradicted))] {
+        let reply = VoteReply { from: replica(voter), removed: true, ..Default::default() };
+        node.engine.handle_vote_reply(node.now, node.engine.vote(), reply);
+        assert_eq!((node.engine.misfit(), node.engine.is_removed()), (expected, false), "after node {voter}");
+    }
+}
+
+#[test]
 fn a_leader_continues_in_a_later_term_than_the_log_of_a_forgotten_candidate() {
     let mut node = Bench::node(1, &[1], &[]);
     node.lead(&[]);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::forks::{self, Fork};
 use super::lag::take_with_lag;
 use super::{FoundGroup, Inventory};
 use crate::base::requirements::GROUP;
@@ -240,7 +241,12 @@ fn spare(voter_sets: &[BTreeSet<u64>], working: &BTreeSet<u64>) -> Option<usize>
 }
 
 impl Inventory {
+    #[cfg(test)]
     pub(super) fn health(&self) -> GroupsHealth {
+        self.health_with(&[])
+    }
+
+    fn health_with(&self, forks: &[Fork]) -> GroupsHealth {
         let (all, living) = (self.groups(), self.living_groups());
         let (led, leaderless): (Vec<_>, Vec<_>) = living.iter().partition(|group| group.leader().is_some());
         let unseen = self.unseen(&living).map(|(group, _)| group);
@@ -269,6 +275,7 @@ impl Inventory {
         let undialled = self.answers.iter().flat_map(|(id, node_inventory)| {
             node_inventory.lost_leaders.iter().map(move |sentence| format!("node {id} reports: {sentence}"))
         });
+        let differences = self.answers.iter().map(|(id, node_inventory)| (*id, &node_inventory.differences));
         let health = GroupsHealth {
             bears_failures: spares.min().flatten().filter(|_| is_led && leaderless.is_empty()).unwrap_or(0),
             groups: own.count() + self.planned.values().filter(|planned| !planned.is_spare).count(),
@@ -285,9 +292,7 @@ impl Inventory {
             misfits: misfits.collect(),
             silent: self.silent().into_iter().collect(),
             undialled: undialled.collect(),
-            differing: advice(
-                self.answers.iter().map(|(id, node_inventory)| (*id, &node_inventory.differences)),
-            ),
+            differing: forks.iter().map(Fork::advice).chain(advice(differences)).collect(),
             uncompared: gaps::describe(self.answers.values().map(|answer| &answer.uncompared)),
             refusing: self
                 .answers
@@ -311,12 +316,13 @@ impl Inventory {
 
 /// See [`RaftNode::groups_health`](crate::RaftNode::groups_health).
 pub(crate) async fn groups_health(node: &Replica, within: Duration) -> GroupsHealth {
-    judge(node, &take_with_lag(node, within).await)
+    judge(node, &take_with_lag(node, within).await, within).await
 }
 
-fn judge(node: &Replica, inventory: &Inventory) -> GroupsHealth {
+async fn judge(node: &Replica, inventory: &Inventory, within: Duration) -> GroupsHealth {
+    let forks = forks::find(node, inventory, within / 2).await;
     let awaits_plan = placement::on(&node.host).is_some_and(|plan| plan.is_awaited(node));
-    let health = GroupsHealth { awaits_plan, ..inventory.health() };
+    let health = GroupsHealth { awaits_plan, ..inventory.health_with(&forks) };
     let found = health.verdict.map(|verdict| (verdict, health.bears_failures, health.silent.clone()));
     node.host.counters.history.note_verdict(node.host.env.now(), found, || health.brief());
     health
@@ -343,6 +349,6 @@ pub(crate) async fn group_map(node: &Replica) -> GroupMap {
         working: BTreeSet::new(),
         load: None,
     });
-    let health = judge(node, &inventory);
+    let health = judge(node, &inventory, super::INVENTORY_WITHIN).await;
     GroupMap { places: found.chain(unseen).collect(), brief: health.brief(), health }
 }

@@ -3,6 +3,7 @@
 //! No node knows all groups. A group of which only silent nodes have a replica is not in the inventory, unless the
 //! plan has it. `health` makes the verdict on the cluster from it.
 
+mod forks;
 pub(crate) mod health;
 pub(crate) mod lag;
 #[cfg(test)]

@@ -5,9 +5,10 @@ use std::ops::Range;
 use std::path::Path;
 
 use openraft_adapters::simulation::sleep;
-use openraft_node::{Misfit, Node, NodeBuilder, NodeTypes, OfApp, RaftMetrics};
+use openraft_node::{GroupPlan, LogId, Misfit, Node, NodeBuilder, NodeTypes, OfApp, RaftMetrics};
 use openraft_node_simulation::{Ledger, Write, open_journal};
 
+use crate::plans::settled;
 use crate::{Cluster, SECOND};
 
 type Builder = NodeBuilder<NodeTypes<Ledger>, OfApp<Ledger>>;
@@ -184,53 +185,192 @@ async fn a_member_whose_admission_was_rolled_back_raises_the_alarm() {
         cluster.join(3).await.unwrap();
         write(&cluster, 10..10 + later_writes).await;
         assert_raises_the_alarm(&cluster, 2).await;
-        assert_eq!(metrics(&cluster, 2).last_log, written, "seed {seed}");
+        // If it is ahead, it is elected and adds an entry.
+        let kept = metrics(&cluster, 2);
+        assert!(kept.last_log == written || kept.vote.node_id == 2, "seed {seed}: {kept:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_whose_admission_was_rolled_back_keeps_its_data_and_raises_the_alarm() {
-    for (seed, is_on_disk, later_writes) in [(1, false, 1), (2, true, 1), (3, false, 50), (4, true, 50)] {
-        let (cluster, dir) =
-            (start_with(3, seed, is_on_disk, |node| node).await, Path::new(Cluster::DIRECTORY));
-        let leader = cluster.leader().await;
-        let (founder, holder) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        let write_in_group = async |names: Range<u64>| {
-            let writing = async move |node: Node<Ledger>| {
-                let group = node.groups().lead(1).await.unwrap();
-                for name in names {
-                    group.write(Write::named(name)).await.unwrap();
-                }
-            };
-            cluster.on(founder, writing).await.unwrap();
-            sleep(SECOND).await;
-        };
-        let of_holder = || {
-            let metrics = |node: &Node<Ledger>| Some(node.groups().get(1)?.raft().metrics().borrow().clone());
-            cluster.look(holder, metrics).unwrap().map(|metrics| (metrics.last_log, metrics.misfit))
-        };
-        // A node's first group is recorded in group 0. With an entry after the copy, group 0 would notice the rollback.
-        cluster.on(holder, async |node| node.groups().lead(2).await.map(drop)).await.unwrap().unwrap();
+async fn a_rolled_back_first_node_does_not_quarantine_the_running_majority() {
+    for seed in 1..=3 {
+        let (cluster, dir) = (Cluster::start(1, seed).await, Path::new(Cluster::DIRECTORY));
+        write(&cluster, 1..2).await;
+        let volume = cluster.machine(1).disk().durable_copy(dir).unwrap();
+        for id in [2, 3] {
+            cluster.join(id).await.unwrap();
+        }
         sleep(5 * SECOND).await;
-        write_in_group(1..2).await;
-        let volume = cluster.machine(founder).disk().durable_copy(dir).unwrap();
-        let members = [cluster.address(founder).to_string()];
-        cluster
-            .on(holder, async |node| node.groups().join(1, members).await.map(drop))
-            .await
-            .unwrap()
-            .unwrap();
-        sleep(3 * SECOND).await;
-        write_in_group(2..4).await;
-        let (written, _) = of_holder().unwrap();
+        cluster.crash(1);
+        sleep(5 * SECOND).await;
+        write(&cluster, 2..4).await;
+        cluster.machine(1).disk().put(dir, &volume);
+        cluster.restart(1).await.unwrap();
+        sleep(30 * SECOND).await;
+        let is_quarantined = [1, 2, 3].map(|id| metrics(&cluster, id).misfit.is_some());
+        assert_eq!(is_quarantined, [true, false, false], "seed {seed}");
+    }
+}
 
-        [founder, holder].into_iter().for_each(|id| cluster.crash(id));
-        cluster.machine(founder).disk().put(dir, &volume);
-        cluster.restart(founder).await.unwrap();
-        sleep(3 * SECOND).await;
-        write_in_group(10..10 + later_writes).await;
+/// The end of the log of a node's replica of group 1, and why it is quarantined.
+fn replica_on(cluster: &Cluster, id: u64) -> Option<(Option<LogId<u64>>, Option<Misfit>)> {
+    let metrics = |node: &Node<Ledger>| Some(node.groups().get(1)?.raft().metrics().borrow().clone());
+    cluster.look(id, metrics).unwrap().map(|metrics| (metrics.last_log, metrics.misfit))
+}
+
+async fn write_in_group(cluster: &Cluster, id: u64, names: Range<u64>) {
+    let writing = async move |node: Node<Ledger>| {
+        for name in names {
+            node.groups().get(1).unwrap().write(Write::named(name)).await.unwrap();
+        }
+    };
+    cluster.on(id, writing).await.unwrap();
+    sleep(SECOND).await;
+}
+
+async fn purge_group(cluster: &Cluster, id: u64) {
+    let purge = async |node: Node<Ledger>| {
+        let group = node.groups().get(1).unwrap();
+        group.raft().trigger().snapshot().await.unwrap();
+        sleep(2 * SECOND).await;
+        group.raft().trigger().purge().await.unwrap();
+        sleep(2 * SECOND).await;
+    };
+    cluster.on(id, purge).await.unwrap();
+}
+
+/// A founder admits a second node to group 1. After `then`, both crash, and the founder restarts with a volume from
+/// before the admission. Returns the founder and the holder, which is still down.
+async fn forget_admission(cluster: &Cluster, then: impl AsyncFnOnce(u64, u64)) -> (u64, u64) {
+    let (leader, dir) = (cluster.leader().await, Path::new(Cluster::DIRECTORY));
+    let (founder, holder) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    // Group 0 records whether a node has groups. With an entry after the copy, it would notice the rollback.
+    for (id, group) in [(holder, 2), (founder, 3), (founder, 1)] {
+        cluster.on(id, async move |node| node.groups().lead(group).await.map(drop)).await.unwrap().unwrap();
+    }
+    sleep(10 * SECOND).await;
+    write_in_group(cluster, founder, 1..2).await;
+    let volume = cluster.machine(founder).disk().durable_copy(dir).unwrap();
+    let members = [cluster.address(founder).to_string()];
+    cluster.on(holder, async |node| node.groups().join(1, members).await.map(drop)).await.unwrap().unwrap();
+    sleep(3 * SECOND).await;
+    write_in_group(cluster, founder, 2..4).await;
+    then(founder, holder).await;
+
+    [founder, holder].into_iter().for_each(|id| cluster.crash(id));
+    cluster.machine(founder).disk().put(dir, &volume);
+    cluster.restart(founder).await.unwrap();
+    sleep(3 * SECOND).await;
+    write_in_group(cluster, founder, 10..20).await;
+    (founder, holder)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_whose_admission_was_rolled_back_keeps_its_data_and_raises_the_alarm() {
+    for (seed, is_on_disk, is_purged) in
+        [(1, false, false), (2, true, false), (3, false, true), (4, true, true)]
+    {
+        let (cluster, mut written) = (start_with(3, seed, is_on_disk, |node| node).await, None);
+        let note_log = async |_, holder| written = replica_on(&cluster, holder).unwrap().0;
+        let (founder, holder) = forget_admission(&cluster, note_log).await;
+        if is_purged {
+            purge_group(&cluster, founder).await;
+        }
         cluster.restart(holder).await.unwrap();
         sleep(30 * SECOND).await;
-        assert_eq!(of_holder(), Some((written, Some(Misfit::Contradicted))), "seed {seed}");
+        assert_eq!(replica_on(&cluster, holder), Some((written, Some(Misfit::Contradicted))), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_replica_that_has_lost_its_snapshot_is_kept() {
+    let cluster = start_with(3, 1, false, |node| node).await;
+    let (_, holder) = forget_admission(&cluster, async |_, holder| purge_group(&cluster, holder).await).await;
+    let machine = cluster.machine(holder);
+    let files = machine.disk().files(Path::new(Cluster::DIRECTORY)).into_iter();
+    files
+        .filter(|(path, _)| path.to_string_lossy().contains("snap"))
+        .for_each(|(path, _)| machine.disk().remove(&path));
+    cluster.restart(holder).await.unwrap();
+    sleep(60 * SECOND).await;
+    assert_eq!(replica_on(&cluster, holder), None, "it cannot start");
+    assert!(cluster.look(holder, |node| node.groups().list()).unwrap().iter().any(|it| it.group == 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_reports_a_founder_that_is_rolled_back_to_before_it_left_its_group() {
+    let cluster = start_with(3, 1, false, |node| node).await;
+    let leave = async |founder, _| {
+        cluster.on(founder, async |node| node.groups().leave(1).await).await.unwrap().unwrap();
+        sleep(3 * SECOND).await;
+    };
+    let (_, holder) = forget_admission(&cluster, leave).await;
+    cluster.restart(holder).await.unwrap();
+    sleep(10 * SECOND).await;
+    let health = cluster.on(holder, async |node| node.raft_node().groups_health(SECOND).await).await.unwrap();
+    assert!(health.faults().concat().contains("both lead group 1"), "{health:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_plan_does_not_delete_the_only_copy_when_it_repairs_a_rolled_back_group() {
+    for seed in 1..=3 {
+        let plan = GroupPlan::new(1, 3).repair_after(60 * SECOND);
+        let cluster = Cluster::start_with(5, seed, move |_, node| node.serve_clients().plan(plan)).await;
+        let dir = Path::new(Cluster::DIRECTORY);
+        let mut voters =
+            settled(&cluster, 1, |it| it.groups[0].voters.len() == 3).await.groups.remove(0).voters.to_vec();
+        sleep(20 * SECOND).await;
+        let leader = cluster.leader().await;
+        voters.sort_by_key(|id| *id == leader);
+        let [absent, rolled_back, holder] = voters[..] else { panic!("{voters:?}") };
+        write_in_group(&cluster, holder, 1..2).await;
+        let volume = cluster.machine(rolled_back).disk().durable_copy(dir).unwrap();
+        cluster.crash(absent);
+        sleep(5 * SECOND).await;
+        write_in_group(&cluster, holder, 2..5).await;
+        let (written, _) = replica_on(&cluster, holder).unwrap();
+
+        [holder, rolled_back].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(rolled_back).disk().put(dir, &volume);
+        futures::future::try_join_all([absent, rolled_back].map(|id| cluster.restart(id))).await.unwrap();
+        settled(&cluster, absent, |it| !it.groups[0].voters.contains(&holder)).await;
+        sleep(60 * SECOND).await;
+        cluster.restart(holder).await.unwrap();
+        sleep(60 * SECOND).await;
+        assert_eq!(replica_on(&cluster, holder), Some((written, Some(Misfit::Contradicted))), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_was_removed_normally_raises_no_alarm_and_deposes_nobody() {
+    for (seed, is_on_disk, restarts) in [(1, false, 0), (2, true, 3)] {
+        let cluster = start_with(3, seed, is_on_disk, |node| node).await;
+        cluster.join(4).await.unwrap();
+        sleep(5 * SECOND).await;
+        cluster.on(1, async |node| node.transfer_leader(Some(4)).await).await.unwrap().unwrap();
+        write(&cluster, 1..4).await;
+        cluster.partition(&[4]);
+        cluster.on(4, async |node| node.write(Write::named(5)).await).await.unwrap().unwrap_err();
+        cluster.crash(4);
+        cluster.heal();
+        sleep(5 * SECOND).await;
+        cluster.on(1, async |node| node.raft_node().remove_member(4).await).await.unwrap().unwrap();
+        for round in 0..restarts {
+            let leader = cluster.leader().await;
+            cluster.crash(leader);
+            cluster.restart(leader).await.unwrap();
+            sleep(3 * SECOND).await;
+            write(&cluster, 10 + 10 * round..20 + 10 * round).await;
+        }
+        sleep(100 * SECOND).await;
+        let vote = metrics(&cluster, 1).vote;
+        cluster.restart(4).await.unwrap();
+        sleep(30 * SECOND).await;
+        let removed = metrics(&cluster, 4);
+        assert_eq!(
+            (removed.misfit, removed.removed, metrics(&cluster, 1).vote),
+            (None, true, vote),
+            "seed {seed}"
+        );
     }
 }
