@@ -33,6 +33,7 @@ pub(crate) async fn check_member<C: RaftTypeConfig>(
         Some(GroupReply::NoMember) if !may_delete(replicas, running) => {}
         Some(GroupReply::NoMember) => remove_excluded(replicas, running, GroupStage::Removed, admitted).await,
         Some(GroupReply::OtherHistory) => note_other_history(replicas, running, committed.next_index()).await,
+        Some(GroupReply::Done { .. }) => *running.contradicted.lock() = None,
         _ => {}
     }
 }

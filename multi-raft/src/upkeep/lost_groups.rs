@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use openraft_adapters::{GroupRecord, GroupReply, GroupStage, LogIdOf, RaftTypeConfig};
+use openraft_adapters::{GroupRecord, GroupReply, GroupStage, RaftTypeConfig};
 use openraft_engine::{ClusterVersion, LogIdOptionExt, Replica};
 use parking_lot::Mutex;
 
@@ -98,11 +98,8 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
     let mut restoring = replicas.lock().all_restoring();
     restoring.retain(|(_, record)| record.group_id.is_some());
     for_each(restoring, |(group, record)| async move {
-        let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
-        let committed = stored_commit(replicas, group).await;
-        let request = replicas.peers().question(group, record.group_id, me, still_member::<C>(committed));
         // After an error the replica is still listed, and asks again.
-        match replicas.peers().ask_members(Vec::new(), request).await {
+        match ask_about_stored(replicas, group, &record).await {
             Some(GroupReply::Ended { group_id }) => {
                 drop(note_destroyed(replicas, group, group_id, None).await)
             }
@@ -136,8 +133,21 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
     .await;
 }
 
-/// Like `Running::comparable_commit`, for a replica that cannot start.
-async fn stored_commit<C: RaftTypeConfig>(replicas: &Replicas<C>, group: u64) -> Option<LogIdOf<C>> {
-    let state = replicas.parts.store.log(group).log_state().await.ok()?;
-    state.committed.max(state.purged).filter(|_| (replicas.parts.version)() >= ClusterVersion::SAFE_RECOVERY)
+/// Asks whether a replica that cannot start is still a member, and whether the leader has its last committed entry.
+async fn ask_about_stored<C: RaftTypeConfig>(
+    replicas: &Replicas<C>,
+    group: u64,
+    record: &GroupRecord<C::Node>,
+) -> Option<GroupReply<C::Node>> {
+    let me = Replica { node_id: replicas.parts.node_id, store_id: record.store_id };
+    let ask = async |committed| {
+        let request = replicas.peers().question(group, record.group_id, me, still_member::<C>(committed));
+        replicas.peers().ask_members(Vec::new(), request).await
+    };
+    let state = replicas.parts.store.log(group).log_state().await.ok();
+    // The group's version was in the lost snapshot, and right after a start the cluster's is not known yet.
+    match ask(state.and_then(|state| state.committed.max(state.purged))).await {
+        None if (replicas.parts.version)() < ClusterVersion::SAFE_RECOVERY => ask(None).await,
+        reply => reply,
+    }
 }

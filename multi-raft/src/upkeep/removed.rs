@@ -16,11 +16,12 @@ pub(super) async fn delete_removed<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>
         forget_if_never_admitted(replicas, &running).await;
     }
     for running in replicas.running_of(&survey.removed) {
-        // Since the survey, a new replica may have taken the place of the removed one.
-        if !running.was_removed() || running.may_be_last_copy() || !may_delete(replicas, &running) {
+        // This comes first, because the caller that asks may get the permission to delete only once.
+        if running.awaits_word_of_leader() {
             continue;
         }
-        if running.awaits_word_of_leader() {
+        // Since the survey, a new replica may have taken the place of the removed one.
+        if !running.was_removed() || running.may_be_last_copy() || !may_delete(replicas, &running) {
             continue;
         }
         let (owned, group, replica) = (replicas.clone(), running.group, Arc::downgrade(&running));

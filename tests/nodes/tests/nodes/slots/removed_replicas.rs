@@ -189,3 +189,23 @@ async fn a_removed_replica_saves_slots_that_have_come_back_only_if_they_lost_the
         assert_eq!(saved_on_return(&cluster).await, lost.collect());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_of_an_own_group_that_hears_of_its_removal_from_a_voter_is_deleted() {
+    const OWN: u64 = 100_000;
+    let cluster = start(3, GroupPlan::new(1, 3)).await;
+    cluster.on(1, async |node| node.groups().lead(OWN).await.map(drop)).await.unwrap().unwrap();
+    for id in [2, 3] {
+        let members = [cluster.address(1).to_string()];
+        cluster.on(id, async |node| node.groups().join(OWN, members).await.map(drop)).await.unwrap().unwrap();
+    }
+    sleep(5 * SECOND).await;
+    cluster.crash(3);
+    sleep(5 * SECOND).await;
+    cluster.on(1, async |node| node.group(OWN).unwrap().remove_member(3).await).await.unwrap().unwrap();
+    // The leader stops sending entries to the removed replica.
+    sleep(360 * SECOND).await;
+    cluster.restart(3).await.unwrap();
+    sleep(20 * SECOND).await;
+    assert!(cluster.look(3, |node| node.groups().list().iter().all(|it| it.group != OWN)).unwrap());
+}
