@@ -374,6 +374,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                     stop.extend(leader.followers.insert(*id, new).map(|old| old.session));
                     self.timing.leader.confirmed_at.remove(id);
                     self.timing.leader.promised_until.remove(id);
+                    self.timing.leader.transferred_at.remove(id);
                     self.timing.leader.catch_up_rounds.insert(*id, CatchUpRound { began: now, end: log_end });
                 }
             }

@@ -236,6 +236,11 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         // A new task does not know yet what earlier tasks have learned: the follower needs nothing up to its
         // last match.
         follower.needed = report.needed.max(follower.matched.next_index());
+        let transfers = &mut self.timing.leader.transferred_at;
+        let target = report.target.node_id;
+        if catches_up && transfers.remove(&target).is_some() && follower.matched < self.state.snapshot {
+            transfers.insert(target, now);
+        }
         if follower.after_snapshot && catches_up {
             // It has caught up when the usual limit leaves room to spare.
             let lag = follower.needed..self.state.applied.next_index().max(follower.needed);

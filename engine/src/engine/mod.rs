@@ -24,6 +24,7 @@ mod replies;
 mod sign_of_life;
 mod slow_disk;
 mod snapshot;
+mod space;
 mod spare_followers;
 mod state;
 mod timing;

@@ -151,12 +151,12 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     }
 
     /// The entries of the log that the durable snapshot covers and that are applied.
-    fn covered(&self) -> Range<u64> {
+    pub(super) fn covered(&self) -> Range<u64> {
         let covered = self.state.snapshot.next_index().min(self.state.applied.next_index());
         self.state.log.purged().next_index()..covered
     }
 
-    fn purge_before(&mut self, end: u64) {
+    pub(super) fn purge_before(&mut self, end: u64) {
         let upto = self.state.log.get(end - 1).expect("what is applied and not purged is in the log");
         self.purge(upto);
     }

@@ -106,6 +106,8 @@ pub(crate) struct LeaderTiming<NID> {
     pub(crate) drawn: DrawTimes,
     /// When the latest position that each follower has confirmed was drawn.
     pub(crate) confirmed_at: LiteMap<NID, Timestamp>,
+    /// When each follower that is receiving a snapshot, or catching up after one, last made progress.
+    pub(crate) transferred_at: LiteMap<NID, Timestamp>,
     /// Until when each follower's promise lasts, by this node's clock.
     pub(crate) promised_until: LiteMap<NID, Timestamp>,
     /// The present catch-up round of each follower.

@@ -119,6 +119,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         let Role::Leader(leader) = &mut self.state.role else { return };
         if let Some(follower) = leader.followers.get_mut(&target).filter(|known| known.session == session) {
             follower.after_snapshot = self.state.keeps_for_transfers;
+            self.timing.leader.transferred_at.insert(target, now);
             self.note_follower_progress(now, target);
         }
     }

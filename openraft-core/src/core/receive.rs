@@ -201,6 +201,9 @@ impl<C: RaftTypeConfig> RaftCore<C> {
                     Triggered::ForgetLeader => self.engine.forget_leader(),
                     Triggered::DoubtLeader => self.engine.doubt_leader(now),
                     Triggered::Lacks(log_id) => self.engine.lacks(&log_id),
+                    Triggered::PurgeForSpace { end, spares_transfers } => {
+                        self.engine.purge_for_space(now, end, spares_transfers)
+                    }
                     Triggered::Contradiction => {
                         self.engine.handle_contradiction(now);
                         true

@@ -109,6 +109,12 @@ impl<C: RaftTypeConfig> Trigger<'_, C> {
         self.raft.shared.inbox.notify(Notification::EntriesDamaged { error });
     }
 
+    /// For `openraft-node`: see `Engine::purge_for_space`.
+    #[doc(hidden)]
+    pub async fn purge_for_space(&self, end: u64, spares_transfers: bool) -> Result<bool, Fatal> {
+        self.ask(Triggered::PurgeForSpace { end, spares_transfers }).await
+    }
+
     /// For `openraft-multi`: see `Engine::lacks`.
     #[doc(hidden)]
     pub async fn lacks(&self, log_id: LogIdOf<C>) -> Result<bool, Fatal> {

@@ -172,6 +172,10 @@ pub(crate) enum Triggered<C: RaftTypeConfig> {
     /// Only asks whether the history lacks this entry.
     Lacks(LogIdOf<C>),
     Contradiction,
+    PurgeForSpace {
+        end: u64,
+        spares_transfers: bool,
+    },
 }
 
 /// How a node makes sure that a read is linearizable.

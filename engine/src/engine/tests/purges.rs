@@ -320,3 +320,28 @@ fn a_purge_on_request_keeps_only_what_a_follower_needs_or_no_snapshot_covers() {
     assert_eq!(purged(&node), covered);
     assert!(!node.engine.trigger_purge(node.now), "nothing is left to purge");
 }
+
+#[test]
+fn a_purge_for_space_overrides_the_kept_tail_and_an_absent_follower() {
+    let limits = EngineConfig { snapshot_keep_entries: 100, purge_pin_bytes: u64::MAX, ..config(1) };
+    let mut node = leader(limits, 20);
+    snapshot(&mut node);
+    propose(&mut node, 5);
+    assert_eq!(purged(&node), None);
+    for (end, expected) in [(10, 9), (5, 9), (99, 21)] {
+        assert!(!node.engine.purge_for_space(node.now, end, true));
+        assert_eq!(purged(&node), Some(expected), "before {end}");
+    }
+}
+
+#[test]
+fn a_purge_for_space_spares_a_snapshot_transfer_only_while_it_advances() {
+    for (stalled, spares, is_held) in [(1, true, true), (31, true, false), (1, false, false)] {
+        let mut node = leader(EngineConfig { snapshot_keep_entries: 100, ..config(1) }, 20);
+        snapshot(&mut node);
+        node.engine.handle_snapshot_progress(node.now, 3, node.session(3));
+        beat(&mut node, Duration::from_secs(stalled));
+        assert_eq!(node.engine.purge_for_space(node.now, 10, spares), is_held);
+        assert_eq!(purged(&node).is_none(), is_held, "stalled for {stalled} s");
+    }
+}
