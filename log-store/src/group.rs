@@ -52,6 +52,8 @@ pub(crate) enum Work<C: RaftTypeConfig> {
     Repair(Box<dyn Batch<C>>),
     /// Replaces the mark of the whole store.
     Mark(Mark),
+    /// Frees the unused space of the whole store, by copying up to so many bytes of entries.
+    Shrink(u64),
     /// Removes everything, the vote included.
     Remove,
 }
@@ -82,6 +84,7 @@ impl<C: RaftTypeConfig> Work<C> {
                 small(Kind::Committed, committed.index, encode_to(SmallBytes::new(), committed))
             }
             Work::Mark(mark) => Some(mark.draft()),
+            Work::Shrink(_) => None,
             Work::Remove => small(Kind::Remove, 0, SmallBytes::new()),
             Work::Append(entries) | Work::Repair(entries) => {
                 let (kind, repeated) = match self {
@@ -129,7 +132,7 @@ impl<C: RaftTypeConfig> Group<C> {
     pub(crate) fn change_or_refuse(&self, work: &Work<C>) -> Result<bool, StorageError> {
         let mut refused = self.refused.lock();
         match (work, &*refused) {
-            (Work::Mark(_), _) => return Ok(true),
+            (Work::Mark(_) | Work::Shrink(_), _) => return Ok(true),
             (Work::Remove, _) | (_, None) => {}
             (_, Some(cause)) => return Err(cause.clone()),
         }
@@ -148,7 +151,7 @@ impl<C: RaftTypeConfig> Group<C> {
             StorageError::message(format!("{what} in the log of group {}", self.id), reason)
         };
         match work {
-            Work::Mark(_) => {}
+            Work::Mark(_) | Work::Shrink(_) => {}
             Work::Vote(vote) => state.save_vote(*vote),
             Work::Committed(committed) => return Ok(state.save_committed(*committed)),
             Work::Append(entries) => {
@@ -215,7 +218,7 @@ impl<C: RaftTypeConfig> Index<C> {
                 self.truncations += 1;
             }
             Work::Repair(_) => return self.moved(written),
-            Work::Vote(_) | Work::Committed(_) | Work::Mark(_) => {}
+            Work::Vote(_) | Work::Committed(_) | Work::Mark(_) | Work::Shrink(_) => {}
         }
         0
     }

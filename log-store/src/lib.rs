@@ -52,6 +52,7 @@ mod replay;
 mod rounds;
 mod sectors;
 mod segment;
+mod space;
 mod spares;
 mod state;
 mod store;

@@ -23,7 +23,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         self.patiently(|writer| writer.check_room(len))?;
         self.patiently(Self::catch_up)?;
         if !self.journal.active.as_ref().is_some_and(|active| active.has_room(len)) {
-            self.next_segment(len)?;
+            self.next_segment(len, None)?;
             // A new file may have taken the room.
             self.patiently(|writer| writer.check_room(len))?;
         }

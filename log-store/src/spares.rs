@@ -20,7 +20,8 @@ struct SparesState {
     wanted: Option<u64>,
     /// Files that the thread should remove.
     unwanted: Vec<u64>,
-    making: bool,
+    /// The length of the file that the thread is making.
+    making: Option<u64>,
     /// The writer waits for the file that is being made.
     is_awaited: bool,
     closed: bool,
@@ -52,7 +53,7 @@ impl Spares {
             next_id,
             wanted: None,
             unwanted: Vec::new(),
-            making: false,
+            making: None,
             is_awaited: false,
             closed: false,
         };
@@ -86,7 +87,7 @@ impl Spares {
             if let Some((at, _)) = fitting.min_by_key(|(_, file)| file.len().abs_diff(usual)) {
                 return Ok(state.files.swap_remove(at));
             }
-            if !state.making {
+            if state.making.is_none() {
                 break;
             }
             state.is_awaited = true;
@@ -110,6 +111,23 @@ impl Spares {
         let mut state = self.state.0.lock();
         state.keep(file);
         self.remove_unwanted(state);
+    }
+
+    /// Removes the files that are longer than `bytes`.
+    pub(crate) fn remove_above(&self, bytes: u64) {
+        let mut state = self.state.0.lock();
+        let large: Vec<_> =
+            state.files.extract_if(.., |file| file.len() > bytes).map(|file| file.id()).collect();
+        if !large.is_empty() {
+            state.unwanted.extend(large);
+            self.remove_unwanted(state);
+        }
+    }
+
+    /// The lengths of all files, including one that is ordered.
+    pub(crate) fn bytes(&self) -> u64 {
+        let state = self.state.0.lock();
+        state.files.iter().map(|file| file.len()).chain(state.wanted).chain(state.making).sum()
     }
 
     /// Removes a file. If this fails, the next start finds the file and uses it again.
@@ -152,7 +170,7 @@ fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)
             changed.wait(&mut state);
             continue;
         };
-        state.making = true;
+        state.making = Some(bytes);
         let id = state.next_id;
         state.next_id += 1;
         drop(state);
@@ -161,7 +179,7 @@ fn make_files(disk: &dyn Disk, (shared, changed): &(Mutex<SparesState>, Condvar)
             state.is_awaited || state.closed
         });
         state = shared.lock();
-        (state.making, state.is_awaited) = (false, false);
+        (state.making, state.is_awaited) = (None, false);
         match made {
             Ok(file) => state.keep(file),
             // The writer will try again itself, and report it if that fails as well.

@@ -73,6 +73,8 @@ pub struct LogMetrics {
     pub longest_sync: Duration,
     /// About how long the next new file of the log will be, at most, in bytes.
     pub next_file_bytes: u64,
+    /// The size of the log's files now, including those that are ready for new entries, in bytes.
+    pub file_bytes: u64,
 }
 
 #[derive(Default)]
@@ -85,6 +87,7 @@ pub(crate) struct Counters {
     pub(crate) longest_sync_us: AtomicU64,
     pub(crate) syncs: Arc<openraft_adapters::Durations>,
     pub(crate) next_file_bytes: AtomicU64,
+    pub(crate) file_bytes: AtomicU64,
 }
 
 /// What the writer shares with the logs.
@@ -94,6 +97,8 @@ pub(crate) struct SharedLogs<C: RaftTypeConfig> {
     /// Has a permit for each of [`READS_AT_ONCE`].
     pub(crate) reads: Semaphore,
     pub(crate) counters: Counters,
+    /// See [`LogStore::fit_into`].
+    pub(crate) share: AtomicU64,
     /// The store's [`Mark`], as a number.
     mark: AtomicU8,
     /// What the start has found.
@@ -143,6 +148,7 @@ openraft_adapters::precompile!(
     OpenStore::<DefaultIds>::remove_evidence,
     OpenStore::<DefaultIds>::group,
     OpenStore::<DefaultIds>::old_logs,
+    OpenStore::<DefaultIds>::oldest_entries,
     GroupState::<DefaultIds>::to_log_state,
 );
 
@@ -359,6 +365,25 @@ impl<C: RaftTypeConfig> LogStore<C> {
         self.handle.old_logs()
     }
 
+    /// Sizes new segments for a log of about `bytes` in all: they get at most an eighth of that, and larger files are
+    /// no longer recycled. To stay within it, the groups must purge their [oldest entries](Self::oldest_entries).
+    pub fn fit_into(&self, bytes: u64) {
+        self.handle.shared.share.store(bytes, Relaxed);
+    }
+
+    /// What must be purged so that the segments with live entries take at most `keep_bytes`, or only the newest
+    /// remains. Returns groups, each with the index to purge before. Those in the oldest segment come first.
+    pub fn oldest_entries(&self, keep_bytes: u64) -> Vec<(u64, u64)> {
+        self.handle.oldest_entries(keep_bytes)
+    }
+
+    /// Returns unused space to the file system, in the background. It removes large spare files, and copies up to
+    /// `copy_bytes` of entries out of segments that are mostly unused. Its new file has at most four times that size, and it never waits for free space.
+    #[doc(alias = "compaction")]
+    pub fn shrink(&self, copy_bytes: u64) {
+        self.log(0).submit(Work::Shrink(copy_bytes), None);
+    }
+
     /// What the store has done since it was opened.
     pub fn metrics(&self) -> LogMetrics {
         let counters = &self.handle.shared.counters;
@@ -368,6 +393,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
             moved_bytes: counters.moved_bytes.load(Relaxed),
             longest_sync: Duration::from_micros(counters.longest_sync_us.load(Relaxed)),
             next_file_bytes: counters.next_file_bytes.load(Relaxed),
+            file_bytes: counters.file_bytes.load(Relaxed),
         }
     }
 
@@ -419,10 +445,11 @@ pub(crate) fn prepare<C: RaftTypeConfig>(
         groups: Mutex::new(groups),
         reads: Semaphore::new(READS_AT_ONCE),
         counters: Counters::default(),
+        share: AtomicU64::new(u64::MAX),
         mark: AtomicU8::new(journal.mark as u8),
         damage,
     });
     let least = turnover::SEGMENT_BYTES_MIN;
     let sizes = scaled(least)..=scaled(options.segment_bytes.max(least));
-    Ok(Writer { shared, journal, sizes, moved: Vec::new(), waits: false })
+    Ok(Writer { shared, journal, usual: *sizes.start(), sizes, moved: Vec::new(), waits: false })
 }

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use openraft_adapters::RaftTypeConfig;
 use openraft_adapters::codec::encode_value;
 
+use crate::disk::SegmentFile;
 use crate::draft::{Draft, encode_to};
 use crate::entries;
 use crate::error::{Halt, ReadFailure};
@@ -40,14 +41,64 @@ const MOVED_BYTES: usize = 256 << 10;
 /// Entries of a group that are to be written to the next segment.
 type Copied<C> = (Arc<Group<C>>, Draft<Vec<u8>>);
 
+/// The next segment, before it has a file.
+pub(crate) struct Plan<C: RaftTypeConfig> {
+    known: Vec<Draft<Vec<u8>>>,
+    moved: Vec<Copied<C>>,
+    /// The least size of its file.
+    pub(crate) needed: u64,
+    pub(crate) usual: u64,
+    /// The size of the segments from which all entries are moved.
+    pub(crate) freed: u64,
+}
+
 impl<C: RaftTypeConfig> Writer<C> {
     /// Begins a segment that has room for records of `len` bytes. They are written together with its first
     /// records.
-    pub(crate) fn next_segment(&mut self, len: usize) -> Result<(), Halt> {
+    ///
+    /// A store that is `shrinking` brings a file, and says how many bytes to copy out of mostly unused segments.
+    pub(crate) fn next_segment(
+        &mut self,
+        len: usize,
+        shrinking: Option<(Arc<dyn SegmentFile>, u64)>,
+    ) -> Result<(), Halt> {
+        let (brought, copy_bytes) = shrinking.unzip();
         self.store_points()?;
         // The next file may take long.
         self.journal.evidence.sync()?;
-        self.journal.release();
+        self.release(false);
+        let Plan { known, moved, needed, usual, .. } = self.plan_segment(len, copy_bytes);
+        let file = match brought {
+            Some(file) if file.len() >= needed => file,
+            too_small => {
+                too_small.into_iter().for_each(|file| self.journal.spares.give(file));
+                self.patiently(|writer| {
+                    let file = writer.journal.spares.take(needed, usual);
+                    file.map_err(|e| Halt::of("creating the next log file", e))
+                })?
+            }
+        };
+        let mark = self.journal.mark;
+        let active = self.journal.begin(file).map_err(|e| Halt::of("starting the next log segment", e))?;
+        if mark != Mark::None {
+            active.put(&mark.draft());
+        }
+        for draft in &known {
+            active.put(draft);
+        }
+        let moved_len: usize = moved.iter().map(|(_, draft)| draft.len()).sum();
+        for (group, draft) in moved {
+            let (at, end) = (active.put(&draft), draft.first + u64::from(draft.count));
+            self.moved.push(Moved { group, at, first: draft.first, end, bytes: draft.len() as u64 });
+        }
+        self.shared.counters.moved_bytes.fetch_add(moved_len as u64, Relaxed);
+        self.journal.prepare_spare(usual);
+        self.note_segment_size(usual);
+        Ok(())
+    }
+
+    /// Decides what the next segment begins with, and how large it is.
+    pub(crate) fn plan_segment(&mut self, len: usize, copy_bytes: Option<u64>) -> Plan<C> {
         let groups: Vec<_> = {
             let mut groups = self.shared.groups.lock();
             // Groups that were removed and have no handle any more.
@@ -63,40 +114,25 @@ impl<C: RaftTypeConfig> Writer<C> {
         }
         let total: u64 = live.values().sum();
         let known_len: usize = known.iter().map(Draft::len_with_outline).sum();
-        let usual = (total / 4).next_power_of_two().clamp(*self.sizes.start(), *self.sizes.end());
+        let usual = (total / 4).next_power_of_two().clamp(*self.sizes.start(), self.largest_segment());
         // What the segment begins with must stay a small part of it.
         let usual = usual.max(sectors::file_bytes(4 * known_len as u64));
-        let moved = self.sparse(&groups, &live, total, usual);
+        self.usual = usual;
+        let chosen = self.sparse(&live, total, usual, copy_bytes);
+        let (moved, emptied) = copy_out_of(&groups, chosen);
 
         let moved_len: usize = moved.iter().map(|(_, draft)| draft.len()).sum();
         let items = ITEM * moved.len();
         let payload = 2 * (known_len + moved_len + items + len + 4 * HEAD) as u64;
-        let file = self.patiently(|writer| {
-            let file = writer.journal.spares.take(sectors::file_bytes(payload), usual);
-            file.map_err(|e| Halt::of("creating the next log file", e))
-        })?;
-        let mark = self.journal.mark;
-        let active = self.journal.begin(file).map_err(|e| Halt::of("starting the next log segment", e))?;
-        if mark != Mark::None {
-            active.put(&mark.draft());
-        }
-        for draft in &known {
-            active.put(draft);
-        }
-        for (group, draft) in moved {
-            let (at, end) = (active.put(&draft), draft.first + u64::from(draft.count));
-            self.moved.push(Moved { group, at, first: draft.first, end, bytes: draft.len() as u64 });
-        }
-        self.shared.counters.moved_bytes.fetch_add(moved_len as u64, Relaxed);
-        self.journal.prepare_spare(usual);
-        self.note_segment_size(usual);
-        Ok(())
+        let freed = emptied.iter().map(|number| self.journal.segments[number].file.len()).sum();
+        Plan { known, moved, needed: sectors::file_bytes(payload), usual, freed }
     }
 
     /// Segments have `bytes` now. Their size doubles as the log grows.
     pub(crate) fn note_segment_size(&self, bytes: u64) {
-        let next = bytes.saturating_mul(2).clamp(*self.sizes.start(), *self.sizes.end());
+        let next = bytes.saturating_mul(2).clamp(*self.sizes.start(), self.largest_segment());
         self.shared.counters.next_file_bytes.store(next, Relaxed);
+        self.note_files();
     }
 
     /// Writes the points of the active segment to its end, and forgets them.
@@ -122,44 +158,52 @@ impl<C: RaftTypeConfig> Writer<C> {
         Ok(())
     }
 
-    /// The entries that are to be copied from segments which hold little else, as records.
+    /// The segments that hold so few live entries that these are to be copied.
     fn sparse(
         &self,
-        groups: &[Arc<Group<C>>],
         live: &BTreeMap<u64, u64>,
         total: u64,
         new_bytes: u64,
-    ) -> Vec<Copied<C>> {
+        copy_bytes: Option<u64>,
+    ) -> Vec<u64> {
         let room: u64 = self.journal.segments.values().map(|segment| segment.file.len()).sum();
         // With a mark, no segment is used again.
-        if room <= ROOM * (total + new_bytes) || self.journal.mark != Mark::None {
+        if (copy_bytes.is_none() && room <= ROOM * (total + new_bytes)) || self.journal.mark != Mark::None {
             return Vec::new();
         }
         let bytes = |segment: &Segment| live.get(&segment.seed.number).copied().unwrap_or(0);
-        let mut left = new_bytes / SPARSE;
+        let (mut left, sparse) = copy_bytes.map_or((new_bytes / SPARSE, SPARSE), |bytes| (bytes, ROOM));
         let mut chosen = Vec::new();
-        // The oldest first, because the others may still be purged. The newest one must stay until its
-        // successor is durable.
+        // The oldest first, because the others may still be purged. Under load, the newest one soon will be.
         for (number, segment) in &self.journal.segments {
             let bytes = bytes(segment);
-            if Some(*number) != self.journal.newest && bytes < segment.file.len() / SPARSE && bytes <= left {
+            let is_old = copy_bytes.is_some() || Some(*number) != self.journal.newest;
+            if is_old && bytes < segment.file.len() / sparse && bytes <= left {
                 left -= bytes;
                 chosen.push(*number);
             }
         }
-        let mut moved = Vec::new();
-        for group in groups {
-            let parts: Vec<Extent> = group.index.lock().extents.iter().cloned().collect();
-            for part in parts.iter().filter(|part| chosen.contains(&part.segment.seed.number)) {
-                match copy(group, part) {
-                    Ok(copied) => moved.extend(copied.into_iter().map(|draft| (group.clone(), draft))),
-                    // Keep the segment. Readers of these entries get the error.
-                    Err(error) => tracing::error!(group = group.id, %error, "cannot free an old log segment"),
+        chosen
+    }
+}
+
+/// The live entries of the `chosen` segments, as records, and the segments of which nothing is left.
+fn copy_out_of<C: RaftTypeConfig>(groups: &[Arc<Group<C>>], chosen: Vec<u64>) -> (Vec<Copied<C>>, Vec<u64>) {
+    let (mut moved, mut emptied) = (Vec::new(), chosen.clone());
+    for group in groups.iter().filter(|_| !chosen.is_empty()) {
+        let parts: Vec<Extent> = group.index.lock().extents.iter().cloned().collect();
+        for part in parts.iter().filter(|part| chosen.contains(&part.segment.seed.number)) {
+            match copy(group, part) {
+                Ok(copied) => moved.extend(copied.into_iter().map(|draft| (group.clone(), draft))),
+                // Keep the segment. Readers of these entries get the error.
+                Err(error) => {
+                    tracing::error!(group = group.id, %error, "cannot free an old log segment");
+                    emptied.retain(|number| *number != part.segment.seed.number);
                 }
             }
         }
-        moved
     }
+    (moved, emptied)
 }
 
 /// Records with the entries of `part`.

@@ -8,7 +8,7 @@ use openraft_adapters::engine::ClusterId;
 use openraft_adapters::{
     Identity, IdentityStore, IdsOf, RaftLogStorage, RaftTypeConfig, ReplicaOf, StorageError,
 };
-use openraft_log_store::LogMetrics;
+use openraft_log_store::{LogMetrics, LogStore};
 
 use crate::db::metrics::SledMetrics;
 use crate::db::notes;
@@ -107,6 +107,12 @@ impl<C: RaftTypeConfig> SledStore<C> {
     /// The directory.
     pub fn dir(&self) -> &Path {
         &self.handle.shared.dir
+    }
+
+    /// For `openraft-node`, which keeps the logs within their share of the disk.
+    #[doc(hidden)]
+    pub fn logs(&self) -> &LogStore<IdsOf<C>> {
+        &self.handle.logs
     }
 
     /// What was written to the logs since the store was opened.

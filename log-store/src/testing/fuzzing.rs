@@ -161,7 +161,7 @@ fn written() -> Vec<Vec<u8>> {
     let group = Group::new(3);
     writer.shared.groups.lock().insert(group.id, group.clone());
     for works in [first, second] {
-        writer.next_segment(0).expect("memory does not fail");
+        writer.next_segment(0, None).expect("memory does not fail");
         let round: Vec<_> = works.into_iter().map(|work| (group.clone(), work)).collect();
         assert!(writer.round(&round).is_ok_and(|refused| refused.is_empty()));
     }

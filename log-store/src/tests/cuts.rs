@@ -73,6 +73,7 @@ fn random_work(shape: &Shape, random: &mut SmallRng, model: &Model) -> Work<Defa
             let from = random.random_range(0..model.entries.len());
             Work::Repair(Box::new(model.copy(from, random.random_range(1..5))))
         }
+        9 if random.random_bool(0.3) => Work::Shrink(1 << 20),
         _ => {
             let bytes = [10, 200, 2_000, 9_000][random.random_range(0..100usize).saturating_sub(60) / 11];
             Work::Append(Box::new(entries(term, next..next + random.random_range(1..5), bytes)))

@@ -9,6 +9,7 @@ mod reuse;
 mod sharing;
 mod shortage;
 mod shorter;
+mod space;
 mod unreadable;
 
 use std::sync::Arc;

@@ -38,7 +38,7 @@ impl Model {
                 let batch = EntryBatch::<T>::decode(entries.encoded().concat().into()).unwrap();
                 self.entries.extend(batch.entries().iter().map(content));
             }
-            Work::Repair(_) | Work::Mark(_) => {}
+            Work::Repair(_) | Work::Mark(_) | Work::Shrink(_) => {}
             Work::Remove => *self = Self::default(),
             Work::Truncate(since) => self.entries.retain(|(log_id, _)| log_id.index < *since),
             Work::Purge(upto) => {

@@ -1,0 +1,93 @@
+//! Keeps the log's files within their share of the disk, and returns unused space to the file system.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use openraft_adapters::RaftTypeConfig;
+
+use crate::error::Halt;
+use crate::mark::Mark;
+use crate::store::OpenStore;
+use crate::writer::Writer;
+
+/// A segment takes at most this part of the share. Purging then frees space in small steps, and spare files stay small.
+const SEGMENTS_PER_SHARE: u64 = 8;
+
+impl<C: RaftTypeConfig> Writer<C> {
+    /// The most bytes of a new segment, unless one write needs more.
+    pub(crate) fn largest_segment(&self) -> u64 {
+        // A power of two, so that the files can be recycled while the share varies.
+        let part = 1 << (self.shared.share.load(Relaxed) / SEGMENTS_PER_SHARE).max(1).ilog2();
+        part.clamp(*self.sizes.start(), *self.sizes.end())
+    }
+
+    /// Recycles unused segments, as [`Journal::release`](crate::journal::Journal::release) does. Removes the spare files
+    /// that are too large for the share, or while `shrinking`, for the live entries.
+    pub(crate) fn release(&mut self, shrinking: bool) {
+        self.journal.release();
+        let is_limited = self.largest_segment() < *self.sizes.end();
+        if self.journal.mark == Mark::None && (shrinking || is_limited) {
+            let largest = if shrinking { self.usual } else { self.usual.max(self.largest_segment()) };
+            self.journal.spares.remove_above(largest);
+        }
+        if shrinking { self.note_segment_size(self.usual) } else { self.note_files() }
+    }
+
+    pub(crate) fn note_files(&self) {
+        let segments: u64 = self.journal.segments.values().map(|segment| segment.file.len()).sum();
+        self.shared.counters.file_bytes.store(segments + self.journal.spares.bytes(), Relaxed);
+    }
+
+    /// Begins a segment early, for a round of `len` bytes, if that frees at least twice its size or retires a segment
+    /// that is too large for the share.
+    pub(crate) fn shrink(&mut self, len: usize, copy_bytes: u64) -> Result<(), Halt> {
+        if self.journal.mark != Mark::None || !self.is_ready(len) {
+            return Ok(());
+        }
+        let plan = self.plan_segment(len, Some(copy_bytes));
+        let bytes = plan.needed.max(plan.usual);
+        let active = self.journal.active.as_ref().map_or(0, |active| active.segment.file.len());
+        let is_worth_it = plan.freed >= 2 * bytes || active > 2 * bytes.max(self.largest_segment());
+        let is_affordable = bytes <= copy_bytes.saturating_mul(4).max(*self.sizes.start());
+        if !is_worth_it
+            || !is_affordable
+            || self.shared.groups.lock().values().all(|group| group.state.lock().is_new())
+        {
+            return Ok(());
+        }
+        self.journal.spares.remove_above(bytes);
+        // The active segment still has space. So the file is made first, and without one nothing changes.
+        let Ok(file) = self.journal.spares.take(bytes, bytes) else { return Ok(()) };
+        self.next_segment(len, Some((file, copy_bytes)))
+    }
+}
+
+impl<C: RaftTypeConfig> OpenStore<C> {
+    #[inline(never)]
+    pub(crate) fn oldest_entries(&self, keep_bytes: u64) -> Vec<(u64, u64)> {
+        let groups: Vec<_> = self.shared.groups.lock().values().cloned().collect();
+        let (mut sizes, mut parts) = (BTreeMap::new(), Vec::new());
+        for group in groups {
+            for part in group.index.lock().extents.iter() {
+                sizes.insert(part.segment.seed.number, part.segment.file.len());
+                parts.push((part.segment.seed.number, group.id, part.end));
+            }
+        }
+        let mut bytes = 0;
+        let mut newest_first = sizes.into_iter().rev().enumerate();
+        let Some((_, (last_old, _))) = newest_first.find(|(nth, (_, size))| {
+            bytes += size;
+            *nth > 0 && bytes > keep_bytes
+        }) else {
+            return Vec::new();
+        };
+        let mut old: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
+        for (segment, group, end) in parts.into_iter().filter(|(segment, ..)| *segment <= last_old) {
+            let known = old.entry(group).or_insert((segment, end));
+            *known = (known.0.min(segment), known.1.max(end));
+        }
+        let mut old = Vec::from_iter(old);
+        old.sort_by_key(|(_, (segment, _))| *segment);
+        old.into_iter().map(|(group, (_, end))| (group, end)).collect()
+    }
+}
