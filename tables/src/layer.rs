@@ -95,10 +95,12 @@ impl Layer {
     }
 
     /// A fold writes its rows, and a copy of each page that it changes, before it frees any. The file has `in_use` bytes.
-    pub(crate) fn book_room(&self, in_use: u64) {
+    /// Only half of its `free_bytes` count: the frozen layer needs some too, and not every gap fits a large row.
+    pub(crate) fn book_room(&self, in_use: u64, free_bytes: u64) {
         let rows: usize =
             self.tables().map(|(_, changes)| changes.rows.size() + changes.deleted.size()).sum();
-        self.common.charge.book_room(self.bytes + in_use.min(rows as u64 * PAGE_BYTES));
+        let written = self.bytes + in_use.min(rows as u64 * PAGE_BYTES);
+        self.common.charge.book_room(written.saturating_sub(free_bytes / 2));
     }
 
     /// A read has passed over many of its deletions. They cost nothing once they are folded.

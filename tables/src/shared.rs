@@ -213,7 +213,7 @@ impl Shared {
             let layers = state.layers();
             (layers.active, layers.hash) = (written.active.clone(), written.hash);
             layers.active.book(Stage::Active);
-            layers.active.book_room(layers.base.sizes.in_use);
+            layers.active.book_room(layers.base.sizes.in_use, layers.base.free_bytes);
             state.last += 1;
         }
         self.advance(state);

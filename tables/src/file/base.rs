@@ -32,6 +32,8 @@ pub(crate) struct Base {
     tables: Vec<(OwnedName, ReadOnlyTable<Bytes, Bytes>)>,
     pub(crate) hash: Option<u64>,
     pub(crate) sizes: Sizes,
+    /// The part of the file that the next fold can certainly overwrite.
+    pub(crate) free_bytes: u64,
     database: Arc<Database>,
 }
 
@@ -70,15 +72,22 @@ impl Database {
         let allocated =
             pages.device.allocated_bytes().map_err(|error| pages.failed_in("measuring", &error))?;
         // A file system may compress the file.
-        let in_use = usage::bytes_in_use(pages)?.min(allocated);
+        let (in_use, held) = usage::bytes_in_use(pages)?;
+        let (in_use, free_bytes) = (in_use.min(allocated), allocated.saturating_sub(in_use + held));
         let sizes = Sizes { allocated, in_use, data: total(DATA_BYTES_ROW)?.unwrap_or(0) };
-        Ok(Base { tables, hash: total(HASH_ROW)?, sizes, database: self.clone() })
+        Ok(Base { tables, hash: total(HASH_ROW)?, sizes, free_bytes, database: self.clone() })
     }
 }
 
 impl Base {
     pub(crate) fn without_rows(&self) -> Self {
-        Self { tables: Vec::new(), hash: None, sizes: Sizes::default(), database: self.database.clone() }
+        Self {
+            tables: Vec::new(),
+            hash: None,
+            sizes: Sizes::default(),
+            free_bytes: 0,
+            database: self.database.clone(),
+        }
     }
 
     pub(crate) fn database(&self) -> &Arc<Database> {

@@ -9,8 +9,8 @@ use crate::error::Error;
 /// The first byte of a key of the table `allocator_state` whose row describes a region.
 const REGION: u8 = 3;
 
-/// The bytes of the pages that the last commit needs.
-pub(super) fn bytes_in_use(pages: &Pages) -> Result<u64, Error> {
+/// The bytes of the pages that the last commit needs, and of those that only older views may need.
+pub(super) fn bytes_in_use(pages: &Pages) -> Result<(u64, u64), Error> {
     let (walk, mut allocated, mut given_up) = (Walk { pages, source: Source::Cache }, 0, 0);
     for (name, root) in walk.tables(pages.header()?.system)? {
         match &name[..] {
@@ -25,7 +25,7 @@ pub(super) fn bytes_in_use(pages: &Pages) -> Result<u64, Error> {
             _ => {}
         }
     }
-    Ok(PAGE_BYTES * (1 + allocated.saturating_sub(given_up)))
+    Ok((PAGE_BYTES * (1 + allocated.saturating_sub(given_up)), PAGE_BYTES * given_up))
 }
 
 /// A region has its highest order, its number of pages, and for each order the end of a bitmap. Then the bitmaps follow.
@@ -86,7 +86,7 @@ mod tests {
             let walked: u64 =
                 header.data.into_iter().chain(header.system).map(|root| bytes_below(&walk, root)).sum();
             // redb frees the former copy of its own state only after it has stored the new one.
-            let counted = bytes_in_use(&database.pages).unwrap();
+            let (counted, _) = bytes_in_use(&database.pages).unwrap();
             assert!((walked..=walked + 8 * PAGE_BYTES).contains(&counted), "{round}: {counted} for {walked}");
         }
     }
