@@ -13,6 +13,7 @@ compile_error!(
 
 pub mod data_dir;
 pub mod fs;
+pub mod limits;
 pub mod net;
 pub mod thread;
 

@@ -3,3 +3,4 @@
 
 pub(crate) mod gather;
 mod take;
+mod yielding;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft_engine::{LogId, LogIdOptionExt};
 
+use super::yielding::yielding;
 use crate::base::requirements::GROUP;
 use crate::erased::raft::AnySnapshot;
 use crate::host::replica::Replica;
@@ -50,7 +51,8 @@ pub(super) fn backup_up_to(
             last_log_id,
             bytes: snapshot.source.len(),
         };
-        Ok(encoded(&head, snapshot.source.into()))
+        let source = snapshot.source.into();
+        Ok(encoded(&head, if node.raft.has_state_on_disk() { yielding(node, source) } else { source }))
     })
 }
 

@@ -4,7 +4,7 @@
 //! - `status` and `error`: what a node tells its program. `message`: what it asks of a leader.
 //! - `answers`, `bodies`, `deadline` and `at_address`: the parts of serving a request that need no router.
 //! - `threads` and `pipe`: for the application's code that blocks.
-//! - `check`: addresses and lists of nodes. `sets`: quorums. `disk_probe`: the room on the disk.
+//! - `check`: addresses and lists of nodes. `sets`: quorums.
 
 pub(crate) mod answers;
 #[cfg(feature = "sled")]
@@ -13,7 +13,6 @@ pub(crate) mod at_address;
 pub(crate) mod bodies;
 pub(crate) mod check;
 pub(crate) mod deadline;
-pub(crate) mod disk_probe;
 pub(crate) mod error;
 pub(crate) mod message;
 pub(crate) mod pipe;

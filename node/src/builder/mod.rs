@@ -107,6 +107,35 @@ impl<C: NodeTypeConfig, M> NodeBuilder<C, M> {
         self
     }
 
+    /// Limits the log of all groups together to about `bytes`. The default is 8,000 MiB.
+    ///
+    /// Either way, the log takes at most a quarter of the disk space that is available to it. Beyond its share, the groups
+    /// with the oldest entries take a snapshot and purge them, whatever `snapshot_keep_*` and `purge_pin_*` would keep.
+    /// Nothing is purged if all snapshot triggers in [`Config`] are off. This has no effect with custom stores.
+    pub fn log_limit(mut self, bytes: u64) -> Self {
+        self.settings.resources.log_bytes = Some(bytes);
+        self
+    }
+
+    /// Sizes the node's queues and caches for a process that may use `bytes` of memory. The default is the cgroup's
+    /// limit, if there is one.
+    ///
+    /// This only lowers other settings, such as `Config::memory_budget_bytes`, and never so far that the largest entry
+    /// would not fit. It does not limit an in-memory state, or the caches of your own database.
+    pub fn memory_limit(mut self, bytes: u64) -> Self {
+        self.settings.resources.memory_bytes = Some(bytes);
+        self
+    }
+
+    /// Lets the node plan with at most `count` open files, for a process that needs the rest for something else. The
+    /// default, and the upper bound, is the process's soft limit when the node starts.
+    ///
+    /// The node accepts fewer connections if it must, and refuses new on-disk groups that would not fit.
+    pub fn open_file_limit(mut self, count: u64) -> Self {
+        self.settings.resources.open_files = Some(count);
+        self
+    }
+
     /// Keeps a node that [joins](Self::join) as a learner: it receives the log but does not vote. With
     /// [`cluster`](Self::cluster), this is ignored with a warning.
     pub fn learner(mut self) -> Self {

@@ -39,6 +39,8 @@ use crate::state::disk::database::StateOpener;
 use crate::state::disk::error::StateError;
 #[cfg(feature = "sled")]
 use crate::state::disk::machine::OnDisk;
+#[cfg(feature = "sled")]
+use crate::state::disk::reader::DiskReader;
 use crate::state::groups::GroupStates;
 use crate::state::limit::Sizes;
 use crate::state::memory::machine::InMemory;
@@ -100,6 +102,30 @@ impl<A: DiskApp> NodeBuilder<NodeTypes<A>, OfApp<A>> {
         self.machine.settings.table_memory = Some(bytes);
         self
     }
+
+    /// States how much disk space a command needs, if that can be far more than its size. A range deletion that writes a
+    /// tombstone for each key is the usual case. The leader refuses such a command unless a quorum has the space,
+    /// with a [`WriteError::Refused`](crate::WriteError::Refused) that says into how many parts to split it.
+    ///
+    /// `estimate` is called for every command, and returns `None` for one that must never be refused for its cost. Otherwise
+    /// it returns a function that counts the bytes in a view of the state. That runs on a thread that may block, and only
+    /// while a disk has less than eight times the state's size available. Costs of up to 2.5 MiB always pass.
+    pub fn command_cost<F>(
+        mut self,
+        estimate: impl Fn(&A::Command) -> Option<F> + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: FnOnce(&A::View) -> Result<u64, StateError> + Send + 'static,
+    {
+        self.machine.settings.cost = Some(Arc::new(move |command| {
+            let count = estimate(command)?;
+            Some(Box::new(move |state| {
+                let reader: Arc<DiskReader<A>> = crate::state::downcast(state);
+                Box::pin(async move { reader.look(count).await.ok() })
+            }))
+        }));
+        self
+    }
 }
 
 impl<A: App> Node<A> {
@@ -121,7 +147,7 @@ impl<A: App> Node<A> {
             log,
             snapshots,
             groups: None,
-            disk: Arc::new(crate::base::disk_probe::Unknown),
+            disk: Arc::new(crate::budget::probe::Unknown),
             dir: None,
             #[cfg(feature = "sled")]
             sled: std::sync::Weak::new(),
@@ -396,6 +422,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                 return Err(StartError::Incomplete(format!("fence_differing_states needs {lacking}")));
             }
         }
+        self.settings.resources.is_on_disk = kind.measures_itself();
         let sizes = Sizes::of(states.clone(), settings);
         self.settings.states = Some(sizes.clone());
         let app_version = self.settings.app_version.clone();
@@ -413,9 +440,9 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
             Storage::Store(store) => store.identity.identity().replica.node_id,
         };
         let is_existing = self.settings.is_existing;
-        let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>| {
+        let node = start(self.settings, self.network, id, self.machine, async |app: OfApp<A>, budget| {
             let OfApp { kind, state, states, settings, jobs, place } = app;
-            let store = place.open(is_existing).await?;
+            let store = place.open(is_existing, budget.memory.store_cache).await?;
             if let Some(dir) = store.dir.as_ref().filter(|_| fences) {
                 comparisons
                     .fences
@@ -429,7 +456,7 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
                 #[cfg(feature = "sled")]
                 env: env.clone(),
                 #[cfg(feature = "sled")]
-                disk: store.disk.clone(),
+                budget,
                 #[cfg(feature = "sled")]
                 departures: states.departures.clone(),
                 #[cfg(feature = "sled")]

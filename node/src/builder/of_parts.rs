@@ -41,7 +41,7 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
             state_machine,
             groups: None,
             on_start: None,
-            disk: Arc::new(crate::base::disk_probe::Unknown),
+            disk: Arc::new(crate::budget::probe::Unknown),
             dir: None,
         })
     }
@@ -112,6 +112,6 @@ impl<C: NodeTypeConfig> NodeBuilder<C, OfParts<C>> {
     /// See [`StartError`]. After an error, nothing is left running.
     pub async fn start(self) -> Result<RaftNode<C>, StartError> {
         let id = self.machine.identity.identity().replica.node_id;
-        start(self.settings, self.network, id, self.machine, async |parts| Ok(parts)).await
+        start(self.settings, self.network, id, self.machine, async |parts, _| Ok(parts)).await
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use openraft_adapters::{GroupStore, IdentityStore, RaftLogStorage, RaftStateMachine};
 use openraft_multi::{OnStart, StateMachines};
 
-use crate::base::disk_probe::AnyDisk;
 use crate::base::requirements::NodeTypeConfig;
+use crate::budget::probe::AnyDisk;
 
 /// The `M` parameter of a builder that uses your own state machine, log store and identity store.
 pub struct OfParts<C: NodeTypeConfig> {

@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 
 use crate::arrival::alone::LISTENS_FOR;
 use crate::base::status::Details;
+use crate::budget::{Budget, Limits};
 use crate::cluster::expected::IsExpected;
 use crate::host::MemberNames;
 use crate::http::access::probes::ProbePaths;
@@ -45,6 +46,7 @@ pub(super) struct Settings {
     pub(super) config: Config,
     pub(super) options: HttpOptions,
     pub(super) limits: ServerLimits,
+    pub(super) resources: Limits,
     pub(super) rejoins_by_itself: bool,
     pub(super) tls: Option<Tls>,
     pub(super) server_tls: Option<ServerTls>,
@@ -75,6 +77,13 @@ impl Settings {
         self.compares_every.or(is_implied.then_some(USUAL_PAUSE))
     }
 
+    /// Creates the node's budget, and lowers the settings that exceed it.
+    pub(super) fn divide_resources(&mut self) -> Arc<Budget> {
+        let budget = Budget::new(self.resources, self.config.max_proposal_bytes, self.limits.max_connections);
+        self.config.memory_budget_bytes = self.config.memory_budget_bytes.min(budget.memory.entries);
+        budget
+    }
+
     pub(super) fn new() -> Self {
         Self {
             listen: None,
@@ -93,6 +102,7 @@ impl Settings {
             config: Config::default(),
             options: HttpOptions::default(),
             limits: ServerLimits::default(),
+            resources: Limits::default(),
             rejoins_by_itself: true,
             tls: None,
             server_tls: None,

@@ -22,6 +22,7 @@ use super::starting::{Running, Starting};
 use crate::arrival::versions::Versions;
 use crate::base::error::StartError;
 use crate::base::requirements::{GROUP, NodeNetwork, NodeTypeConfig};
+use crate::budget::Budget;
 use crate::cluster::expected::OnlyExpected;
 use crate::erased::bootstrap::Bootstrap;
 use crate::erased::raft::AnyRaft;
@@ -38,10 +39,13 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
     network: Option<Arc<dyn NodeNetwork<C>>>,
     id: u64,
     machine: M,
-    open: impl AsyncFnOnce(M) -> Result<OfParts<C>, StartError>,
+    open: impl AsyncFnOnce(M, Arc<Budget>) -> Result<OfParts<C>, StartError>,
 ) -> Result<RaftNode<C>, StartError> {
     let (listeners, addresses) = settings.bind(id).await?;
-    let OfParts { identity, log, state_machine, groups, on_start, disk, dir } = open(machine).await?;
+    let budget = settings.divide_resources();
+    let OfParts { identity, log, state_machine, groups, on_start, disk, dir } =
+        open(machine, budget.clone()).await?;
+    budget.attach(disk);
     let mut starting = Starting::new(id, settings, addresses, identity.identity().cluster_name, dir)?;
     starting.check_store(&identity.identity())?;
     let network = Network::new(&starting.settings, network, &identity, &starting.addresses.list);
@@ -81,7 +85,7 @@ pub(super) async fn start<C: NodeTypeConfig, M>(
         groups: groups.map(|groups| Arc::new(groups) as _),
         bootstrap: bootstrap.clone(),
         network: network.erased(&starting.settings),
-        disk,
+        budget,
         versions,
         token,
     };
@@ -231,13 +235,20 @@ fn serve<C: NodeTypeConfig>(
     if let Some(is_expected) = starting.settings.is_expected.take() {
         admission = Arc::new(OnlyExpected { node: Arc::downgrade(node), is_expected, admission });
     }
+    let max_connections = node.host.budget.files.connection_limit(node.host.replica_count()) as usize;
+    if max_connections < starting.settings.limits.max_connections {
+        tracing::info!(
+            max_connections,
+            "accepting fewer connections than configured, to fit the limit on open files"
+        );
+    }
     let parts = ServerParts {
         identity: bootstrap.identity.clone(),
         raft: slot.clone(),
         formation: bootstrap.formation.clone(),
         join: admission,
         app,
-        limits: starting.settings.limits.clone(),
+        limits: ServerLimits { max_connections, ..starting.settings.limits.clone() },
     };
     let stopped = node.host.reached(Phase::Draining).boxed();
     let serving = openraft_network_http::serve_on(listeners, parts, starting.server_tls(), stopped).boxed();

@@ -28,11 +28,11 @@ use crate::arrival::task::{Arrival, ArrivalContext};
 use crate::arrival::versions::Versions;
 use crate::arrival::waiting::Waiting;
 use crate::base::bodies::room::BodyMemory;
-use crate::base::disk_probe::AnyDisk;
 use crate::base::error::StartError;
 use crate::base::message::largest_request;
 use crate::base::status::NodeStatus;
 use crate::base::{bodies, check};
+use crate::budget::Budget;
 use crate::cluster::placement::Placement;
 use crate::cluster::removal::Removing;
 use crate::erased::bootstrap::AnyBootstrap;
@@ -59,6 +59,7 @@ use crate::safeguards::comparison::round::start_comparing;
 use crate::safeguards::dials::knowledge::Dials;
 use crate::safeguards::dials::round::start_dialling;
 use crate::safeguards::room::Capacity;
+use crate::safeguards::room::log_bound::start_bounding_log;
 use crate::safeguards::token::enforcement::{self, DemandToken};
 use crate::safeguards::token::joining::ToJoin;
 use crate::safeguards::token::requirement::TokenRequirement;
@@ -89,7 +90,7 @@ pub(super) struct Running {
     pub(super) groups: Option<Arc<dyn AnyGroups>>,
     pub(super) bootstrap: Arc<dyn AnyBootstrap>,
     pub(super) network: AnyNetwork,
-    pub(super) disk: AnyDisk,
+    pub(super) budget: Arc<Budget>,
     pub(super) jobs: Option<Box<dyn Send + Sync>>,
     pub(super) versions: Arc<Versions>,
     pub(super) token: Arc<TokenRequirement>,
@@ -208,11 +209,11 @@ impl Starting {
     /// Begins to form or join the cluster, and puts the parts together. From now on, they end when the result
     /// is dropped.
     pub(super) fn assemble(&mut self, running: Running) -> Arc<Replica> {
-        let (dialer, budget) = (running.network.dialer.clone(), RequestBudget::of(&self.settings.config));
+        let (dialer, requests) = (running.network.dialer.clone(), RequestBudget::of(&self.settings.config));
         let token = self.settings.token.clone();
-        let forwarder = Forwarder::of_member(self.env.clone(), dialer, token, budget, &*running.raft);
+        let forwarder = Forwarder::of_member(self.env.clone(), dialer, token, requests, &*running.raft);
         let Arriving { task, standing, waiting } = self.arrive(&running, forwarder.clone());
-        let Running { raft, groups, bootstrap, network, disk, jobs, versions, token } = running;
+        let Running { raft, groups, bootstrap, network, budget, jobs, versions, token } = running;
         let counters = Counters::new(self.env.now());
         let open = OpenParts {
             bootstrap,
@@ -234,7 +235,7 @@ impl Starting {
             counters,
             transfers: network.transfers,
             member_names: self.settings.names.clone(),
-            disk,
+            budget,
             forwarder,
             room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
             versions,
@@ -262,6 +263,7 @@ impl Starting {
                 crate::state::disk::rehash::start_requesting(&node, pause);
             }
         }
+        start_bounding_log(&node);
         start_planning(&node);
         node
     }

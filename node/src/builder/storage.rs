@@ -14,11 +14,11 @@ use openraft_storage_sled::{OpenError, SledOptions, SledStore};
 
 #[cfg(feature = "sled")]
 use crate::arrival::rejoining::RejoinNote;
-use crate::base::disk_probe::AnyDisk;
 use crate::base::error::StartError;
 #[cfg(feature = "sled")]
 use crate::base::requirements::{GROUP, NodeTypeConfig};
 use crate::base::types::NodeTypes;
+use crate::budget::probe::AnyDisk;
 
 /// Where an application's node stores its data.
 pub(super) enum Storage<A: Protocol> {
@@ -45,14 +45,17 @@ pub(super) struct Store<A: Protocol> {
 impl<A: Protocol> Storage<A> {
     /// With `is_existing`, it creates no store in an empty directory.
     #[cfg_attr(not(feature = "sled"), allow(unused_variables))]
-    pub(super) async fn open(self, is_existing: bool) -> Result<Store<A>, StartError> {
+    pub(super) async fn open(self, is_existing: bool, most_cache_bytes: u64) -> Result<Store<A>, StartError> {
         match self {
             #[cfg(feature = "sled")]
             Self::Directory { dir, options } if is_existing && is_empty(&dir) => {
                 Err(crate::base::check::not_existing(options.node_id, Some(&dir)))
             }
             #[cfg(feature = "sled")]
-            Self::Directory { dir, options } => open(dir, options).await,
+            Self::Directory { dir, mut options } => {
+                options.cache_capacity_bytes = options.cache_capacity_bytes.min(most_cache_bytes);
+                open(dir, options).await
+            }
             Self::Store(store) => Ok(store),
         }
     }

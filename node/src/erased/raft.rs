@@ -112,6 +112,7 @@ pub(crate) trait AnyRaft: Any + Send + Sync {
     async fn trigger_heartbeat(&self) -> Result<bool, Fatal>;
     async fn retry_followers(&self) -> Result<bool, Fatal>;
     async fn trigger_snapshot(&self) -> Result<bool, Fatal>;
+    async fn purge_for_space(&self, end: u64, spares_transfers: bool) -> Result<bool, Fatal>;
     async fn current_snapshot(&self) -> Result<Option<AnySnapshot>, StorageError>;
     async fn hash_state(&self) -> Option<(Vec<StateHash>, StoredMembership<u64, BasicNode>)>;
     async fn would_execute(&self, write: ClientSession) -> Option<bool>;
@@ -297,6 +298,10 @@ impl<C: NodeTypeConfig> AnyRaft for Raft<C> {
 
     async fn retry_followers(&self) -> Result<bool, Fatal> {
         self.trigger().retry_followers().await
+    }
+
+    async fn purge_for_space(&self, end: u64, spares_transfers: bool) -> Result<bool, Fatal> {
+        self.trigger().purge_for_space(end, spares_transfers).await
     }
 
     async fn trigger_snapshot(&self) -> Result<bool, Fatal> {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use openraft_adapters::UNKNOWN_LENGTH;
 use openraft_adapters::system::unix_seconds;
-use openraft_client::Consistency;
 
 use super::node::Node;
 use crate::base::requirements::GROUP;
@@ -18,7 +17,7 @@ use crate::offline::backup::origin::BackupOrigin;
 
 impl<A: DiskApp<View: Send + Sync>> Node<A> {
     /// Opens a view for backing up group 0 in your own format. This is like [`hold_view`](Self::hold_view)
-    /// with no total time limit.
+    /// with no total time limit, and other readers cannot lock it out.
     ///
     /// The view includes every write that was acknowledged before the call. Such a backup does not include
     /// client sessions or the group plan.
@@ -30,7 +29,7 @@ impl<A: DiskApp<View: Send + Sync>> Node<A> {
     /// The future may be dropped at any time.
     pub async fn hold_backup(&self, idle: Duration) -> Result<(HeldView<A>, BackupOrigin), BackupError> {
         let taken_at = unix_seconds();
-        let held = self.hold_view(Consistency::Linearizable, idle, None).await?;
+        let held = self.own().hold_view_for_backup(idle).await?;
         let position = held.look(|view| Ok(Stored::decode(A::records(view)?)?.map(|it| it.position))).await?;
         let Some((last_log_id, stored)) = position.and_then(|it| Some((it.applied?, it.membership))) else {
             return Err(BackupError::NoSnapshot { reason: "nothing has been written yet".to_owned() });

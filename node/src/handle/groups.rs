@@ -11,7 +11,9 @@ use super::group::Group;
 use super::raft_node::RaftNode;
 use crate::base::check;
 use crate::base::types::NodeTypes;
+use crate::budget::files::too_many_replicas;
 use crate::host::group_info::GroupInfo;
+use crate::host::replica::Replica;
 use crate::plan::guards::{check_may_create, check_not_planned};
 use crate::plan::own_groups::record_own_groups;
 use crate::state::groups::GroupStates;
@@ -63,7 +65,21 @@ impl<A: Protocol> Groups<A> {
     }
 
     fn check_may_have(&self, group: u64) -> Result<(), GroupError> {
-        if self.get(group).is_some() { Ok(()) } else { check_may_create(&self.node.replica, group) }
+        if self.get(group).is_some() {
+            return Ok(());
+        }
+        check_may_create(&self.node.replica, group)?;
+        let Replica { host, raft, .. } = &*self.node.replica;
+        let Some(limit) = host.budget.files.replica_limit() else { return Ok(()) };
+        let replicas = host.replica_count();
+        // A replica that exists always starts.
+        if replicas < limit || host.group_statuses().iter().any(|(known, _)| *known == group) {
+            return Ok(());
+        }
+        Err(GroupError::Refused {
+            group,
+            reason: too_many_replicas(raft.replica().node_id, replicas + 1, limit),
+        })
     }
 
     async fn obtained(&self, group: u64) -> Result<Group<A>, GroupError> {

@@ -11,6 +11,7 @@ use openraft_client::{Consistency, ReadError};
 
 use super::group::Group;
 use super::node::Node;
+use crate::budget::disk::Purpose;
 use crate::state::disk::app::DiskApp;
 use crate::state::disk::error::StateError;
 use crate::state::disk::held::HeldView;
@@ -87,6 +88,7 @@ impl<A: DiskApp<View: Send + Sync>> Group<A> {
     /// - you drop it;
     /// - it goes unused for `idle` (rounded up to a multiple of five seconds if it is longer than five), or
     ///   for 10 seconds on a full disk;
+    /// - the state changes while the disk is nearly full and getting fuller;
     /// - `total` has elapsed; or
     /// - the replica closes its database.
     ///
@@ -103,7 +105,13 @@ impl<A: DiskApp<View: Send + Sync>> Group<A> {
         total: Option<Duration>,
     ) -> Result<HeldView<A>, ReadError> {
         self.confirm(consistency).await?;
-        self.reader().hold(Patience { idle, total }).await
+        self.reader().hold(Patience { idle, total, purpose: Purpose::ClientView }).await
+    }
+
+    /// See [`Node::hold_backup`].
+    pub(super) async fn hold_view_for_backup(&self, idle: Duration) -> Result<HeldView<A>, ReadError> {
+        self.confirm(Consistency::Linearizable).await?;
+        self.reader().hold_for_backup(Patience { idle, total: None, purpose: Purpose::ClientView }).await
     }
 }
 

@@ -32,7 +32,7 @@ use self::features::Features;
 use crate::arrival::rejoining::Rejoining;
 use crate::arrival::versions::Versions;
 use crate::base::bodies::room::BodyMemory;
-use crate::base::disk_probe::AnyDisk;
+use crate::budget::Budget;
 use crate::erased::bootstrap::{AnyBootstrap, TokenNetwork};
 use crate::erased::groups::{AnyGroupStatus, AnyGroups};
 use crate::erased::raft::AnyRaft;
@@ -59,7 +59,7 @@ pub(crate) struct Host {
     pub(crate) counters: Arc<Counters>,
     /// The snapshots that this node exchanges with others.
     pub(crate) transfers: SnapshotTransfers,
-    pub(crate) disk: AnyDisk,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) forwarder: Forwarder,
     /// The memory for the bodies of requests that are arriving.
     pub(crate) room_for_bodies: BodyMemory,
@@ -171,6 +171,14 @@ impl Host {
     /// The groups besides the group 0, in ascending order.
     pub(crate) fn group_statuses(&self) -> Vec<(u64, AnyGroupStatus)> {
         self.groups().map(|groups| groups.groups()).unwrap_or_default()
+    }
+
+    /// How many of them have a replica on this node.
+    pub(crate) fn replica_count(&self) -> u64 {
+        self.group_statuses()
+            .iter()
+            .filter(|(_, status)| !matches!(status, AnyGroupStatus::Destroyed))
+            .count() as u64
     }
 
     /// Those of them whose replicas run.

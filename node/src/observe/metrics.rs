@@ -200,7 +200,7 @@ pub(crate) fn prometheus(node: &Replica) -> String {
             disk.needed_bytes,
         );
         let help = "1 if the log or database has failed and accepts no writes until a restart";
-        shown.gauge("store_failed", help, i64::from(node.host.disk.failure().is_some()));
+        shown.gauge("store_failed", help, i64::from(node.host.budget.probe().failure().is_some()));
         let longest = Gauge::<f64, AtomicU64>::default();
         longest.set(disk.longest_sync_us as f64 / 1e6);
         let help = "Duration of the longest log sync";

@@ -103,7 +103,7 @@ pub(crate) fn check_ready(node: &Replica) -> BoxFuture<'_, Result<(), String>> {
             Ok(Ok(_) | Err(CallError::Refused(TooManyReads { .. }))) => check_groups(node).await,
             Ok(Err(error)) => Err(node.with_the_missing(format!("cannot reach the leader: {error}"))),
             Err(_) => Err(why_not_ready(node).unwrap_or_else(|| {
-                let disk = node.host.disk.status();
+                let disk = node.host.budget.probe().status();
                 let metrics = node.raft.metrics();
                 why_behind(disk.as_ref(), metrics.flushed < metrics.last_log)
             })),

@@ -101,7 +101,7 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
         writes: host.counters.writes(),
         write_time_us: host.counters.write_time_us(),
         stepped_down: metrics.stepped_down.map(|why| format!("{why:?}")),
-        disk: host.disk.status(),
+        disk: host.budget.probe().status(),
         waiting_for: replica.waiting_for(&metrics, &standing),
         details: replica.own().map(|own| (own.details)()).unwrap_or_default(),
         ..NodeStatus::default()
@@ -112,7 +112,7 @@ pub(crate) fn of(replica: &Replica) -> NodeStatus {
     }
     status.waiting_for.extend(status.disk.as_ref().and_then(DiskStatus::shortage));
     // A replica that has stopped names the cause itself.
-    if let Some(cause) = host.disk.failure().filter(|_| metrics.fatal.is_none()) {
+    if let Some(cause) = host.budget.probe().failure().filter(|_| metrics.fatal.is_none()) {
         status
             .waiting_for
             .push(format!("for a restart, because its log or database accepts no more writes: {cause}"));

@@ -6,6 +6,8 @@ use std::time::Duration;
 use openraft_engine::{ClusterId, StoreId};
 use serde::{Deserialize, Serialize};
 
+use crate::budget::disk::Space;
+
 /// Where a node tells its [`Report`]. A dial asks for it too, and so learns who listens.
 pub(crate) const DIALS_PATH: &str = "/node/v1/dials";
 
@@ -29,6 +31,12 @@ pub(crate) struct Report {
     /// Whether those are only in the files that it has, so that no new replica fits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_disk_full: bool,
+    /// Release 0.4.0 does not send this and the next one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) space: Option<Space>,
+    /// How many replicas its open files allow, if they limit that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replica_limit: Option<u64>,
     /// Whether its disk hangs, or was slow a moment ago. Release 0.3.0 does not tell it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_disk_slow: bool,
@@ -37,6 +45,13 @@ pub(crate) struct Report {
     /// How long its last round of dials took.
     #[serde(default)]
     pub(crate) round: Duration,
+}
+
+impl Report {
+    /// `None` if the node does not know its disk.
+    pub(crate) fn space(&self) -> Option<Space> {
+        self.space.clone().or(self.spare_bytes.map(Space::ForNewData))
+    }
 }
 
 /// A node's last dial of another one. It has no instants, because each node has a clock of its own.

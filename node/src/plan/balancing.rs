@@ -13,11 +13,12 @@ use openraft_adapters::PlanEdit;
 use openraft_engine::{ClusterVersion, Timestamp};
 
 use super::Planning;
-use super::hindrances::spare_bytes_of;
+use super::hindrances::report_from;
 use super::pins::Pin;
 use super::rows::{self, GroupRow, NODE, NodeState, PIN};
 use super::view::{View, submit};
 use super::zones::Zones;
+use crate::budget::disk::Purpose;
 use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::group_info::GroupLoad;
 use crate::host::replica::Replica;
@@ -104,7 +105,11 @@ async fn measure(node: &Replica, planning: &Planning) -> Option<(View, Measured)
     let view = planning.confirmed_view(node).await.ok()?.filter(is_calm)?;
     let mut measured = Measured::of(&view, &inventory);
     if measured.loads.values().any(|load| load.bytes >= Some(LEAST_BYTES)) {
-        let ask = async |id: u64| Some((id, spare_bytes_of(node, &view, id, INVENTORY_WITHIN).await?));
+        let ask = async |id: u64| {
+            let report = report_from(node, &view, id, INVENTORY_WITHIN).await?;
+            let has_no_file = report.replica_limit.is_some_and(|limit| inventory.replicas_on(id) >= limit);
+            Some((id, if has_no_file { 0 } else { report.space()?.allowance(Purpose::Move, None) }))
+        };
         let asked: Vec<_> = view.node_ids().map(|id| ask(id).boxed()).collect();
         for (id, spare) in join_all(asked).await.into_iter().flatten() {
             // A full disk may still have room within the files of its states, which a new replica cannot use.

@@ -43,12 +43,8 @@ impl Hindrances {
     }
 }
 
-/// How many bytes the node `id` has left for new data. `None` if it does not tell that `within` this time.
-pub(super) async fn spare_bytes_of(node: &Replica, view: &View, id: u64, within: Duration) -> Option<u64> {
-    report_from(node, view, id, within).await?.spare_bytes
-}
-
-async fn report_from(node: &Replica, view: &View, id: u64, within: Duration) -> Option<Report> {
+/// `None` if node `id` does not answer `within` this time.
+pub(super) async fn report_from(node: &Replica, view: &View, id: u64, within: Duration) -> Option<Report> {
     match id == node.raft.replica().node_id {
         true => Some(dial_report(node)),
         false => report_of(&node.host, id, view.address_of(id)?, within).await,

@@ -25,8 +25,7 @@ use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::safeguards::app_version::{self, AppVersion};
-use crate::safeguards::room::Capacity;
-use crate::safeguards::room::admission::Addition;
+use crate::safeguards::room::admission::Request;
 
 /// How long a request waits for a member that does not answer, before it is refused. One that has just come back
 /// may be ready before the leader knows it.
@@ -89,19 +88,25 @@ pub(crate) async fn carry_out(
             return Outcome::NotTaken(deadline::TIME_IS_OVER.to_owned());
         }
     }
-    let mut addition = None;
+    let (mut request, mut delay) = (None, Duration::ZERO);
     if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &order {
         let session =
             if let LeaderRequest::WriteInSession(session, _) = &order { Some(*session) } else { None };
-        let adds_data =
-            Capacity::on(host).states.as_ref().is_some_and(|states| states.adds_data(data.as_any()));
-        addition = adds_data.then_some(Addition { raft, host, group, session, bytes });
+        request = Request::of((raft, host, group), session, data.as_any(), bytes);
         needed = AppVersion::on(host).needed_by(data.as_any());
+        delay = host.budget.write_delay().min(within / 2);
     }
-    let mut _room = addition.as_ref().and_then(Addition::admit_now);
-    if let Some(addition) = addition.filter(|_| _room.is_none()) {
+    if !delay.is_zero() {
+        env.sleep(delay).boxed().await;
+        within -= delay;
+    }
+    let mut _room = request
+        .as_ref()
+        .filter(|(_, estimate)| estimate.is_none())
+        .and_then(|(request, _)| request.admit_now());
+    if let Some((request, estimate)) = request.filter(|_| _room.is_none()) {
         let begun = env.now();
-        match addition.admit(within).boxed().await {
+        match request.admit(estimate, within).boxed().await {
             Ok(admitted) => (_room, within) = (admitted, within.saturating_sub(env.now().since(begun))),
             Err(refusal) => return refusal,
         }

@@ -7,23 +7,35 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use openraft_client::Protocol;
 use openraft_engine::Timestamp;
 
 use super::groups::GroupStates;
-use super::{Gauges, StateSettings};
+use super::{Gauges, SharedState, StateSettings};
 use crate::host::group_info::GroupLoad;
-use crate::safeguards::room::StateSizes;
+use crate::safeguards::room::{Estimate, StateSizes};
+
+/// Counts the disk space that one command needs in a state. `None` if the state cannot be read.
+type Count<A> = Box<dyn FnOnce(SharedState<A>) -> BoxFuture<'static, Option<u64>> + Send>;
+/// See `NodeBuilder::command_cost`.
+pub(crate) type CostOf<A> = Arc<dyn Fn(&<A as Protocol>::Command) -> Option<Count<A>> + Send + Sync>;
 
 pub(crate) struct Sizes<A: Protocol> {
     states: GroupStates<A>,
     limit: Option<u64>,
     adds_data: Option<fn(&A::Command) -> bool>,
+    cost: Option<CostOf<A>>,
 }
 
 impl<A: Protocol> Sizes<A> {
     pub(crate) fn of(states: GroupStates<A>, settings: &StateSettings<A>) -> Arc<dyn StateSizes> {
-        Arc::new(Self { states, limit: settings.limit, adds_data: settings.adds_data })
+        Arc::new(Self {
+            states,
+            limit: settings.limit,
+            adds_data: settings.adds_data,
+            cost: settings.cost.clone(),
+        })
     }
 }
 
@@ -49,6 +61,12 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         self.adds_data.is_some_and(|adds_data| adds_data(command()))
     }
 
+    fn estimate(&self, group: u64, command: &dyn Any) -> Option<Estimate> {
+        let count = self.cost.as_ref()?(command.downcast_ref().expect("a node has one type of commands"))?;
+        let state = self.states.get(group)?;
+        Some(Estimate { state_bytes: state.gauges().size(), bytes: count(state) })
+    }
+
     fn check_limit(&self, group: u64) -> Result<(), String> {
         let Some(limit) = self.limit else { return Ok(()) };
         let size = self.states.get(group).and_then(|state| state.gauges().size());
@@ -66,7 +84,9 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         all.filter(|(_, state)| state.gauges().waits_for_room()).map(|(group, _)| group).collect()
     }
 
-    fn reusable_bytes(&self) -> u64 {
-        self.states.all().iter().map(|(_, state)| state.gauges().reusable_bytes()).sum()
+    fn reusable_bytes(&self) -> BTreeMap<u64, u64> {
+        let all =
+            self.states.all().into_iter().map(|(group, state)| (group, state.gauges().reusable_bytes()));
+        all.filter(|(_, bytes)| *bytes > 0).collect()
     }
 }

@@ -265,7 +265,7 @@ pub(crate) struct Context<A: Protocol> {
     #[cfg(feature = "sled")]
     pub(crate) env: openraft_adapters::Env,
     #[cfg(feature = "sled")]
-    pub(crate) disk: crate::base::disk_probe::AnyDisk,
+    pub(crate) budget: Arc<crate::budget::Budget>,
     #[cfg(feature = "sled")]
     pub(crate) departures: Arc<crate::plan::slots::departures::Departures>,
     /// It leads nowhere if the node has stores of its own.
@@ -283,6 +283,7 @@ pub(crate) struct StateSettings<A: Protocol> {
     #[cfg(feature = "sled")]
     pub(crate) table_memory: Option<u64>,
     pub(crate) adds_data: Option<fn(&A::Command) -> bool>,
+    pub(crate) cost: Option<limit::CostOf<A>>,
     /// False only in tests that stand for an earlier release.
     pub(crate) passes_cuts: bool,
 }
@@ -297,6 +298,7 @@ impl<A: Protocol> Default for StateSettings<A> {
             #[cfg(feature = "sled")]
             table_memory: None,
             adds_data: None,
+            cost: None,
             passes_cuts: true,
         }
     }

@@ -64,13 +64,15 @@ impl<A: TableApp> Store<A> {
         Self::with_cache(app, opening, CACHE_BYTES[usize::from(opening.group != 0)])
     }
 
-    /// Like [`of`](Self::of), but with a cache of `cache_bytes` bytes.
+    /// Like [`of`](Self::of), but with a cache of `cache_bytes` bytes. The node's
+    /// [memory limit](crate::NodeBuilder::memory_limit) may lower either.
     ///
     /// # Errors
     /// The same as for [`of`](Self::of).
     pub fn with_cache(app: A, opening: &Opening, cache_bytes: usize) -> Result<Self, StateError> {
         app.migration().map_or(Ok(()), |migration| migration.run_if_due(opening))?;
         check_nothing_is_left(&opening.directory)?;
+        let cache_bytes = cache_bytes.min(opening.reporter.most_cache_bytes(opening.group));
         let tables = openraft_tables::Store::open(&opening.directory, opening.reporter.pool(), cache_bytes)?;
         Ok(Self::on(app, opening, tables))
     }

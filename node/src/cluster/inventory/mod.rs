@@ -155,6 +155,13 @@ pub(crate) fn duplicate_number(groups: &[FoundGroup<'_>]) -> Option<u64> {
 }
 
 impl Inventory {
+    /// How many replicas node `id` has besides that of group 0.
+    pub(crate) fn replicas_on(&self, id: u64) -> u64 {
+        self.answers
+            .get(&id)
+            .map_or(0, |node| node.groups.iter().filter(|held| held.info.group != 0).count() as u64)
+    }
+
     /// The groups that have not ended, by their numbers. Two groups with one number are both there.
     pub(crate) fn groups(&self) -> Vec<FoundGroup<'_>> {
         let mut by_number: BTreeMap<u64, BTreeMap<u64, &HeldReplica>> = BTreeMap::new();

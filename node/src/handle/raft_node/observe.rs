@@ -77,9 +77,18 @@ impl<C: NodeTypeConfig> RaftNode<C> {
         shortages::spare_bytes(&self.replica.host)
     }
 
+    /// Keeps at least `bytes` of this node's disk free for commands that are never refused, such as the expiry of a large
+    /// lease. New data is refused that much earlier. Each call replaces the previous value, and a restart forgets it.
+    ///
+    /// The node already reserves half the size of its on-disk states, up to 500 MiB. Call this, on every node, only if such a
+    /// command can need more.
+    pub fn reserve_disk(&self, bytes: u64) {
+        self.replica.host.budget.reserve_for_application(bytes);
+    }
+
     /// Returns the durations of this node's log syncs, or `None` if the store does not report them.
     pub fn sync_times(&self) -> Option<openraft_core::TimeCounts> {
-        self.replica.host.disk.sync_times()
+        self.replica.host.budget.probe().sync_times()
     }
 
     /// Explains why this node does not know of a leader.

@@ -17,6 +17,7 @@ pub(crate) mod copies;
 #[cfg(feature = "sled")]
 pub(crate) mod departures;
 mod disposal;
+mod fit;
 pub(crate) mod hold;
 pub(crate) mod holdings;
 pub(crate) mod keyed;

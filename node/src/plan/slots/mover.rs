@@ -14,8 +14,9 @@ use super::messages::{Look, Part, Survey};
 use super::moves::SlotMove;
 use super::redundancy::{self, Before};
 use super::steps::{self, Shipment, Step};
+use crate::budget::disk::Purpose;
 use crate::host::replica::Replica;
-use crate::plan::hindrances::spare_bytes_of;
+use crate::plan::hindrances::report_from;
 use crate::plan::rows::{GROUP, HOLD, Layout, SETTLING};
 use crate::plan::view::{View, submit};
 use crate::plan::{GroupPlan, Planning};
@@ -127,7 +128,8 @@ impl<'a> Mover<'a> {
             .into());
         }
         let is_full = async |id: u64| {
-            (spare_bytes_of(node, view, id, TOLD_WITHIN).await? < COST_FACTOR * bytes).then_some(id)
+            let space = report_from(node, view, id, TOLD_WITHIN).await?.space()?;
+            (space.allowance(Purpose::Move, Some(to)) < COST_FACTOR * bytes).then_some(id)
         };
         let holders = view.holders(&view.group(to).unwrap_or_default());
         let asked: Vec<_> = holders.into_iter().map(|id| is_full(id).boxed()).collect();

@@ -6,6 +6,7 @@ use openraft_engine::{ClusterId, ClusterVersion};
 use serde::{Deserialize, Serialize};
 
 use super::calls::look;
+use super::fit::check_fit;
 use super::messages::Look;
 use super::moves::{Goal, SlotMove};
 use super::resizing::check_numbers;
@@ -136,7 +137,9 @@ fn why_not(planning: &Planning, view: &View, cluster: Option<ClusterId>) -> Opti
 async fn check(node: &Replica, planning: &Planning, view: &View, groups: u16) -> Result<(), WriteError> {
     why_not(planning, view, node.cluster_id()).map_or(Ok(()), Err)?;
     if groups > view.layout.slots.groups {
-        check_numbers(view, &inventory::take(node, None, INVENTORY_WITHIN).await, groups).map_err(refused)?;
+        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        check_numbers(view, &inventory, groups).map_err(refused)?;
+        check_fit(node, view, &inventory, Goal::Groups(groups)).await.map_err(refused)?;
     }
     let examine = |group| {
         look::<Option<String>>(node, view, group, Look::Obstacle).map(|found| found.ok().flatten()).boxed()

@@ -9,6 +9,7 @@ use openraft_client::{SLOTS, SlotSet};
 use openraft_engine::{ClusterId, Timestamp};
 
 use super::calls::{look, survey};
+use super::fit::check_fit;
 use super::hold::Holds;
 use super::holdings::{Holdings, RowChange};
 use super::messages::Look;
@@ -218,6 +219,9 @@ impl Resizer<'_> {
                 ));
             }
             if let Err(reason) = check_numbers(view, &inventory, groups) {
+                return self.give_up(view, reason).await;
+            }
+            if let Err(reason) = check_fit(self.node, view, &inventory, goal).await {
                 return self.give_up(view, reason).await;
             }
             return self.write(edits).await;

@@ -7,10 +7,11 @@ use openraft_engine::BasicNode;
 
 use super::knowledge::Dials;
 use crate::arrival::alone::FirstStart;
+use crate::budget::disk::Space;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::peers::report::{Place, Report};
-use crate::safeguards::room::shortages::{is_disk_full, spare_bytes};
+use crate::safeguards::room::shortages::space;
 
 /// See [`RaftNode::undialled_nodes`](crate::RaftNode::undialled_nodes).
 pub(crate) fn undialled_nodes(node: &Replica) -> BTreeSet<u64> {
@@ -25,7 +26,7 @@ pub(crate) fn why_cut_off(node: &Replica, metrics: &Metrics) -> Option<String> {
 pub(crate) fn dial_report(node: &Replica) -> Report {
     let (id, cluster_id) = (node.raft.replica().node_id, node.cluster_id());
     let (cluster_name, replaces) = (Some(node.host.cluster_name.clone()), node.host.replaced_clusters());
-    let (spare_bytes, is_disk_full) = (spare_bytes(&node.host), is_disk_full(&node.host));
+    let (space, is_disk_full) = (space(&node.host), node.host.budget.is_full());
     let (alone, known) = (place_if_alone(node), Dials::on(&node.host).lock());
     let (dials, round) = (known.dials(node.host.env.now()), known.round);
     let is_disk_slow = known.own_disk.is_slow(node.host.env.now());
@@ -35,7 +36,9 @@ pub(crate) fn dial_report(node: &Replica) -> Report {
         cluster_name,
         replaces,
         alone,
-        spare_bytes,
+        spare_bytes: space.as_ref().map(Space::for_new_data),
+        space,
+        replica_limit: node.host.budget.files.replica_limit(),
         is_disk_full,
         is_disk_slow,
         dials,

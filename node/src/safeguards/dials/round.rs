@@ -124,7 +124,8 @@ impl Rounds {
         }
     }
 
-    fn look_at_disk(&self, Host { disk, config, .. }: &Host) {
+    fn look_at_disk(&self, Host { budget, config, .. }: &Host) {
+        let disk = budget.probe();
         let patience = 2 * Duration::from_millis(config.election_timeout_min_ms);
         let (write, syncs) = (disk.unfinished_write(), disk.sync_times().unwrap_or_default());
         self.dials.lock().own_disk.look(self.env.now(), patience, write, &syncs);
@@ -167,7 +168,7 @@ impl Rounds {
             let ours =
                 report.as_ref().filter(|report| (report.id, report.cluster_id) == (id, Some(cluster_id)));
             let spare_bytes = ours.and_then(|report| report.spare_bytes);
-            Capacity::on(&host).rooms.lock().note(self.env.now(), id, asked, spare_bytes);
+            Capacity::on(&host).rooms.lock().note(self.env.now(), id, asked, ours.and_then(Report::space));
             let is_bad = spare_bytes == Some(0) || ours.is_some_and(|report| report.is_disk_slow);
             let with_bad_disks = &mut self.dials.lock().with_bad_disks;
             with_bad_disks.remove(&id);

@@ -1,6 +1,7 @@
-//! The leader refuses a command that adds data while its state has reached the limit, or while too few voters have
-//! room. Sizes and disks differ between nodes, so `apply` could not decide this.
+//! The leader refuses a command that adds data while its state has reached the limit, and one that adds data or states a
+//! large cost while too few voters have the space. Sizes and disks differ between nodes, so `apply` could not decide this.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -8,12 +9,14 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openraft_adapters::ClientSession;
 use openraft_core::ReadPolicy;
+use parking_lot::MutexGuard;
 
-use super::Capacity;
-use super::known::Room;
-use super::shortages::{report_of, spare_bytes_on_disk};
+use super::known::{Need, Room, Rooms};
+use super::shortages::{report_of, space_on_disk};
+use super::{Capacity, Estimate};
 use crate::base::message::Outcome;
 use crate::base::sets::{is_quorum, named};
+use crate::budget::disk::{Purpose, Space, small_cost};
 use crate::erased::metrics::Metrics;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
@@ -22,6 +25,10 @@ use crate::host::Host;
 const COST_FACTOR: u64 = 3;
 /// And this, however small it is.
 const LEAST_COST: u64 = 1 << 10;
+/// Keeps the sums of costs from overflowing, whatever an application states.
+const LARGEST_COST: u64 = 1 << 50;
+/// No stated cost is taken to exceed so many times the size of its state. With that much space, nothing is counted.
+const STATED_FACTOR: u64 = 8;
 /// How long the leader relies on a look at its own disk.
 const OWN_DISK_FRESH_FOR: Duration = Duration::from_millis(100);
 /// How long it refuses commands without asking a voter again.
@@ -42,40 +49,83 @@ impl Drop for Admitted<'_> {
     }
 }
 
-/// A command that adds data, on the leader of its group.
-pub(crate) struct Addition<'a> {
-    pub(crate) raft: &'a dyn AnyRaft,
-    pub(crate) host: &'a Host,
-    pub(crate) group: u64,
-    pub(crate) session: Option<ClientSession>,
-    /// Its encoded size.
-    pub(crate) bytes: usize,
+/// A command that needs disk space, on the leader of its group.
+pub(crate) struct Request<'a> {
+    raft: &'a dyn AnyRaft,
+    host: &'a Host,
+    session: Option<ClientSession>,
+    need: Need,
+    /// The part of the need that the application has stated.
+    stated_bytes: u64,
 }
 
-impl<'a> Addition<'a> {
-    /// Admits the command if that needs no question to anybody.
-    pub(crate) fn admit_now(&self) -> Option<Admitted<'a>> {
-        self.check_limit().ok()?;
+impl<'a> Request<'a> {
+    /// `None` if `command`, which has so many `bytes` when it is encoded, is never refused. Otherwise the request, and what
+    /// [`admit`](Self::admit) must count first.
+    pub(crate) fn of(
+        (raft, host, group): (&'a dyn AnyRaft, &'a Host, u64),
+        session: Option<ClientSession>,
+        command: &dyn Any,
+        bytes: usize,
+    ) -> Option<(Self, Option<Estimate>)> {
+        let states = Capacity::on(host).states.as_ref()?;
+        let (adds_data, estimate) = (states.adds_data(command), states.estimate(group, command));
+        let purpose = if adds_data { Purpose::NewData } else { Purpose::Deletion };
+        let need = Need { purpose, group, bytes: COST_FACTOR * bytes as u64 + LEAST_COST };
+        let request = Self { raft, host, session, need, stated_bytes: 0 };
+        let is_worth_counting = |estimate: &Estimate| {
+            let bytes = estimate.state_bytes.map(|bytes| bytes.saturating_mul(STATED_FACTOR));
+            bytes.is_none_or(|bytes| !request.fresh_rooms().is_enough_everywhere(Need { bytes, ..need }))
+        };
+        let estimate = estimate.filter(is_worth_counting);
+        (adds_data || estimate.is_some()).then_some((request, estimate))
+    }
+
+    /// What the nodes have reported, with a recent look at this node's own disk.
+    fn fresh_rooms(&self) -> MutexGuard<'a, Rooms> {
         let (me, now) = (self.raft.replica().node_id, self.host.env.now());
         let mut rooms = Capacity::on(self.host).rooms.lock();
         if !rooms.is_fresh(now, me, OWN_DISK_FRESH_FOR) {
             let asked = rooms.ask();
             // A disk that does not say its room has enough.
-            rooms.note(now, me, asked, spare_bytes_on_disk(self.host).or(Some(u64::MAX)));
+            rooms.note(now, me, asked, space_on_disk(self.host).or(Some(Space::ForNewData(u64::MAX))));
         }
-        rooms.is_enough_everywhere(self.cost()).then(|| {
-            rooms.admit(self.cost(), self.session);
-            Admitted { host: self.host, cost: self.cost(), session: self.session }
-        })
+        rooms
+    }
+
+    /// Admits the command if that needs no question to anybody.
+    pub(crate) fn admit_now(&self) -> Option<Admitted<'a>> {
+        self.check_limit().ok()?;
+        let mut rooms = self.fresh_rooms();
+        rooms.is_enough_everywhere(self.need).then(|| self.take(&mut rooms))
+    }
+
+    fn take(&self, rooms: &mut Rooms) -> Admitted<'a> {
+        rooms.admit(self.need.bytes, self.session);
+        Admitted { host: self.host, cost: self.need.bytes, session: self.session }
     }
 
     /// Admits the command, or returns the outcome of its write, in about `within`. A repetition adds nothing, so it
     /// passes without room.
-    pub(crate) async fn admit(self, within: Duration) -> Result<Option<Admitted<'a>>, Outcome> {
+    pub(crate) async fn admit(
+        mut self,
+        estimate: Option<Estimate>,
+        within: Duration,
+    ) -> Result<Option<Admitted<'a>>, Outcome> {
         let env = &self.host.env;
-        let (end, checked) = (env.now() + within, self.check_limit().map_err(Outcome::Refused));
+        let (end, mut checked) = (env.now() + within, self.check_limit().map_err(Outcome::Refused));
+        if let Some(estimate) = estimate.filter(|_| checked.is_ok()) {
+            checked = self.count(estimate, within / 2).await;
+            if checked.is_ok()
+                && self.need.purpose == Purpose::Deletion
+                && self.stated_bytes <= self.small_cost()
+            {
+                // It is never refused, but takes space like any other.
+                return Ok(Some(self.take(&mut Capacity::on(self.host).rooms.lock())));
+            }
+        }
         let refusal = match checked {
-            Ok(()) => match env.timeout(within / 2, self.find_room()).await {
+            Ok(()) => match env.timeout(end.since(env.now()) / 2, self.find_room()).await {
                 Ok(Ok(admitted)) => return Ok(Some(admitted)),
                 Ok(Err(refusal)) => refusal,
                 Err(_) => Outcome::NotTaken("the voters did not report their free space in time".to_owned()),
@@ -91,12 +141,26 @@ impl<'a> Addition<'a> {
         }
     }
 
-    fn cost(&self) -> u64 {
-        COST_FACTOR * self.bytes as u64 + LEAST_COST
+    /// Adds the stated cost to the need. If the state cannot be read, the cost is unknown, and the reserve covers it.
+    async fn count(&mut self, estimate: Estimate, within: Duration) -> Result<(), Outcome> {
+        let too_slow = |_| {
+            let reason = "disk space is short, and the command touches too much data to measure in time: split it into smaller parts";
+            Outcome::Refused(reason.to_owned())
+        };
+        self.stated_bytes =
+            self.host.env.timeout(within, estimate.bytes).await.map_err(too_slow)?.unwrap_or(0);
+        self.need.bytes = self.need.bytes.saturating_add(self.stated_bytes).min(LARGEST_COST);
+        Ok(())
+    }
+
+    fn small_cost(&self) -> u64 {
+        self.host.budget.disk().map_or(u64::MAX, |disk| small_cost(disk.unit))
     }
 
     fn check_limit(&self) -> Result<(), String> {
-        Capacity::on(self.host).states.as_ref().map_or(Ok(()), |states| states.check_limit(self.group))
+        let states =
+            Capacity::on(self.host).states.as_ref().filter(|_| self.need.purpose == Purpose::NewData);
+        states.map_or(Ok(()), |states| states.check_limit(self.need.group))
     }
 
     async fn find_room(&self) -> Result<Admitted<'a>, Outcome> {
@@ -115,18 +179,17 @@ impl<'a> Addition<'a> {
 
     /// Decides by what the voters have told so far.
     fn try_to_take(&self, metrics: &Metrics) -> Result<Admitted<'a>, Outcome> {
-        let (members, cost, mut rooms) =
-            (&metrics.membership.membership, self.cost(), Capacity::on(self.host).rooms.lock());
+        let (members, need, mut rooms) =
+            (&metrics.membership.membership, self.need, Capacity::on(self.host).rooms.lock());
         let is_quorum_with = |has_room: &dyn Fn(Room) -> bool| {
             // If no quorum answers, room is not what the write lacks.
             let all_count = !is_quorum(members.voters(), |id| answers(metrics, id));
             is_quorum(members.voters(), |id| {
-                (all_count || answers(metrics, id)) && has_room(rooms.of(id, cost))
+                (all_count || answers(metrics, id)) && has_room(rooms.of(id, need))
             })
         };
         if is_quorum_with(&|room| room == Room::Enough) {
-            rooms.admit(cost, self.session);
-            return Ok(Admitted { host: self.host, cost, session: self.session });
+            return Ok(self.take(&mut rooms));
         }
         if is_quorum_with(&|room| room != Room::Lacking) {
             return Err(Outcome::NotTaken(
@@ -134,7 +197,19 @@ impl<'a> Addition<'a> {
             ));
         }
         let full: BTreeSet<u64> =
-            members.voter_ids().into_iter().filter(|id| rooms.of(*id, cost) == Room::Lacking).collect();
+            members.voter_ids().into_iter().filter(|id| rooms.of(*id, need) == Room::Lacking).collect();
+        let left = full.iter().filter_map(|id| rooms.allowance(*id, need)).min().unwrap_or(0);
+        if self.stated_bytes > self.small_cost() {
+            // Each part leaves a little less for the next.
+            let parts = need.bytes.div_ceil((left / 2).max(self.small_cost()));
+            return Err(Outcome::Refused(format!(
+                "the command needs about {} MiB of disk space, but only {} MiB are available on {}: split it into {parts} or \
+                 more parts, or free some disk space",
+                need.bytes.div_ceil(1 << 20),
+                left >> 20,
+                named("node", &full)
+            )));
+        }
         Err(Outcome::Refused(format!(
             "too few voters have space for more data: free some disk space on {}, or delete data",
             named("node", &full)
@@ -146,7 +221,7 @@ impl<'a> Addition<'a> {
         let (host, now, members) = (self.host, self.host.env.now(), &metrics.membership.membership);
         let is_doubted = |id: u64| {
             let rooms = Capacity::on(host).rooms.lock();
-            match rooms.of(id, self.cost()) {
+            match rooms.of(id, self.need) {
                 Room::Enough => false,
                 Room::Promised => true,
                 Room::Lacking => !rooms.is_fresh(now, id, LACK_FRESH_FOR),
@@ -154,13 +229,11 @@ impl<'a> Addition<'a> {
         };
         let ask = async |id: u64, address: &str| {
             let asked = Capacity::on(host).rooms.lock().ask();
-            let spare_bytes = match id == metrics.id {
-                true => spare_bytes_on_disk(host),
-                false => {
-                    report_of(host, id, address, TOLD_WITHIN).await.and_then(|report| report.spare_bytes)
-                }
+            let space = match id == metrics.id {
+                true => space_on_disk(host),
+                false => report_of(host, id, address, TOLD_WITHIN).await.and_then(|report| report.space()),
             };
-            Capacity::on(host).rooms.lock().note(host.env.now(), id, asked, spare_bytes);
+            Capacity::on(host).rooms.lock().note(host.env.now(), id, asked, space);
         };
         let mut questions = Vec::new();
         for (id, member) in members.nodes() {

@@ -9,15 +9,25 @@ use std::time::Duration;
 use openraft_adapters::ClientSession;
 use openraft_engine::Timestamp;
 
+use crate::budget::disk::{Purpose, Space};
+
 /// What a node has told counts for this time. Then it is taken to have room, like a node of an earlier release.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 /// What a node has said.
 struct Told {
     at: Timestamp,
-    spare_bytes: u64,
+    space: Space,
     /// [`Rooms::finished`] at the time of the question.
     includes: u64,
+}
+
+/// The disk space that a command needs on each voter of its group.
+#[derive(Clone, Copy)]
+pub(super) struct Need {
+    pub(super) purpose: Purpose,
+    pub(super) group: u64,
+    pub(super) bytes: u64,
 }
 
 /// Whether a node can take a command.
@@ -49,16 +59,10 @@ impl Rooms {
         Asked(self.finished)
     }
 
-    /// `node` has said how many bytes it has left for new data. With `None` it has not answered, or does not say.
-    pub(crate) fn note(
-        &mut self,
-        now: Timestamp,
-        node: u64,
-        Asked(includes): Asked,
-        spare_bytes: Option<u64>,
-    ) {
+    /// `node` has reported its `space`. With `None` it has not answered, or does not say.
+    pub(crate) fn note(&mut self, now: Timestamp, node: u64, Asked(includes): Asked, space: Option<Space>) {
         self.nodes.retain(|id, told| *id != node && now.since(told.at) < FORGOTTEN_AFTER);
-        self.nodes.extend(spare_bytes.map(|spare_bytes| (node, Told { at: now, spare_bytes, includes })));
+        self.nodes.extend(space.map(|space| (node, Told { at: now, space, includes })));
     }
 
     /// Whether `node` has told its room within this `time`.
@@ -66,16 +70,21 @@ impl Rooms {
         self.nodes.get(&node).is_some_and(|told| now.since(told.at) < time)
     }
 
-    pub(super) fn of(&self, node: u64, cost: u64) -> Room {
-        self.nodes.get(&node).map_or(Room::Enough, |told| self.room_by(told, cost))
+    pub(super) fn of(&self, node: u64, need: Need) -> Room {
+        self.nodes.get(&node).map_or(Room::Enough, |told| self.room_by(told, need))
     }
 
-    pub(super) fn is_enough_everywhere(&self, cost: u64) -> bool {
-        self.nodes.values().all(|told| self.room_by(told, cost) == Room::Enough)
+    /// The most that `node` has for such a need, if it has said so.
+    pub(super) fn allowance(&self, node: u64, need: Need) -> Option<u64> {
+        Some(self.nodes.get(&node)?.space.allowance(need.purpose, Some(need.group)))
     }
 
-    fn room_by(&self, told: &Told, cost: u64) -> Room {
-        match told.spare_bytes.checked_sub(cost) {
+    pub(super) fn is_enough_everywhere(&self, need: Need) -> bool {
+        self.nodes.values().all(|told| self.room_by(told, need) == Room::Enough)
+    }
+
+    fn room_by(&self, told: &Told, need: Need) -> Room {
+        match told.space.allowance(need.purpose, Some(need.group)).checked_sub(need.bytes) {
             None => Room::Lacking,
             Some(left) if left < self.admitted - told.includes => Room::Promised,
             Some(_) => Room::Enough,
@@ -110,32 +119,39 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::ZERO;
 
+    fn need(bytes: u64) -> Need {
+        Need { purpose: Purpose::NewData, group: 0, bytes }
+    }
+
     #[test]
     fn what_is_admitted_counts_until_a_node_was_asked_after_its_end() {
         let mut rooms = Rooms::default();
-        rooms.note(NOW, 2, rooms.ask(), Some(100));
+        rooms.note(NOW, 2, rooms.ask(), Some(Space::ForNewData(100)));
         rooms.admit(70, None);
         assert_eq!(
-            [30, 31, 101].map(|cost| rooms.of(2, cost)),
+            [30, 31, 101].map(|cost| rooms.of(2, need(cost))),
             [Room::Enough, Room::Promised, Room::Lacking]
         );
         let during_the_write = rooms.ask();
         rooms.finish(70, None);
-        rooms.note(NOW, 2, during_the_write, Some(100));
-        assert!(!rooms.is_enough_everywhere(31));
-        rooms.note(NOW, 2, rooms.ask(), Some(100));
-        assert!(rooms.is_enough_everywhere(100));
+        rooms.note(NOW, 2, during_the_write, Some(Space::ForNewData(100)));
+        assert!(!rooms.is_enough_everywhere(need(31)));
+        rooms.note(NOW, 2, rooms.ask(), Some(Space::ForNewData(100)));
+        assert!(rooms.is_enough_everywhere(need(100)));
     }
 
     #[test]
     fn a_node_that_tells_nothing_is_taken_to_have_room() {
         let mut rooms = Rooms::default();
         for node in [2, 3] {
-            rooms.note(NOW, node, rooms.ask(), Some(0));
+            rooms.note(NOW, node, rooms.ask(), Some(Space::Exhausted));
         }
         rooms.note(NOW, 2, rooms.ask(), None);
-        assert_eq!([2, 3, 4].map(|node| rooms.of(node, 1)), [Room::Enough, Room::Lacking, Room::Enough]);
-        rooms.note(NOW + FORGOTTEN_AFTER, 1, rooms.ask(), Some(5));
-        assert_eq!(rooms.of(3, 1), Room::Enough);
+        assert_eq!(
+            [2, 3, 4].map(|node| rooms.of(node, need(1))),
+            [Room::Enough, Room::Lacking, Room::Enough]
+        );
+        rooms.note(NOW + FORGOTTEN_AFTER, 1, rooms.ask(), Some(Space::ForNewData(5)));
+        assert_eq!(rooms.of(3, need(1)), Room::Enough);
     }
 }

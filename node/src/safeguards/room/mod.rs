@@ -1,17 +1,20 @@
-//! Keeps new data from filling the disks, and says which nodes take no more.
+//! Acts on the node's [`Budget`](crate::budget::Budget), and says which nodes take no more.
 //!
 //! - `known`: how much room each node has told of, and how much of that this one has given away since.
-//! - `admission`: the leader refuses a command that adds data.
+//! - `admission`: the leader refuses a command that needs more space than the voters have.
+//! - `log_bound`: purges the oldest logs when all together exceed their share.
 //! - `shortages`: what keeps a node from taking writes, for the status and the verdict.
 
 pub(crate) mod admission;
 pub(crate) mod known;
+pub(crate) mod log_bound;
 pub(crate) mod shortages;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
@@ -32,14 +35,24 @@ pub(crate) trait StateSizes: Send + Sync {
     /// False unless the application says so.
     fn adds_data(&self, command: &dyn Any) -> bool;
 
+    /// `None` unless the application states the cost of `command`.
+    fn estimate(&self, group: u64, command: &dyn Any) -> Option<Estimate>;
+
     /// Fails with the reason if the state of `group` has reached the limit.
     fn check_limit(&self, group: u64) -> Result<(), String>;
 
     /// The groups whose states apply nothing until the disk has room.
     fn waiting(&self) -> BTreeSet<u64>;
 
-    /// How many bytes of new data the states can take without larger files.
-    fn reusable_bytes(&self) -> u64;
+    /// How many bytes of new data each state can take without a larger file.
+    fn reusable_bytes(&self) -> BTreeMap<u64, u64>;
+}
+
+/// The disk space that a command needs. Nothing is counted until `bytes` is polled.
+pub(crate) struct Estimate {
+    /// The size of the state that it changes.
+    pub(crate) state_bytes: Option<u64>,
+    pub(crate) bytes: BoxFuture<'static, Option<u64>>,
 }
 
 /// What a node knows of the room for new data.

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use openraft_adapters::system::limits::open_files;
 use serde::{Deserialize, Serialize};
 
 use super::Capacity;
 use crate::base::sets::named;
+use crate::budget::disk::Space;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Report};
@@ -24,6 +26,8 @@ pub(crate) struct Shortages {
     pub(crate) at_limit: BTreeSet<u64>,
     /// Why its log or its database takes no more writes.
     pub(crate) failure: Option<String>,
+    /// How many files it has open, and its limit, if it is running out of them.
+    pub(crate) files: Option<(u64, u64)>,
 }
 
 impl Shortages {
@@ -50,22 +54,29 @@ impl Shortages {
                 named("group", &self.at_limit)
             )
         });
-        [failed, full, limited].into_iter().flatten()
+        let files = self.files.map(|(open, limit)| {
+            format!(
+                "node {id} is running out of open files, with {open} of {limit} in use: raise its limit (LimitNOFILE or \
+                 ulimit -n) and restart it"
+            )
+        });
+        [failed, full, limited, files].into_iter().flatten()
     }
 }
 
 /// Those of the whole node. Call this on the replica of the group 0.
 pub(crate) fn of(node: &Replica) -> Shortages {
-    let (disk, states) = (&node.host.disk, &Capacity::on(&node.host).states);
+    let (budget, states) = (&node.host.budget, &Capacity::on(&node.host).states);
     let at_limit = states.iter().filter(|states| states.limit().is_some()).flat_map(|states| {
         let replicas = node.host.running_groups().chain([(0, node.raft.clone())]);
         replicas.filter(|(group, raft)| states.check_limit(*group).is_err() && raft.metrics().leads())
     });
     Shortages {
-        disk_bytes: disk.status().filter(|_| is_disk_full(&node.host)).map(|disk| disk.free_bytes),
+        disk_bytes: budget.disk().filter(|_| budget.is_full()).map(|disk| disk.free),
         waiting: states.as_ref().map(|states| states.waiting()).unwrap_or_default(),
         at_limit: at_limit.map(|(group, _)| group).collect(),
-        failure: disk.failure(),
+        failure: budget.probe().failure(),
+        files: open_files().filter(|open| budget.files.is_running_out(*open)).zip(budget.files.limit),
     }
 }
 
@@ -76,22 +87,22 @@ pub(crate) fn waits_for_room(node: &Replica) -> Option<String> {
     Some(format!("for room on its disk, to apply entries in {groups}"))
 }
 
-/// How many bytes this node has left for new data, if its disk says so. Under a quota, only a state that waits shows that
-/// there are none.
+/// How many bytes this node has left for new data, if its disk says so.
 pub(crate) fn spare_bytes(host: &Host) -> Option<u64> {
+    space(host).map(|space| space.for_new_data())
+}
+
+/// What this node reports about its disk. Under a quota, only a state that waits shows that there is no space.
+pub(crate) fn space(host: &Host) -> Option<Space> {
     let waits = Capacity::on(host).states.as_ref().is_some_and(|states| !states.waiting().is_empty());
-    if waits { Some(0) } else { spare_bytes_on_disk(host) }
+    if waits { Some(Space::Exhausted) } else { space_on_disk(host) }
 }
 
-/// What the disk and the files of the states have for new data.
-pub(crate) fn spare_bytes_on_disk(host: &Host) -> Option<u64> {
-    host.disk
-        .spare_bytes_with(|| Capacity::on(host).states.as_ref().map_or(0, |states| states.reusable_bytes()))
-}
-
-/// Whether the disk has no room for new files. Those of the states may still have some.
-pub(crate) fn is_disk_full(host: &Host) -> bool {
-    host.disk.spare_bytes() == Some(0)
+/// What the disk and the files of the states have left.
+pub(super) fn space_on_disk(host: &Host) -> Option<Space> {
+    let reusable =
+        || Capacity::on(host).states.as_ref().map(|states| states.reusable_bytes()).unwrap_or_default();
+    Some(Space::measured(host.budget.disk()?, reusable))
 }
 
 /// Asks the node `id` for its report. `None` if that does not come `within` this time.

@@ -16,7 +16,7 @@ use super::error::StateError;
 use super::records::{Meta, Position, Record, Stored};
 use super::reporter::{NodePool, StateReporter};
 use crate::base::any_types::AnyTypes;
-use crate::base::disk_probe::AnyDisk;
+use crate::budget::Budget;
 
 /// [`DiskApp`] explains the methods.
 pub(crate) trait Database: Send + Sync {
@@ -157,7 +157,7 @@ pub(crate) type Open = dyn Fn(&Opening) -> Result<Box<dyn Database>, StateError>
 pub struct StateOpener {
     pub(crate) open: Arc<Open>,
     pub(crate) pool: Arc<NodePool>,
-    pub(crate) disk: Option<AnyDisk>,
+    pub(crate) budget: Option<Arc<Budget>>,
     pub(crate) only_inspects_tables: bool,
 }
 
@@ -178,12 +178,12 @@ impl StateOpener {
             }
             Ok(Box::new(open(opening)?) as Box<dyn Database>)
         };
-        Self { open: Arc::new(open), pool: Arc::default(), disk: None, only_inspects_tables: false }
+        Self { open: Arc::new(open), pool: Arc::default(), budget: None, only_inspects_tables: false }
     }
 
     /// The same, for a node that runs on `disk`.
-    pub(super) fn on(&self, disk: AnyDisk) -> Self {
-        Self { disk: Some(disk), ..self.clone() }
+    pub(super) fn on(&self, budget: Arc<Budget>) -> Self {
+        Self { budget: Some(budget), ..self.clone() }
     }
 
     pub(crate) fn open(&self, group: u64, directory: &Path) -> Result<Box<dyn Database>, StateError> {
@@ -195,7 +195,7 @@ impl StateOpener {
         group: u64,
         directory: &Path,
     ) -> Result<(Box<dyn Database>, StateReporter), StateError> {
-        let reporter = StateReporter::new(self.pool.clone(), self.disk.clone());
+        let reporter = StateReporter::new(self.pool.clone(), self.budget.clone());
         let opening = Opening { group, directory: directory.to_owned(), reporter };
         Ok(((self.open)(&opening)?, opening.reporter))
     }

@@ -9,12 +9,14 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::app::DiskApp;
 use super::error::StateError;
-use super::outgoing::{Patience, ended, until_end};
+use super::outgoing::{Ending, Patience, ended, until_end};
 use super::reader::{DiskReader, unavailable};
 use super::site::{Fate, Opened};
 
 /// How many views of one group may be held.
 pub(super) const HELD_AT_ONCE: usize = 1024;
+/// How many more may be held for backups, so that other readers cannot lock them out.
+pub(super) const BACKUPS_AT_ONCE: usize = 4;
 
 /// A consistent view of a replica's state, for reading a result in several steps. See
 /// [`Group::hold_view`](crate::Group::hold_view), which creates it, for when it expires.
@@ -24,6 +26,7 @@ pub struct HeldView<A: DiskApp> {
     holding: Weak<Holding<A>>,
     /// Tells that task of each use. It is closed when the view has ended.
     uses: mpsc::Sender<()>,
+    ending: Ending,
 }
 
 struct Holding<A: DiskApp> {
@@ -54,11 +57,11 @@ impl<A: DiskApp<View: Send + Sync>> HeldView<A> {
     ) -> Result<T, ReadError> {
         // If the channel is full, the task learns of a use anyway.
         let _ = self.uses.try_send(());
-        let (holding, uses) = (self.holding.clone(), self.uses.downgrade());
+        let (holding, uses, ending) = (self.holding.clone(), self.uses.downgrade(), self.ending.clone());
         let answer = self.reader.in_turn(move |state| {
             state.check_fault()?;
             let is_held = uses.upgrade().is_some_and(|uses| !uses.is_closed());
-            let holding = holding.upgrade().filter(|_| is_held).ok_or_else(ended)?;
+            let holding = holding.upgrade().filter(|_| is_held).ok_or_else(|| ending.explain(ended()))?;
             // It was lost or fenced, and the replica has a sound state by now.
             if matches!(*holding.opened.fate.lock(), Fate::IsSetAside) {
                 return Err(ended());
@@ -77,8 +80,27 @@ impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
         let busy = |_| ReadError::Unavailable {
             reason: format!("{HELD_AT_ONCE} views are already held, which is the limit"),
         };
-        let _place = self.held.clone().try_acquire_owned().map_err(busy)?;
+        let place = self.held.clone().try_acquire_owned().map_err(busy)?;
         self.check_room_for_views()?;
+        self.hold_in(place, patience).await
+    }
+
+    /// See [`Node::hold_backup`](crate::Node::hold_backup). Further backups compete with other views.
+    pub(crate) async fn hold_for_backup(
+        self: Arc<Self>,
+        patience: Patience,
+    ) -> Result<HeldView<A>, ReadError> {
+        match self.backups.clone().try_acquire_owned() {
+            Ok(place) => self.hold_in(place, patience).await,
+            Err(_) => self.hold(patience).await,
+        }
+    }
+
+    async fn hold_in(
+        self: Arc<Self>,
+        _place: OwnedSemaphorePermit,
+        patience: Patience,
+    ) -> Result<HeldView<A>, ReadError> {
         let opening = self.in_turn(move |state| {
             let opened = state.current()?;
             let view = state.checked(&opened, opened.database().typed::<A>().view())?;
@@ -90,11 +112,12 @@ impl<A: DiskApp<View: Send + Sync>> DiskReader<A> {
         let ((uses, used), holding) = (mpsc::channel(1), Arc::downgrade(&kept));
         let users = holding.clone();
         let is_idle = move || users.strong_count() == 1;
-        let end = until_end(&self.state, &kept.opened, patience, is_idle, used, None);
+        let ending = Ending::default();
+        let end = until_end(&self.state, &kept.opened, (patience, ending.clone()), is_idle, used, None);
         env.spawn("view", async move {
             end.await;
             in_background(move || drop(kept));
         });
-        Ok(HeldView { reader: self, holding, uses })
+        Ok(HeldView { reader: self, holding, uses, ending })
     }
 }

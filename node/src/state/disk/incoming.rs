@@ -13,8 +13,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::records::Meta;
 use super::state::DiskState;
-use crate::base::disk_probe::AnyDisk;
 use crate::base::pipe::ChunkReader;
+use crate::budget::Budget;
+use crate::budget::disk::Purpose;
 
 /// How many chunks may wait for the database.
 const WAITING_CHUNKS: usize = 2;
@@ -22,7 +23,7 @@ const WAITING_CHUNKS: usize = 2;
 /// If it is dropped before it has finished, the new database is removed.
 pub(super) struct Sink {
     offset: u64,
-    disk: AnyDisk,
+    budget: Arc<Budget>,
     state: Arc<DiskState>,
     /// `None` is the end of the content.
     chunks: mpsc::Sender<Option<Bytes>>,
@@ -35,7 +36,7 @@ impl Sink {
         let ((chunks, arriving), (tell, restored)) = (mpsc::channel(WAITING_CHUNKS), oneshot::channel());
         let mut input = content(arriving, state.closing().boxed());
         let (site, state, meta) = (state.site()?, state.clone(), meta.clone());
-        let (disk, of_sink) = (site.disk.clone(), state.clone());
+        let (budget, of_sink) = (site.budget.clone(), state.clone());
         let thread = move || {
             let made = site.make(Some((&meta, &mut input)));
             let made = made.map_err(|error| {
@@ -46,7 +47,7 @@ impl Sink {
         };
         let started = Thread::start("raft-restore", Box::new(thread));
         started.map_err(|error| StorageError::new("receiving a snapshot", &error))?;
-        Ok(Box::new(Self { offset: 0, disk, state: of_sink, chunks, restored }))
+        Ok(Box::new(Self { offset: 0, budget, state: of_sink, chunks, restored }))
     }
 
     async fn result(&mut self) -> Result<(), StorageError> {
@@ -63,10 +64,10 @@ impl SnapshotSink for Sink {
             return Err(StorageError::message("receiving a snapshot", reason));
         }
         // The log and the other states need the reserve.
-        if let Some(disk) = self.disk.status().filter(|disk| disk.free_bytes < disk.needed_bytes) {
+        if let Some(disk) = self.budget.disk().filter(|disk| disk.lacking(Purpose::Checkpoint, 0) > 0) {
             let reason = format!(
                 "the disk has only {} MiB left, and needs space for both the old and the new state",
-                disk.free_bytes >> 20
+                disk.free >> 20
             );
             let cause = StorageError::message("receiving a snapshot", reason);
             self.state.note_shortage(Some(cause.clone()));

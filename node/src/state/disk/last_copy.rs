@@ -101,7 +101,8 @@ impl<A: DiskApp> DiskMachine<A> {
         while rows != Some(Rows::Safe) {
             let dir = self.context.store.upgrade().map(|store| store.dir().to_owned());
             let dir = dir.ok_or_else(|| site.failed(SAVING, "the node has stopped"))?;
-            let (group, spare_bytes) = (self.group, site.disk.spare_bytes());
+            let (group, spare_bytes) =
+                (self.group, site.budget.allowance(crate::budget::disk::Purpose::NewData));
             let to = Destination { dir, group, spare_bytes, is_provisional: rows.is_none() };
             let (state, slots) = (self.state.clone(), slots.clone());
             let write = move |opened: &Opened| {

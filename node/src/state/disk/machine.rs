@@ -36,9 +36,9 @@ use super::room::{self, Failure};
 use super::site::{Fate, Opened, Part};
 use super::state::DiskState;
 use super::syncing::{CheckpointBuilder, Unsynced};
-use crate::base::disk_probe::Purpose;
 use crate::base::threads::{CHANGES, LOOKS};
 use crate::base::types::NodeTypes;
+use crate::budget::disk::Purpose;
 use crate::plan::slots::holdings::HOLDINGS;
 use crate::safeguards::comparison::gaps::Gap;
 use crate::state::{Context, SharedState, StateKind, downcast};
@@ -69,7 +69,7 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
             state: reader.state.clone(),
             _reader: reader,
             context: context.clone(),
-            opener: self.0.on(context.disk.clone()),
+            opener: self.0.on(context.budget.clone()),
             group,
             snapshots,
             ledger: None,
@@ -162,8 +162,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let mut pauses = room::PAUSES;
         loop {
             self.state.current()?;
-            let purpose = Purpose::Change(self.room_for(entries));
-            self.state.await_room("applying entries to", purpose).await?;
+            self.state.await_room("applying entries to", Purpose::Apply, self.room_for(entries)).await?;
             let results = Arc::default();
             let applied = self.try_to_apply(entries.clone(), Arc::clone(&results)).await;
             let results = std::mem::take(&mut *results.lock());
@@ -282,7 +281,7 @@ impl<A: DiskApp> DiskMachine<A> {
     /// stops, because either may count at the next start.
     pub(super) async fn install(&mut self, part: Part) -> Result<(), StorageError> {
         let site = self.state.site()?;
-        let room = site.check_room("replacing", Purpose::Checkpoint);
+        let room = site.check_room("replacing", Purpose::Checkpoint, 0);
         room.inspect_err(|cause| self.state.note_shortage(Some(cause.clone())))?;
         let installed = async {
             let (opened, stored) = self.complete(part).await?;
@@ -358,7 +357,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {
         self.state.current()?;
-        self.state.await_room("recording a history cut in", Purpose::Checkpoint).await?;
+        self.state.await_room("recording a history cut in", Purpose::Checkpoint, 0).await?;
         *self.state.lineage.lock() = Lineage::of(meta);
         let (mut ledger, meta) =
             (self.ledger.take().expect("a state without a fault has its ledger"), meta.clone());

@@ -22,6 +22,8 @@ use super::error::StateError;
 use super::site::Opened;
 use super::state::DiskState;
 use crate::base::requirements::NodeTypeConfig;
+use crate::budget::VIEW_CANCELLED;
+use crate::budget::disk::Purpose;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -31,10 +33,13 @@ pub(crate) struct Patience {
     /// Without a read.
     pub(crate) idle: Duration,
     pub(crate) total: Option<Duration>,
+    /// Decides how full the disk may get meanwhile.
+    pub(crate) purpose: Purpose,
 }
 
 /// A peer may be out of reach for some minutes, and then continue.
-const FOR_SNAPSHOTS: Patience = Patience { idle: Duration::from_secs(600), total: None };
+const FOR_SNAPSHOTS: Patience =
+    Patience { idle: Duration::from_secs(600), total: None, purpose: Purpose::PeerView };
 
 /// On a full disk, a stream ends if its thread waits for the same read at two looks, unless the state is unchanged. Each write
 /// beside its view takes new room.
@@ -50,6 +55,7 @@ struct Request {
 pub(super) struct Source {
     requests: mpsc::Sender<Request>,
     length: u64,
+    ending: Ending,
 }
 
 #[async_trait]
@@ -62,7 +68,20 @@ impl SnapshotSource for Source {
         let (answer, answered) = oneshot::channel();
         // If this fails, no answer comes.
         let _ = self.requests.send(Request { offset, max_bytes, answer }).await;
-        answered.await.unwrap_or_else(|_| Err(ended()))
+        answered.await.unwrap_or_else(|_| Err(ended())).map_err(|error| self.ending.explain(error))
+    }
+}
+
+/// Tells the reader of a view whether it was closed for lack of disk space.
+#[derive(Clone, Default)]
+pub(super) struct Ending(Arc<AtomicBool>);
+
+impl Ending {
+    pub(super) fn explain(&self, error: StorageError) -> StorageError {
+        match self.0.load(Ordering::Relaxed) {
+            true => StorageError::message("reading a view of the state", VIEW_CANCELLED),
+            false => error,
+        }
     }
 }
 
@@ -233,7 +252,8 @@ pub(super) async fn stream<T: Send + 'static>(
     work: impl FnOnce(&Opened, &mut Producer<T>) -> Result<(), StateError> + Send + 'static,
 ) -> Result<(T, Source), StorageError> {
     let (current, (opened, is_open)) = (state.current()?, oneshot::channel());
-    let (requests, chunks) = supervise(state, &current, patience);
+    let ending = Ending::default();
+    let (requests, chunks) = supervise(state, &current, patience, ending.clone());
     let (state, site) = (state.clone(), current.site.clone());
     let thread = move || {
         let mut producer = Producer { chunks, opened: Some(opened) };
@@ -250,7 +270,7 @@ pub(super) async fn stream<T: Send + 'static>(
     Thread::start("raft-view", Box::new(thread)).map_err(|error| site.failed("reading", error))?;
     drop(site);
     let (found, length) = is_open.await.unwrap_or_else(|_| Err(ended()))?;
-    Ok((found, Source { requests, length }))
+    Ok((found, Source { requests, length, ending }))
 }
 
 /// Completes when a view of `current` must end. Each message in `asked` is a use of it, and goes on to `passed`.
@@ -258,30 +278,33 @@ pub(super) async fn stream<T: Send + 'static>(
 pub(super) fn until_end<R: Send + 'static, I: Fn() -> bool + Send + 'static>(
     state: &Arc<DiskState>,
     current: &Opened,
-    patience: Patience,
+    (patience, ending): (Patience, Ending),
     is_idle: I,
     mut asked: mpsc::Receiver<R>,
     passed: Option<mpsc::Sender<R>>,
 ) -> impl Future<Output = ()> + Send + use<R, I> {
     let (env, closing) = (current.site.env.clone(), state.closing());
-    let (wanted_back, disk) = (current.wanted_back(), current.site.disk.clone());
+    let (wanted_back, budget) = (current.wanted_back(), current.site.budget.clone());
     let (applied, state) = (state.gauges.applied(), Arc::downgrade(state));
     let has_changed = move || state.upgrade().is_none_or(|state| state.gauges.applied() != applied);
+    let endangers_disk = budget.view_must_close(&env, patience.purpose, has_changed.clone());
     async move {
         let (env, step) = (&env, LOOK_EVERY.min(patience.idle));
+        // The reader must learn the cause before it sees the channels close.
+        let (asked, passed) = (&mut asked, &passed);
         let passing = async move {
             let (mut unread, mut was_idle) = (Duration::ZERO, false);
             while unread < patience.idle {
                 let Ok(request) = env.timeout(step, asked.recv()).await else {
                     let is_idle = is_idle();
-                    if was_idle && is_idle && has_changed() && disk.spare_bytes() == Some(0) {
+                    if was_idle && is_idle && has_changed() && budget.is_full() {
                         return;
                     }
                     (unread, was_idle) = (unread + step, is_idle);
                     continue;
                 };
                 let Some(request) = request else { return };
-                if let Some(passed) = &passed {
+                if let Some(passed) = passed {
                     let Ok(()) = passed.send(request).await else { return };
                 }
                 (unread, was_idle) = (Duration::ZERO, false);
@@ -298,6 +321,10 @@ pub(super) fn until_end<R: Send + 'static, I: Fn() -> bool + Send + 'static>(
             () = closing => {}
             () = wanted_back => {}
             () = total => {}
+            () = endangers_disk => {
+                tracing::warn!(?patience.purpose, "closing a view of the state, because the disk is nearly full");
+                ending.0.store(true, Ordering::Relaxed);
+            }
             () = passing => {}
         }
     }
@@ -308,12 +335,16 @@ fn supervise(
     state: &Arc<DiskState>,
     current: &Opened,
     patience: Patience,
+    ending: Ending,
 ) -> (mpsc::Sender<Request>, Chunks) {
     let ((requests, asked), (passed, to_thread)) = (mpsc::channel(1), mpsc::channel(1));
     let is_idle = Arc::new(AtomicBool::new(false));
     let flag = is_idle.clone();
     let thread_is_idle = move || flag.load(Ordering::Relaxed);
-    current.site.env.spawn("view", until_end(state, current, patience, thread_is_idle, asked, Some(passed)));
+    current
+        .site
+        .env
+        .spawn("view", until_end(state, current, (patience, ending), thread_is_idle, asked, Some(passed)));
     let chunk_bytes = scaled(CHUNK_BYTES).max(1) as usize;
     let (chunk, checksums) = (Vec::new(), Vec::new());
     (

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 
 use super::app::DiskApp;
 use super::error::StateError;
-use super::held::HELD_AT_ONCE;
+use super::held::{BACKUPS_AT_ONCE, HELD_AT_ONCE};
 use super::outgoing::{self, Patience};
 use super::set_aside::Destination;
 use super::sharing::SharedReads;
@@ -25,14 +25,18 @@ use super::state::DiskState;
 use super::unapplied;
 use crate::base::threads::{Lane, QUERIES_AT_ONCE};
 use crate::base::types::NodeTypes;
+use crate::budget::disk::Purpose;
 use crate::plan::slots::keyed::{moved, without_tables};
 use crate::plan::slots::messages::Look;
 use crate::state::{AnyState, Gauges};
 
 /// How many streams of one group may be open. Each has a thread, a view and 1 MiB.
 const STREAMS_AT_ONCE: usize = 16;
-const FOR_STREAMS: Patience =
-    Patience { idle: Duration::from_secs(30), total: Some(Duration::from_secs(600)) };
+const FOR_STREAMS: Patience = Patience {
+    idle: Duration::from_secs(30),
+    total: Some(Duration::from_secs(600)),
+    purpose: Purpose::ClientView,
+};
 
 pub(crate) struct DiskReader<A: DiskApp> {
     pub(super) state: Arc<DiskState>,
@@ -42,6 +46,7 @@ pub(crate) struct DiskReader<A: DiskApp> {
     pub(super) lane: Lane,
     streams: Arc<Semaphore>,
     pub(super) held: Arc<Semaphore>,
+    pub(super) backups: Arc<Semaphore>,
     pub(super) shared: SharedReads<A>,
     /// Held while rows are set aside. That may take longer than its caller waits, who then asks again.
     setting_aside: Arc<Semaphore>,
@@ -57,6 +62,7 @@ impl<A: DiskApp> DiskReader<A> {
             lane: Lane::new(),
             streams: streams.into(),
             held: Semaphore::new(HELD_AT_ONCE).into(),
+            backups: Semaphore::new(BACKUPS_AT_ONCE).into(),
             shared: SharedReads::new(),
             setting_aside: Semaphore::new(1).into(),
         }
@@ -106,7 +112,8 @@ impl<A: DiskApp> AnyState<A> for DiskReader<A> {
         let turn = self.setting_aside.clone().acquire_owned().await;
         let written = self.in_turn(move |state| {
             let (_turn, opened) = (turn, state.current()?);
-            let (group, spare_bytes) = (opened.site.owner.group, opened.site.disk.spare_bytes());
+            let (group, spare_bytes) =
+                (opened.site.owner.group, opened.site.budget.allowance(Purpose::NewData));
             let to = Destination { dir, group, spare_bytes, is_provisional: false };
             let view = opened.database().typed::<A>().view();
             state.checked(&opened, view.and_then(|view| state.row_files.write(tables(&view), &slots, &to)))

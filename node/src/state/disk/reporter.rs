@@ -12,7 +12,11 @@ use parking_lot::{Mutex, MutexGuard};
 use super::error::StateError;
 use super::site::{Opened, Site};
 use super::state::DiskState;
-use crate::base::disk_probe::{AnyDisk, Purpose};
+use crate::budget::Budget;
+use crate::budget::disk::Purpose;
+
+/// The default of `NodeBuilder::table_memory`.
+const TABLE_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Lets a database report events from its own threads to the node. It is cheap to clone, and its methods
 /// never block.
@@ -23,7 +27,7 @@ struct Inner {
     /// That of the node, which is made when the first database asks for it.
     pool: Arc<NodePool>,
     /// `None` in tools.
-    disk: Option<AnyDisk>,
+    budget: Option<Arc<Budget>>,
     told: Mutex<Told>,
     /// Set when the database enters service. The last is only compared: a thread of the database must never be the one
     /// that closes it.
@@ -103,13 +107,13 @@ impl StateReporter {
     /// Whether the disk has `bytes` of free space beyond the node's reserve. Always `true` outside a running
     /// node.
     pub fn has_room(&self, bytes: u64) -> bool {
-        self.0.disk.as_ref().is_none_or(|disk| disk.lacking(Purpose::Change(bytes)) == 0)
+        self.0.budget.as_ref().is_none_or(|budget| budget.lacking(Purpose::Apply, bytes) == 0)
     }
 
-    pub(super) fn new(pool: Arc<NodePool>, disk: Option<AnyDisk>) -> Self {
+    pub(super) fn new(pool: Arc<NodePool>, budget: Option<Arc<Budget>>) -> Self {
         Self(Arc::new(AssertUnwindSafe(Inner {
             pool,
-            disk,
+            budget,
             told: Mutex::default(),
             service: OnceLock::new(),
         })))
@@ -117,7 +121,20 @@ impl StateReporter {
 
     pub(crate) fn pool(&self) -> &Pool {
         let NodePool { budget_bytes, made, .. } = &*self.0.pool;
-        made.get_or_init(|| budget_bytes.get().map_or_else(Pool::default, |bytes| Pool::new(*bytes)))
+        made.get_or_init(|| {
+            let wanted = budget_bytes.get().copied().unwrap_or(TABLE_MEMORY_BYTES);
+            let Some(budget) = &self.0.budget else { return Pool::new(wanted) };
+            let bytes = wanted.min(budget.memory.tables);
+            budget.tables.get_or_init(|| (Pool::new(bytes), bytes)).0.clone()
+        })
+    }
+
+    /// The largest page cache that the node's memory allows for the tables of `group`.
+    pub(crate) fn most_cache_bytes(&self, group: u64) -> usize {
+        let of = |budget: &Arc<Budget>| {
+            if group == 0 { budget.memory.main_cache } else { budget.memory.group_cache }
+        };
+        self.0.budget.as_ref().and_then(|budget| of(budget).try_into().ok()).unwrap_or(usize::MAX)
     }
 
     /// Blocks while another state of the node moves into tables.

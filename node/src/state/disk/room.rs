@@ -18,9 +18,9 @@ use super::machine::DiskMachine;
 use super::records::Stored;
 use super::site::{Opened, Part, Progress, Site};
 use super::state::DiskState;
-use crate::base::disk_probe::Purpose;
 use crate::base::threads::CHANGES;
 use crate::base::types::NodeTypes;
+use crate::budget::disk::Purpose;
 
 /// The pause before the disk is looked at again.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -54,15 +54,15 @@ impl From<Failure> for StorageError {
 impl Site {
     /// Whether more room may mend `error`. Few databases pass on the system's error as it is.
     pub(super) fn lacks_room(&self, error: &StateError) -> bool {
-        error.is_lack_of_room() || (!error.is_damage() && self.disk.lacking(Purpose::Change(0)) > 0)
+        error.is_lack_of_room() || (!error.is_damage() && self.budget.lacking(Purpose::Apply, 0) > 0)
     }
 
     /// How many bytes the disk lacks for `purpose`. A change must leave the tables room for their folds.
-    fn lacking(&self, purpose: Purpose) -> u64 {
-        let (Some(pool), Purpose::Change(bytes)) = (self.opener.pool.made.get(), purpose) else {
-            return self.disk.lacking(purpose);
+    fn lacking(&self, purpose: Purpose, bytes: u64) -> u64 {
+        let (Some(pool), Purpose::Apply) = (self.opener.pool.made.get(), purpose) else {
+            return self.budget.lacking(purpose, bytes);
         };
-        let lacking = self.disk.lacking(Purpose::Change(bytes + pool.room_for_folds()));
+        let lacking = self.budget.lacking(purpose, bytes + pool.room_for_folds());
         if lacking > 0 {
             // They free the pages that they replace.
             pool.fold_all();
@@ -70,9 +70,9 @@ impl Site {
         lacking
     }
 
-    /// Fails unless the disk has room for `purpose`.
-    pub(super) fn check_room(&self, action: &str, purpose: Purpose) -> Result<(), StorageError> {
-        match self.lacking(purpose).div_ceil(1 << 20) {
+    /// Fails unless the disk has `bytes` for `purpose`.
+    pub(super) fn check_room(&self, action: &str, purpose: Purpose, bytes: u64) -> Result<(), StorageError> {
+        match self.lacking(purpose, bytes).div_ceil(1 << 20) {
             0 => Ok(()),
             mib => Err(self.failed(action, format!("the disk is full and needs {mib} MiB more"))),
         }
@@ -108,24 +108,29 @@ impl DiskState {
         Failure::NoRoom(cause)
     }
 
-    /// Waits until the disk has room for `purpose`.
+    /// Waits until the disk has `bytes` for `purpose`.
     ///
     /// # Errors
     /// If there is none, and the replica starts or ends.
-    pub(super) async fn await_room(&self, action: &str, purpose: Purpose) -> Result<(), StorageError> {
+    pub(super) async fn await_room(
+        &self,
+        action: &str,
+        purpose: Purpose,
+        bytes: u64,
+    ) -> Result<(), StorageError> {
         let site = self.site()?;
-        let Err(cause) = site.check_room(action, purpose) else { return Ok(()) };
-        self.wait(&site, cause, || site.lacking(purpose) == 0).await
+        let Err(cause) = site.check_room(action, purpose, bytes) else { return Ok(()) };
+        self.wait(&site, cause, || site.lacking(purpose, bytes) == 0).await
     }
 
     /// A call has failed with `cause`. Waits for the next of `pauses`, or until the disk has gained room for a checkpoint.
     pub(super) async fn pause(&self, cause: StorageError, pauses: &mut Backoff) -> Result<(), StorageError> {
         let site = self.site()?;
-        let (end, before) = (site.env.now() + pauses.next_pause(), site.disk.status());
+        let (end, before) = (site.env.now() + pauses.next_pause(), site.budget.disk());
         let has_gained = || {
-            let both = before.as_ref().zip(site.disk.status());
+            let both = before.as_ref().zip(site.budget.disk());
             both.is_some_and(|(before, now)| {
-                now.free_bytes.saturating_sub(before.free_bytes) >= now.needed_bytes
+                now.free.saturating_sub(before.free) >= now.floor(Purpose::Checkpoint)
             })
         };
         self.wait(&site, cause, || site.env.now() >= end || has_gained()).await
@@ -206,7 +211,7 @@ impl<A: DiskApp> DiskMachine<A> {
     pub(super) fn part_that_fits(&self, entries: &EntryRange<NodeTypes<A>>) -> EntryRange<NodeTypes<A>> {
         let (first, mut part) = (entries.first_index().unwrap_or(0), entries.clone());
         let lacks_room = |part: &_| {
-            self.state.site().is_ok_and(|site| site.lacking(Purpose::Change(self.room_for(part))) > 0)
+            self.state.site().is_ok_and(|site| site.lacking(Purpose::Apply, self.room_for(part)) > 0)
         };
         while part.len() > 1 && lacks_room(&part) {
             part = part.slice(first..first + part.len() as u64 / 2);
@@ -259,7 +264,7 @@ impl<A: DiskApp> DiskMachine<A> {
                 reopened => return Ok(reopened?),
             }
             // The first attempt does not wait: it writes what the database had room for before.
-            self.state.await_room("opening", Purpose::Change(self.unsynced.bytes)).await?;
+            self.state.await_room("opening", Purpose::Apply, self.unsynced.bytes).await?;
         }
     }
 

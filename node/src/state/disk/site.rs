@@ -21,8 +21,8 @@ use super::database::{Database, StateOpener};
 use super::error::StateError;
 use super::records::{Meta, Stored};
 use super::reporter::StateReporter;
-use crate::base::disk_probe::AnyDisk;
 use crate::base::types::NodeTypes;
+use crate::budget::Budget;
 
 /// Whoever uses files of the replica has a reference to this.
 pub(super) struct Site {
@@ -30,7 +30,7 @@ pub(super) struct Site {
     pub(super) owner: StateOwner,
     pub(super) opener: StateOpener,
     pub(super) env: Env,
-    pub(super) disk: AnyDisk,
+    pub(super) budget: Arc<Budget>,
     /// The greatest number that a state has had.
     pub(super) last_number: AtomicU64,
     /// Keeps the node's directory locked.

@@ -16,10 +16,10 @@ use super::records::Stored;
 use super::site::{Opened, Site};
 use super::verdict::{Surroundings, Verdict};
 use crate::base::any_types::AnyTypes;
-use crate::base::disk_probe::Purpose;
 use crate::base::pipe::CHUNK_BYTES;
 use crate::base::threads::CHANGES;
 use crate::base::types::NodeTypes;
+use crate::budget::disk::Purpose;
 
 pub(crate) const OF_ANOTHER_HISTORY: &str = "committed log entries contradict it, so the log and the state \
     are copies from different times. Put the right files back, or move that directory aside: the node then \
@@ -41,7 +41,7 @@ impl<A: DiskApp> DiskMachine<A> {
                     owner,
                     opener: self.opener.clone(),
                     env: self.context.env.clone(),
-                    disk: self.context.disk.clone(),
+                    budget: self.context.budget.clone(),
                     last_number: AtomicU64::new(0),
                     _store: store.clone(),
                     _in_use: in_use,
@@ -94,7 +94,7 @@ impl<A: DiskApp> DiskMachine<A> {
                     tracing::error!(group = self.group, %error, "rebuilding the state from the log");
                     self.state.report(StateFault::Lost(error));
                 }
-                self.state.await_room("creating", Purpose::Checkpoint).await?;
+                self.state.await_room("creating", Purpose::Checkpoint, 0).await?;
                 let part = CHANGES
                     .run(false, {
                         let site = site.clone();

@@ -13,6 +13,7 @@ use super::error::StateError;
 use super::records::Meta;
 use super::set_aside::RowFiles;
 use super::site::{Fate, Opened, Part, Site};
+use crate::budget::disk::Purpose;
 use crate::state::Gauges;
 
 /// Handles of the node keep this after its end. It has no file open then.
@@ -47,9 +48,6 @@ impl Inner {
         self.current.as_ref().is_some_and(|current| std::ptr::eq(&**current, opened.as_ptr()))
     }
 }
-
-/// A leader keeps entries for a transfer only while the disk has this many times the room that a snapshot needs.
-const ROOM_FACTOR: u64 = 4;
 
 fn closed() -> StorageError {
     StorageError::message("using the state", "its replica is not running")
@@ -231,8 +229,7 @@ impl DurableState for DiskState {
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        let disk = self.site().ok().and_then(|site| site.disk.status());
-        disk.is_some_and(|disk| disk.free_bytes.saturating_sub(bytes) / ROOM_FACTOR >= disk.needed_bytes)
+        self.site().ok().and_then(|site| site.budget.allowance(Purpose::Move)) > Some(bytes)
     }
 
     fn has_lacked_room(&self) -> bool {

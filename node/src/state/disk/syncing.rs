@@ -17,8 +17,8 @@ use super::records::Meta;
 use super::room::{Failure, PAUSES};
 use super::site::Opened;
 use super::state::DiskState;
-use crate::base::disk_probe::Purpose;
 use crate::base::types::NodeTypes;
+use crate::budget::disk::Purpose;
 
 /// The state is synced when applying has taken this long since the last sync, or the entries weigh this much. A
 /// restart applies them again, and some databases reuse their pages only after a sync.
@@ -98,7 +98,7 @@ impl<A: DiskApp> DiskMachine<A> {
             }
         } else if self.unsynced.bytes > 0 {
             // What a start has found has its room already.
-            let room = self.state.site()?.check_room("syncing", Purpose::Change(self.unsynced.bytes));
+            let room = self.state.site()?.check_room("syncing", Purpose::Apply, self.unsynced.bytes);
             room.inspect_err(|cause| self.state.note_shortage(Some(cause.clone())))?;
         }
         let synced = self.try_to_sync().await;
@@ -140,9 +140,9 @@ impl<A: DiskApp> DiskMachine<A> {
     pub(super) async fn store_checkpoint(&mut self, meta: &Meta) -> Result<(), StorageError> {
         let site = self.state.site()?;
         loop {
-            self.state.await_room("storing the checkpoint of", Purpose::Checkpoint).await?;
+            self.state.await_room("storing the checkpoint of", Purpose::Checkpoint, 0).await?;
             match checkpoint::write(self.snapshots.writer(meta)).await {
-                Err(_) if site.disk.lacking(Purpose::Checkpoint) > 0 => {}
+                Err(_) if site.budget.lacking(Purpose::Checkpoint, 0) > 0 => {}
                 written => {
                     self.end_waiting();
                     return written;

@@ -65,7 +65,7 @@ impl<A: DiskApp> DiskMachine<A> {
 
 /// Repairs and removals wait for the file, so it may use space that client writes may not.
 pub(super) fn space_for_entries(site: &Site) -> Option<u64> {
-    site.disk.status().map(|disk| disk.free_bytes.saturating_sub(disk.needed_bytes))
+    site.budget.allowance(crate::budget::disk::Purpose::Checkpoint)
 }
 
 /// Writes the entries from index `first` on to a file, unless none of them has any data.

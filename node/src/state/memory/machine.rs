@@ -115,7 +115,7 @@ impl<A: App> AppMachine<A> {
     async fn wait_if_full(&mut self) -> bool {
         #[cfg(feature = "sled")]
         if let Some((context, group @ 0)) = self.of_node.clone() {
-            return super::room::wait_if_full(self.state.view().await, group, &context.disk, &context.env)
+            return super::room::wait_if_full(self.state.view().await, group, &context.budget, &context.env)
                 .await;
         }
         false
@@ -132,7 +132,7 @@ impl<A: App> AppMachine<A> {
         if let Some((context, group)) = self.of_node.clone().filter(|_| is_needed) {
             // An attempt that fills the disk would stop the logs of all groups.
             #[cfg(feature = "sled")]
-            if let Some(lacking) = super::room::lack_of_room(self.state.view().await, &context.disk).await
+            if let Some(lacking) = super::room::lack_of_room(self.state.view().await, &context.budget).await
                 && let bytes @ 1.. = lacking()
             {
                 return Err(StorageError::message(

@@ -8,7 +8,8 @@ use openraft_adapters::Env;
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_client::App;
 
-use crate::base::disk_probe::AnyDisk;
+use crate::budget::Budget;
+use crate::budget::disk::Purpose;
 
 /// The pause before the disk is looked at again.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -16,22 +17,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MARGIN_BYTES: u64 = 1 << 20;
 
 /// A function that says how many bytes the disk lacks for a snapshot of `view`. `None` if that cannot be written.
-pub(super) async fn lack_of_room<A: App>(view: A, disk: &AnyDisk) -> Option<impl Fn() -> u64> {
+pub(super) async fn lack_of_room<A: App>(view: A, budget: &Budget) -> Option<impl Fn() -> u64> {
     let counting = spawn_blocking(move || {
         let mut counter = Counter(0);
         view.snapshot(&mut counter).map(|()| counter.0)
     });
     let bytes = counting.await.ok()?.ok()?;
-    Some(move || {
-        let wanted = |needed_bytes| needed_bytes + bytes + MARGIN_BYTES;
-        disk.status().map_or(0, |disk| wanted(disk.needed_bytes).saturating_sub(disk.free_bytes))
-    })
+    Some(move || budget.lacking(Purpose::Checkpoint, bytes + MARGIN_BYTES))
 }
 
 /// Call this when a snapshot of `view` has failed. Returns `true` when there is room for it, and `false` at once if
 /// room is not what it lacks.
-pub(super) async fn wait_if_full<A: App>(view: A, group: u64, disk: &AnyDisk, env: &Env) -> bool {
-    let Some(lacking) = lack_of_room(view, disk).await else { return false };
+pub(super) async fn wait_if_full<A: App>(view: A, group: u64, budget: &Budget, env: &Env) -> bool {
+    let Some(lacking) = lack_of_room(view, budget).await else { return false };
     let lacking_bytes @ 1.. = lacking() else { return false };
     tracing::error!(
         group,

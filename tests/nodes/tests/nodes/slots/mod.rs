@@ -1,5 +1,6 @@
 //! Applications with keys, and slots that move between groups.
 
+mod budget;
 mod last_copies;
 mod removed_replicas;
 mod returns;

@@ -1,0 +1,54 @@
+//! Divides a node's memory limit among its queues and caches.
+
+/// The most bytes that each part may take. A setting that asks for less gets less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "sled"), allow(dead_code))]
+pub(crate) struct Memory {
+    pub(crate) limit: Option<u64>,
+    /// `Config::memory_budget_bytes`. Group 0, the other groups, and request bodies each have a budget of this size.
+    pub(crate) entries: u64,
+    /// Changes that the tables have not flushed yet.
+    pub(crate) tables: u64,
+    /// The page cache of group 0's tables.
+    pub(crate) main_cache: u64,
+    /// The page cache of each other group's tables.
+    pub(crate) group_cache: u64,
+    /// sled's cache.
+    pub(crate) store_cache: u64,
+}
+
+impl Memory {
+    /// About half of `limit` is left for connections, the application and the allocator.
+    pub(crate) fn divide(limit: Option<u64>, max_proposal_bytes: u64) -> Self {
+        let part = |nth: u64, least: u64| limit.map_or(u64::MAX, |limit| (limit / nth).max(least));
+        Self {
+            limit,
+            entries: part(8, max_proposal_bytes.saturating_mul(2).max(1 << 20)),
+            tables: part(8, 1 << 20),
+            main_cache: part(16, 1 << 20),
+            group_cache: part(4096, 64 << 10),
+            store_cache: part(32, 1 << 20),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_follow_the_limit_and_always_fit_the_largest_entry() {
+        let table = [
+            (2048, 8, [256, 256, 128, 64]),
+            (256, 8, [32, 32, 16, 8]),
+            (256, 64, [128, 32, 16, 8]),
+            (0, 8, [16, 1, 1, 1]),
+        ];
+        for (limit, proposal, expected) in table {
+            let it = Memory::divide(Some(limit << 20), proposal << 20);
+            let shares = [it.entries, it.tables, it.main_cache, it.store_cache];
+            assert_eq!(shares.map(|bytes| bytes >> 20), expected, "{limit} MiB");
+        }
+        assert_eq!(Memory::divide(None, 8).entries, u64::MAX);
+    }
+}

@@ -1,0 +1,144 @@
+//! `Budget`: the one owner of a node's disk space, log size, memory and open files.
+//!
+//! The decisions are pure functions in `disk`, `memory` and `files`. `probe` measures the store, and this file connects
+//! the two. Whatever needs a resource asks here; `safeguards::room` acts on the answers for the whole node.
+
+pub(crate) mod disk;
+pub(crate) mod files;
+pub(crate) mod memory;
+pub(crate) mod probe;
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use openraft_adapters::Env;
+use openraft_adapters::system::limits;
+
+use self::disk::{Disk, Purpose};
+use self::files::Files;
+use self::memory::Memory;
+use self::probe::{AnyDisk, DiskProbe, Unknown};
+
+/// How often an open view checks the disk.
+const VIEW_CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// Why a long read or a backup has ended early.
+pub(crate) const VIEW_CANCELLED: &str = "it was cancelled because the disk is nearly full, and an open view keeps old \
+     data in use: read faster, use another node, or free some disk space";
+
+/// The application's settings. `None` follows the machine.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Limits {
+    pub(crate) log_bytes: Option<u64>,
+    pub(crate) memory_bytes: Option<u64>,
+    pub(crate) open_files: Option<u64>,
+    /// Whether the states are on disk.
+    pub(crate) is_on_disk: bool,
+}
+
+/// The resources of one node.
+pub(crate) struct Budget {
+    pub(crate) memory: Memory,
+    pub(crate) files: Files,
+    /// The memory that all tables share, and its limit in bytes. Set when the first tables are opened.
+    #[cfg(feature = "sled")]
+    pub(crate) tables: OnceLock<(openraft_tables::Pool, u64)>,
+    limits: Limits,
+    probe: OnceLock<AnyDisk>,
+    /// See [`Disk::reserve_for`].
+    reserve_for_states: AtomicU64,
+    /// See [`RaftNode::reserve_disk`](crate::RaftNode::reserve_disk).
+    reserve_for_application: AtomicU64,
+    write_delay_ms: AtomicU64,
+}
+
+impl Budget {
+    pub(crate) fn new(limits: Limits, max_proposal_bytes: u64, max_connections: usize) -> Arc<Self> {
+        let open_files = limits.open_files.into_iter().chain(limits::open_file_limit()).min();
+        Arc::new(Self {
+            memory: Memory::divide(limits.memory_bytes.or_else(limits::memory_limit), max_proposal_bytes),
+            files: Files {
+                limit: open_files,
+                wanted_connections: max_connections as u64,
+                is_on_disk: limits.is_on_disk,
+            },
+            #[cfg(feature = "sled")]
+            tables: OnceLock::new(),
+            limits,
+            probe: OnceLock::new(),
+            reserve_for_states: AtomicU64::new(0),
+            reserve_for_application: AtomicU64::new(0),
+            write_delay_ms: AtomicU64::new(0),
+        })
+    }
+
+    /// Call this once the store is open.
+    pub(crate) fn attach(&self, probe: AnyDisk) {
+        self.probe.get_or_init(|| probe);
+    }
+
+    pub(crate) fn probe(&self) -> &dyn DiskProbe {
+        self.probe.get().map_or(&Unknown, |probe| &**probe)
+    }
+
+    /// Measures the disk. `None` if the store cannot; then nothing is refused.
+    pub(crate) fn disk(&self) -> Option<Disk> {
+        let reserve = self.reserve_for_states.load(Relaxed).max(self.reserve_for_application.load(Relaxed));
+        Some(Disk { reserve, ..self.probe().measure()? })
+    }
+
+    /// How many bytes `purpose` may take in new or larger files.
+    pub(crate) fn allowance(&self, purpose: Purpose) -> Option<u64> {
+        Some(self.disk()?.allowance(purpose))
+    }
+
+    /// Whether there is no space for new data in new or larger files. The states' files may still have some.
+    pub(crate) fn is_full(&self) -> bool {
+        self.allowance(Purpose::NewData) == Some(0)
+    }
+
+    /// How many more bytes must be free before `purpose` may take `bytes`.
+    pub(crate) fn lacking(&self, purpose: Purpose, bytes: u64) -> u64 {
+        self.disk().map_or(0, |disk| disk.lacking(purpose, bytes))
+    }
+
+    pub(crate) fn log_share(&self, disk: &Disk) -> u64 {
+        disk.log_share(self.limits.log_bytes)
+    }
+
+    pub(crate) fn note_state_sizes(&self, disk: &Disk, sizes: &[u64]) {
+        self.reserve_for_states.store(Disk::reserve_for(disk.unit, sizes, self.limits.is_on_disk), Relaxed);
+    }
+
+    pub(crate) fn reserve_for_application(&self, bytes: u64) {
+        self.reserve_for_application.store(bytes, Relaxed);
+    }
+
+    /// See [`disk::write_delay`].
+    pub(crate) fn write_delay(&self) -> Duration {
+        Duration::from_millis(self.write_delay_ms.load(Relaxed))
+    }
+
+    pub(crate) fn delay_writes(&self, delay: Duration) {
+        self.write_delay_ms.store(delay.as_millis() as u64, Relaxed);
+    }
+
+    /// Completes when a view that is opened now must be closed. Only a state that `has_changed` needs space for its view.
+    pub(crate) fn view_must_close<F: Fn() -> bool + Send>(
+        self: &Arc<Self>,
+        env: &Env,
+        purpose: Purpose,
+        has_changed: F,
+    ) -> impl Future<Output = ()> + Send + use<F> {
+        let (budget, env, at_open) = (self.clone(), env.clone(), self.disk().map_or(0, |disk| disk.free));
+        async move {
+            loop {
+                env.sleep(VIEW_CHECK_EVERY).await;
+                if has_changed() && budget.disk().is_some_and(|disk| disk.must_close_view(purpose, at_open)) {
+                    return;
+                }
+            }
+        }
+    }
+}

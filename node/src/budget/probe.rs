@@ -1,0 +1,110 @@
+//! What a node learns from its store about the disk and the log.
+
+use std::sync::Arc;
+
+use openraft_core::TimeCounts;
+
+use super::disk::Disk;
+use crate::base::status::DiskStatus;
+
+/// The disk under a node's store. The defaults are those of a store that knows nothing about it.
+pub(crate) trait DiskProbe: Send + Sync {
+    /// The free space and the log's size, without a reserve.
+    fn measure(&self) -> Option<Disk> {
+        None
+    }
+
+    /// The free space, and what the node has written.
+    fn status(&self) -> Option<DiskStatus> {
+        None
+    }
+
+    /// Why the log or the database takes no more writes, until the node is started again. The node goes on until one
+    /// of its replicas needs such a write, so the operator must be told.
+    fn failure(&self) -> Option<String> {
+        None
+    }
+
+    /// How long the syncs of the log have taken.
+    fn sync_times(&self) -> Option<TimeCounts> {
+        None
+    }
+
+    /// A number for the write that the log has under way. While it stays the same, nothing becomes durable.
+    fn unfinished_write(&self) -> Option<u64> {
+        None
+    }
+
+    /// Sizes the log's files for a log of `share` bytes.
+    fn fit_log_into(&self, _share: u64) {}
+
+    /// What must be purged so that the log's segments take `keep_bytes`: groups, each with the index to purge before,
+    /// oldest first.
+    fn oldest_entries(&self, _keep_bytes: u64) -> Vec<(u64, u64)> {
+        Vec::new()
+    }
+
+    /// Returns the log's unused space to the file system. That may first take four times `copy_bytes`.
+    fn shrink_log(&self, _copy_bytes: u64) {}
+}
+
+pub(crate) type AnyDisk = Arc<dyn DiskProbe>;
+
+/// The probe of a store in memory, and of one that the application has brought.
+pub(crate) struct Unknown;
+
+impl DiskProbe for Unknown {}
+
+/// The reference is weak, so that the directory can be opened again after a shutdown, even if handles of the node remain.
+#[cfg(feature = "sled")]
+impl<C: crate::base::requirements::NodeTypeConfig> DiskProbe
+    for std::sync::Weak<openraft_storage_sled::SledStore<C>>
+{
+    fn measure(&self) -> Option<Disk> {
+        let store = self.upgrade()?;
+        let log = store.log_metrics();
+        Some(Disk {
+            free: store.free_bytes(),
+            unit: store.snapshot_room_bytes(),
+            log: log.file_bytes,
+            log_growth: log.next_file_bytes,
+            reserve: 0,
+        })
+    }
+
+    fn status(&self) -> Option<DiskStatus> {
+        let store = self.upgrade()?;
+        let written = store.log_metrics();
+        Some(DiskStatus {
+            syncs: written.rounds,
+            bytes: written.bytes,
+            longest_sync_us: written.longest_sync.as_micros() as u64,
+            free_bytes: store.free_bytes(),
+            needed_bytes: store.snapshot_room_bytes(),
+        })
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.upgrade()?.failure().map(|cause| cause.to_string())
+    }
+
+    fn sync_times(&self) -> Option<TimeCounts> {
+        Some((&*self.upgrade()?.log_sync_times()).into())
+    }
+
+    fn unfinished_write(&self) -> Option<u64> {
+        openraft_adapters::GroupStore::unfinished_write(&*self.upgrade()?)
+    }
+
+    fn fit_log_into(&self, share: u64) {
+        self.upgrade().inspect(|store| store.logs().fit_into(share));
+    }
+
+    fn oldest_entries(&self, keep_bytes: u64) -> Vec<(u64, u64)> {
+        self.upgrade().map(|store| store.logs().oldest_entries(keep_bytes)).unwrap_or_default()
+    }
+
+    fn shrink_log(&self, copy_bytes: u64) {
+        self.upgrade().inspect(|store| store.logs().shrink(copy_bytes));
+    }
+}

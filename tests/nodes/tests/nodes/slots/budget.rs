@@ -1,0 +1,356 @@
+//! One budget per node: the log of all groups, the last free space, open files and memory.
+
+use std::path::Path;
+use std::sync::atomic::AtomicU64;
+
+use futures::TryStreamExt;
+use openraft_node::{GroupError, NodeBuilder, NodeTypes, OfApp};
+
+use super::*;
+use crate::file;
+
+type Builder = NodeBuilder<NodeTypes<Store<Registers>>, OfApp<Store<Registers>>>;
+
+const MIB: u64 = 1 << 20;
+/// With the smallest sled segments, a snapshot needs this much free space. The other margins are multiples of it.
+const UNIT: u64 = 5 * MIB / 2;
+
+async fn start_with(nodes: u64, build: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> Cluster {
+    Cluster::start_on_disk(nodes, 1, Registers::open, move |_, builder| {
+        let builder = builder.sled(|options| options.segment_size_bytes = MIB as usize);
+        build(builder.serve_clients().adds_data(|set| set.ballast > 0))
+    })
+    .await
+}
+
+async fn planned(
+    nodes: u64,
+    groups: u16,
+    build: impl Fn(Builder) -> Builder + Send + Sync + 'static,
+) -> Cluster {
+    let cluster = start_with(nodes, move |builder| build(builder.plan(GroupPlan::new(groups, 3)))).await;
+    until_keys_are_checked(&cluster).await;
+    cluster
+}
+
+fn log_bytes(cluster: &Cluster, id: u64) -> u64 {
+    cluster.machine(id).disk().files(&file("log")).iter().map(|(_, len)| len).sum()
+}
+
+/// The log's files are preallocated, and the others are sparse.
+fn used_bytes(cluster: &Cluster, id: u64) -> u64 {
+    let machine = cluster.machine(id);
+    let others = machine
+        .disk()
+        .files(Path::new(Cluster::DIRECTORY))
+        .into_iter()
+        .filter(|it| !it.0.starts_with(file("log")));
+    log_bytes(cluster, id)
+        + others.map(|(path, _)| 4_096 * machine.disk().used_blocks(&path).len() as u64).sum::<u64>()
+}
+
+/// Writes `mib` to the logs of `groups`, and nothing to their states. Returns the largest size of node 1's log.
+async fn write_to_logs(cluster: &Cluster, groups: &[u64], mib: u64) -> u64 {
+    let (client, mut largest) = (cluster.client_of([1]), 0);
+    let clients: Vec<_> = groups.iter().map(|group| client.group(*group)).collect();
+    for client in clients.iter().cycle().take(32 * mib as usize) {
+        client
+            .write(Set { stray: Some(Stray::OfKey("x".repeat(32 << 10))), ..Set::default() })
+            .await
+            .unwrap();
+        sleep(SECOND / 50).await;
+        largest = largest.max(log_bytes(cluster, 1));
+    }
+    largest
+}
+
+async fn put(cluster: &Cluster, number: u64, ballast: usize) -> Result<Done, WriteError> {
+    let set = Set { ballast, ..Set::of(&key(number), 1 + number) };
+    cluster.on(1, async move |node| node.write(set).await).await.unwrap()
+}
+
+/// Gives the states 3 MB of rows, and waits until their sizes are known.
+async fn load(cluster: &Cluster) {
+    for number in 0..100 {
+        put(cluster, number, 30_000).await.unwrap();
+    }
+    sleep(8 * SECOND).await;
+}
+
+/// Lets every disk report so much free space that about `bytes` are left for new data. Returns the free space.
+async fn leave_for_new_data(cluster: &Cluster, bytes: i64) -> u64 {
+    let mut free = 0;
+    for id in cluster.ids() {
+        cluster.machine(id).disk().tell_room(Some(100 * MIB));
+        sleep(2 * SECOND).await;
+        let floor = 100 * MIB - cluster.look(id, |node| node.raft_node().spare_bytes()).unwrap().unwrap();
+        free = floor.saturating_add_signed(bytes);
+        cluster.machine(id).disk().tell_room(Some(free));
+        // Near the limit, the unused space in the states' files counts too.
+        let in_files = cluster.look(id, |node| node.raft_node().spare_bytes()).unwrap().unwrap();
+        free -= if bytes < 0 { in_files + UNIT / 16 } else { 0 };
+        cluster.machine(id).disk().tell_room(Some(free));
+    }
+    sleep(5 * SECOND).await;
+    free
+}
+
+fn refusal_of<T: Debug>(result: Result<T, WriteError>) -> String {
+    match result {
+        Err(WriteError::Refused { reason }) => reason,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_logs_of_all_groups_stay_within_one_share_although_a_follower_is_down() {
+    let cluster = planned(3, 8, |builder| builder.log_limit(4 * MIB)).await;
+    cluster.crash(3);
+    let largest = write_to_logs(&cluster, &[1, 2, 3, 4, 5, 6, 7, 8], 16).await;
+    assert!((3 * MIB..6 * MIB).contains(&largest), "{largest}");
+    cluster.restart(3).await.unwrap();
+    sleep(10 * SECOND).await;
+    cluster.crash(2);
+    sleep(5 * SECOND).await;
+    put(&cluster, 1, 10).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_is_never_purged_if_snapshots_are_off() {
+    let cluster = start_with(1, |builder| {
+        let builder = builder.log_limit(2 * MIB);
+        builder.config(|config| (config.snapshot_every_entries, config.snapshot_every_bytes) = (None, None))
+    })
+    .await;
+    assert!(write_to_logs(&cluster, &[0], 6).await > 6 * MIB);
+    sleep(100 * SECOND).await;
+    assert_eq!(cluster.look(1, |node| node.status().purged_index), Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_node_returns_the_space_of_its_log() {
+    let cluster = planned(1, 2, |builder| builder).await;
+    for groups in [8, 2] {
+        write_to_logs(&cluster, &[1, 2], 6).await;
+        resize(&cluster, groups).await;
+    }
+    assert!(log_bytes(&cluster, 1) > 12 * MIB);
+    sleep(150 * SECOND).await;
+    assert!(log_bytes(&cluster, 1) <= UNIT, "{}", log_bytes(&cluster, 1));
+    cluster.crash(1);
+    cluster.restart(1).await.unwrap();
+    assert_eq!(at_rest(&cluster).await.groups, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_are_slowed_instead_of_purging_behind_a_snapshot_transfer() {
+    for is_full in [false, true] {
+        let cluster = start_with(1, |builder| {
+            builder
+                .log_limit(2 * MIB)
+                .snapshot_transfers(|limits| limits.max_bytes_per_second = Some(100_000))
+        })
+        .await;
+        load(&cluster).await;
+        if is_full {
+            leave_for_new_data(&cluster, -1).await;
+        }
+        write_to_logs(&cluster, &[0], 3).await;
+        cluster.join(2).await.unwrap();
+        let status = |id| cluster.look(id, Node::status).unwrap();
+        eventually(async || status(1).snapshot_transfers.len(), |count| *count == 1).await;
+        let (needed, mut largest) = (status(1).applied_index, 0);
+        while !status(1).snapshot_transfers.is_empty() {
+            assert!(status(1).purged_index <= needed, "{:?} after {needed:?}", status(1).purged_index);
+            largest = write_to_logs(&cluster, &[0], 1).await;
+        }
+        // Without a delay, the log would have 40 MiB by the end of the transfer.
+        assert!((3 * MIB..8 * MIB).contains(&largest), "{largest}");
+        eventually(async || status(2).applied_index, |applied| *applied == status(1).applied_index).await;
+        eventually(async || log_bytes(&cluster, 1), |bytes| *bytes <= 2 * MIB).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_deletion_that_states_a_cost_beyond_the_free_space_is_refused() {
+    // The expected value stands for the cost in KiB.
+    let cost = |set: &Set| set.expect.flatten().map(|kib| move |_: &_| Ok(kib << 10));
+    let cluster = start_with(3, move |builder| builder.command_cost(cost)).await;
+    let deletion = |kib| Set { expect: Some(kib), ..Set::of(&key(0), 1_000) };
+    let delete = async |kib| cluster.on(2, async move |node| node.write(deletion(kib)).await).await.unwrap();
+    load(&cluster).await;
+    delete(Some(9_000)).await.unwrap();
+    let mut session = cluster.on(2, async |node| node.open_session().await).await.unwrap().unwrap();
+    session.sequence = 1;
+    let write = async move |node: Node<_>| node.write_in_session(session, deletion(Some(9_000))).await;
+    let first = format!("{:?}", cluster.on(2, write).await.unwrap().unwrap());
+
+    leave_for_new_data(&cluster, -1).await;
+    assert!(refusal_of(put(&cluster, 1, 10).await).contains("delete data"));
+    let reason = refusal_of(delete(Some(9_000)).await);
+    assert!(
+        reason.contains("needs about 9 MiB") && reason.contains("split it into 5 or more parts"),
+        "{reason}"
+    );
+    delete(Some(9_000 / 5)).await.unwrap();
+    assert_eq!(format!("{:?}", cluster.on(2, write).await.unwrap().unwrap()), first, "a retry");
+
+    cluster.ids().into_iter().for_each(|id| cluster.machine(id).disk().tell_room(Some(UNIT)));
+    sleep(5 * SECOND).await;
+    refusal_of(delete(Some(1_000)).await);
+    for small_or_unknown in [Some(300), None] {
+        delete(small_or_unknown).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_application_can_enlarge_the_reserve() {
+    let cluster = start_with(1, |builder| builder).await;
+    leave_for_new_data(&cluster, MIB as i64).await;
+    for (bytes, is_taken) in [(2 * MIB, false), (0, true)] {
+        cluster.look(1, |node| node.raft_node().reserve_disk(bytes)).unwrap();
+        sleep(SECOND).await;
+        assert_eq!(put(&cluster, 1, 10).await.is_ok(), is_taken);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_starts_on_a_full_disk_and_is_cancelled_only_if_it_makes_the_disk_fuller() {
+    let cluster = start_with(1, |builder| builder).await;
+    load(&cluster).await;
+    let free = leave_for_new_data(&cluster, -1).await;
+    for (taken, is_cancelled) in [(0, false), (UNIT / 2, true)] {
+        let reading = cluster.on(1, async |node| {
+            let mut stream = node.backup(Consistency::Linearizable).await.unwrap();
+            let (held, _) = node.hold_backup(60 * SECOND).await.unwrap();
+            loop {
+                sleep(SECOND / 5).await;
+                let looked = held.look(|_| Ok(())).await;
+                match stream.try_next().await {
+                    Ok(Some(_)) => {}
+                    ended => {
+                        return [ended.err().map(|it| it.to_string()), looked.err().map(|it| it.to_string())];
+                    }
+                }
+            }
+        });
+        let deleting = async {
+            sleep(SECOND).await;
+            put(&cluster, 1, 0).await.unwrap();
+            cluster.machine(1).disk().tell_room(Some(free - taken));
+        };
+        for error in futures::join!(reading, deleting).0.unwrap() {
+            assert_eq!(
+                error.as_ref().map(|it| it.contains("disk is nearly full")),
+                is_cancelled.then_some(true),
+                "{error:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_views_cannot_lock_out_a_backup() {
+    let cluster = start_with(1, |builder| builder).await;
+    put(&cluster, 1, 10).await.unwrap();
+    let holding = cluster.on(1, async |node| {
+        let mut views = Vec::new();
+        while let Ok(view) = node.hold_view(Consistency::Stale, 60 * SECOND, None).await {
+            views.push(view);
+        }
+        (views.len(), node.hold_backup(SECOND).await.is_ok())
+    });
+    assert_eq!(holding.await, Ok((1_024, true)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resize_that_would_take_the_space_of_clients_is_refused_or_waits() {
+    let cluster = planned(3, 2, |builder| builder).await;
+    load(&cluster).await;
+    leave_for_new_data(&cluster, UNIT as i64).await;
+    let reason = refusal_of(order(&cluster, 4).await);
+    assert!(reason.contains("needs about 3 MiB on each node, but node 1 has 0 MiB to spare"), "{reason}");
+    order(&cluster, 1).await.unwrap();
+    progress(&cluster, |it| it.obstacle.as_ref().is_some_and(|why| why.contains("has no space"))).await;
+    put(&cluster, 1, 10).await.unwrap();
+    cluster.ids().into_iter().for_each(|id| cluster.machine(id).disk().tell_room(None));
+    assert_eq!(at_rest(&cluster).await.groups, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_groups_must_fit_the_open_files_but_existing_ones_start_and_merge() {
+    let limit = Arc::new(AtomicU64::new(32));
+    let of_node = limit.clone();
+    let cluster =
+        planned(1, 2, move |builder| builder.open_file_limit(of_node.load(Ordering::Relaxed))).await;
+    fill(&cluster, 1).await;
+    let reason = refusal_of(order(&cluster, 11).await);
+    assert!(
+        reason.contains("node 1 would have 11 replicas, but its limit on open files allows 10"),
+        "{reason}"
+    );
+    assert_eq!(resize(&cluster, 10).await.groups, 10);
+    let own = cluster.on(1, async |node| node.groups().lead(100_000).await.map(drop)).await.unwrap();
+    assert!(
+        matches!(&own, Err(GroupError::Refused { reason, .. }) if reason.contains("open files")),
+        "{own:?}"
+    );
+
+    limit.store(16, Ordering::Relaxed);
+    cluster.shutdown(1).await;
+    cluster.restart(1).await.unwrap();
+    assert_eq!(resize(&cluster, 7).await.groups, 7);
+    for number in 0..KEYS {
+        assert_eq!(names(&cluster, &key(number)).await, [1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_memory_limit_lowers_the_budget_for_entries_but_not_below_the_largest_one() {
+    for (limit, expected) in [(4_096, 64), (256, 32), (1, 16)] {
+        let cluster = start_with(1, move |builder| builder.memory_limit(limit * MIB)).await;
+        put(&cluster, 1, 10).await.unwrap();
+        assert_eq!(cluster.look(1, |node| node.status().memory_budget_bytes), Ok(expected * MIB));
+    }
+}
+
+/// The disks report what the nodes' files leave of their capacity. No write fails, so the test checks that none would.
+#[tokio::test(start_paused = true)]
+async fn small_disks_that_clients_fill_take_writes_again_after_the_advised_deletions() {
+    const CAPACITY: u64 = 40 * MIB;
+    let cluster = planned(3, 4, |builder| builder).await;
+    let measuring = async {
+        loop {
+            for id in cluster.ids() {
+                let free = CAPACITY.saturating_sub(used_bytes(&cluster, id));
+                assert!(free >= UNIT / 2, "node {id} has {free} bytes left");
+                cluster.machine(id).disk().tell_room(Some(free));
+            }
+            sleep(SECOND / 5).await;
+        }
+    };
+    let operating = async {
+        for restarted in [2, 3] {
+            let mut filled = 0;
+            while !matches!(put(&cluster, filled, 30_000).await, Err(WriteError::Refused { .. })) {
+                filled += 1;
+                sleep(SECOND / 20).await;
+            }
+            assert!(filled > 100, "{filled}");
+            write_to_logs(&cluster, &[1, 2, 3, 4], 8).await;
+            cluster.crash(restarted);
+            cluster.restart(restarted).await.unwrap();
+            for number in 0..filled {
+                eventually(async || put(&cluster, number, 0).await, Result::is_ok).await.unwrap();
+            }
+            for number in 0..8 {
+                eventually(async || put(&cluster, number, 30_000).await, Result::is_ok).await.unwrap();
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = operating => {}
+        () = measuring => {}
+    }
+}
