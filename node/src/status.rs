@@ -15,3 +15,4 @@ pub use crate::http::admin::answers::{
 #[cfg(feature = "routes")]
 pub use crate::http::admin::error::{AdminError, AdminErrorCode};
 pub use crate::observe::metrics::PROMETHEUS;
+pub use crate::observe::resources::{DiskResources, FileResources, MemoryResources, Resources};

@@ -18,6 +18,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::failing_snapshots::failing_snapshots;
 use super::readiness::why_not_ready;
+use super::resources::{Resources, resources};
 use super::status;
 use super::verdicts::last_verdict;
 use crate::base::status::Verdict;
@@ -206,6 +207,7 @@ pub(crate) fn prometheus(node: &Replica) -> String {
         let help = "Duration of the longest log sync";
         shown.0.register_with_unit("disk_longest_sync", help, Unit::Seconds, longest);
     }
+    show_resources(resources(node), &mut shown);
     show_traffic(node, &mut shown);
     show_service(node, &mut shown);
     let help = "Bytes of committed entries that are not yet applied";
@@ -265,6 +267,48 @@ pub(crate) fn prometheus(node: &Replica) -> String {
     let mut text = String::new();
     prometheus_text::encode(&mut text, &shown.0).expect("a string takes everything");
     text
+}
+
+fn show_resources(Resources { disk, memory, files, .. }: Resources, shown: &mut Exposition) {
+    if let Some(disk) = disk {
+        shown.gauge("log_bytes", "Size of the log's files, for all groups", disk.log_bytes);
+        shown.gauge(
+            "log_share_bytes",
+            "Log size above which the oldest entries are purged",
+            disk.log_share_bytes,
+        );
+        shown.gauge("disk_reserve_bytes", "Free space that new data must leave", disk.reserve_bytes);
+        shown.gauge("disk_for_new_data_bytes", "Disk space left for new data", disk.for_new_data_bytes);
+        let help = "Disk space left for splits and rebalancing";
+        shown.gauge("disk_for_background_bytes", help, disk.for_background_bytes);
+        let delay = Gauge::<f64, AtomicU64>::default();
+        delay.set(disk.write_delay_ms as f64 / 1e3);
+        let help = "Time that each write waits because a snapshot transfer keeps the log above its share";
+        shown.0.register_with_unit("write_delay", help, Unit::Seconds, delay);
+    }
+    let help = "The memory limit that queues and caches are sized for, or 0 if there is none";
+    shown.gauge("resident_limit_bytes", help, memory.limit_bytes.unwrap_or(0));
+    let used = [("entries", memory.entry_bytes), ("tables", memory.table_bytes)];
+    let help = "Memory used by the entries of all groups, and by unflushed table changes";
+    shown.gauges("memory_used_bytes", help, used.map(|(part, bytes)| (label("part", part), bytes)));
+    let shares = [
+        ("entries", Some(memory.entry_share_bytes)),
+        ("tables", memory.table_share_bytes),
+        ("caches", memory.cache_share_bytes),
+    ];
+    let shares = shares.into_iter().filter_map(|(part, bytes)| Some((label("part", part), bytes?)));
+    shown.gauges("memory_share_bytes", "The most memory that each part may use", shares);
+    let help = "Files and sockets that the process has open, or 0 if unknown";
+    shown.gauge("open_files", help, files.open.unwrap_or(0));
+    shown.gauge(
+        "open_files_limit",
+        "The limit on open files, or 0 if there is none",
+        files.limit.unwrap_or(0),
+    );
+    shown.gauge("replicas", "Replicas that count against raft_replicas_limit", files.replicas);
+    let help = "Replicas that the limit on open files allows besides group 0, or 0 if there is no limit";
+    shown.gauge("replicas_limit", help, files.replica_limit.unwrap_or(0));
+    shown.gauge("connections_limit", "Connections that the node may accept", files.connection_limit);
 }
 
 fn show_traffic(node: &Replica, shown: &mut Exposition) {

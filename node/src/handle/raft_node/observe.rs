@@ -10,6 +10,7 @@ use crate::base::requirements::NodeTypeConfig;
 use crate::base::status::{FoundNode, NodeStatus};
 use crate::cluster::inventory::health::{self, GroupsHealth};
 use crate::host::group_info::GroupInfo;
+use crate::observe::resources::{Resources, resources};
 use crate::observe::{metrics, readiness, status};
 use crate::safeguards::dials::report;
 use crate::safeguards::room::shortages;
@@ -64,6 +65,11 @@ impl<C: NodeTypeConfig> RaftNode<C> {
     /// serve nor forward requests.
     pub fn why_no_member(&self) -> Option<String> {
         self.replica.why_no_member()
+    }
+
+    /// Returns what uses this node's disk space, memory and open files, and how much is left.
+    pub fn resources(&self) -> Resources {
+        resources(&self.replica)
     }
 
     /// Returns whether this node's disk is too full for new data, or one of its states is waiting for free

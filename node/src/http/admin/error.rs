@@ -102,7 +102,7 @@ same_codes! {
 pub(crate) async fn unknown_route(method: Method, uri: Uri) -> Response {
     let message = format!(
         "there is no route {method} {}; the routes are: GET ui, status, cluster, cluster/groups, members, \
-         groups, plan, metrics, backup, health and ready; PUT and DELETE members/ID; POST \
+         groups, plan, resources, metrics, backup, health and ready; PUT and DELETE members/ID; POST \
          members/ID/promote, members/ID/replace, groups/GROUP/discard, groups/GROUP/move, transfer-leader, \
          raise-version, raise-app-version and snapshot; POST and DELETE require-token and members/ID/drain; \
          GET and POST recover-groups; GET, POST and DELETE plan/resize",

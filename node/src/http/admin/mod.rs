@@ -31,6 +31,8 @@ pub(crate) fn admin_routes(node: &Arc<Replica>) -> Router {
         .route("/cluster/groups", get(monitor::groups_health))
         .route("/cluster/map", get(monitor::group_map))
         .route("/cluster/history", get(monitor::cluster_history))
+        .route("/cluster/resources", get(monitor::cluster_resources))
+        .route("/resources", get(monitor::own_resources))
         .route("/history", get(monitor::history))
         .route("/ui", get(monitor::page))
         .route("/metrics", get(monitor::metrics))

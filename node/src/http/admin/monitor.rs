@@ -21,6 +21,7 @@ use crate::host::history::Recent;
 use crate::observe::metrics::{PROMETHEUS, prometheus};
 use crate::observe::readiness::check_ready;
 use crate::observe::recent::{recent, recent_of_all};
+use crate::observe::resources::{Resources, resources, resources_of_all};
 use crate::observe::status::{self, cluster_status, leader_elsewhere, members};
 use crate::observe::verdicts::refresh_verdict;
 use crate::plan::status::{PlanStatus, plan_status};
@@ -73,6 +74,16 @@ pub(super) async fn history(State(weak): State<WeakNode>) -> Result<Json<Recent>
 
 pub(super) async fn cluster_history(State(weak): State<WeakNode>) -> Result<Json<Vec<Recent>>, AdminError> {
     Ok(Json(recent_of_all(&*weak.node()?).await))
+}
+
+pub(super) async fn own_resources(State(weak): State<WeakNode>) -> Result<Json<Resources>, AdminError> {
+    Ok(Json(resources(&*weak.node()?)))
+}
+
+pub(super) async fn cluster_resources(
+    State(weak): State<WeakNode>,
+) -> Result<Json<Vec<Resources>>, AdminError> {
+    Ok(Json(resources_of_all(&*weak.node()?).await))
 }
 
 pub(super) async fn page() -> Response {

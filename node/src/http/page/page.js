@@ -14,7 +14,7 @@ const STATES = {
 };
 
 /** The last answers. `histories` also has those of nodes that have fallen silent or started again. */
-const seen = { nodes: null, map: null, plan: null, at: null, trouble: null, own: null, histories: [] };
+const seen = { nodes: null, map: null, plan: null, at: null, trouble: null, own: null, histories: [], resources: [] };
 /** The moment on the curves, and the group, at which the reader points. */
 const pointed = { time: null, group: null };
 /** The names of members by their decimal ids. They are kept, because events tell of members that have left. */
@@ -120,16 +120,35 @@ function share(id) {
   return facts;
 }
 
+/** What uses the node's disk, memory and open files. Release 0.4.0 reports only its memory and free space. */
+function budget(id, status) {
+  const { disk, memory, files } = seen.resources.find(it => it.id === id) ?? {}, facts = [];
+  const against = (name, inWords, used, limit) => {
+    if (Number.isFinite(used)) facts.push([name, inWords(used) + (Number.isFinite(limit) ? ` of ${inWords(limit)}` : "")]);
+  };
+  against("memory", size, seen.histories.findLast(history => history.id === id)?.resident_bytes, memory?.limit_bytes);
+  against("entries", size, memory?.entry_bytes, memory?.entry_share_bytes);
+  if (memory?.table_share_bytes) against("table buffers", size, memory.table_bytes, memory.table_share_bytes);
+  against("free disk", size, status.disk?.free_bytes);
+  against("for new data", size, disk?.for_new_data_bytes);
+  if (disk?.state_bytes) against("states", size, disk.state_bytes);
+  against("log", size, disk?.log_bytes, disk?.log_share_bytes);
+  if (disk?.write_delay_ms) facts.push(["write delay", `${amount(disk.write_delay_ms)} ms`]);
+  const count = value => value.toLocaleString("en");
+  against("open files", count, files?.open, files?.limit);
+  if (files?.replicas && files.replica_limit) against("replica files", count, files.replicas, files.replica_limit);
+  return facts;
+}
+
 function nodeCard({ id, address, status, error }, committed) {
   const role = status?.role ?? "silent", facts = share(id);
   if (names.size) facts.unshift(["hex id", BigInt(digits(id)).toString(16)]);
   const waits = status ? status.waiting_for.map(words => `waiting ${words}`) : [error];
   const lag = committed - (status?.applied_index ?? 0);
   if (status) {
-    const resident = seen.histories.findLast(history => history.id === id)?.resident_bytes;
     facts.push(["applied", amount(status.applied_index ?? 0) + (lag > LAG_WORTH_TELLING && status.applied_index ? `, ${amount(lag)} behind` : "")]);
-    if (resident) facts.push(["memory", size(resident)]);
-    if (status.disk) facts.push(["free disk", size(status.disk.free_bytes)], ["longest sync", `${whole(status.disk.longest_sync_us / 1000)} ms`]);
+    facts.push(...budget(id, status));
+    if (status.disk) facts.push(["longest sync", `${whole(status.disk.longest_sync_us / 1000)} ms`]);
     facts.push(["uptime", duration(status.uptime_s)], ["release", status.version]);
   }
   const serves = ["leader", "follower", "learner"].includes(role) && !waits.length && lag <= LAG_WORTH_TELLING;
@@ -333,8 +352,8 @@ async function repeat(look) {
 
 async function lookAtNodes() {
   try {
-    const [nodes, histories] = await Promise.all([ask("cluster"), ask("cluster/history")]);
-    Object.assign(seen, { nodes, at: Date.now(), trouble: null });
+    const [nodes, histories, resources] = await Promise.all([ask("cluster"), ask("cluster/history"), ask("cluster/resources").catch(() => [])]);
+    Object.assign(seen, { nodes, resources, at: Date.now(), trouble: null });
     for (const [id, name] of nodes.map(node => node.status?.names).flatMap(it => it?.constructor === Object ? Object.entries(it) : [])) {
       // An application may use the field for something else.
       if (/^\d+$/.test(id) && typeof name === "string" && name) names.set(id, name);

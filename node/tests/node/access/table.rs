@@ -30,6 +30,8 @@ const ROUTES: &[(&str, Option<Role>)] = &[
     ("GET /node/v1/cluster/map", Some(Monitor)),
     ("GET /node/v1/cluster/history", Some(Monitor)),
     ("GET /node/v1/history", Some(Monitor)),
+    ("GET /node/v1/resources", Some(Monitor)),
+    ("GET /node/v1/cluster/resources", Some(Monitor)),
     ("GET /node/v1/ui", None),
     ("POST /node/v1/app/session", Some(Client)),
     ("POST /node/v1/app/write", Some(Client)),

@@ -6,6 +6,7 @@ use std::path::Path;
 use http_body_util::BodyExt;
 use openraft_node::axum::body::Body;
 use openraft_node::axum::http::Request;
+use openraft_node::status::Resources;
 use openraft_node::{Node, Raft, Tls, TlsFiles};
 use openraft_test_support::certificates::Ca;
 use openraft_test_support::ports::addresses;
@@ -80,6 +81,54 @@ async fn the_metrics_show_the_cluster_and_have_every_name_in_rules_dashboard_and
         assert!(unknown.is_empty(), "{file} has {unknown:?}, which the node does not show");
     }
     end(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_route_and_the_metrics_show_the_budget() {
+    const MIB: u64 = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let builder = node::<Words>(dir.path(), 1).config(steady).cluster(addresses(1));
+    let node =
+        builder.memory_limit(256 * MIB).log_limit(12 * MIB).open_file_limit(200).start().await.unwrap();
+    soon(node.ready()).await.unwrap();
+    soon(node.groups().lead(7)).await.unwrap();
+    let ask = async |path: &str| {
+        let request = Request::get(path).body(Body::empty()).unwrap();
+        let answer = soon(node.raft_node().admin_routes().call(request)).await.unwrap();
+        answer.into_body().collect().await.unwrap().to_bytes()
+    };
+
+    let Resources { id, disk, memory, files, .. } = serde_json::from_slice(&ask("/resources").await).unwrap();
+    let disk = disk.unwrap();
+    assert_eq!((id, disk.log_share_bytes, disk.write_delay_ms), (1, 12 * MIB, 0));
+    assert!(
+        disk.log_bytes > 0 && disk.reserve_bytes >= 40 * MIB && disk.for_background_bytes > 0,
+        "{disk:?}"
+    );
+    assert!(disk.for_background_bytes < disk.for_new_data_bytes, "{disk:?}");
+    assert_eq!((memory.limit_bytes, memory.entry_share_bytes), (Some(256 * MIB), 32 * MIB));
+    assert_eq!((memory.table_share_bytes, memory.cache_share_bytes), (None, Some(8 * MIB)));
+    assert_eq!((files.limit, files.replicas, files.replica_limit), (Some(200), 1, None));
+    let all: Vec<Resources> = serde_json::from_slice(&ask("/cluster/resources").await).unwrap();
+    assert_eq!(Vec::from_iter(all.iter().map(|it| (it.id, it.files.connection_limit))), [(1, 150)]);
+
+    // No disk is this large.
+    node.raft_node().reserve_disk(1 << 60);
+    assert!(node.raft_node().resources().disk.unwrap().reserve_bytes > 1 << 60);
+    let text = node.raft_node().prometheus();
+    for line in [
+        "raft_log_share_bytes 12582912",
+        "raft_disk_for_new_data_bytes 0",
+        "raft_disk_for_background_bytes 0",
+        "raft_resident_limit_bytes 268435456",
+        "raft_memory_share_bytes{part=\"entries\"} 33554432",
+        "raft_open_files_limit 200",
+        "raft_replicas 1",
+        "raft_connections_limit 150",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
+    }
+    end([node]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
