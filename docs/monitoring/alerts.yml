@@ -204,25 +204,45 @@ groups:
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} are waiting for another member's state"
 
-      # Less than 256 MiB is free beyond what the next snapshot needs. Free some space: without snapshots, the log keeps
-      # growing.
+      # Less than 256 MiB is left for new data. Once a majority has none, writes that add data are refused. Free some
+      # space, or delete data; `raftctl resources` shows what uses the disk. The second condition covers release 0.4.0.
       - alert: RaftDiskLow
-        expr: raft_disk_free_bytes < raft_disk_needed_bytes + 256 * 1024 * 1024
+        expr: raft_disk_for_new_data_bytes < 256 * 1024 * 1024 or raft_disk_free_bytes - raft_disk_needed_bytes < 256 * 1024 * 1024
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk space left"
+          summary: "{{ $labels.instance }} has less than 256 MiB of disk space left for new data"
 
-      # At the rate of the last six hours, the disk will be full within a day. Free some space. A node with a full disk
-      # accepts no writes, and resumes automatically once there is space.
+      # At the rate of the last six hours, there will be no space for new data within a day. Free some space, or delete
+      # data. A full node resumes automatically once there is space.
       - alert: RaftDiskFills
-        expr: predict_linear(raft_disk_free_bytes[6h], 86400) < 0
+        expr: predict_linear(raft_disk_for_new_data_bytes[6h], 86400) < 0 or predict_linear(raft_disk_free_bytes[6h], 86400) < 0
         for: 30m
         labels:
           severity: warning
         annotations:
           summary: "the disk of {{ $labels.instance }} will be full within a day"
+
+      # The node cannot purge its log. If raft_write_delay_seconds is above 0, it is slowing writes until a snapshot
+      # transfer ends. Otherwise, look for snapshots that fail or are turned off, or for a quarantined replica.
+      - alert: RaftLogAboveShare
+        expr: raft_log_bytes > raft_log_share_bytes
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the log of {{ $labels.instance }} stays above its share of the disk"
+
+      # The node uses 80% of its open files, or of their share for replicas. At the limit, it refuses new groups or
+      # connections. Raise the hard limit (LimitNOFILE or ulimit -n) and restart the node, or add nodes.
+      - alert: RaftOpenFilesLow
+        expr: raft_open_files / (raft_open_files_limit > 0) >= 0.8 or raft_replicas / (raft_replicas_limit > 0) >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is running out of open files"
 
       # The node has repaired its log and is still serving, but a disk that has corrupted data will do so again. Stop
       # the node and bring it back on another disk (docs/recovery.md).

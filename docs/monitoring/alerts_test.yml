@@ -156,3 +156,50 @@ tests:
           - { labels: '{alertname="RaftStateDiffers", instance="a"}', value: 1 }
           - { labels: '{alertname="RaftStatesDisputed", instance="b"}', value: 1 }
           - { labels: '{alertname="RaftStateReplaced", instance="c"}', value: 1 }
+
+  - name: the disk alerts fire before new data is refused, although the reserve keeps much space free
+    interval: 1m
+    input_series:
+      - { series: 'raft_disk_for_new_data_bytes{instance="low"}', values: 200000000+0x40 }
+      - { series: 'raft_disk_free_bytes{instance="low"}', values: 800000000+0x40 }
+      - { series: 'raft_disk_needed_bytes{instance="low"}', values: 20971520+0x40 }
+      - { series: 'raft_disk_for_new_data_bytes{instance="filling"}', values: 1000000000-1000000x40 }
+      - { series: 'raft_disk_free_bytes{instance="filling"}', values: 1600000000-1000000x40 }
+      - { series: 'raft_disk_for_new_data_bytes{instance="fine"}', values: 300000000+0x40 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="RaftDiskLow", instance="low"}', value: 1 }
+          - { labels: '{alertname="RaftDiskFills", instance="filling"}', value: 1 }
+
+  - name: a log that stays above its share is a warning, but one that gets purged is not
+    interval: 1m
+    input_series:
+      - { series: 'raft_log_bytes{instance="stuck"}', values: 150+0x20 }
+      - { series: 'raft_log_share_bytes{instance="stuck"}', values: 100+0x20 }
+      - { series: 'raft_log_bytes{instance="purged"}', values: 110+0x9 50 110+0x9 }
+      - { series: 'raft_log_share_bytes{instance="purged"}', values: 100+0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="RaftLogAboveShare", instance="stuck"}', value: 1 }
+
+  - name: open files and replicas warn before their limits, and never without one
+    interval: 1m
+    input_series:
+      - { series: 'raft_open_files{instance="files"}', values: 850+0x6 }
+      - { series: 'raft_open_files_limit{instance="files"}', values: 1024+0x6 }
+      - { series: 'raft_replicas{instance="replicas"}', values: 400+0x6 }
+      - { series: 'raft_replicas_limit{instance="replicas"}', values: 432+0x6 }
+      - { series: 'raft_open_files{instance="fine"}', values: 800+0x6 }
+      - { series: 'raft_open_files_limit{instance="fine"}', values: 1024+0x6 }
+      - { series: 'raft_replicas{instance="fine"}', values: 5000+0x6 }
+      - { series: 'raft_replicas_limit{instance="fine"}', values: 0+0x6 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="RaftOpenFilesLow", instance="files"}', value: 1 }
+          - { labels: '{alertname="RaftOpenFilesLow", instance="replicas"}', value: 1 }
