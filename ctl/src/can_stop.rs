@@ -8,15 +8,13 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
+use crate::doctor::text;
 use crate::exit::Failure;
 use crate::health::{CHECK_TIMEOUT, PAUSE, groups_health};
 use crate::names::names_of;
 use crate::options::HealthOptions;
 use crate::status::{check_one_cluster, node_status};
 use crate::table::Found;
-
-/// How many groups a message names.
-const NAMED_GROUPS: usize = 8;
 
 #[derive(Serialize)]
 struct Answer<'a> {
@@ -55,7 +53,7 @@ pub(crate) async fn check(options: HealthOptions, id: u64, wait: Duration) -> Re
     options.output.show(&answer, String::new())?;
     Err(Failure::error(names.annotate(&format!(
         "it is not safe to stop node {id}: {} would have no majority of up-to-date voters. Currently {}",
-        listed(groups),
+        text::groups(groups),
         health.summary
     ))))
 }
@@ -73,13 +71,4 @@ async fn health_from_any(client: &Client, found: &[Found]) -> Result<GroupsHealt
         true => failures.join("; "),
         false => "no endpoint is a member that runs release 0.5.0 or later; use `health --cluster --strict` instead".to_owned(),
     }))
-}
-
-fn listed(groups: &[u64]) -> String {
-    let first: Vec<_> = groups.iter().take(NAMED_GROUPS).map(u64::to_string).collect();
-    match groups.len() {
-        1 => format!("group {}", first[0]),
-        ..=NAMED_GROUPS => format!("groups {}", first.join(", ")),
-        count => format!("groups {} and {} more", first.join(", "), count - NAMED_GROUPS),
-    }
 }
