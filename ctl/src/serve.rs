@@ -36,6 +36,7 @@
 //! - [`Service`]: settings from a file and the environment besides the flags, the logs, and completions.
 //! - [`ClusterList`]: the nodes that form a cluster.
 //! - [`AccessOptions`], [`NodeAccess`]: certificates, token, and further addresses.
+//! - [`LimitOptions`]: `--memory-limit` and `--log-limit`.
 //! - [`Stop`]: the signals that end the program, and what systemd is told.
 //! - [`name_members_in_logs`]: names beside the ids.
 //! - [`start_failure`], [`cannot_listen`]: why a node did not start.
@@ -48,6 +49,7 @@ mod cluster_list;
 mod demo;
 mod failures;
 mod go_flags;
+mod limits;
 mod open_files;
 mod run;
 mod service;
@@ -60,6 +62,7 @@ pub use cluster_list::{ClusterList, ClusterListError, listed_node};
 pub use demo::DemoNodes;
 pub use failures::{cannot_listen, start_failure};
 pub use go_flags::with_two_dashes;
+pub use limits::LimitOptions;
 pub use open_files::make_room_for_connections;
 pub use openraft_logs::set_names as name_members_in_logs;
 pub use run::{Next, Running, failure_of, run};

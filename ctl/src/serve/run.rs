@@ -4,7 +4,7 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use openraft_node::{Fatal, Node, Protocol, ReadyError};
 
-use super::Stop;
+use super::{Stop, make_room_for_connections};
 use crate::exit::Failure;
 
 /// A node that has started, and what its program does around it. For [`run`].
@@ -48,6 +48,8 @@ impl<'a, A: Protocol> Running<'a, A> {
 
 /// Runs the node that `start` gives until it is time to `stop`, and shuts it down gracefully.
 ///
+/// It first raises the soft limit on open files to the hard limit, because a node divides its files when it starts.
+///
 /// A node that has stopped for `member replace` is started again. That start moves the old files aside, and joins. A start may
 /// wait for other nodes, so a signal cancels it.
 ///
@@ -57,6 +59,7 @@ pub async fn run<'a, A: Protocol>(
     mut stop: Stop,
     mut start: impl AsyncFnMut() -> Result<Running<'a, A>, Failure>,
 ) -> Result<(), Failure> {
+    make_room_for_connections();
     while let Some(started) = stop.unless_wanted(start()).await {
         let Running { node, until, before_shutdown } = started?;
         let ended = tokio::select! {

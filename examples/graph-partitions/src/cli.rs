@@ -10,7 +10,9 @@ use clap::{CommandFactory, Parser, Subcommand};
 use openraft_ctl::access::ClientAccess;
 use openraft_ctl::exit::Failure;
 use openraft_ctl::input::InputLimit;
-use openraft_ctl::serve::{self, AccessOptions, Running, Service, Stop, listed_node, start_failure};
+use openraft_ctl::serve::{
+    self, AccessOptions, LimitOptions, Running, Service, Stop, listed_node, start_failure,
+};
 use openraft_node::axum::http::Method;
 use openraft_node::{Config, GroupPlan};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -74,6 +76,8 @@ enum Task {
         stop_with_stdin: bool,
         #[command(flatten)]
         access: AccessOptions,
+        #[command(flatten)]
+        limits: LimitOptions,
     },
     /// Load edges from a file with one edge per line: two vertices and an optional label
     Load {
@@ -276,6 +280,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             existing,
             stop_with_stdin,
             access,
+            limits,
         } => {
             let stop = Stop::listen().map_err(|failure| failure.to_string())?;
             let mut stop = if stop_with_stdin { stop.with_stdin() } else { stop };
@@ -285,7 +290,7 @@ async fn run(task: Task, service: &Service) -> Result<(), String> {
             let size = (partitions, usize::try_from(replicas).unwrap_or(usize::MAX));
             let start = async || {
                 let node = builder(id, &data, cluster.clone(), join.clone(), listen.clone());
-                let node = node.config(|config| snapshots.apply(config));
+                let node = limits.apply(node).config(|config| snapshots.apply(config));
                 let node = node.plan(GroupPlan::deferred().repair_after(Duration::from_secs(repair_after)));
                 let node = if existing { node.existing() } else { node };
                 let node = zone.iter().fold(node, |node, zone| node.zone(zone));

@@ -6,7 +6,9 @@ use clap::{CommandFactory, Parser};
 use lock_service::{Answer, Command, Locks, Query, Reply, end_expired_locks};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::serve::{self, AccessOptions, ClusterList, Running, Service, Stop, start_failure};
+use openraft_ctl::serve::{
+    self, AccessOptions, ClusterList, LimitOptions, Running, Service, Stop, start_failure,
+};
 use openraft_ctl::{Commands, Environment, Program, access};
 use openraft_node::{Client, Consistency, Node, Opening, StateOpener, WriteError};
 
@@ -47,6 +49,8 @@ enum Cli {
         existing: bool,
         #[command(flatten)]
         access: Box<AccessOptions>,
+        #[command(flatten)]
+        limits: LimitOptions,
     },
     /// Set a name, or delete it if no value is given.
     Set {
@@ -80,7 +84,7 @@ async fn main() -> std::process::ExitCode {
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let open = |opening: &Opening| Locks::open(opening, 32 << 20);
     let command = match cli {
-        Cli::Serve { id, data, cluster, join, existing, access } => {
+        Cli::Serve { id, data, cluster, join, existing, access, limits } => {
             access.warn_of_variables(&PROGRAM.environment);
             let (access, mut stop) = (access.open()?, Stop::listen()?);
             access.reload_on_hangup(&mut stop);
@@ -88,7 +92,8 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
             let start = async || {
                 let builder =
                     Node::builder_on_disk(id, &data, open).serve_clients().while_leader(end_expired_locks);
-                let builder = access.guard(builder).app_version(Command::VERSION, Command::version);
+                let builder =
+                    access.guard(limits.apply(builder)).app_version(Command::VERSION, Command::version);
                 let builder =
                     builder.adds_data(|command| matches!(command, Command::Set { value: Some(_), .. }));
                 let builder = match (&join, cluster.iter().find(|(listed, _)| *listed == id)) {

@@ -8,7 +8,9 @@ use object_names::{
 };
 use openraft_ctl::exit::Failure;
 use openraft_ctl::output::say;
-use openraft_ctl::serve::{self, AccessOptions, ClusterList, Running, Service, Stop, start_failure};
+use openraft_ctl::serve::{
+    self, AccessOptions, ClusterList, LimitOptions, Running, Service, Stop, start_failure,
+};
 use openraft_ctl::{Commands, Environment, Program, access};
 use openraft_node::{Client, Consistency, GroupPlan, Listing, Node, Opening, StateOpener, WriteError};
 
@@ -57,6 +59,8 @@ enum Cli {
         split_above: Option<u64>,
         #[command(flatten)]
         access: Box<AccessOptions>,
+        #[command(flatten)]
+        limits: LimitOptions,
     },
     /// Create or replace an object, and print its version.
     Put {
@@ -99,7 +103,7 @@ async fn main() -> std::process::ExitCode {
 async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
     let open = |opening: &Opening| Names::of(Namespace, opening);
     let command = match cli {
-        Cli::Serve { id, data, cluster, join, existing, groups, split_above, access } => {
+        Cli::Serve { id, data, cluster, join, existing, groups, split_above, access, limits } => {
             access.warn_of_variables(&PROGRAM.environment);
             let (access, mut stop) = (access.open()?, Stop::listen()?);
             access.reload_on_hangup(&mut stop);
@@ -108,8 +112,9 @@ async fn run(cli: Cli, service: &Service) -> Result<(), Failure> {
                 let plan =
                     split_above.into_iter().fold(GroupPlan::new(groups, REPLICAS), GroupPlan::split_above);
                 let builder = Node::builder_on_disk(id, &data, open).plan(plan).serve_clients();
-                let builder =
-                    access.guard(builder).adds_data(|command| matches!(command, Command::Put { .. }));
+                let builder = access
+                    .guard(limits.apply(builder))
+                    .adds_data(|command| matches!(command, Command::Put { .. }));
                 let builder = match (&join, cluster.address(id)) {
                     (Some(member), Some(own)) => builder.listen(own).join([member]),
                     _ => builder.cluster(cluster.iter()),

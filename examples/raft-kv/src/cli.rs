@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use openraft_ctl::address::parse_address;
 use openraft_ctl::input::InputLimit;
 use openraft_ctl::options::ClusterOptions;
-use openraft_ctl::serve::{AccessOptions, ClusterList};
+use openraft_ctl::serve::{AccessOptions, ClusterList, LimitOptions};
 
 use crate::bench::BenchOptions;
 use crate::exit::Failure;
@@ -277,6 +277,8 @@ pub(crate) struct ServeOptions {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) access: AccessOptions,
+    #[command(flatten)]
+    pub(crate) limits: LimitOptions,
     /// How often the leader sends heartbeats, in milliseconds.
     #[arg(long, default_value_t = 100)]
     pub(crate) heartbeat_ms: u64,

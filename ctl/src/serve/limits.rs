@@ -1,0 +1,50 @@
+//! The options that limit a node's memory and log.
+
+use clap::Args;
+use openraft_node::{NodeBuilder, NodeTypeConfig};
+
+/// A node's resource limits.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct LimitOptions {
+    /// Size the node's queues and caches for this much memory, such as 512MiB. Defaults to the cgroup's
+    /// limit, if there is one.
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    memory_limit: Option<u64>,
+    /// Limit the log of all groups to about this size, such as 2GiB. Defaults to 8000MiB. The log never
+    /// gets more than a quarter of the available disk space.
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    log_limit: Option<u64>,
+}
+
+impl LimitOptions {
+    /// Sets the limits that were given on the node that `builder` starts.
+    #[must_use]
+    pub fn apply<C: NodeTypeConfig, M>(&self, builder: NodeBuilder<C, M>) -> NodeBuilder<C, M> {
+        let builder = self.memory_limit.into_iter().fold(builder, NodeBuilder::memory_limit);
+        self.log_limit.into_iter().fold(builder, NodeBuilder::log_limit)
+    }
+}
+
+/// The unit is required, because other options count in MiB and a bare number would be ambiguous.
+fn parse_size(text: &str) -> Result<u64, &'static str> {
+    let in_unit = |(unit, shift): (&str, u32)| {
+        text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(1 << shift)
+    };
+    let bytes = [("MiB", 20), ("GiB", 30), ("TiB", 40)].into_iter().find_map(in_unit);
+    bytes.filter(|bytes| *bytes > 0).ok_or("use a positive whole number of MiB, GiB or TiB, such as 512MiB")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_positive_and_has_a_unit() {
+        for (text, bytes) in [("512MiB", 512 << 20), ("2 GiB", 2 << 30), ("1TiB", 1 << 40)] {
+            assert_eq!(parse_size(text), Ok(bytes));
+        }
+        for text in ["", "512", "MiB", "0MiB", "-1MiB", "1.5GiB", "1GB", "99999999TiB"] {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+    }
+}
