@@ -26,11 +26,12 @@ use crate::replace::ReplaceOptions;
 use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::resize::{self, ResizeOptions};
+use crate::resources::{self, ResourcesOptions};
 use crate::resume::{self, ResumeOptions};
 use crate::{Command, Program, backup, can_stop, doctor, go_back, groups, members, orders, recover, status};
 
 /// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
-/// `resume-cluster`, `groups resize`, `groups move`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
+/// `resources`, `resume-cluster`, `groups resize`, `groups move`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
 /// `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(Tree);
@@ -109,6 +110,7 @@ enum Tree {
     Report(ReportOptions),
     RecoverGroups(RecoverGroupsOptions),
     Discard(DiscardOptions),
+    Resources(ResourcesOptions),
 }
 
 // The commands of `groups`. At the top, such common words would take the place of a program's own commands.
@@ -155,7 +157,7 @@ pub(crate) enum MemberTree {
         #[command(flatten)]
         force: ForceOption,
         /// Remove the node even if that leaves a group without a reachable majority. The group's data may be
-        /// lost.
+        /// lost. A running node that has a planned group's only replica is still refused.
         #[arg(long)]
         despite_groups: bool,
     },
@@ -245,6 +247,7 @@ impl Tree {
             Self::Report(options) => report::report(program.name, options).await,
             Self::RecoverGroups(options) => recover_groups::recover_groups(options).await,
             Self::Discard(options) => discard::discard(options).await,
+            Self::Resources(options) => resources::resources(options).await,
         }
     }
 }

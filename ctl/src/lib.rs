@@ -52,8 +52,8 @@
 //! The other modules carry out the commands, and are not shown here. What release 0.2.0 had in them stays
 //! public.
 //!
-//! - `status`, with the `table` of nodes, and `health`. `members`: who is in the cluster; `replace` brings
-//!   one back.
+//! - `status`, with the `table` of nodes, `health` and `resources`. `members`: who is in the cluster;
+//!   `replace` brings one back.
 //! - `groups`: the groups; `resize` changes their number, `move_group` places one, and `discard` drops a replica of one.
 //!   `orders`: transfer of leadership, snapshots, the version. `require_token`: the token between nodes.
 //! - `backup`: a backup and its restoring; `download` copies it. `report`: what a bug report needs.
@@ -105,6 +105,7 @@ mod replace;
 mod report;
 mod require_token;
 mod resize;
+mod resources;
 mod resume;
 pub mod serve;
 #[doc(hidden)]

@@ -16,13 +16,14 @@ use crate::spoken::utc;
 use crate::wire::ErrorBody;
 
 /// The routes that each endpoint is asked for.
-const ROUTES: [&str; 7] = ["status", "cluster", "cluster/groups", "groups", "plan", "history", "metrics"];
+const ROUTES: [&str; 8] =
+    ["status", "cluster", "cluster/groups", "groups", "plan", "resources", "history", "metrics"];
 
 /// Print details for a bug report, without data or secrets.
 ///
-/// Prints one JSON document with each endpoint's status, view of the other nodes, groups, plan, last ten
-/// minutes of history, and metrics. This includes the nodes' names and addresses, and anything that the
-/// application adds to the status. Attach the nodes' logs separately.
+/// Prints one JSON document with each endpoint's status, view of the other nodes, groups, plan, resources,
+/// last ten minutes of history, and metrics. This includes the nodes' names and addresses, and anything that
+/// the application adds to the status. Attach the nodes' logs separately.
 #[derive(Args, Debug)]
 pub(crate) struct ReportOptions {
     #[command(flatten)]

@@ -21,6 +21,8 @@ pub const STATUS_PATH: &str = api::STATUS_PATH;
 pub const GROUPS_PATH: &str = api::GROUPS_PATH;
 /// The leader and the voters of every group, which the node gathers from all members.
 pub(crate) const MAP_PATH: &str = "/node/v1/cluster/map";
+/// What uses a node's disk, memory and open files.
+pub(crate) const RESOURCES_PATH: &str = "/node/v1/resources";
 /// Transfers the leadership.
 pub const TRANSFER_PATH: &str = api::TRANSFER_PATH;
 /// Raises the version of the cluster.

@@ -514,6 +514,29 @@ async fn a_strict_check_of_health_waits_for_the_plan() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resources_shows_each_budget_and_names_a_node_that_is_too_old() {
+    let dir = tempfile::tempdir().unwrap();
+    let limited = |node: Builder| node.memory_limit(256 << 20).log_limit(12 << 20).open_file_limit(200);
+    let (_nodes, endpoints) = cluster_with(dir.path(), limited).await;
+    let shown = done(&endpoints, &["resources"]).await;
+    for words in [" of 12.0 MiB\n", " of 256.0 MiB\n", " of 200\n", "connections     at most 150\n"] {
+        assert_eq!(shown.matches(words).count(), 3, "{words:?} in {shown}");
+    }
+
+    // Release 0.4.0 lacks the route.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let with_old = format!("{endpoints},{}", listener.local_addr().unwrap());
+    tokio::spawn(openraft_node::axum::serve(listener, Router::new()).into_future());
+    let output = raftctl(&with_old, &["resources", "--json"]).await;
+    assert!(!output.status.success() && text(&output.stderr).contains("0.5.0"), "{output:?}");
+    let lines: Vec<serde_json::Value> =
+        text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(lines[1]["resources"]["id"], 2);
+    assert_eq!(lines[1]["resources"]["memory"]["entry_share_bytes"], 16 << 20);
+    assert!(lines[3]["error"].as_str().unwrap().contains("needs release 0.5.0"), "{lines:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_can_stop_only_while_the_others_are_a_majority() {
     let dir = tempfile::tempdir().unwrap();
     let (nodes, endpoints) = cluster(dir.path()).await;
