@@ -34,8 +34,13 @@ const REQUESTS: [(u8, &str); 6] = [
 
 /// Decodes a request, and returns both of its forms.
 fn forms(kind: u8, request: Encoded) -> Result<(Vec<u8>, String), String> {
-    fn of<M: Message + Default + Json>(request: Encoded, look: fn(&M)) -> Result<(Vec<u8>, String), String> {
-        let message: M = request.decode(usize::MAX).map_err(|error| error.to_string())?;
+    fn of<M: Message + Default + Json + 'static>(
+        request: Encoded,
+        look: fn(&M),
+    ) -> Result<(Vec<u8>, String), String> {
+        let message: M = request
+            .decode(crate::server::Settings::default().request_limits())
+            .map_err(|error| error.to_string())?;
         look(&message);
         Ok((message.encode_to_vec(), message.to_json()))
     }

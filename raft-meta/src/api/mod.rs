@@ -5,7 +5,7 @@
 //! - `kv`, `watch`, `lease`, `cluster`, `auth`, `lock`: the messages. They are written with the macros of `json`, which also give
 //!   them their JSON form.
 //! - `error`: the errors, whose texts clients compare.
-//! - `check`: what is refused without a look at the store.
+//! - `check`: what is refused without a look at the store. `parts`: what is refused before it is decoded.
 //! - `span`: the keys that a request means.
 
 #[macro_use]
@@ -18,6 +18,7 @@ mod error;
 mod kv;
 mod lease;
 mod lock;
+mod parts;
 mod span;
 mod watch;
 
@@ -30,6 +31,7 @@ pub use json::Json;
 pub use kv::*;
 pub use lease::*;
 pub use lock::*;
+pub(crate) use parts::PartLimit;
 pub use span::Span;
 pub use watch::*;
 

@@ -17,7 +17,7 @@ use tonic::Code;
 
 use super::calls::Call;
 use super::{Answer, Server, Shared};
-use crate::api::{Error, Json};
+use crate::api::{Error, Json, PartLimit};
 
 /// A stream whose client has asked for a leader ends when there was none for this long, or for three election timeouts. So clients
 /// leave a member that is cut off, and stay through an election.
@@ -35,8 +35,23 @@ pub enum Encoded {
     Json(Bytes),
 }
 
+/// How large a request may be.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestLimits {
+    pub(crate) most_bytes: usize,
+    pub(crate) parts: PartLimit,
+}
+
 impl Encoded {
-    pub(crate) fn decode<M: Message + Default + Json>(self, most_bytes: usize) -> Result<M, Error> {
+    pub(crate) fn decode<M: Message + Default + Json + 'static>(
+        self,
+        limits: RequestLimits,
+    ) -> Result<M, Error> {
+        let RequestLimits { most_bytes, parts } = limits;
+        match &self {
+            Self::Protobuf(bytes) => parts.check_protobuf::<M>(bytes)?,
+            Self::Json(text) => parts.check_json::<M>(text)?,
+        }
         let message = match self {
             Self::Protobuf(bytes) => return M::decode(bytes).map_err(Error::malformed),
             Self::Json(text) if text.trim_ascii().is_empty() => M::default(),
@@ -150,14 +165,14 @@ macro_rules! methods {
     (@unary $call:ident) => {
         Handler::Unary(|server, request| {
             Box::pin(async move {
-                let request = request.decode(server.shared.settings.max_message_bytes())?;
+                let request = request.decode(server.shared.settings.request_limits())?;
                 Ok(Box::new(server.$call(request).await?) as Box<dyn Answer>)
             })
         })
     };
     (@pieces $call:ident) => {
         Handler::Unary(|server, request| {
-            Box::pin(async move { server.$call(request.decode(server.shared.settings.max_message_bytes())?).await })
+            Box::pin(async move { server.$call(request.decode(server.shared.settings.request_limits())?).await })
         })
     };
     // One request, and any number of answers. Through the gateway, the request may be missing.
@@ -165,7 +180,7 @@ macro_rules! methods {
         Handler::Stream(|server, mut requests| {
             let answers = async move {
                 let request = requests.try_next().await?.unwrap_or(Encoded::Json(Bytes::new()));
-                let request = request.decode(server.shared.settings.max_message_bytes())?;
+                let request = request.decode(server.shared.settings.request_limits())?;
                 server.$call(request).await
             };
             answers.try_flatten_stream().map_ok(|answer| Box::new(answer) as Box<dyn Answer>).boxed()
@@ -173,8 +188,8 @@ macro_rules! methods {
     };
     (@stream $call:ident) => {
         Handler::Stream(|server, requests| {
-            let most_bytes = server.shared.settings.max_message_bytes();
-            let requests = requests.and_then(move |request| ready(request.decode(most_bytes))).boxed();
+            let limits = server.shared.settings.request_limits();
+            let requests = requests.and_then(move |request| ready(request.decode(limits))).boxed();
             server.$call(requests).map_ok(|answer| Box::new(answer) as Box<dyn Answer>).boxed()
         })
     };

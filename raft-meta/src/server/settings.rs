@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use openraft_node::axum::http::Uri;
 
+use super::methods::RequestLimits;
+use crate::api::PartLimit;
+
 /// What a member is told. None of it changes what a command does, so members may differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -51,6 +54,13 @@ impl Settings {
     /// The largest message that is read at all. Up to this size, a write that is too large gets etcd's own error.
     pub(super) fn max_message_bytes(&self) -> usize {
         self.max_request_bytes + (512 << 10)
+    }
+
+    pub(crate) fn request_limits(&self) -> RequestLimits {
+        RequestLimits {
+            most_bytes: self.max_message_bytes(),
+            parts: PartLimit::for_operations(self.max_txn_ops),
+        }
     }
 }
 
