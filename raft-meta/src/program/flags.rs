@@ -99,7 +99,13 @@ const USED: &[(&str, &str, &str)] = &[
         "max-answer-bytes",
         "BYTES",
         "The maximum size of a response, except for key-ordered ranges, which are streamed [default: \
-         134217728]",
+         134217728, or an eighth of --memory-limit if that is less]",
+    ),
+    (
+        "memory-limit",
+        "BYTES",
+        "Size caches and queues for a process with this much memory, at least 64 MiB [default: the cgroup's \
+         limit, if any]",
     ),
     (
         "max-txn-ops",
@@ -197,7 +203,7 @@ const REFUSED: &[(&str, &str)] = &[
 
 /// The used and refused flags that affect neither who may connect nor where an existing member finds its store.
 const SAFE_TO_IGNORE: &str = "advertise-client-urls initial-cluster-state self-signed-cert-validity heartbeat-interval \
-    election-timeout max-request-bytes max-answer-bytes max-txn-ops quota-backend-bytes auto-compaction-mode \
+    election-timeout max-request-bytes max-answer-bytes memory-limit max-txn-ops quota-backend-bytes auto-compaction-mode \
     auto-compaction-retention watch-progress-notify-interval log-level wal-dir force-new-cluster enable-v2v3 proxy \
     enable-grpc-gateway";
 

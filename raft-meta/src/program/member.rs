@@ -12,6 +12,7 @@ use openraft_ctl::serve::{
     self, Next, Running, Service, Stop, failure_of, make_room_for_connections, name_members_in_logs,
     start_failure,
 };
+use openraft_node::adapters::system::limits;
 use openraft_node::storage_sled::owner_of;
 use openraft_node::{Config, Node, NodeBuilder, NodeTypes, OfApp, Tls};
 use tokio::sync::Semaphore;
@@ -117,7 +118,9 @@ impl Process {
         let entrances = self.open_entrances().await?;
         let number = getrandom::u64()
             .map_err(|error| Failure::error(format!("cannot generate random numbers: {error}")))?;
-        let shared = Shared::with_answer_limit(options.settings.clone(), number, options.answer_bytes);
+        let memory_bytes = options.memory_bytes.or_else(limits::memory_limit);
+        let shared =
+            Shared::with_limits(options.settings.clone(), number, options.answer_bytes, memory_bytes);
         let node = self.start(&shared).await?;
         tracing::info!(
             "client URLs: {}; status page: {}/node/v1/ui",

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::Flags;
 use super::certificates::Certificates;
-use crate::server::{Offer, Retention, Settings, Shared, Url};
+use crate::server::{Offer, Retention, Settings, Url};
 
 /// The name of a cluster that was given none.
 pub(super) const USUAL_TOKEN: &str = "etcd-cluster";
@@ -23,7 +23,9 @@ pub(crate) struct Options {
     pub(super) former_data: Option<PathBuf>,
     /// Why the member must not start unless it is in a cluster already.
     pub(super) bootstrap_refusal: Option<String>,
-    pub(super) answer_bytes: u64,
+    pub(super) answer_bytes: Option<u64>,
+    /// `None` follows the cgroup.
+    pub(super) memory_bytes: Option<u64>,
     pub(super) ports: Vec<ClientPort>,
     pub(super) certificates: Certificates,
     /// At least one.
@@ -143,9 +145,8 @@ impl Options {
         let has_encrypted = ports.iter().any(|port| port.encrypted.is_some());
         Ok(Self {
             settings: Settings { peers_use_tls: listen_peers.is_tls, ..settings(flags, name, client_urls)? },
-            answer_bytes: flags
-                .parse("max-answer-bytes", |text| number(text, 1 << 20..=1 << 40))?
-                .unwrap_or(Shared::USUAL_ANSWER_BYTES),
+            answer_bytes: flags.parse("max-answer-bytes", |text| number(text, 1 << 20..=1 << 40))?,
+            memory_bytes: flags.parse("memory-limit", |text| number(text, 64 << 20..=1 << 50))?,
             certificates: Certificates::of(flags, &data, has_encrypted, listen_peers.is_tls)?,
             data,
             former_data: flags.former_data_dir.clone(),
@@ -466,6 +467,15 @@ mod tests {
         }
         let options = understood("Log-Level: debug").0;
         assert_eq!((options.log_level, options.bootstrap_refusal), ("debug", None));
+    }
+
+    #[test]
+    fn the_memory_limit_is_a_number_of_bytes_in_a_flag_or_a_variable() {
+        let limit = |line, variables| understand(line, variables).map(|(options, _)| options.memory_bytes);
+        assert_eq!(limit("", &[]), Ok(None));
+        assert_eq!(limit("--memory-limit 268435456", &[]), Ok(Some(256 << 20)));
+        assert_eq!(limit("", &[("ETCD_MEMORY_LIMIT", "268435456")]), Ok(Some(256 << 20)));
+        assert!(limit("--memory-limit 256", &[]).unwrap_err().contains("--memory-limit"));
     }
 
     #[test]

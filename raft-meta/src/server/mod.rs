@@ -29,6 +29,7 @@ mod leases;
 mod locks;
 mod maintenance;
 mod members;
+mod memory;
 mod methods;
 mod metrics;
 mod notices;

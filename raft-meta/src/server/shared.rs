@@ -19,6 +19,7 @@ use super::calls::Calls;
 use super::deadlines::Deadlines;
 use super::hub::Hub;
 use super::leases::Renewals;
+use super::memory::{Memory, WRITING_BYTES_MAX};
 use super::retention::Revisions;
 use super::sessions::Sessions;
 use super::tokens::Uses;
@@ -27,10 +28,7 @@ use super::{Settings, jobs};
 use crate::api::{Error, Member, RequestOp};
 use crate::store::{Bump, Caller, Changes, Command, Head, Lease, Observer, Outcome, Store};
 
-/// The bytes of clients' writes that a member holds, and of those that it has passed to the library. Seven members
-/// together stay below `UNCOMMITTED_BYTES`, and the rest of that is for renewals.
-const WAITING_BYTES: usize = 256 << 20;
-const WRITING_BYTES: usize = 16 << 20;
+/// The writes of seven members together stay below this, and the rest is for renewals.
 const UNCOMMITTED_BYTES: u64 = 120 << 20;
 /// How many passwords are hashed at a time. The other processors stay free for the rest.
 const HASHED_AT_ONCE: usize = 2;
@@ -40,7 +38,7 @@ const COMPARED_EVERY: Duration = Duration::from_secs(5);
 const HASH_EVERY: u64 = 10_000;
 
 fn configure(config: &mut Config) {
-    config.max_proposal_bytes = WRITING_BYTES as u64;
+    config.max_proposal_bytes = WRITING_BYTES_MAX as u64;
     config.max_uncommitted_bytes = UNCOMMITTED_BYTES;
     config.memory_budget_bytes = 256 << 20;
     config.state_hash_every = Some(HASH_EVERY);
@@ -51,6 +49,7 @@ pub struct Shared {
     pub(super) settings: Settings,
     /// How large an answer may be that is built in memory.
     pub(super) answer_bytes: u64,
+    pub(super) memory: Memory,
     pub(super) env: Env,
     process: u64,
     /// Numbers commands, and the ids of leases and members are made from it.
@@ -143,8 +142,24 @@ impl Shared {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn with_answer_limit(settings: Settings, process: u64, answer_bytes: u64) -> Arc<Self> {
-        let env = Env::tokio();
+        Self::with_limits(settings, process, Some(answer_bytes), None)
+    }
+
+    /// Like [`with_answer_limit`](Self::with_answer_limit), for a process that may use `memory_bytes`. That sizes the
+    /// queues and caches of the member and its node, and is the basis for the default of `answer_bytes`.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn with_limits(
+        settings: Settings,
+        process: u64,
+        answer_bytes: Option<u64>,
+        memory_bytes: Option<u64>,
+    ) -> Arc<Self> {
+        let (env, memory) = (Env::tokio(), Memory::divide(memory_bytes, &settings));
+        let answer_bytes = answer_bytes.unwrap_or(memory.answer_bytes as u64);
         Arc::new(Self {
+            memory,
             answer_bytes,
             turns: Turns::new(answer_bytes),
             calls: Calls::new(),
@@ -164,14 +179,14 @@ impl Shared {
                 revisions: Revisions::default(),
             }),
             changed: Notify::new(),
-            hub: Mutex::new(Hub::new(settings.ring_bytes)),
+            hub: Mutex::new(Hub::new(memory.ring_bytes).with_runs(memory.runs)),
             renewals: Renewals::new(),
             bundles: Bundles::default(),
             sessions: Sessions::default(),
             token_uses: Mutex::default(),
             bcrypt_turns: Arc::new(Semaphore::new(HASHED_AT_ONCE)),
-            waiting_room: Semaphore::new(WAITING_BYTES),
-            writing_room: Semaphore::new(WRITING_BYTES),
+            waiting_room: Semaphore::new(memory.waiting_bytes),
+            writing_room: Semaphore::new(memory.writing_bytes),
             cluster_id: OnceLock::new(),
             is_forming: AtomicBool::new(false),
             closing: CancellationToken::new(),
@@ -199,6 +214,7 @@ impl Shared {
             .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
         let builder = builder.config(configure).compare_states_every(COMPARED_EVERY).fence_differing_states();
         let builder = builder.app_version(super::APP_VERSION, Command::needed_version);
+        let builder = self.memory.limit_bytes.into_iter().fold(builder, NodeBuilder::memory_limit);
         match self.settings.quota_bytes {
             Some(bytes) => builder.state_limit(bytes, Command::is_held_to_quota),
             None => builder.adds_data(Command::is_held_to_quota),
@@ -292,7 +308,7 @@ impl Observer for Shared {
 
     fn room_for_events(&self) -> usize {
         // A watcher that comes meanwhile finds the events in the store.
-        if self.hub.lock().watchers() == 0 { 0 } else { self.settings.ring_bytes }
+        if self.hub.lock().watchers() == 0 { 0 } else { self.memory.ring_bytes }
     }
 
     fn room_for_answer(&self) -> u64 {

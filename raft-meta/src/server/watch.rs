@@ -25,9 +25,6 @@ use crate::store::{Gap, Rights, Selection, Use, View, divide};
 
 /// The id in a message that is for no single watcher.
 const NO_WATCHER: i64 = -1;
-/// How many watchers a member has at most, and how long their keys may be. Together, that bounds their memory.
-const MOST_WATCHERS: usize = 1 << 20;
-const MOST_KEY_BYTES_OF_A_STREAM: usize = 16 << 20;
 /// How many requests are taken from the connection at once.
 const REQUESTS_AT_ONCE: usize = 64;
 /// How long a new watcher waits until the member has what was committed before it.
@@ -352,7 +349,9 @@ impl Stream {
             return Err("mvcc: watcher range is empty".into());
         } else if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
-        } else if hub.watchers() >= MOST_WATCHERS || self.key_bytes + key_bytes > MOST_KEY_BYTES_OF_A_STREAM {
+        } else if hub.watchers() >= self.server.shared.memory.watchers
+            || self.key_bytes + key_bytes > self.server.shared.memory.watch_key_bytes
+        {
             return Err("etcdserver: too many requests".into());
         }
         let id = if request.watch_id == 0 { self.draw_id() } else { request.watch_id };

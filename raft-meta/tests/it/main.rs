@@ -8,7 +8,7 @@
 //! - `differ`: the same requests to etcd and to us. `concurrent`: many clients under faults.
 //! - `failover`: a real cluster loses its leader.
 //! - `keys`, `lists`, `watches`, `leases`, `locks`, `users`, `program`, `operating`, `moving`, `stored`: what
-//!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc`, `installers` and `sharing`.
+//!   a recording of etcd cannot show. So do `alerts`, `answers`, `grpc`, `installers`, `memory`, `sharing` and `space`.
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time. In a simulation, tokio's clock is virtual.
 
@@ -26,6 +26,7 @@ mod leases;
 mod lists;
 mod locks;
 mod members;
+mod memory;
 mod moving;
 mod names;
 mod operating;

@@ -221,6 +221,12 @@ impl Hub {
         }
     }
 
+    /// Lowers the number of runs that all watchers share.
+    pub(super) fn with_runs(mut self, runs: usize) -> Self {
+        self.watching.runs = runs.min(RUNS);
+        self
+    }
+
     pub(super) fn revision(&self) -> i64 {
         self.revision
     }
