@@ -1,7 +1,8 @@
 //! Writes of keys that wait together share one entry of the log, and one session.
 //!
 //! The library takes or refuses an entry as a whole. So writes share one only if they have the same caller, and if the quota judges
-//! them alike. Then the outcome of the entry is true of each.
+//! them alike. Then the outcome of the entry is true of each. A range deletion may be refused for its cost, so it
+//! always has an entry of its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ impl Server {
     /// Writes a client's command of about `bytes`, with others if many are under way. Those on leases use the index of their entry.
     pub(super) async fn write_with_others(&self, command: Command, bytes: usize) -> Result<Outcome, Error> {
         let fits = matches!(command.action, Some(Action::Keys(_))) && bytes <= BUNDLE_BYTES / 4;
-        if !fits || !Tuning::BundleWrites.is_on() {
+        if !fits || command.deletes_ranges() || !Tuning::BundleWrites.is_on() {
             return self.write_alone(command).await;
         }
         let lane = self.shared.bundles.lane_of(&command);

@@ -1,6 +1,7 @@
 //! What the leader does by itself. Its writes hold only in its term, so a deposed leader ends no lease.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join3;
@@ -9,7 +10,7 @@ use openraft_node::Leader;
 use super::retention::step_of;
 use super::shared::State;
 use super::{Retention, Shared};
-use crate::store::{Action, Expiry, Store, sweep_step};
+use crate::store::{Action, Expiry, Store, longest_step_for, sweep_step};
 
 /// A new leader ends no lease for this long, so that clients can find it.
 const GRACE: Duration = Duration::from_secs(3);
@@ -41,6 +42,7 @@ async fn sweep(shared: &Shared, leader: &Leader<Store>) {
         while is_due(&shared.state()) {
             let written = shared.state().written;
             step = sweep_step(step, written - std::mem::replace(&mut counted, written));
+            step = step.min(longest_step_for(shared.spare_bytes.load(Ordering::Relaxed)));
             if leader.write(Action::Sweep(step).into()).await.is_err() {
                 shared.env.sleep(PAUSE).await;
             }

@@ -11,6 +11,7 @@
 //! - `hub`: the last events, and which watchers they concern. `deadlines`: when leases end. `retention`: which history is old.
 //!   These only compute. `scans`: finds the events of watchers that lag. `turns`: keeps long reads from delaying short ones.
 //! - `jobs`: what the leader does by itself. `upkeep`: what every member does.
+//! - `space`: deletions on a full disk. `memory`: the shares of the memory limit.
 //! - `methods`: the table of all calls, for both protocols. `answers`: their messages. `grpc`, `gateway`: these
 //!   protocols. `probes`: health. `metrics`, `calls`: what is counted. `port`, `tls`, `authority`: connections.
 
@@ -42,6 +43,7 @@ mod seal;
 mod sessions;
 mod settings;
 mod shared;
+mod space;
 mod tls;
 mod tokens;
 mod turns;
@@ -51,7 +53,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join4;
+use futures::future::join5;
 use openraft_node::api::Effect;
 use openraft_node::{Consistency, LeadershipChange, Node, ReadError, StateError, WriteError};
 use prost::Message;
@@ -103,7 +105,7 @@ impl Server {
         tokio::select! {
             biased;
             () = self.shared.closed() => {}
-            _ = join4(self.announce(), self.write_renewals(), self.scan_for_watchers(), self.keep_up()) => {}
+            _ = join5(self.announce(), self.write_renewals(), self.scan_for_watchers(), self.keep_up(), self.watch_space()) => {}
         }
     }
 
@@ -257,6 +259,9 @@ impl Server {
 /// Only `request timed out` stands for a write that may have taken effect.
 impl From<WriteError> for Error {
     fn from(error: WriteError) -> Self {
+        if let Some(refusal) = space::too_wide(&error) {
+            return refusal;
+        }
         let kind = match (&error, error.code().effect()) {
             (WriteError::NoMember { .. } | WriteError::Stopped(_), Effect::NotTaken | Effect::Refused) => {
                 Self::STOPPED

@@ -50,6 +50,8 @@ pub struct Shared {
     /// How large an answer may be that is built in memory.
     pub(super) answer_bytes: u64,
     pub(super) memory: Memory,
+    /// This member's disk space for new data, as of the last second.
+    pub(super) spare_bytes: AtomicU64,
     pub(super) env: Env,
     process: u64,
     /// Numbers commands, and the ids of leases and members are made from it.
@@ -160,6 +162,7 @@ impl Shared {
         let answer_bytes = answer_bytes.unwrap_or(memory.answer_bytes as u64);
         Arc::new(Self {
             memory,
+            spare_bytes: AtomicU64::new(u64::MAX),
             answer_bytes,
             turns: Turns::new(answer_bytes),
             calls: Calls::new(),
@@ -214,6 +217,7 @@ impl Shared {
             .while_leader(move |leader| jobs::lead(of_job.clone(), leader));
         let builder = builder.config(configure).compare_states_every(COMPARED_EVERY).fence_differing_states();
         let builder = builder.app_version(super::APP_VERSION, Command::needed_version);
+        let builder = builder.command_cost(Command::cost);
         let builder = self.memory.limit_bytes.into_iter().fold(builder, NodeBuilder::memory_limit);
         match self.settings.quota_bytes {
             Some(bytes) => builder.state_limit(bytes, Command::is_held_to_quota),

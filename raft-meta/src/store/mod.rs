@@ -10,6 +10,7 @@
 //! - `rows`: the tables. `head`: the revision, and all else that the store has once.
 //! - `versions`: the history of each key. `keyspace`: ranges. `plan`: which operations a transaction carries out, and whether it may.
 //! - `writer`: carries out commands. `sweep`: deletes what a compaction has given up.
+//!   `cost`: the disk space that a deletion takes.
 //! - `accounts`: users and roles. `rights`: what they allow.
 //! - `view`: reads. `list`: long answers. `history`: the events for a watcher. `room`: the limit on an answer.
 //! - `snapshot`: the whole state as a stream. `import`: such a stream from a snapshot of etcd, whose file `bolt` reads.
@@ -22,6 +23,7 @@ mod bolt;
 mod bolt_writer;
 mod bump;
 mod command;
+mod cost;
 mod export;
 mod former;
 mod head;
@@ -64,7 +66,7 @@ pub(crate) use self::snapshot::{Amended, amend};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::snapshot::{read_rows, write_rows};
 pub use self::sweep::SWEEP_STEP;
-pub(crate) use self::sweep::sweep_step;
+pub(crate) use self::sweep::{longest_step_for, sweep_step};
 pub use self::view::View;
 use crate::api::{AlarmMember, Error, Event, Member, ResponseOp};
 

@@ -17,6 +17,13 @@ pub const SWEEP_STEP: u32 = 256;
 const SHORTEST_STEP: u64 = 48;
 /// A step's deletions are in memory together.
 const LONGEST_STEP: u64 = 1 << 16;
+/// Until its flush, an event may take a copy of one page each of `events`, `keys` and `marks`.
+const EVENT_DISK_BYTES: u64 = 12 << 10;
+
+/// The longest step whose copied pages fit into `spare_bytes`. A [`SWEEP_STEP`] fits into the node's own reserve.
+pub(crate) fn longest_step_for(spare_bytes: u64) -> u32 {
+    (spare_bytes / EVENT_DISK_BYTES).clamp(SWEEP_STEP.into(), LONGEST_STEP) as u32
+}
 
 /// The size of the step after the `last` one, if so many events were `written` meanwhile. A step waits behind the clients' writes,
 /// so one of a fixed size would fall behind them. This one gains as much as they add, unless that is a single large write.
@@ -66,4 +73,9 @@ fn a_step_is_short_beside_few_writes_and_keeps_ahead_of_many() {
     let settled = |written| (0..20).fold(0, |last, _| sweep_step(last, written));
     assert_eq!([0, 1, 1_000, u64::MAX].map(settled), [SWEEP_STEP, 48, 2_000, 1 << 16]);
     assert_eq!([sweep_step(48, 0), sweep_step(48, 100_000)], [60, 192]);
+}
+
+#[test]
+fn steps_shrink_as_the_disk_fills() {
+    assert_eq!([0, 12 << 20, u64::MAX].map(longest_step_for), [SWEEP_STEP, 1_024, 1 << 16]);
 }
