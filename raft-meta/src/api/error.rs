@@ -87,6 +87,14 @@ impl Error {
     pub fn because(self, reason: impl fmt::Display) -> Self {
         Self { reason: Some(reason.to_string()), ..self }
     }
+
+    /// The same error with `message`, followed by the reason. Most clients show nothing but the message.
+    pub(crate) fn spelled_out(self, message: &str) -> Self {
+        match &self.reason {
+            Some(reason) => Self { message: format!("{message}: {reason}").into(), ..self },
+            None => self,
+        }
+    }
 }
 
 impl fmt::Display for Error {

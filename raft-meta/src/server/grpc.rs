@@ -23,6 +23,7 @@ use tonic::metadata::MetadataMap;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Code, Status, Streaming};
 
+use super::filler::completed;
 use super::methods::{Context, Encoded, Method, reason_of, timeout_of, too_large};
 use super::{Answer, Pieces, Server};
 use crate::api::Error;
@@ -97,8 +98,9 @@ async fn unary(
             end => (trailers(end.err()), None),
         })
     };
-    let frames =
-        stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(answer.more_protobuf()), next));
+    let left = u64::from(length).saturating_sub((first.len() - PREFIX_BYTES) as u64);
+    let more = answer.more_protobuf().map(|pieces| completed(pieces, left));
+    let frames = stream::iter([Frame::data(first.into())]).chain(stream::unfold(Some(more), next));
     let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     Ok(response)

@@ -21,6 +21,9 @@ const SHORT_READ_KEYS: usize = 16;
 const LIST_UNREAD_FOR: Duration = Duration::from_secs(60);
 const LIST_LASTS: Duration = Duration::from_secs(600);
 
+/// The view that a long list reads, or else why it has ended, if there was one.
+type ListView = Result<Arc<HeldView<Store>>, Option<String>>;
+
 fn compares_ranges(request: &RequestOp) -> bool {
     request.request_txn.as_ref().is_some_and(|txn| {
         txn.compare.iter().any(|condition| !condition.range_end.is_empty())
@@ -93,12 +96,12 @@ impl Server {
         answer.header = self.header(answer.header.unwrap_or_default().revision);
         let Some(rest) = rest else { return Ok(Box::new(answer)) };
         let bytes = rest.bytes;
-        let next = async |(server, rest, mut held): (Self, Option<Rest>, Option<Arc<HeldView<Store>>>)| {
+        let next = async |(server, rest, mut held): (Self, Option<Rest>, ListView)| {
             let Some(rest) = rest else { return Ok(None) };
             let (kvs, rest) = server.list_on(rest, &mut held).await?;
             Ok(Some((kvs, (server, rest, held))))
         };
-        let middle = stream::try_unfold((self.clone(), Some(rest), held), next);
+        let middle = stream::try_unfold((self.clone(), Some(rest), held.ok_or(None)), next);
         Ok(Box::new(LongRange::new(answer, middle.boxed(), bytes)))
     }
 
@@ -128,19 +131,23 @@ impl Server {
     }
 
     /// When its view has ended, a list goes on in the present state, as long as that has its versions.
-    async fn list_on(
-        &self,
-        rest: Rest,
-        held: &mut Option<Arc<HeldView<Store>>>,
-    ) -> Result<(Vec<KeyValue>, Option<Rest>), Error> {
+    async fn list_on(&self, rest: Rest, held: &mut ListView) -> Result<(Vec<KeyValue>, Option<Rest>), Error> {
         let next_piece = |rest| move |view: &View| divide(view.list_on(rest));
-        if let Some(view) = held {
+        if let Ok(view) = held {
             match self.scan_held(view, next_piece(rest.clone())).await {
                 Ok(piece) => return piece,
-                Err(_) => *held = None,
+                Err(error) => *held = Err(error.reason),
             }
         }
-        self.read_in_turn(&self.shared.turns.lists, Consistency::Stale, next_piece(rest)).await?
+        let piece = self.read_in_turn(&self.shared.turns.lists, Consistency::Stale, next_piece(rest)).await?;
+        piece.map_err(|compacted| match held {
+            // The library's errors differ only in their text. A view that merely expired keeps etcd's error.
+            Err(Some(reason)) if reason.contains("was cancelled") => {
+                tracing::warn!(reason, "a list has failed");
+                compacted.because(reason).spelled_out(&Error::COMPACTED.message)
+            }
+            _ => compacted,
+        })
     }
 
     /// Gives up the history before a revision.

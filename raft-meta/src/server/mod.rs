@@ -14,6 +14,7 @@
 //! - `space`: deletions on a full disk. `memory`: the shares of the memory limit.
 //! - `methods`: the table of all calls, for both protocols. `answers`: their messages. `grpc`, `gateway`: these
 //!   protocols. `probes`: health. `metrics`, `calls`: what is counted. `port`, `tls`, `authority`: connections.
+//!   `filler`: how an error in the middle of a gRPC message reaches its client.
 
 mod answers;
 mod auth;
@@ -21,6 +22,7 @@ mod authority;
 mod bundles;
 mod calls;
 mod deadlines;
+mod filler;
 mod gateway;
 mod grpc;
 mod hub;

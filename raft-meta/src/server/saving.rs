@@ -65,7 +65,7 @@ impl Server {
     async fn backup_of_library(&self) -> Result<Pieces, Error> {
         let backup = self.node.backup(Consistency::Linearizable).await;
         let pieces = backup.map_err(|error| Error::TIMED_OUT.because(error))?;
-        let pieces = pieces.map_err(|error| Error::TIMED_OUT.because(error));
+        let pieces = pieces.map_err(|error| incomplete(Error::TIMED_OUT.because(error)));
         Ok(pieces.map_ok(|blob| SnapshotResponse { remaining_bytes: 0, blob }).boxed())
     }
 
@@ -103,6 +103,15 @@ impl Server {
     }
 }
 
+/// Explains why a snapshot has ended early. `request timed out` would say nothing about a full disk.
+fn incomplete(error: Error) -> Error {
+    if error.message == Error::TIMED_OUT.message {
+        error.spelled_out("the snapshot is incomplete")
+    } else {
+        error
+    }
+}
+
 /// A database of etcd that is being sent.
 struct Sending {
     server: Server,
@@ -120,8 +129,8 @@ fn database(server: Server, held: Arc<HeldView<Store>>, origin: BackupOrigin) ->
             return Ok(None);
         }
         while unsent.is_empty() {
-            (unsent, export) =
-                server.scan_held(&held, move |view| Ok((export.step(view)?.into(), export))).await?;
+            let step = server.scan_held(&held, move |view| Ok((export.step(view)?.into(), export)));
+            (unsent, export) = step.await.map_err(incomplete)?;
         }
         let blob = unsent.split_to(unsent.len().min(MESSAGE_BYTES));
         let sent_bytes = sent_bytes + blob.len() as u64;
