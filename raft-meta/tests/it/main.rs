@@ -34,6 +34,7 @@ mod plain;
 mod processes;
 mod program;
 mod sharing;
+mod space;
 mod stored;
 mod users;
 mod watches;
