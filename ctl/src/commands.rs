@@ -26,12 +26,13 @@ use crate::replace::ReplaceOptions;
 use crate::report::{self, ReportOptions};
 use crate::require_token::{self, RequireTokenOptions};
 use crate::resize::{self, ResizeOptions};
-use crate::resources::{self, ResourcesOptions};
 use crate::resume::{self, ResumeOptions};
-use crate::{Command, Program, backup, can_stop, doctor, go_back, groups, members, orders, recover, status};
+use crate::{
+    Command, Program, backup, can_stop, doctor, go_back, groups, members, orders, recover, resources, status,
+};
 
 /// An operator's commands: those of [`Command`], and `discard`, `drain`, `recover-groups`, `report`, `require-token`,
-/// `resources`, `resume-cluster`, `groups resize`, `groups move`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
+/// `status --resources`, `resume-cluster`, `groups resize`, `groups move`, `member replace`, `recover --combine`, `member remove --despite-groups`, `raise-version --app`, `doctor --entries`,
 /// `health --cluster`, `health --can-stop` and `health --wait`.
 #[derive(Debug)]
 pub struct Commands(Tree);
@@ -40,7 +41,13 @@ pub struct Commands(Tree);
 /// Cluster administration commands.
 #[derive(Debug, Subcommand)]
 enum Tree {
-    Status(StatusOptions),
+    Status {
+        #[command(flatten)]
+        options: StatusOptions,
+        /// Show what uses each node's disk space, memory and open files instead, and how much is left.
+        #[arg(long, conflicts_with = "watch")]
+        resources: bool,
+    },
     Health {
         #[command(flatten)]
         options: HealthOptions,
@@ -110,7 +117,6 @@ enum Tree {
     Report(ReportOptions),
     RecoverGroups(RecoverGroupsOptions),
     Discard(DiscardOptions),
-    Resources(ResourcesOptions),
 }
 
 // The commands of `groups`. At the top, such common words would take the place of a program's own commands.
@@ -205,7 +211,8 @@ impl Commands {
 impl Tree {
     async fn run(self, program: &Program, opener: Option<&StateOpener>) -> Result<(), Failure> {
         match self {
-            Self::Status(options) => status::status(program.name, options).await,
+            Self::Status { options, resources: false } => status::status(program.name, options).await,
+            Self::Status { options, resources: true } => resources::resources(options).await,
             Self::Health { options, wait, whole_cluster, strict, can_stop } => {
                 let wait = Duration::from_secs(wait.unwrap_or(0).into());
                 if let Some(id) = can_stop {
@@ -247,7 +254,6 @@ impl Tree {
             Self::Report(options) => report::report(program.name, options).await,
             Self::RecoverGroups(options) => recover_groups::recover_groups(options).await,
             Self::Discard(options) => discard::discard(options).await,
-            Self::Resources(options) => resources::resources(options).await,
         }
     }
 }
@@ -255,7 +261,7 @@ impl Tree {
 impl From<Command> for Commands {
     fn from(command: Command) -> Self {
         Self(match command {
-            Command::Status(options) => Tree::Status(options),
+            Command::Status(options) => Tree::Status { options, resources: false },
             Command::Health(options) => {
                 Tree::Health { options, wait: None, whole_cluster: false, strict: false, can_stop: None }
             }

@@ -1,6 +1,5 @@
-//! `resources`: what uses each node's disk, memory and open files, and how much is left.
+//! `status --resources`: what uses each node's disk, memory and open files, and how much is left.
 
-use clap::Args;
 use futures::future::join_all;
 use http::{Method, StatusCode};
 use openraft_node::status::{DiskResources, FileResources, MemoryResources, Resources};
@@ -10,24 +9,12 @@ use crate::client::Client;
 use crate::exit::Failure;
 use crate::http::Call;
 use crate::names::names_of;
-use crate::options::ClusterOptions;
-use crate::output::OutputOptions;
+use crate::options::StatusOptions;
 use crate::status::node_status;
 use crate::wire::{ErrorBody, RESOURCES_PATH};
 
-/// Show each node's disk space, memory and open files.
-///
-/// For every node in --endpoints, shows what uses each resource and how much is left. Fails if one of them
-/// does not answer. "Sizing" in docs/limits.md explains the shares.
-#[derive(Args, Debug)]
-pub(crate) struct ResourcesOptions {
-    #[command(flatten)]
-    cluster: ClusterOptions,
-    #[command(flatten)]
-    output: OutputOptions,
-}
-
-pub(crate) async fn resources(options: ResourcesOptions) -> Result<(), Failure> {
+/// Fails if one of the endpoints does not answer.
+pub(crate) async fn resources(options: StatusOptions) -> Result<(), Failure> {
     let client = options.cluster.client()?;
     client.look_up_all().await;
     let asked = client

@@ -518,7 +518,7 @@ async fn resources_shows_each_budget_and_names_a_node_that_is_too_old() {
     let dir = tempfile::tempdir().unwrap();
     let limited = |node: Builder| node.memory_limit(256 << 20).log_limit(12 << 20).open_file_limit(200);
     let (_nodes, endpoints) = cluster_with(dir.path(), limited).await;
-    let shown = done(&endpoints, &["resources"]).await;
+    let shown = done(&endpoints, &["status", "--resources"]).await;
     for words in [" of 12.0 MiB\n", " of 256.0 MiB\n", " of 200\n", "connections     at most 150\n"] {
         assert_eq!(shown.matches(words).count(), 3, "{words:?} in {shown}");
     }
@@ -527,7 +527,7 @@ async fn resources_shows_each_budget_and_names_a_node_that_is_too_old() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let with_old = format!("{endpoints},{}", listener.local_addr().unwrap());
     tokio::spawn(openraft_node::axum::serve(listener, Router::new()).into_future());
-    let output = raftctl(&with_old, &["resources", "--json"]).await;
+    let output = raftctl(&with_old, &["status", "--resources", "--json"]).await;
     assert!(!output.status.success() && text(&output.stderr).contains("0.5.0"), "{output:?}");
     let lines: Vec<serde_json::Value> =
         text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect();

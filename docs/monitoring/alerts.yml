@@ -205,7 +205,7 @@ groups:
           summary: "{{ $value }} replicas on {{ $labels.instance }} are waiting for another member's state"
 
       # Less than 256 MiB is left for new data. Once a majority has none, writes that add data are refused. Free some
-      # space, or delete data; `raftctl resources` shows what uses the disk. The second condition covers release 0.4.0.
+      # space, or delete data; `raftctl status --resources` shows what uses the disk. The second condition covers release 0.4.0.
       - alert: RaftDiskLow
         expr: raft_disk_for_new_data_bytes < 256 * 1024 * 1024 or raft_disk_free_bytes - raft_disk_needed_bytes < 256 * 1024 * 1024
         for: 5m
