@@ -172,7 +172,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="object-names")
     parser.add_argument("--seconds", type=int, default=1800, help="no round starts after this time")
-    parser.add_argument("--disk-mib", type=int, default=192)
+    parser.add_argument("--disk-mib", type=int, default=256)
     options = parser.parse_args()
     work = Path(tempfile.mkdtemp(prefix="scarcity-"))
     print(f"if this fails, the nodes' logs stay in {work}", flush=True)

@@ -34,6 +34,11 @@ pub trait Observer: Send + Sync {
 
     /// Whether the store may take so many more bytes of the disk for a while, in order to shrink.
     fn has_room(&self, bytes: u64) -> bool;
+
+    /// Whether the disk is nearly full. A small file then shrinks too, because many of them add up. Default: `false`.
+    fn is_short_of_room(&self) -> bool {
+        false
+    }
 }
 
 impl fmt::Debug for Store {

@@ -116,9 +116,10 @@ impl Worker {
         let has_room = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
         let slice_bytes = 2 * shared.fold_bytes();
         // Without room it does not begin, or the next attempt would have to wait.
-        let is_wasteful = observer.is_some()
-            && self.waste.is_large(base.sizes, 2 * slice_bytes)
-            && has_room(base.sizes.in_use);
+        let is_large = |slack_bytes| self.waste.is_large(base.sizes, slack_bytes);
+        let is_wasteful = observer.is_some_and(|observer| {
+            is_large(2 * slice_bytes) || (is_large(slice_bytes / 16) && observer.is_short_of_room())
+        }) && has_room(base.sizes.in_use);
         let copied = match self.rewrite.take() {
             Some(rewrite) => rewrite.step(&base, folded, slice_bytes, &has_room),
             None if is_wasteful || !self.replies.is_empty() => {

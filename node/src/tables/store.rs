@@ -303,4 +303,8 @@ impl<A: TableApp> Observer for Reporting<A> {
     fn has_room(&self, bytes: u64) -> bool {
         self.0.has_room(bytes)
     }
+
+    fn is_short_of_room(&self) -> bool {
+        self.0.is_short_of_room()
+    }
 }

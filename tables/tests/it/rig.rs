@@ -118,7 +118,7 @@ impl Drop for Rig {
 
 /// What a store has told its observer.
 #[derive(Clone, Default)]
-pub(crate) struct Told(Arc<(Mutex<Option<Error>>, AtomicBool, AtomicBool)>);
+pub(crate) struct Told(Arc<(Mutex<Option<Error>>, AtomicBool, AtomicBool, AtomicBool)>);
 
 impl Told {
     pub(crate) fn by(store: &Store) -> Self {
@@ -133,6 +133,10 @@ impl Told {
 
     pub(crate) fn waits(&self) -> bool {
         self.0.1.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn be_short_of_room(&self, is_short: bool) {
+        self.0.3.store(is_short, Ordering::Relaxed);
     }
 
     /// Sets whether it denies the store room for a copy.
@@ -154,5 +158,9 @@ impl Observer for Told {
 
     fn has_room(&self, _: u64) -> bool {
         !self.0.2.load(Ordering::Relaxed)
+    }
+
+    fn is_short_of_room(&self) -> bool {
+        self.0.3.load(Ordering::Relaxed)
     }
 }

@@ -71,3 +71,19 @@ fn a_store_in_service_shrinks_by_itself_when_most_rows_are_gone_and_a_copy_has_r
     }
     assert_eq!(store.view().range(DATA, ..).map(Result::unwrap).count(), 10);
 }
+
+#[test]
+fn a_small_file_shrinks_by_itself_only_on_a_disk_that_is_nearly_full() {
+    let dir = filled().1;
+    let (store, full) = (Store::open(dir.path(), &Pool::default(), 1 << 20).unwrap(), on_disk(&dir));
+    let told = Told::by(&store);
+    for is_short in [false, false, true] {
+        told.be_short_of_room(is_short);
+        write(&store, |tables| tables.delete_range(DATA, ..(ROWS - 10).to_be_bytes()))
+            .and(store.sync())
+            .unwrap();
+        // This waits for the step of the fold, which has copied the rest too.
+        store.verify().unwrap();
+        assert_eq!(on_disk(&dir) < full / 10, is_short, "{} of {full}", on_disk(&dir));
+    }
+}

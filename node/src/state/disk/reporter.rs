@@ -110,6 +110,11 @@ impl StateReporter {
         self.0.budget.as_ref().is_none_or(|budget| budget.lacking(Purpose::Apply, bytes) == 0)
     }
 
+    /// Whether the disk has no space left for background work.
+    pub(crate) fn is_short_of_room(&self) -> bool {
+        self.0.budget.as_ref().is_some_and(|budget| budget.allowance(Purpose::Move) == Some(0))
+    }
+
     pub(super) fn new(pool: Arc<NodePool>, budget: Option<Arc<Budget>>) -> Self {
         Self(Arc::new(AssertUnwindSafe(Inner {
             pool,
