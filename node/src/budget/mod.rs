@@ -99,6 +99,7 @@ impl Budget {
     }
 
     /// How many more bytes must be free before `purpose` may take `bytes`.
+    #[cfg_attr(not(feature = "sled"), allow(dead_code))]
     pub(crate) fn lacking(&self, purpose: Purpose, bytes: u64) -> u64 {
         self.disk().map_or(0, |disk| disk.lacking(purpose, bytes))
     }
