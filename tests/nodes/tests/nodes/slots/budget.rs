@@ -167,7 +167,8 @@ async fn writes_are_slowed_instead_of_purging_behind_a_snapshot_transfer() {
         // Without a delay, the log would have 40 MiB by the end of the transfer.
         assert!((3 * MIB..8 * MIB).contains(&largest), "{largest}");
         eventually(async || status(2).applied_index, |applied| *applied == status(1).applied_index).await;
-        eventually(async || log_bytes(&cluster, 1), |bytes| *bytes <= 2 * MIB).await;
+        // The high-water mark takes two more blocks.
+        eventually(async || log_bytes(&cluster, 1), |bytes| *bytes <= 2 * MIB + 2 * 4_096).await;
     }
 }
 
