@@ -283,9 +283,11 @@ async fn a_replica_whose_admission_was_rolled_back_keeps_its_data_and_raises_the
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_replica_that_has_lost_its_snapshot_is_kept() {
+async fn a_forgotten_replica_that_has_lost_its_snapshot_is_kept_while_it_gets_no_other() {
     let cluster = start_with(3, 1, false, |node| node).await;
-    let (_, holder) = forget_admission(&cluster, async |_, holder| purge_group(&cluster, holder).await).await;
+    let (founder, holder) =
+        forget_admission(&cluster, async |_, holder| purge_group(&cluster, holder).await).await;
+    cluster.machine(founder).disk().tell_room(Some(15 << 20));
     let machine = cluster.machine(holder);
     let files = machine.disk().files(Path::new(Cluster::DIRECTORY)).into_iter();
     files
