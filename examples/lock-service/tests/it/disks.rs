@@ -253,7 +253,13 @@ async fn full_disks_take_new_data_again_after_deletions_although_no_file_has_shr
     for name in 0..25 {
         set(&cluster, name, 100_000).await.unwrap();
     }
-    leave_room(&cluster, 4).await;
+    // The reserve grows with the state. Leave exactly that much, so that nothing is free for new files.
+    sleep(Duration::from_secs(6)).await;
+    for id in 1..=3 {
+        let disk = cluster.look(id, |node| node.raft_node().resources().disk).unwrap().unwrap();
+        cluster.machine(id).disk().tell_room(Some(disk.reserve_bytes));
+    }
+    sleep(Duration::from_secs(6)).await;
     let is_refused = async |bytes| match set(&cluster, 99, bytes).await {
         Err(WriteError::Refused { reason }) => reason.contains("free some disk space"),
         other => other.map(|_| false).unwrap(),
@@ -262,11 +268,13 @@ async fn full_disks_take_new_data_again_after_deletions_although_no_file_has_shr
     assert!(is_refused(450_000).await);
     let length = || cluster.machine(1).disk().files(&file(&cluster, 1, "app-states").unwrap())[0].1;
     let before = length();
-    for name in 0..15 {
+    // With more deletions, the file would be rewritten.
+    for name in 0..11 {
         set(&cluster, name, 0).await.unwrap();
         sleep(Duration::from_secs(6)).await;
     }
-    assert!(length() >= before && !is_refused(450_000).await);
+    assert!(length() >= before, "{} bytes, and {before} before", length());
+    assert!(!is_refused(450_000).await);
     leave_room(&cluster, 2).await;
     assert!(is_refused(1).await, "the log and the checkpoints keep their reserve");
 }
