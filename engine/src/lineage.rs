@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use crate::{LogId, NodeId, RaftEntry, SnapshotMeta};
+use crate::{LogId, LogIds, NodeId, RaftEntry, SnapshotMeta};
 
 /// Separates a snapshot's name from its lineage.
 const SEPARATOR: &str = ".after-";
@@ -95,6 +95,13 @@ impl<NID: NodeId> Lineage<NID> {
             id = longer;
         }
         id
+    }
+
+    /// Whether this history has certainly diverged from `log`, which is committed up to its entry `committed`.
+    ///
+    /// The engine checks the snapshots that it is given. Call this before you install one without an engine.
+    pub fn contradicts(&self, log: &LogIds<NID>, committed: Option<LogId<NID>>) -> bool {
+        self.log_ids.iter().any(|log_id| log.has_rival_of(log_id) || log.excludes(committed, log_id))
     }
 
     pub(crate) fn log_ids(&self) -> &[LogId<NID>] {

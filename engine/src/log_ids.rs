@@ -66,6 +66,14 @@ impl<NID: NodeId> LogIds<NID> {
         })
     }
 
+    /// Whether no history can have both the committed entry `theirs` and this log up to `committed`.
+    pub(crate) fn excludes(&self, committed: Option<LogId<NID>>, theirs: &LogId<NID>) -> bool {
+        committed.is_some_and(|committed| match theirs.index <= committed.index {
+            true => !self.may_have_purged(theirs) && !self.holds(theirs),
+            false => !committed.leader_id.may_precede(&theirs.leader_id),
+        })
+    }
+
     /// Whether this log has an entry of another leader in the term of `log_id`, at whatever index. Of the purged
     /// entries, only the last one counts.
     pub(crate) fn has_rival_of(&self, log_id: &LogId<NID>) -> bool {

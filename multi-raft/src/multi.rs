@@ -300,6 +300,12 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
         self.groups.halt(group, group_id).await
     }
 
+    /// Whether this node's replica of a group could not start, and its log is
+    /// [contradicted](openraft_engine::Misfit::Contradicted). A running replica reports that in its metrics.
+    pub fn has_failed_contradicted(&self, group: u64) -> bool {
+        self.groups.replicas().lock().has_failed_contradicted(group)
+    }
+
     /// This node's replica of a group, if it is halted.
     pub fn halted(&self, group: u64) -> Option<HaltedReplica<LogIdOf<C>>> {
         self.groups.replicas().lock().halted(group).map(Halted::shown)

@@ -38,6 +38,8 @@ pub(crate) enum Life<C: RaftTypeConfig> {
     /// It could not be started or removed.
     Failed {
         reason: String,
+        /// Its log is marked as contradicted, so it may be the only copy of acknowledged writes.
+        is_contradicted: bool,
     },
     /// The node has left the group, or the group was destroyed. The stage in the record says which.
     Ended {
@@ -71,7 +73,7 @@ impl<C: RaftTypeConfig> Life<C> {
         match self {
             Self::Restoring { reason, .. }
             | Self::Halted { reason, .. }
-            | Self::Failed { reason }
+            | Self::Failed { reason, .. }
             | Self::Ended { data: Remains::Stuck(reason), .. } => Some(reason),
             Self::Running(_) | Self::Changing { .. } | Self::Ended { .. } => None,
         }
@@ -140,6 +142,10 @@ impl<C: RaftTypeConfig> GroupTable<C> {
 
     pub(crate) fn has_failed(&self, group: u64) -> bool {
         self.life(group).and_then(Life::failure).is_some()
+    }
+
+    pub(crate) fn has_failed_contradicted(&self, group: u64) -> bool {
+        matches!(self.life(group), Some(Life::Failed { is_contradicted: true, .. }))
     }
 
     pub(crate) fn halted(&self, group: u64) -> Option<&Halted<LogIdOf<C>>> {

@@ -295,10 +295,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
 
     /// Whether no log can have both the committed entry `last` and what is committed here.
     fn is_of_another_history(&self, last: &LogId<NID>) -> bool {
-        self.state.committed.is_some_and(|committed| match last.index <= committed.index {
-            true => !self.matches(last),
-            false => !committed.leader_id.may_precede(&last.leader_id),
-        })
+        self.state.log.excludes(self.state.committed, last)
     }
 
     /// The driver reports the end of an installation. `true`: the snapshot is durable, is the current one,

@@ -223,7 +223,13 @@ impl<C: RaftTypeConfig> Replicas<C> {
                         reason,
                         waits_for_room: awaited == Awaited::Room,
                     },
-                    None => Life::Failed { reason },
+                    None => {
+                        let log = self.parts.store.log(group).log_state().await;
+                        Life::Failed {
+                            reason,
+                            is_contradicted: log.is_ok_and(|log| log.vote.is_contradicted()),
+                        }
+                    }
                 }
             }
         };
@@ -397,7 +403,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             Some(match life {
                 Some(Life::Halted { replica, .. }) => Life::Halted { replica, reason },
                 Some(Life::Ended { record, .. }) => Life::Ended { record, data: Remains::Stuck(reason) },
-                _ => Life::Failed { reason },
+                _ => Life::Failed { reason, is_contradicted: false },
             })
         });
         error

@@ -171,6 +171,8 @@ impl HeldReplica {
         } else if let AnyGroupStatus::Halted { replica, .. } = &status {
             (held.group_id, held.store_id) = (Some(replica.group_id), Some(replica.store_id));
             held.last_log = replica.last_log_id;
+        } else if let AnyGroupStatus::Failed { is_contradicted: true, .. } = status {
+            held.quarantine = Some(Quarantine::Contradicted);
         }
         Self { info: group_info::info(group, status), ..held }
     }

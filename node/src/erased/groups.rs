@@ -23,7 +23,7 @@ pub(crate) enum AnyGroupStatus {
     Running(AnyGroupReplica),
     Changing,
     Halted { replica: HaltedReplica<LogId<u64>>, reason: String },
-    Failed { reason: String },
+    Failed { reason: String, is_contradicted: bool },
     Destroyed,
 }
 
@@ -97,7 +97,9 @@ impl<C: NodeTypeConfig> AnyGroups for MultiRaft<C> {
             GroupStatus::Running(replica) => AnyGroupStatus::Running(AnyGroupReplica::of::<C>(replica)),
             GroupStatus::Failed { reason } => match self.halted(group) {
                 Some(replica) => AnyGroupStatus::Halted { replica, reason },
-                None => AnyGroupStatus::Failed { reason },
+                None => {
+                    AnyGroupStatus::Failed { reason, is_contradicted: self.has_failed_contradicted(group) }
+                }
             },
             GroupStatus::Destroyed => AnyGroupStatus::Destroyed,
             _ => AnyGroupStatus::Changing,

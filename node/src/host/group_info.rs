@@ -50,7 +50,7 @@ pub(crate) fn info(group: u64, status: AnyGroupStatus) -> GroupInfo {
     let replica = match status {
         AnyGroupStatus::Running(replica) => replica,
         AnyGroupStatus::Changing => return of_role(ReplicaRole::Changing, String::new()),
-        AnyGroupStatus::Failed { reason } | AnyGroupStatus::Halted { reason, .. } => {
+        AnyGroupStatus::Failed { reason, .. } | AnyGroupStatus::Halted { reason, .. } => {
             return of_role(ReplicaRole::Failed, reason);
         }
         AnyGroupStatus::Destroyed => return of_role(ReplicaRole::Destroyed, String::new()),

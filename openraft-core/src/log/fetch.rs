@@ -37,6 +37,8 @@ pub(crate) enum NoSnapshot {
     Network(#[from] NetworkError),
     #[error("it has no sufficiently recent snapshot, or replaced it during the transfer")]
     NotYet,
+    #[error("its snapshot conflicts with entries that are committed here")]
+    OtherHistory,
     /// It cannot be stored or restored here.
     #[error(transparent)]
     Storage(#[from] StorageError),

@@ -2,16 +2,17 @@
 //! over the snapshot of another member.
 //!
 //! A snapshot has only committed entries, so it does not matter which member gives it, or whether there is a
-//! leader. Until the node has one, it neither votes nor acknowledges entries.
+//! leader. Until the node has one, it neither votes nor acknowledges entries. But after a rollback the members may lack
+//! entries that are committed here. Their snapshot would replace the only copy, so the node is quarantined instead.
 
 use std::time::Duration;
 
 use litemap::LiteMap;
 use openraft_adapters::{
-    Env, NetworkError, RaftLogStorage, RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf,
-    StorageError, StoredMembershipOf,
+    Env, LogIdOf, LogState, NetworkError, RaftLogStorage, RaftNetworkFactory, RaftStateMachine,
+    RaftTypeConfig, ReplicaOf, SnapshotMetaOf, StorageError, StoredMembershipOf, flushed,
 };
-use openraft_engine::{Backoff, LogIdOptionExt, Replica};
+use openraft_engine::{Backoff, Lineage, LogIdOptionExt, LogIds, Replica, SavedVote};
 use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
 
@@ -67,13 +68,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     ) -> Result<(), StartError<C>> {
         let found = log.log_state().await?;
         if found.vote.is_contradicted() {
-            return Err(StorageError::message(
-                "restoring the state",
-                "the snapshot is corrupt or missing, and this node will not use another member's, because a \
-                 leader has contradicted committed entries in this log. Keep this directory: it may have the \
-                 only copy of acknowledged writes",
-            )
-            .into());
+            return Err(contradicted().into());
         }
         // The advice of this error is to replace the node, which is needless while a member may repair it.
         let reason = match &cause {
@@ -101,9 +96,11 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         // acknowledged.
         let is_dropped = found.last_log_id == found.purged;
         let covers = installed.filter(|_| is_dropped).next_index().max(given_up(log, &found).next_index());
+        let covered = [given_up(log, &found), described.as_ref().and_then(|meta| meta.last_log_id)];
+        let is_foreign = |meta: &SnapshotMetaOf<C>| is_of_another_history(meta, &found, covered);
         // A log that was replaced may state memberships that were never committed.
         let logged =
-            found.memberships.into_iter().chain(log.last_membership()).filter(|_| installed.is_none());
+            found.memberships.iter().cloned().chain(log.last_membership()).filter(|_| installed.is_none());
         let stated = logged.chain(described.map(|meta| meta.membership)).max_by_key(|stated| stated.log_id);
         let members = stated.unwrap_or_else(StoredMembershipOf::<C>::default).membership;
         // A leader's snapshot may have replaced every entry that stated the members.
@@ -122,6 +119,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         let others: Vec<_> = members.nodes().iter().filter(|(id, it)| may_send(**id, it.store_id)).collect();
         let (mut refusals, mut pauses) = (LiteMap::<C::NodeId, String>::new(), PAUSES);
         while refusals.len() < others.len() {
+            let mut is_contradicted = false;
             for (id, member) in &others {
                 let donor = Donor {
                     me: self.me,
@@ -129,7 +127,7 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                     network: self.network.network(**id, &member.node),
                     within: self.config.rpc_timeout,
                 };
-                match install_from(&donor, covers, state_machine).await {
+                match install_from(&donor, covers, is_foreign, state_machine).await {
                     Ok(()) => {
                         tracing::warn!(
                             id = %self.me.node_id, from = %id, group = self.group,
@@ -147,11 +145,17 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                         }
                         refusals.insert(**id, refusal);
                     }
+                    // That member may be a rolled-back minority, so the others are still asked.
+                    Err(NoSnapshot::OtherHistory) => is_contradicted = true,
                     Err(NoSnapshot::Storage(error)) => return Err(error.into()),
                     Err(NoSnapshot::NotYet | NoSnapshot::Network(_)) => {
                         refusals.remove(*id);
                     }
                 }
+            }
+            if is_contradicted {
+                flushed(|io| log.save_vote(SavedVote::contradicted(found.vote.vote), io)).await?;
+                return Err(contradicted().into());
             }
             if refusals.len() < others.len() {
                 if matches!(self.ask, Ask::Once) {
@@ -176,13 +180,37 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
     }
 }
 
+fn contradicted() -> StorageError {
+    StorageError::message(
+        "restoring the state",
+        "the snapshot is corrupt or missing, and this node will not use another member's, because a \
+         leader has contradicted committed entries in this log. Keep this directory: it may have the \
+         only copy of acknowledged writes",
+    )
+}
+
+/// Whether `snapshot` conflicts with the committed part of `log`, or with entries that the lost snapshot `covered`.
+fn is_of_another_history<C: RaftTypeConfig>(
+    snapshot: &SnapshotMetaOf<C>,
+    log: &LogState<C>,
+    covered: [Option<LogIdOf<C>>; 2],
+) -> bool {
+    let (lineage, ids) = (Lineage::of(snapshot), log_ids(log));
+    lineage.contradicts(&ids, log.committed.filter(|hint| ids.holds(hint)))
+        || covered.into_iter().any(|last| lineage.contradicts(&LogIds::new(last, Vec::new(), last), last))
+}
+
 /// Receives the snapshot of one member, and installs it.
 async fn install_from<C: RaftTypeConfig>(
     donor: &Donor<C>,
     covers: u64,
+    is_foreign: impl Fn(&SnapshotMetaOf<C>) -> bool,
     state_machine: &mut dyn RaftStateMachine<C>,
 ) -> Result<(), NoSnapshot> {
     let first = donor.begin_snapshot(covers).await?;
+    if is_foreign(&first.meta) {
+        return Err(NoSnapshot::OtherHistory);
+    }
     let sink = state_machine.snapshot_sink(&first.meta).await?;
     let meta = donor.receive_snapshot(first, sink).await?;
     Ok(state_machine.install_snapshot(&meta).await?)

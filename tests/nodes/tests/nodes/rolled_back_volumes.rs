@@ -282,17 +282,63 @@ async fn a_replica_whose_admission_was_rolled_back_keeps_its_data_and_raises_the
     }
 }
 
+fn lose_snapshots(cluster: &Cluster, id: u64) {
+    let machine = cluster.machine(id);
+    let files = machine.disk().files(Path::new(Cluster::DIRECTORY)).into_iter();
+    files
+        .filter(|(path, _)| path.to_string_lossy().contains("snap"))
+        .for_each(|(path, _)| machine.disk().remove(&path));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_lost_its_snapshot_refuses_one_of_a_rolled_back_history() {
+    // The lost writes are only in the log, or some were in the lost snapshot too.
+    for lost_writes in [3, 30] {
+        let (cluster, dir) = (start(false).await, Path::new(Cluster::DIRECTORY));
+        write(&cluster, 1..25).await;
+        let holder = cluster.leader().await;
+        let (rolled_back, absent) = (holder % 3 + 1, (holder + 1) % 3 + 1);
+        let volume = cluster.machine(rolled_back).disk().durable_copy(dir).unwrap();
+        cluster.crash(absent);
+        write(&cluster, 25..25 + lost_writes).await;
+
+        [holder, rolled_back].into_iter().for_each(|id| cluster.crash(id));
+        cluster.machine(rolled_back).disk().put(dir, &volume);
+        elect(&cluster, absent, rolled_back).await;
+        write(&cluster, 100..160).await;
+        lose_snapshots(&cluster, holder);
+        // The second start has nobody to ask, so it must remember.
+        for _ in 0..2 {
+            let refusal = cluster.restart(holder).await.unwrap_err().to_string();
+            assert!(refusal.contains("only copy of acknowledged writes"), "{refusal}");
+            (1..=3).for_each(|id| cluster.crash(id));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_replica_that_has_lost_its_snapshot_raises_the_alarm() {
+    let cluster = start_with(3, 1, false, |node| node).await;
+    let (founder, holder) =
+        forget_admission(&cluster, async |_, holder| purge_group(&cluster, holder).await).await;
+    lose_snapshots(&cluster, holder);
+    for _ in 0..2 {
+        cluster.restart(holder).await.unwrap();
+        sleep(60 * SECOND).await;
+        let health =
+            cluster.on(founder, async |node| node.raft_node().groups_health(SECOND).await).await.unwrap();
+        assert!(health.faults().concat().contains("may be the only correct copy"), "{health:?}");
+        cluster.crash(holder);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_forgotten_replica_that_has_lost_its_snapshot_is_kept_while_it_gets_no_other() {
     let cluster = start_with(3, 1, false, |node| node).await;
     let (founder, holder) =
         forget_admission(&cluster, async |_, holder| purge_group(&cluster, holder).await).await;
     cluster.machine(founder).disk().tell_room(Some(15 << 20));
-    let machine = cluster.machine(holder);
-    let files = machine.disk().files(Path::new(Cluster::DIRECTORY)).into_iter();
-    files
-        .filter(|(path, _)| path.to_string_lossy().contains("snap"))
-        .for_each(|(path, _)| machine.disk().remove(&path));
+    lose_snapshots(&cluster, holder);
     cluster.restart(holder).await.unwrap();
     sleep(60 * SECOND).await;
     assert_eq!(replica_on(&cluster, holder), None, "it cannot start");
