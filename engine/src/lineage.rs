@@ -47,7 +47,7 @@ struct StepBack {
 }
 
 /// Whether one log can have both entries, in this order.
-pub(crate) fn may_precede<NID: NodeId>(earlier: &LogId<NID>, later: &LogId<NID>) -> bool {
+fn may_precede<NID: NodeId>(earlier: &LogId<NID>, later: &LogId<NID>) -> bool {
     earlier.index < later.index && earlier.leader_id.may_precede(&later.leader_id)
 }
 
@@ -78,6 +78,16 @@ impl<NID: NodeId> Lineage<NID> {
         }
     }
 
+    /// Adds the leader changes of `log` up to its entry `committed`.
+    pub fn record_log(&mut self, log: &LogIds<NID>, committed: LogId<NID>) {
+        // Otherwise a snapshot has replaced this log, whose entries may never have been committed.
+        if log.holds(&committed) {
+            let changes = log.starts().iter().flat_map(|start| [start.index.saturating_sub(1), start.index]);
+            let indexes = changes.take_while(|index| *index < committed.index).chain([committed.index]);
+            indexes.filter_map(|index| log.get(index)).for_each(|log_id| self.record(log_id));
+        }
+    }
+
     /// An id for a snapshot that ends with `last`. It holds as much of the lineage as fits into 200 bytes.
     pub fn snapshot_id(&self, last: Option<LogId<NID>>) -> String {
         let Some(last) = last else { return "empty".to_owned() };
@@ -104,7 +114,13 @@ impl<NID: NodeId> Lineage<NID> {
         self.log_ids.iter().any(|log_id| log.has_rival_of(log_id) || log.excludes(committed, log_id))
     }
 
-    pub(crate) fn log_ids(&self) -> &[LogId<NID>] {
+    /// Whether no history can have all of these log ids, such as those of two lineages.
+    pub fn diverge(one: &[LogId<NID>], other: &[LogId<NID>]) -> bool {
+        one.iter().any(|a| other.iter().any(|b| a != b && !may_precede(a, b) && !may_precede(b, a)))
+    }
+
+    /// The recorded log ids, in ascending order.
+    pub fn log_ids(&self) -> &[LogId<NID>] {
         &self.log_ids
     }
 }

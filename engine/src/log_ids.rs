@@ -27,6 +27,11 @@ impl<NID: NodeId> LogIds<NID> {
         self.starts.shrink_to_fit();
     }
 
+    /// The first log id of each leader.
+    pub(crate) fn starts(&self) -> &[LogId<NID>] {
+        &self.starts
+    }
+
     /// The last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId<NID>> {
         self.purged

@@ -38,8 +38,6 @@ pub(crate) enum Life<C: RaftTypeConfig> {
     /// It could not be started or removed.
     Failed {
         reason: String,
-        /// Its log is marked as contradicted, so it may be the only copy of acknowledged writes.
-        is_contradicted: bool,
     },
     /// The node has left the group, or the group was destroyed. The stage in the record says which.
     Ended {
@@ -73,7 +71,7 @@ impl<C: RaftTypeConfig> Life<C> {
         match self {
             Self::Restoring { reason, .. }
             | Self::Halted { reason, .. }
-            | Self::Failed { reason, .. }
+            | Self::Failed { reason }
             | Self::Ended { data: Remains::Stuck(reason), .. } => Some(reason),
             Self::Running(_) | Self::Changing { .. } | Self::Ended { .. } => None,
         }
@@ -102,6 +100,7 @@ pub(crate) struct GroupTable<C: RaftTypeConfig> {
     lives: LiteMap<u64, Life<C>>,
     /// How often `lives` has changed.
     revision: u64,
+    contradicted: BTreeSet<u64>,
     /// The groups that a call is about to create. It still asks the other nodes whether they have one.
     pub(crate) founding: BTreeSet<u64>,
     /// The groups, with their ids, that are about to be halted. Their replicas serve nobody, also if they start again.
@@ -112,14 +111,17 @@ pub(crate) struct GroupTable<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> GroupTable<C> {
     pub(crate) fn new() -> Self {
-        let (founding, closed) = Default::default();
-        Self { lives: LiteMap::new(), revision: 0, founding, closed, left: Vec::new() }
+        let (contradicted, founding, closed) = Default::default();
+        Self { lives: LiteMap::new(), revision: 0, contradicted, founding, closed, left: Vec::new() }
     }
 
     /// Only `Replicas::advance` calls this.
     pub(crate) fn advance(&mut self, group: u64, next: impl FnOnce(Option<Life<C>>) -> Option<Life<C>>) {
         if let Some(life) = next(self.lives.remove(&group)) {
             self.lives.insert(group, life);
+        }
+        if !self.has_failed(group) {
+            self.contradicted.remove(&group);
         }
         self.revision += 1;
     }
@@ -145,7 +147,12 @@ impl<C: RaftTypeConfig> GroupTable<C> {
     }
 
     pub(crate) fn has_failed_contradicted(&self, group: u64) -> bool {
-        matches!(self.life(group), Some(Life::Failed { is_contradicted: true, .. }))
+        self.contradicted.contains(&group)
+    }
+
+    /// Notes that a failed replica may have the only copy of acknowledged writes, until it starts or is removed.
+    pub(crate) fn note_contradicted(&mut self, group: u64) {
+        self.contradicted.extend(self.has_failed(group).then_some(group));
     }
 
     pub(crate) fn halted(&self, group: u64) -> Option<&Halted<LogIdOf<C>>> {

@@ -5,7 +5,6 @@
 //! acknowledged writes.
 
 use super::Engine;
-use crate::lineage::may_precede;
 use crate::quorum::{self, VoteResult};
 use crate::{LeaderId, Lineage, LogId, Node, NodeId, SnapshotMeta, Timestamp, VoteRequest};
 
@@ -20,9 +19,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         if log_id.index == 0 || log.holds(log_id) {
             return false;
         }
-        let fits =
-            |known: &LogId<NID>| known == log_id || may_precede(known, log_id) || may_precede(log_id, known);
-        !log.may_have_purged(log_id) || !self.state.lineage.iter().all(fits)
+        !log.may_have_purged(log_id) || Lineage::diverge(&self.state.lineage, &[*log_id])
     }
 
     /// Remembers the [`Lineage`] of a snapshot that this node has built, for [`lacks`](Self::lacks).

@@ -4,7 +4,7 @@ use openraft_adapters::{
     LogIdOf, RaftLogStorage, RaftStateMachine, RaftTypeConfig, ReplicaOf, SnapshotSource, SnapshotStore,
     StateFault, StorageError, UNKNOWN_LENGTH, recovery,
 };
-use openraft_engine::{LogIdOptionExt, LogIds, StoreId};
+use openraft_engine::{Lineage, LogIdOptionExt, LogIds, StoreId};
 
 /// How much is read at once, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -25,6 +25,8 @@ pub struct ReplicaCheck<L> {
     pub is_member: bool,
     /// Whether its state has entries behind the damage, and no snapshot has them yet. A stop would lose them.
     pub is_unsaved: bool,
+    /// The [`Lineage`] of the entries that it knows to be committed.
+    pub lineage: Vec<L>,
 }
 
 /// The state to which the entries of a log are applied.
@@ -87,9 +89,20 @@ pub(super) async fn read_stored<C: RaftTypeConfig>(
     let meta = snapshot.as_ref().map(|snapshot| snapshot.meta.clone());
     let covered = meta.as_ref().and_then(|meta| meta.last_log_id);
     let reaches = recovery::last_entry(&state, covered);
+    let ids = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
+    let mut lineage = meta.as_ref().map(Lineage::of).unwrap_or_default();
+    state.purged.into_iter().chain(state.committed).for_each(|committed| lineage.record_log(&ids, committed));
     let is_member = recovery::last_membership(log, &state, meta).membership.knows(&me);
     let up_to = |last_log_id, damage| {
-        Ok(ReplicaCheck { store_id: me.store_id, last_log_id, reaches, damage, is_member, is_unsaved: false })
+        Ok(ReplicaCheck {
+            store_id: me.store_id,
+            last_log_id,
+            reaches,
+            damage,
+            is_member,
+            is_unsaved: false,
+            lineage: lineage.log_ids().to_vec(),
+        })
     };
     let stored_end = covered.next_index();
     let covered = match (base, &snapshot) {
@@ -117,7 +130,6 @@ pub(super) async fn read_stored<C: RaftTypeConfig>(
             }
             failed => {
                 let cause = failed.map_or_else(|error| error.to_string(), |_| "it is missing".to_owned());
-                let ids = LogIds::new(state.purged, state.leader_starts.clone(), state.last_log_id);
                 let last = if next == covered.next_index() { covered } else { ids.get(next - 1) };
                 // A log that is cut off before its checkpoint would pass for one that a snapshot has replaced.
                 let last = last.filter(|_| next >= stored_end);

@@ -223,17 +223,16 @@ impl<C: RaftTypeConfig> Replicas<C> {
                         reason,
                         waits_for_room: awaited == Awaited::Room,
                     },
-                    None => {
-                        let log = self.parts.store.log(group).log_state().await;
-                        Life::Failed {
-                            reason,
-                            is_contradicted: log.is_ok_and(|log| log.vote.is_contradicted()),
-                        }
-                    }
+                    None => Life::Failed { reason },
                 }
             }
         };
+        let is_contradicted = matches!(life, Life::Failed { .. })
+            && self.parts.store.log(group).log_state().await.is_ok_and(|log| log.vote.is_contradicted());
         self.advance(group, |_| Some(life));
+        if is_contradicted {
+            self.lock().note_contradicted(group);
+        }
         started
     }
 
@@ -403,7 +402,7 @@ impl<C: RaftTypeConfig> Replicas<C> {
             Some(match life {
                 Some(Life::Halted { replica, .. }) => Life::Halted { replica, reason },
                 Some(Life::Ended { record, .. }) => Life::Ended { record, data: Remains::Stuck(reason) },
-                _ => Life::Failed { reason, is_contradicted: false },
+                _ => Life::Failed { reason },
             })
         });
         error

@@ -123,10 +123,14 @@ async fn check_restoring<C: RaftTypeConfig>(replicas: &Arc<Replicas<C>>) {
                 };
                 drop(replicas.carry_out(group, Box::pin(work)).await);
             }
-            Some(GroupReply::OtherHistory) => tracing::error!(
-                group,
-                "the group lacks entries that this replica has committed, so a voter was rolled back; keeping this replica's log"
-            ),
+            // This is not stored, because a member with the right history may still send a snapshot.
+            Some(GroupReply::OtherHistory) => {
+                replicas.lock().note_contradicted(group);
+                tracing::error!(
+                    group,
+                    "the group lacks entries that this replica has committed, so a voter was rolled back; keeping this replica's log"
+                );
+            }
             _ => {}
         }
     })

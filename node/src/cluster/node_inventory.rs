@@ -129,6 +129,9 @@ pub(crate) struct Readable {
     pub(crate) damage: Option<String>,
     pub(crate) is_member: bool,
     pub(crate) is_unsaved: bool,
+    /// Empty on release 0.4.0.
+    #[serde(default)]
+    pub(crate) lineage: Vec<LogId<u64>>,
     /// The slots whose rows its state has. Release 0.4.0 does not tell them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copies: Option<SlotSet>,

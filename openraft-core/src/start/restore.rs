@@ -12,6 +12,7 @@ use openraft_adapters::{
     Env, LogIdOf, LogState, NetworkError, RaftLogStorage, RaftNetworkFactory, RaftStateMachine,
     RaftTypeConfig, ReplicaOf, SnapshotMetaOf, StorageError, StoredMembershipOf, flushed,
 };
+use openraft_engine::quorum::{VoteResult, vote_result};
 use openraft_engine::{Backoff, Lineage, LogIdOptionExt, LogIds, Replica, SavedVote};
 use openraft_replication::ReplicationConfig;
 use tokio::sync::watch;
@@ -75,16 +76,14 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             StartError::Gap { .. } => "the snapshot is corrupt or missing".to_owned(),
             cause => cause.to_string(),
         };
-        let reason = match &self.donors {
+        let mut reason = match &self.donors {
             Some(donors) => {
                 let nodes: Vec<_> = donors.iter().map(|donor| donor.node_id.to_string()).collect();
                 format!("{reason}; the state is fenced, so only these nodes are asked: {}", nodes.join(", "))
             }
             None => reason,
         };
-        if let Ask::UntilOneSends(Some(waiting)) = &self.ask {
-            waiting.send_replace(reason.clone());
-        }
+        self.report(&reason);
         let described = state_machine.current_snapshot().await.ok().flatten();
         let described = described.map(|snapshot| snapshot.meta);
         // The last entry of the lost snapshot, if that was installed and the log was not purged yet.
@@ -118,8 +117,8 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
         };
         let others: Vec<_> = members.nodes().iter().filter(|(id, it)| may_send(**id, it.store_id)).collect();
         let (mut refusals, mut pauses) = (LiteMap::<C::NodeId, String>::new(), PAUSES);
+        let mut foreign = LiteMap::<C::NodeId, ()>::new();
         while refusals.len() < others.len() {
-            let mut is_contradicted = false;
             for (id, member) in &others {
                 let donor = Donor {
                     me: self.me,
@@ -145,15 +144,24 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
                         }
                         refusals.insert(**id, refusal);
                     }
-                    // That member may be a rolled-back minority, so the others are still asked.
-                    Err(NoSnapshot::OtherHistory) => is_contradicted = true,
+                    Err(NoSnapshot::OtherHistory) => {
+                        if foreign.insert(**id, ()).is_none() {
+                            reason += &format!(
+                                "; node {id} lacks entries that are committed here, so keep this directory"
+                            );
+                            self.report(&reason);
+                        }
+                    }
                     Err(NoSnapshot::Storage(error)) => return Err(error.into()),
                     Err(NoSnapshot::NotYet | NoSnapshot::Network(_)) => {
                         refusals.remove(*id);
                     }
                 }
             }
-            if is_contradicted {
+            // While a quorum may still have this node's history, the conflict may come from a rolled-back minority.
+            if vote_result(members.voters(), |id| foreign.contains_key(id).then_some(false))
+                == VoteResult::Lost
+            {
                 flushed(|io| log.save_vote(SavedVote::contradicted(found.vote.vote), io)).await?;
                 return Err(contradicted().into());
             }
@@ -170,13 +178,19 @@ impl<C: RaftTypeConfig> Restoring<'_, C> {
             }
         }
         // The remedy may be as small as the right token.
-        if let (Ask::UntilOneSends(Some(waiting)), Some(refusal)) = (&self.ask, refusals.values().next()) {
-            waiting.send_replace(format!(
+        if let Some(refusal) = refusals.values().next() {
+            self.report(&format!(
                 "{cause}. But first check why no other member is sending its snapshot, which would repair \
                  this node: {refusal}"
             ));
         }
         Err(cause)
+    }
+
+    fn report(&self, reason: &str) {
+        if let Ask::UntilOneSends(Some(waiting)) = &self.ask {
+            waiting.send_replace(reason.to_owned());
+        }
     }
 }
 

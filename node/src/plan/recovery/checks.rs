@@ -162,13 +162,14 @@ async fn ask_to_check(
 
 fn checked(read: Result<ReplicaCheck<LogId<u64>>, GroupError>) -> Checked {
     match read {
-        Ok(ReplicaCheck { store_id, last_log_id, damage, is_member, is_unsaved, .. }) => {
+        Ok(ReplicaCheck { store_id, last_log_id, damage, is_member, is_unsaved, lineage, .. }) => {
             Checked::Read(Readable {
                 store_id,
                 last: last_log_id,
                 damage,
                 is_member,
                 is_unsaved,
+                lineage,
                 copies: None,
             })
         }

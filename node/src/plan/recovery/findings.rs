@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft_engine::{ClusterId, ClusterVersion, LogId};
+use openraft_engine::{ClusterId, ClusterVersion, Lineage, LogId};
 
 use super::moved;
 use super::order::{LostGroup, LostState};
@@ -490,7 +490,27 @@ fn damage(found: &[FoundGroup<'_>]) -> String {
         });
         Some(format!(". The replica on node {node} is corrupt and {counts}: {}", read.damage.as_ref()?))
     };
-    replicas(found).filter_map(sentence).collect()
+    replicas(found).filter_map(sentence).chain(found.iter().filter_map(conflict)).collect()
+}
+
+/// A sentence that follows another one, if the replicas of `group` have different histories.
+fn conflict(group: &FoundGroup<'_>) -> Option<String> {
+    let others = || group.replicas.values().filter_map(|held| held.readable());
+    let conflicts = |held: &HeldReplica| {
+        held.quarantine == Some(Quarantine::Contradicted)
+            || held
+                .readable()
+                .is_some_and(|own| others().any(|it| Lineage::diverge(&own.lineage, &it.lineage)))
+    };
+    let nodes: BTreeSet<u64> =
+        group.replicas.iter().filter(|(_, held)| conflicts(held)).map(|(id, _)| *id).collect();
+    (!nodes.is_empty()).then(|| {
+        format!(
+            ". There are conflicting histories on {}, probably because a volume was rolled back. Only one is \
+             recovered, and the other's acknowledged writes remain only in that node's directory",
+            named("node", &nodes)
+        )
+    })
 }
 
 /// A sentence that follows another one, if `group` was recovered before.

@@ -74,13 +74,20 @@ async fn save_moved_rows(
     if !planning.is_open(group) && !view.as_ref().is_some_and(is_planned) {
         return Ok(());
     }
-    let layout = view.ok_or("there is no plan")?.layout;
-    let metrics = node.host.groups().and_then(|groups| Some(groups.replica(group)?.raft.metrics()));
+    let view = view.ok_or("there is no plan")?;
+    let running = node.host.groups().and_then(|groups| groups.replica(group));
+    let (group_id, metrics) = running.map(|replica| (replica.named_group, replica.raft.metrics())).unzip();
+    // A removed group has no leader that could notice a rollback, and the new owners know nothing of writes that it lost.
+    let is_group_gone =
+        view.group(group).zip(group_id.flatten()).is_some_and(|(row, id)| row.abandoned.contains(&id));
+    let layout = view.layout;
     let table = planning.tables.table(group);
     let former: Holdings = rows::read(&table, HOLDINGS).unwrap_or_default();
     let is_at_risk = async |slots: SlotSet| {
         let departure = Departure { slots, former: former.clone() };
-        !departure.slots.is_empty() && departure.judge(node, planning).await != Some(Rows::Safe)
+        !departure.slots.is_empty()
+            && ((is_group_gone && layout.epoch() > 0)
+                || departure.judge(node, planning).await != Some(Rows::Safe))
     };
     let may_have_missed_a_move = layout.epoch() > former.epoch;
     // Part of a move counts too.

@@ -745,6 +745,7 @@ fn found_with(checked: Checked) -> LostGroup {
 fn no_recovery_is_ordered_while_a_survivor_has_not_read_its_replica() {
     let last = Some(LogId::new(2, 1, 9));
     let read = Readable {
+        lineage: Vec::new(),
         store_id: store(101),
         last,
         damage: None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft_adapters::{LogIdOf, Snapshot, SnapshotSink, StateFault, StorageError};
-use openraft_engine::{Lineage, LogId, LogIds};
+use openraft_engine::{Lineage, LogIds};
 use openraft_storage_sled::{StateOwner, StatePlace};
 
 use super::app::DiskApp;
@@ -65,7 +65,8 @@ impl<A: DiskApp> DiskMachine<A> {
         let mut lineage = self.checkpoint.as_ref().map(Lineage::of).unwrap_or_default();
         if let Some(applied) = self.position().and_then(|position| position.applied) {
             let log_ids = LogIds::new(log.purged, log.leader_starts.clone(), log.last_log_id);
-            extend_from_log(&mut lineage, &log_ids, &log.leader_starts, applied);
+            // The entries since the checkpoint are not applied again.
+            lineage.record_log(&log_ids, applied);
         }
         *self.state.lineage.lock() = lineage;
         match surroundings.judge(self.position().map(|position| position.applied)) {
@@ -156,21 +157,6 @@ impl<A: DiskApp> DiskMachine<A> {
         }
         sink.finish().await?;
         self.install_received(&meta).await.map(Ok)
-    }
-}
-
-/// Adds the leader changes between the checkpoint and `applied`, because those entries are not applied again.
-fn extend_from_log(
-    lineage: &mut Lineage<u64>,
-    log: &LogIds<u64>,
-    starts: &[LogId<u64>],
-    applied: LogId<u64>,
-) {
-    // Otherwise a snapshot has replaced this log, whose entries may never have been committed.
-    if log.holds(&applied) {
-        let changes = starts.iter().flat_map(|start| [start.index.saturating_sub(1), start.index]);
-        let indexes = changes.take_while(|index| *index < applied.index).chain([applied.index]);
-        indexes.filter_map(|index| log.get(index)).for_each(|log_id| lineage.record(log_id));
     }
 }
 

@@ -422,3 +422,27 @@ async fn a_member_that_was_removed_normally_raises_no_alarm_and_deposes_nobody()
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rolled_back_minority_does_not_keep_the_majority_from_repairing_a_snapshot() {
+    let (cluster, dir) = (start_with(1, 1, false, |node| node).await, Path::new(Cluster::DIRECTORY));
+    write(&cluster, 1..2).await;
+    let volume = cluster.machine(1).disk().durable_copy(dir).unwrap();
+    for id in [2, 3] {
+        cluster.join(id).await.unwrap();
+    }
+    sleep(5 * SECOND).await;
+    write(&cluster, 2..30).await;
+    (1..=3).for_each(|id| cluster.crash(id));
+    cluster.machine(1).disk().put(dir, &volume);
+    cluster.restart(1).await.unwrap();
+    write(&cluster, 100..160).await;
+    lose_snapshots(&cluster, 2);
+    cluster.launch(2);
+    sleep(5 * SECOND).await;
+    // The operator stops the rolled-back node. Node 3 has an intact snapshot of the right history.
+    [1, 2].into_iter().for_each(|id| cluster.crash(id));
+    cluster.restart(3).await.unwrap();
+    cluster.restart(2).await.unwrap();
+    write(&cluster, 200..201).await;
+}

@@ -4,6 +4,7 @@ mod budget;
 mod last_copies;
 mod removed_replicas;
 mod returns;
+mod rollbacks;
 mod routing;
 pub(crate) mod saved_rows;
 mod second_faults;
