@@ -6,6 +6,8 @@ use std::path::Path;
 
 use openraft_adapters::StorageError;
 use openraft_adapters::system::data_dir::inherit_owner;
+pub(crate) use openraft_adapters::system::fs::is_full;
+pub use openraft_adapters::system::fs::is_shortage;
 use openraft_adapters::system::fs::{self, File, sync_dir};
 use openraft_adapters::system::{is_simulated, thread};
 #[cfg(unix)]
@@ -85,22 +87,6 @@ fn sync_name(dir: &Path) -> io::Result<()> {
         Err(error) => Err(io::Error::new(error.kind(), format!("syncing {}: {error}", parent.display()))),
         Ok(()) => Ok(()),
     }
-}
-
-/// Whether an error says that the disk, or the share of it that this user may fill, has no room or no inode
-/// left.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
-/// Whether an error says that room, inodes or file descriptors have run out. That may pass.
-#[must_use]
-pub fn is_shortage(error: &io::Error) -> bool {
-    #[cfg(unix)]
-    if matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE)) {
-        return true;
-    }
-    is_full(error)
 }
 
 /// Whether the error of a read says that the data is damaged: the device cannot read it, or the file system

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
+use openraft_adapters::system::fs::is_shortage;
+
 /// Why a call has failed. After an error of its file, a store fails every call with that error until it is opened again.
 #[derive(Clone, Debug)]
 pub struct Error {
@@ -17,7 +19,7 @@ pub enum ErrorKind {
     /// The file does not hold what was written, or cannot be read. Only another copy helps.
     #[doc(alias("corrupt", "corruption"))]
     Damaged,
-    /// The disk or a quota is full. The store can be opened again, and has all that was synced.
+    /// The disk or a quota is full, or no file descriptor is left. The store can be opened again, and has all that was synced.
     #[doc(alias("ENOSPC", "disk full"))]
     NoRoom,
     /// Anything else.
@@ -47,13 +49,9 @@ impl Error {
     }
 
     pub(crate) fn of_io(action: impl fmt::Display, cause: &io::Error) -> Self {
-        let kind = if is_lack_of_room(cause) { ErrorKind::NoRoom } else { ErrorKind::Other };
+        let kind = if is_shortage(cause) { ErrorKind::NoRoom } else { ErrorKind::Other };
         Self::new(kind, format_args!("{action}: {cause}"))
     }
-}
-
-pub(crate) fn is_lack_of_room(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 impl fmt::Display for Error {

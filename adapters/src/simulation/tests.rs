@@ -200,3 +200,21 @@ async fn a_machine_without_power_is_silent_and_resets_its_connections_when_it_is
         assert_eq!(near.read_u8().await.unwrap_err().kind(), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn written_blocks_and_descriptors_count_until_their_file_is_closed() {
+    let machine = World::new(1, Conditions::default()).machine();
+    machine.disk().set_capacity(Some(2 * BLOCK_BYTES));
+    machine.disk().limit_open_files(Some(1));
+    machine.start().call(|| {
+        let file = File::create("/file").unwrap();
+        file.set_len(100 * BLOCK_BYTES).unwrap();
+        file.write_at(&[0; 2], BLOCK_BYTES - 1).unwrap();
+        file.write_at(&[1], 0).unwrap();
+        assert_eq!(file.write_at(&[1], 2 * BLOCK_BYTES).unwrap_err().kind(), ErrorKind::StorageFull);
+        fs::remove_file(Path::new("/file")).unwrap();
+        assert_eq!((machine.disk().room(), File::create("/other").is_ok()), (0, false));
+        drop(file);
+        assert_eq!((machine.disk().room(), File::create("/other").is_ok()), (2 * BLOCK_BYTES, true));
+    });
+}

@@ -5,6 +5,9 @@ use std::fmt::Debug;
 use std::fs::TryLockError;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::io::Errno;
 
 use super::simulated;
 
@@ -26,6 +29,9 @@ pub trait SimulatedFiles: Send + Sync + 'static {
 #[allow(missing_docs, clippy::len_without_is_empty)] // `File` has the same names.
 pub trait SimulatedFile: Debug + Send + Sync {
     fn len(&self) -> io::Result<u64>;
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
+    }
     /// Reads up to the end of `bytes` or of the file, and returns the number of bytes.
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize>;
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
@@ -147,6 +153,14 @@ impl File {
         match &self.0 {
             Opened::Real(file) => Ok(file.metadata()?.len()),
             Opened::Simulated(file, _) => file.len(),
+        }
+    }
+
+    /// The disk space that the file takes, which excludes its holes.
+    pub fn allocated_bytes(&self) -> io::Result<u64> {
+        match &self.0 {
+            Opened::Real(file) => Ok(512 * std::os::unix::fs::MetadataExt::blocks(&file.metadata()?)),
+            Opened::Simulated(file, _) => file.allocated_bytes(),
         }
     }
 
@@ -419,8 +433,32 @@ pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
 
 /// Makes creations, renames and removals in `dir` durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    // Only Unix can open a directory to sync it.
-    if cfg!(unix) || super::is_simulated() { File::open(dir)?.sync_all() } else { Ok(()) }
+    // A failure would leave a rename in doubt, so this waits for a burst of other opens to pass.
+    for _ in 0..DESCRIPTOR_RETRIES {
+        match File::open(dir) {
+            Err(error) if lacks_descriptor(&error) => super::thread::sleep(DESCRIPTOR_PAUSE),
+            opened => return opened?.sync_all(),
+        }
+    }
+    File::open(dir)?.sync_all()
+}
+
+const DESCRIPTOR_RETRIES: u32 = 100;
+const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
+
+/// Whether the process or the system has no file descriptor left.
+pub fn lacks_descriptor(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Whether the disk or this user's quota has no space or inode left.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether space, inodes or file descriptors have run out. Such a call may succeed later.
+pub fn is_shortage(error: &io::Error) -> bool {
+    is_full(error) || lacks_descriptor(error)
 }
 
 /// The least that a disk fails to read.

@@ -1,7 +1,9 @@
 //! Divides a node's open files among its store, its peers, its replicas and the connections that it accepts.
 
-/// For the log's segments, sled, snapshots and the process's own files.
+/// For the log's segments, sled, snapshots and the process's own files. A high limit gives them a sixteenth.
 const FOR_STORE: u64 = 64;
+/// The size of a large log's segments, each of which stays open.
+const SEGMENT_BYTES: u64 = 64 << 20;
 /// For connections to peers. The server reserves as many for theirs.
 const FOR_PEERS: u64 = 96;
 /// Even a node with too many replicas must accept its peers and an operator.
@@ -18,9 +20,18 @@ pub(crate) struct Files {
 }
 
 impl Files {
+    fn for_store(limit: u64) -> u64 {
+        FOR_STORE.clamp(limit / 16, limit / 4)
+    }
+
+    /// How large the log may grow on half of the store's files.
+    pub(crate) fn log_bytes_limit(&self) -> u64 {
+        self.limit.map_or(u64::MAX, |limit| (Self::for_store(limit) / 2).max(1).saturating_mul(SEGMENT_BYTES))
+    }
+
     /// What replicas and accepted connections share.
     fn shared(limit: u64) -> u64 {
-        limit - FOR_STORE.min(limit / 4) - FOR_PEERS.min(limit / 8)
+        limit - Self::for_store(limit) - FOR_PEERS.min(limit / 8)
     }
 
     /// How many replicas fit besides that of group 0. `None` if there is no limit.
@@ -34,7 +45,7 @@ impl Files {
     pub(crate) fn connection_limit(&self, replicas: u64) -> u64 {
         let left = match (self.limit, self.replica_limit()) {
             (None, _) => u64::MAX,
-            (Some(limit), None) => limit - FOR_STORE.min(limit / 4),
+            (Some(limit), None) => limit - Self::for_store(limit),
             (Some(limit), Some(share)) => Self::shared(limit).saturating_sub(share.max(replicas)),
         };
         self.wanted_connections.min(left.max(CONNECTIONS_MIN))
@@ -65,7 +76,7 @@ mod tests {
             (Some(1_024), true, 700, Some(432), 164),
             (Some(1_024), true, 1_100, Some(432), 32),
             (Some(128), true, 0, Some(40), 40),
-            (Some(65_536), true, 0, Some(64_576), 800),
+            (Some(65_536), true, 0, Some(60_544), 800),
             (Some(0), true, 0, Some(0), 32),
             (Some(1_024), false, 5_000, None, 800),
             (Some(256), false, 0, None, 192),
@@ -76,6 +87,14 @@ mod tests {
             let shares = (files.replica_limit(), files.connection_limit(replicas));
             assert_eq!(shares, (replica_limit, connections), "{files:?} with {replicas} replicas");
         }
+    }
+
+    #[test]
+    fn the_segments_of_the_log_fit_into_the_share_of_the_store() {
+        let gib = |limit| {
+            Files { limit: Some(limit), wanted_connections: 800, is_on_disk: true }.log_bytes_limit() >> 30
+        };
+        assert_eq!([128, 1_024, 4_096, 65_536].map(gib), [1, 2, 8, 128]);
     }
 
     #[test]

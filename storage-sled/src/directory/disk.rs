@@ -9,7 +9,6 @@ use openraft_adapters::system::data_dir::{Owner, inherit_owner};
 use openraft_adapters::system::fs::{self, File, Open};
 use openraft_adapters::system::{simulated, thread};
 use openraft_log_store::system;
-use rustix::io::Errno;
 
 /// The pause before a call is tried again that found no room, no inode or no file descriptor.
 pub(crate) const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
@@ -113,7 +112,7 @@ pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io:
     let mut told = false;
     loop {
         match open() {
-            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
+            Err(error) if fs::lacks_descriptor(&error) => {
                 if !std::mem::replace(&mut told, true) {
                     tracing::error!(
                         %error,
@@ -147,6 +146,8 @@ pub(crate) fn room_for_files(dir: &Path) -> u64 {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use rustix::fs::{CWD, Mode};
+
+    use rustix::io::Errno;
 
     use super::*;
 

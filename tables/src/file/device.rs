@@ -2,7 +2,6 @@
 
 use std::fs::TryLockError;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use openraft_adapters::system::fs::{File, LockKind, Open};
@@ -55,7 +54,7 @@ impl Device {
 
     /// What the file takes of the disk. redb doubles its length, and the new half has no blocks yet.
     pub(super) fn allocated_bytes(&self) -> io::Result<u64> {
-        self.file.real().map_or_else(|| self.file.len(), |file| Ok(512 * file.metadata()?.blocks()))
+        self.file.allocated_bytes()
     }
 
     pub(super) fn read(&self, source: &Source, bytes: &mut [u8], at: u64) -> io::Result<()> {

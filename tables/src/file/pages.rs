@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::{fmt, io};
 
+use openraft_adapters::system::fs::is_full;
 use openraft_adapters::system::scaled;
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
@@ -13,7 +14,7 @@ use redb::{BackendError, StorageBackend};
 use super::device::{Device, Source};
 use super::format::{HEADER_BYTES, Header};
 use super::sums::Sums;
-use crate::error::{Error, is_lack_of_room};
+use crate::error::Error;
 
 /// The file is synced after each slice of a fold. Otherwise a sync of the log would wait behind all of it. Short
 /// slices keep that wait short, and long ones end the fold sooner.
@@ -154,8 +155,7 @@ impl Pages {
     /// Unlike a sync, `call` may be repeated: it changes all that the one before may have changed.
     fn change(&self, action: &str, call: impl Fn() -> io::Result<()>) -> Result<(), Error> {
         self.check()?;
-        let (mut done, lacks_room) =
-            (call(), |done: &io::Result<()>| done.as_ref().is_err_and(is_lack_of_room));
+        let (mut done, lacks_room) = (call(), |done: &io::Result<()>| done.as_ref().is_err_and(is_full));
         if let Some(owner) = self.owner().filter(|_| lacks_room(&done)) {
             owner.await_room(&mut || {
                 done = call();

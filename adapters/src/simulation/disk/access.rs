@@ -109,7 +109,7 @@ impl Access {
             if state.names.find(path).is_ok() {
                 return Err(ErrorKind::AlreadyExists.into());
             }
-            state.check_room(path, true)?;
+            state.check_room(path, true, 0)?;
             let node = state.names.new_node(file);
             state.names.change(Change { removed: None, added: Some((name, node.clone())) });
             Ok(node)
@@ -117,7 +117,11 @@ impl Access {
     }
 
     pub(in crate::simulation) fn open(self, path: &Path, how: Open) -> io::Result<Box<dyn SimulatedFile>> {
-        let found = self.begin()?.names.find(path);
+        let found = {
+            let state = self.begin()?;
+            state.limits.check_descriptors()?;
+            state.names.find(path)
+        };
         let node = match (found, how) {
             (Ok(_), Open::New) => return Err(ErrorKind::AlreadyExists.into()),
             (Ok(node), _) if node.file.is_none() && how != Open::Read => {
@@ -127,8 +131,9 @@ impl Access {
             (found, _) => found?,
         };
         let number = {
-            let locks = &mut self.state()?.locks;
+            let State { locks, limits, .. } = &mut *self.state()?;
             locks.last_opened += 1;
+            limits.open.insert(locks.last_opened, (node.clone(), self.program.clone()));
             locks.last_opened
         };
         let file =
@@ -184,8 +189,10 @@ impl Access {
 }
 
 impl State {
-    fn check_room(&mut self, path: &Path, grows: bool) -> io::Result<()> {
-        let is_refused = self.is_full && grows || self.quota.is_some_and(|refuses| refuses(path, grows));
+    fn check_room(&mut self, path: &Path, grows: bool, new_bytes: u64) -> io::Result<()> {
+        let is_refused = self.is_full && grows
+            || self.quota.is_some_and(|refuses| refuses(path, grows))
+            || (new_bytes > 0 && new_bytes > self.limits.free_bytes(&self.names));
         if is_refused && !path.starts_with("/tmp") {
             self.counts.refusals += 1;
             return Err(ErrorKind::StorageFull.into());
@@ -218,15 +225,17 @@ impl OpenFile {
         self.node.file.as_ref().ok_or(ErrorKind::IsADirectory.into())
     }
 
-    /// Makes a change after which the file has at least `len` bytes.
-    fn change(&self, len: u64, change: impl FnOnce(&mut Content)) -> io::Result<()> {
+    /// Makes a change that writes `len` bytes at `at`. The file then reaches at least to their end.
+    fn change(&self, at: u64, len: usize, change: impl FnOnce(&mut Content)) -> io::Result<()> {
         if !self.may_write {
             return Err(ErrorKind::PermissionDenied.into());
         }
         self.access.change((DiskCallKind::Write, &self.path), |state| {
-            let mut content = self.content()?.lock();
-            state.check_room(&self.path, len > content.cached.len)?;
-            change(&mut content);
+            let content = self.content()?;
+            let grows = at + len as u64 > content.lock().cached.len;
+            let new_bytes = content.lock().bytes_to_allocate(at, len);
+            state.check_room(&self.path, grows, new_bytes)?;
+            change(&mut content.lock());
             Ok(())
         })
     }
@@ -235,6 +244,10 @@ impl OpenFile {
 impl SimulatedFile for OpenFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.content()?.lock().cached.len)
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.content()?.lock().allocated_bytes())
     }
 
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
@@ -251,11 +264,11 @@ impl SimulatedFile for OpenFile {
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.change(at + bytes.len() as u64, |content| content.write(bytes, at))
+        self.change(at, bytes.len(), |content| content.write(bytes, at))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(len, |content| content.set_len(len))
+        self.change(len, 0, |content| content.set_len(len))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -304,5 +317,6 @@ impl SimulatedFile for OpenFile {
 impl Drop for OpenFile {
     fn drop(&mut self) {
         self.lock(None);
+        self.access.disk.0.state.lock().limits.open.remove(&self.number);
     }
 }

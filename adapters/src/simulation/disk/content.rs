@@ -70,6 +70,8 @@ pub(super) struct Content {
     pub(super) cached: Blocks,
     pub(super) durable: Blocks,
     unsynced: Vec<Unsynced>,
+    /// The blocks that were ever written, even with zeros. The others are holes.
+    allocated: BTreeSet<u64>,
     /// A read of these blocks fails until they are written.
     pub(super) unreadable: BTreeSet<u64>,
     /// The block that has last got more than zeros, and when.
@@ -100,7 +102,21 @@ fn parts(at: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Ran
 impl Content {
     /// A file that has these bytes on the device.
     pub(super) fn of(blocks: Blocks) -> Self {
-        Self { cached: blocks.clone(), durable: blocks, ..Self::default() }
+        let allocated = (0..blocks.len.div_ceil(BLOCK_BYTES)).collect();
+        Self { cached: blocks.clone(), durable: blocks, allocated, ..Self::default() }
+    }
+
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        BLOCK_BYTES * self.allocated.len() as u64
+    }
+
+    /// How much a write of `len` bytes at `at` would add to that.
+    pub(super) fn bytes_to_allocate(&self, at: u64, len: usize) -> u64 {
+        BLOCK_BYTES * parts(at, len).filter(|(number, ..)| !self.allocated.contains(number)).count() as u64
+    }
+
+    fn free_beyond_end(&mut self) {
+        self.allocated.split_off(&self.cached.len.div_ceil(BLOCK_BYTES));
     }
 
     /// Returns the number of bytes that were read, or `None` if a block is unreadable.
@@ -132,6 +148,7 @@ impl Content {
             }
             self.unsynced.push(Unsynced::Block(number, block));
             self.unreadable.remove(&number);
+            self.allocated.insert(number);
         }
         if at + bytes.len() as u64 > self.cached.len {
             self.set_len(at + bytes.len() as u64);
@@ -149,6 +166,7 @@ impl Content {
     pub(super) fn set_len(&mut self, len: u64) {
         self.unsynced.push(if len < self.cached.len { Unsynced::Cut(len) } else { Unsynced::Grown(len) });
         self.cached.set_len(len);
+        self.free_beyond_end();
     }
 
     pub(super) fn sync(&mut self) {
@@ -216,6 +234,7 @@ impl Content {
     pub(super) fn drop_cached(&mut self) {
         if self.unsynced.is_empty() {
             self.cached.clone_from(&self.durable);
+            self.free_beyond_end();
         }
     }
 

@@ -4,11 +4,12 @@
 //! sectors that were written to it. Until a directory is synced, it keeps any subset of the creations,
 //! removals and renames in it; the sync of a file does not make its name durable.
 //!
-//! This file has the faults, and `access` the calls of programs. `content` holds the bytes of a file, and
-//! `names` the directories.
+//! This file has the faults, and `access` the calls of programs. `content` holds the bytes of a file,
+//! `names` the directories, and `limits` counts space and descriptors.
 
 mod access;
 mod content;
+mod limits;
 mod names;
 
 use std::fmt;
@@ -46,6 +47,7 @@ struct Shared {
 struct State {
     names: Names,
     locks: access::Locks,
+    limits: limits::Limits,
     is_full: bool,
     told_room: Option<u64>,
     quota: Option<Quota>,
@@ -158,6 +160,18 @@ impl fmt::Debug for Disk {
 impl Disk {
     pub(super) fn new(chance: Chance, sync: Duration, record: Record) -> Self {
         Self(Arc::new(Shared { chance, sync, record, state: Mutex::default() }))
+    }
+
+    /// Gives the disk a size. A write fails if it needs more blocks than are left. Holes take none, and a deleted file
+    /// keeps its blocks until it is closed. [`heal`](Self::heal) does not change this.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.0.state.lock().limits.capacity = bytes;
+    }
+
+    /// Opening more than `count` files at once fails with `EMFILE`. Sockets don't count. [`heal`](Self::heal) does not
+    /// change this.
+    pub fn limit_open_files(&self, count: Option<usize>) {
+        self.0.state.lock().limits.descriptors = count;
     }
 
     /// While the disk is full, no file is created or grows, except below `/tmp`.
@@ -354,7 +368,7 @@ impl Disk {
 
     pub(super) fn room(&self) -> u64 {
         let state = self.0.state.lock();
-        state.told_room.unwrap_or(if state.is_full { 0 } else { 1 << 40 })
+        state.told_room.unwrap_or(if state.is_full { 0 } else { state.limits.free_bytes(&state.names) })
     }
 
     pub(super) fn lose_power(&self) {

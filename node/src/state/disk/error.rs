@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fmt;
 use std::io::{self, ErrorKind};
 
+use openraft_adapters::system::fs::is_shortage;
 use openraft_tables::{Error as TableError, ErrorKind as TableErrorKind};
 
 type Cause = Box<dyn Error + Send + Sync>;
@@ -45,12 +46,12 @@ impl StateError {
         Self::new(io::Error::new(ErrorKind::StorageFull, cause))
     }
 
-    /// Whether this error reports that the disk is [out of space](Self::no_room).
+    /// Whether this error reports that the disk is [out of space](Self::no_room). Running out of file
+    /// descriptors counts too, because the node waits and retries in the same way.
     pub fn is_lack_of_room(&self) -> bool {
         let cause: &(dyn Error + 'static) = &*self.cause;
         let causes = std::iter::successors(Some(cause), |&cause| cause.source());
-        let mut kinds = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
-        !self.is_damage && kinds.any(|kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+        !self.is_damage && causes.filter_map(|cause| cause.downcast_ref()).any(is_shortage)
     }
 
     /// Whether this error reports corruption, as created by [`damaged`](Self::damaged).
