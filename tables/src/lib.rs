@@ -45,6 +45,7 @@ mod store;
 mod stream;
 mod table;
 mod view;
+mod waste;
 mod worker;
 mod writer;
 

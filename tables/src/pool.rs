@@ -97,12 +97,22 @@ impl Pool {
         self.stores().iter().for_each(|store| _ = store.want_fold());
     }
 
+    /// Like [`fold_all`](Self::fold_all), but completes when each store has finished or failed.
+    pub async fn fold_all_and_wait(&self) {
+        let wanted: Vec<_> = self.stores().into_iter().map(|store| (store.want_fold(), store)).collect();
+        for (batch, store) in wanted {
+            // The store has reported its error.
+            let _ = store.folded(batch).await;
+        }
+    }
+
     /// Whether the fold of any store waits for room.
     pub fn waits_for_room(&self) -> bool {
         self.0.state.lock().waiting > 0
     }
 
-    /// Call this once a second. It folds changes that are five seconds old. It also lets one store in service verify
+    /// Call this once a second. It folds changes that are five seconds old, and reclaims unused space.
+    /// It also lets one store in service verify
     /// the next MiB of its file, which each does from its first minute on, with an hour of rest after each pass.
     pub fn tick(&self) {
         let mut scrubbing = None;

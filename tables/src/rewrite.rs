@@ -11,33 +11,6 @@ use crate::file::{Base, Database, NewFile};
 use crate::layer::Layer;
 use crate::span::{self, Direction, End, Span};
 use crate::table::OwnedName;
-use crate::view::Sizes;
-
-/// After a rewrite, the next one waits for so many folds, or until half of the rows are gone.
-const FOLDS_BETWEEN_REWRITES: u32 = 256;
-
-/// Decides when a store shrinks by itself.
-#[derive(Default)]
-pub(crate) struct Waste {
-    /// What was in use when the last rewrite began, and the folds since.
-    last: Option<(u64, u32)>,
-}
-
-impl Waste {
-    pub(crate) fn note_fold(&mut self) {
-        self.last = self.last.map(|(in_use, folds)| (in_use, folds.saturating_add(1)));
-    }
-
-    pub(crate) fn note_rewrite(&mut self, sizes: Sizes) {
-        self.last = Some((sizes.in_use, 0));
-    }
-
-    /// Steady writes need up to three versions of each page, and small files may keep `slack_bytes`.
-    pub(crate) fn is_large(&self, sizes: Sizes, slack_bytes: u64) -> bool {
-        let is_allowed = |(in_use, folds)| folds >= FOLDS_BETWEEN_REWRITES || sizes.in_use < in_use / 2;
-        sizes.allocated > slack_bytes + 4 * sizes.in_use && self.last.is_none_or(is_allowed)
-    }
-}
 
 /// If it is dropped, the new file is removed.
 pub(crate) struct Rewrite {
@@ -115,20 +88,5 @@ impl Rewrite {
     /// After an error, either file may have the name, and the store must end.
     pub(crate) fn finish(self) -> Result<Arc<Database>, Error> {
         self.file.take_name()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_file_that_grows_again_at_once_is_not_rewritten_again_at_once() {
-        let (mut waste, sizes) = (Waste::default(), |allocated, in_use| Sizes { allocated, in_use, data: 0 });
-        assert!(!waste.is_large(sizes(500, 100), 100) && waste.is_large(sizes(501, 100), 100));
-        waste.note_rewrite(sizes(501, 100));
-        assert!(!waste.is_large(sizes(900, 50), 100) && waste.is_large(sizes(900, 49), 100));
-        (0..FOLDS_BETWEEN_REWRITES).for_each(|_| waste.note_fold());
-        assert!(waste.is_large(sizes(900, 100), 100));
     }
 }

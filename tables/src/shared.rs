@@ -18,7 +18,7 @@ use crate::layer::Layer;
 use crate::pool::Pool;
 use crate::store::Observer;
 use crate::view::{Layers, Origin, View};
-use crate::worker::{Frozen, Orders, Reply, Worker};
+use crate::worker::{Frozen, Needs, Orders, Reply, Worker};
 
 /// A layer that has had changes for so many ticks is folded, so that the sizes are true and a start has little to do.
 const OLDEST_LAYER_TICKS: u32 = 5;
@@ -50,7 +50,7 @@ struct State {
     /// Each waits for a rewrite that begins after the fold of its batch.
     rewrites: Vec<(u64, Reply)>,
     wants_scrub: bool,
-    wants_release: bool,
+    wants_upkeep: bool,
     fault: Option<Error>,
 }
 
@@ -86,7 +86,7 @@ impl State {
     fn has_work(&self) -> bool {
         let is_ordered = self.frozen.is_some()
             || self.wants_scrub
-            || self.wants_release
+            || self.wants_upkeep
             || self.rewrites.iter().any(|(batch, _)| *batch <= self.durable);
         self.fault.is_none() && self.worker.as_ref().is_some_and(|worker| is_ordered || worker.is_rewriting())
     }
@@ -113,7 +113,7 @@ impl Shared {
             is_queued: false,
             rewrites: Vec::new(),
             wants_scrub: false,
-            wants_release: false,
+            wants_upkeep: false,
             fault: None,
         });
         let shared = Arc::new_cyclic(|me| Self {
@@ -213,7 +213,7 @@ impl Shared {
             let layers = state.layers();
             (layers.active, layers.hash) = (written.active.clone(), written.hash);
             layers.active.book(Stage::Active);
-            layers.active.book_room(layers.base.sizes.in_use, layers.base.free_bytes);
+            layers.active.book_room(layers.base.sizes.in_use, layers.base.sizes.free);
             state.last += 1;
         }
         self.advance(state);
@@ -258,8 +258,15 @@ impl Shared {
         if state.fault.is_some() || state.wanted > last_frozen { 0 } else { state.view.0.active.bytes }
     }
 
+    /// `None` while the worker is busy.
+    fn needs(&self) -> Option<Needs> {
+        let state = self.state.lock();
+        Some(state.worker.as_ref()?.needs(state.view.0.base.sizes))
+    }
+
     /// See [`Pool::tick`]. Returns whether it has taken the offer to scrub.
     pub(crate) fn tick(&self, may_scrub: bool) -> bool {
+        let can_reclaim = self.needs().is_some_and(|needs| needs.are_due(self));
         let mut state = self.state.lock();
         state.ticks += u32::from(state.view.0.active.bytes > 0);
         if state.ticks >= OLDEST_LAYER_TICKS {
@@ -270,7 +277,7 @@ impl Shared {
         let (scrubs, releases) =
             worker.map(|worker| (worker.tick() && may_scrub, worker.can_release())).unwrap_or_default();
         state.wants_scrub |= scrubs;
-        state.wants_release |= releases;
+        state.wants_upkeep |= releases || can_reclaim;
         if state.has_work() || state.wanted > state.durable || state.view.0.active.slows_reads() {
             self.advance(state);
         }
@@ -293,7 +300,7 @@ impl Shared {
         let rewrites = due.map(|(_, reply)| reply).collect();
         let orders =
             Orders { frozen: state.frozen.clone(), rewrites, scrub: std::mem::take(&mut state.wants_scrub) };
-        state.wants_release = false;
+        state.wants_upkeep = false;
         drop(state);
         // The store has the error.
         let _ = self.lend(worker, |worker| worker.step(self, orders));

@@ -35,7 +35,8 @@ pub trait Observer: Send + Sync {
     /// Whether the store may take so many more bytes of the disk for a while, in order to shrink.
     fn has_room(&self, bytes: u64) -> bool;
 
-    /// Whether the disk is nearly full. A small file then shrinks too, because many of them add up. Default: `false`.
+    /// Whether the disk is nearly full. A file then shrinks once a third of it is unused, even a small one.
+    /// Default: `false`.
     fn is_short_of_room(&self) -> bool {
         false
     }
@@ -67,7 +68,7 @@ impl Store {
 
     fn start(database: Arc<Database>, pool: &Pool) -> Result<Self, Error> {
         let base = database.base()?;
-        Ok(Self(Shared::new(pool, Worker::new(database), base)))
+        Ok(Self(Shared::new(pool, Worker::new(database, pool.budget().fold_bytes()), base)))
     }
 
     /// Whether `dir` has tables.

@@ -43,6 +43,8 @@ pub struct Sizes {
     pub allocated: u64,
     /// The part of that which holds rows. The rest is used again, or given back when the store shrinks.
     pub in_use: u64,
+    /// The part that the next flush can overwrite. Pages become free a flush or two after their last view has ended.
+    pub free: u64,
     /// Its keys and values. A row that was replaced or deleted counts until the next fold.
     pub data: u64,
 }

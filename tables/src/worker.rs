@@ -8,11 +8,13 @@ use std::sync::Arc;
 use openraft_adapters::system::{scaled, timed};
 use tokio::sync::oneshot;
 
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::file::{Base, Database, Scrub};
 use crate::layer::Layer;
-use crate::rewrite::{Rewrite, Waste};
+use crate::rewrite::Rewrite;
 use crate::shared::Shared;
+use crate::view::Sizes;
+use crate::waste::{Space, Waste};
 
 /// The ticks before the first pass of the scrub, and between two passes.
 const FIRST_REST: u64 = 60;
@@ -36,6 +38,32 @@ pub(crate) struct Orders {
     pub(crate) scrub: bool,
 }
 
+/// What would reclaim space in a file. Whether that is due depends on the disk, which must be asked without a lock.
+pub(crate) struct Needs {
+    in_use: u64,
+    rewrite: bool,
+    rewrite_if_short: bool,
+    empty_commit: bool,
+}
+
+impl Needs {
+    pub(crate) fn are_due(&self, shared: &Shared) -> bool {
+        self.is_rewrite_due(shared) || self.is_empty_commit_due(shared)
+    }
+
+    fn is_rewrite_due(&self, shared: &Shared) -> bool {
+        // Without the space it does not begin, or the next attempt would have to wait.
+        shared.observer.get().is_some_and(|disk| {
+            (self.rewrite || (self.rewrite_if_short && disk.is_short_of_room())) && disk.has_room(self.in_use)
+        })
+    }
+
+    fn is_empty_commit_due(&self, shared: &Shared) -> bool {
+        self.empty_commit
+            && shared.observer.get().is_some_and(|disk| disk.is_short_of_room() && disk.has_room(0))
+    }
+}
+
 pub(crate) struct Worker {
     database: Arc<Database>,
     /// Earlier bases. Each is dropped here, when no view has it any more.
@@ -49,13 +77,13 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn new(database: Arc<Database>) -> Self {
+    pub(crate) fn new(database: Arc<Database>, fold_bytes: u64) -> Self {
         Self {
             database,
             retired: Vec::new(),
             rewrite: None,
             replies: Vec::new(),
-            waste: Waste::default(),
+            waste: Waste::new(fold_bytes),
             scrub: Scrub::default(),
             rest_ticks: scaled(FIRST_REST),
         }
@@ -71,6 +99,7 @@ impl Worker {
 
     /// Returns whether the scrub is due.
     pub(crate) fn tick(&mut self) -> bool {
+        self.waste.note_tick();
         self.rest_ticks = self.rest_ticks.saturating_sub(1);
         self.rest_ticks == 0
     }
@@ -80,6 +109,16 @@ impl Worker {
         self.retired
             .iter()
             .any(|base| Arc::strong_count(base) == 1 && !Arc::ptr_eq(base.database(), &self.database))
+    }
+
+    pub(crate) fn needs(&self, sizes: Sizes) -> Needs {
+        let has_old_views = self.retired.iter().any(|base| Arc::strong_count(base) > 1);
+        Needs {
+            in_use: sizes.in_use,
+            rewrite: self.waste.calls_for_rewrite(sizes, Space::Plenty),
+            rewrite_if_short: self.waste.calls_for_rewrite(sizes, Space::Short),
+            empty_commit: self.waste.calls_for_empty_commit(sizes) && !has_old_views && !self.is_rewriting(),
+        }
     }
 
     pub(crate) fn step(
@@ -98,10 +137,22 @@ impl Worker {
             shared.pool.fold_times().add(1, took);
             self.retired.push(shared.publish(self.database.base()?.into(), Some(*batch)));
             self.waste.note_fold();
+        } else {
+            self.free_pages_if_due(shared)?;
         }
         self.continue_rewrite(shared, frozen.as_ref().map(|frozen| &frozen.layer))?;
         if scrub && self.database.scrub(&mut self.scrub, shared.fold_bytes() / 4)? {
             (self.scrub, self.rest_ticks) = (Scrub::default(), scaled(REST));
+        }
+        Ok(())
+    }
+
+    fn free_pages_if_due(&mut self, shared: &Shared) -> Result<(), Error> {
+        let base = shared.view().0.base.clone();
+        if self.needs(base.sizes).is_empty_commit_due(shared) {
+            self.database.commit(base.hash, |_| Ok(()))?;
+            self.retired.push(shared.publish(self.database.base()?.into(), None));
+            self.waste.note_empty_commit();
         }
         Ok(())
     }
@@ -115,11 +166,7 @@ impl Worker {
         let (base, observer) = (shared.view().0.base.clone(), shared.observer.get());
         let has_room = |bytes| observer.is_none_or(|observer| observer.has_room(bytes));
         let slice_bytes = 2 * shared.fold_bytes();
-        // Without room it does not begin, or the next attempt would have to wait.
-        let is_large = |slack_bytes| self.waste.is_large(base.sizes, slack_bytes);
-        let is_wasteful = observer.is_some_and(|observer| {
-            is_large(2 * slice_bytes) || (is_large(slice_bytes / 16) && observer.is_short_of_room())
-        }) && has_room(base.sizes.in_use);
+        let is_wasteful = self.needs(base.sizes).is_rewrite_due(shared);
         let copied = match self.rewrite.take() {
             Some(rewrite) => rewrite.step(&base, folded, slice_bytes, &has_room),
             None if is_wasteful || !self.replies.is_empty() => {
@@ -141,6 +188,9 @@ impl Worker {
             Ok(rewrite) => self.rewrite = Some(rewrite),
             Err(error) => {
                 base.check()?;
+                if error.kind() == ErrorKind::NoRoom {
+                    self.waste.note_shortage();
+                }
                 tracing::warn!(%error, "cannot shrink the tables file, so no disk space was freed");
                 self.answer(&Err(error));
             }

@@ -32,8 +32,6 @@ pub(crate) struct Base {
     tables: Vec<(OwnedName, ReadOnlyTable<Bytes, Bytes>)>,
     pub(crate) hash: Option<u64>,
     pub(crate) sizes: Sizes,
-    /// The part of the file that the next fold can certainly overwrite.
-    pub(crate) free_bytes: u64,
     database: Arc<Database>,
 }
 
@@ -73,21 +71,15 @@ impl Database {
             pages.device.allocated_bytes().map_err(|error| pages.failed_in("measuring", &error))?;
         // A file system may compress the file.
         let (in_use, held) = usage::bytes_in_use(pages)?;
-        let (in_use, free_bytes) = (in_use.min(allocated), allocated.saturating_sub(in_use + held));
-        let sizes = Sizes { allocated, in_use, data: total(DATA_BYTES_ROW)?.unwrap_or(0) };
-        Ok(Base { tables, hash: total(HASH_ROW)?, sizes, free_bytes, database: self.clone() })
+        let (in_use, free) = (in_use.min(allocated), allocated.saturating_sub(in_use + held));
+        let sizes = Sizes { allocated, in_use, free, data: total(DATA_BYTES_ROW)?.unwrap_or(0) };
+        Ok(Base { tables, hash: total(HASH_ROW)?, sizes, database: self.clone() })
     }
 }
 
 impl Base {
     pub(crate) fn without_rows(&self) -> Self {
-        Self {
-            tables: Vec::new(),
-            hash: None,
-            sizes: Sizes::default(),
-            free_bytes: 0,
-            database: self.database.clone(),
-        }
+        Self { tables: Vec::new(), hash: None, sizes: Sizes::default(), database: self.database.clone() }
     }
 
     pub(crate) fn database(&self) -> &Arc<Database> {

@@ -156,8 +156,8 @@ impl Observer for Told {
 
     fn resized(&self, _: &View) {}
 
-    fn has_room(&self, _: u64) -> bool {
-        !self.0.2.load(Ordering::Relaxed)
+    fn has_room(&self, bytes: u64) -> bool {
+        bytes == 0 || !self.0.2.load(Ordering::Relaxed)
     }
 
     fn is_short_of_room(&self) -> bool {

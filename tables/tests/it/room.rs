@@ -87,3 +87,26 @@ fn a_small_file_shrinks_by_itself_only_on_a_disk_that_is_nearly_full() {
         assert_eq!(on_disk(&dir) < full / 10, is_short, "{} of {full}", on_disk(&dir));
     }
 }
+
+#[test]
+fn an_idle_store_frees_its_pages_and_then_shrinks_when_the_disk_gets_full() {
+    let (dir, pool) = (filled().1, Pool::default());
+    let (store, full) = (Store::open(dir.path(), &pool, 1 << 20).unwrap(), on_disk(&dir));
+    let told = Told::by(&store);
+    write(&store, |tables| tables.delete_range(DATA, ..(ROWS / 2).to_be_bytes())).and(store.sync()).unwrap();
+    assert!(store.view().sizes().free < full / 4, "{:?}", store.view().sizes());
+    let tick_until = |is_done: &dyn Fn() -> bool| {
+        let is_done_after_tick = |_| {
+            pool.tick();
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            is_done()
+        };
+        assert!((0..6_000).any(is_done_after_tick), "{:?}", store.view().sizes());
+    };
+    told.deny_room(true);
+    told.be_short_of_room(true);
+    tick_until(&|| store.view().sizes().free > full / 3);
+    told.deny_room(false);
+    tick_until(&|| store.view().sizes().allocated < full / 3 * 2);
+    assert_eq!(store.view().range(DATA, ..).map(Result::unwrap).count(), ROWS as usize / 2);
+}
