@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use openraft_adapters::StorageError;
+use openraft_adapters::system::fs::lacks_descriptor;
 use openraft_adapters::system::thread::Thread;
 
 use super::opener::Opener;
@@ -54,8 +55,17 @@ impl WriterStart {
         let shared = &self.shared;
         shared.wait_for_room(disk::room_for_files, shared.limits.room_needed())?;
         let action = format!("opening {}", shared.file());
-        let db = database::check_readable(&shared.dir)
-            .and_then(|()| Database::open(&*shared.disk, &shared.dir, self.sizes))
+        let open = || {
+            database::check_readable(&shared.dir)
+                .and_then(|()| Database::open(&*shared.disk, &shared.dir, self.sizes))
+        };
+        // The replicas are running by now, and may have taken the last descriptor.
+        let opened = disk::with_descriptor(|| match open() {
+            Err(OpenError::Io { source, .. }) if lacks_descriptor(&source) => Err(source),
+            opened => Ok(opened),
+        });
+        let db = opened
+            .expect("its only error is retried")
             .map_err(|error| StorageError::new(action.clone(), &error))?;
         if Tally::anew(&db) != Tally::anew(&shared.db()) {
             return Err(StorageError::message(action, "it has changed since the node started"));
