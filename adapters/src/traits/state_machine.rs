@@ -167,6 +167,12 @@ pub trait DurableState: Send + Sync + 'static {
     /// that a follower needs after a snapshot. This must not block.
     fn has_room(&self, bytes: u64) -> bool;
 
+    /// How many bytes of unapplied entries a follower may have before it stops accepting more. On a nearly full disk, the
+    /// log would otherwise take the space that is needed to apply it. This must not block. Default: no limit.
+    fn backlog_limit(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Whether a call has failed for lack of room on the disk, since the last call of
     /// [`last_applied`](RaftStateMachine::last_applied) began. The core then tries its start again, from that call
     /// on. Default: `false`.

@@ -48,6 +48,8 @@ pub(crate) struct Disk {
     pub(crate) log_growth: u64,
     /// For commands that are never refused: see [`Disk::reserve_for`].
     pub(crate) reserve: u64,
+    /// The most that moving one of this node's replicas would copy.
+    pub(crate) largest_state: u64,
 }
 
 impl Disk {
@@ -103,6 +105,11 @@ impl Disk {
     pub(crate) fn must_close_view(&self, purpose: Purpose, free_at_open: u64) -> bool {
         let tolerated = if self.allowance(Purpose::PeerView) > 0 { self.unit / 4 } else { 0 };
         self.allowance(purpose) == 0 && free_at_open.saturating_sub(self.free) > tolerated
+    }
+
+    /// How many bytes of entries followers may accept before they have applied them, which takes several times as much.
+    pub(crate) fn backlog_limit(&self) -> u64 {
+        (self.allowance(Purpose::Deletion) / 8).max(self.unit / 32)
     }
 
     /// How large the log may be: a quarter of the space that it could use. So it shrinks as the disk fills.
@@ -176,7 +183,7 @@ mod tests {
 
     /// Think of MiB.
     fn disk(free: u64) -> Disk {
-        Disk { free, unit: 20, log: 30, log_growth: 4, reserve: 40 }
+        Disk { free, unit: 20, log: 30, log_growth: 4, reserve: 40, largest_state: 80 }
     }
 
     #[test]
@@ -265,6 +272,11 @@ mod tests {
         for (free, limit, expected) in table {
             assert_eq!(disk(free).log_share(limit), expected, "{free} free, {limit:?}");
         }
+    }
+
+    #[test]
+    fn followers_accept_less_in_advance_as_the_disk_fills() {
+        assert_eq!([824, 104, 24].map(|free| disk(free).backlog_limit()), [100, 10, 0]);
     }
 
     #[test]

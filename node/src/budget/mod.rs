@@ -50,6 +50,8 @@ pub(crate) struct Budget {
     reserve_for_states: AtomicU64,
     /// See [`RaftNode::reserve_disk`](crate::RaftNode::reserve_disk).
     reserve_for_application: AtomicU64,
+    largest_state: AtomicU64,
+    backlog_limit: AtomicU64,
     write_delay_ms: AtomicU64,
 }
 
@@ -69,6 +71,8 @@ impl Budget {
             probe: OnceLock::new(),
             reserve_for_states: AtomicU64::new(0),
             reserve_for_application: AtomicU64::new(0),
+            largest_state: AtomicU64::new(0),
+            backlog_limit: AtomicU64::new(u64::MAX),
             write_delay_ms: AtomicU64::new(0),
         })
     }
@@ -85,7 +89,16 @@ impl Budget {
     /// Measures the disk. `None` if the store cannot; then nothing is refused.
     pub(crate) fn disk(&self) -> Option<Disk> {
         let reserve = self.reserve_for_states.load(Relaxed).max(self.reserve_for_application.load(Relaxed));
-        Some(Disk { reserve, ..self.probe().measure()? })
+        let disk =
+            Disk { reserve, largest_state: self.largest_state.load(Relaxed), ..self.probe().measure()? };
+        self.backlog_limit.store(disk.backlog_limit(), Relaxed);
+        Some(disk)
+    }
+
+    /// [`Disk::backlog_limit`] as of the last measurement, which every applied batch makes.
+    #[cfg_attr(not(feature = "sled"), allow(dead_code))]
+    pub(crate) fn backlog_limit(&self) -> u64 {
+        self.backlog_limit.load(Relaxed)
     }
 
     /// How many bytes `purpose` may take in new or larger files.
@@ -109,6 +122,7 @@ impl Budget {
     }
 
     pub(crate) fn note_state_sizes(&self, disk: &Disk, sizes: &[u64]) {
+        self.largest_state.store(sizes.iter().copied().max().unwrap_or(0), Relaxed);
         self.reserve_for_states.store(Disk::reserve_for(disk.unit, sizes, self.limits.is_on_disk), Relaxed);
     }
 

@@ -68,7 +68,7 @@ impl<C: crate::base::requirements::NodeTypeConfig> DiskProbe
             unit: store.snapshot_room_bytes(),
             log: log.file_bytes,
             log_growth: log.next_file_bytes,
-            reserve: 0,
+            ..Disk::default()
         })
     }
 

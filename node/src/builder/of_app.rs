@@ -104,7 +104,7 @@ impl<A: DiskApp> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     }
 
     /// States how much disk space a command needs, if that can be far more than its size. A range deletion that writes a
-    /// tombstone for each key is the usual case. The leader refuses such a command unless a quorum has the space,
+    /// tombstone for each key is the usual case. The leader refuses such a command unless all working voters have the space,
     /// with a [`WriteError::Refused`](crate::WriteError::Refused) that says into how many parts to split it.
     ///
     /// `estimate` is called for every command, and returns `None` for one that must never be refused for its cost. Otherwise

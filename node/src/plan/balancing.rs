@@ -30,7 +30,7 @@ const MARGIN_ONE_IN: u64 = 10;
 const LEAST_BYTES: u64 = 64 << 20;
 const LEAST_REQUESTS: u64 = 100;
 /// A new replica is taken to need so many times its size: for the snapshot, the state, and the database's own pages.
-const COST_FACTOR: u64 = 3;
+pub(super) const COST_FACTOR: u64 = 3;
 /// If a replica has not arrived, its group and its target are left out of exchanges for this time. Either may be the cause.
 const AVOIDED_FOR: Duration = Duration::from_secs(24 * 3_600);
 

@@ -10,8 +10,10 @@ use super::rows::{self, Claim, GROUP, GroupRow, LAYOUT, Layout, Seat, Stage};
 use super::view::submit;
 use super::{Planning, Size};
 use crate::base::sets::named;
+use crate::budget::files::too_many_replicas;
 use crate::cluster::inventory::{self, FoundGroup, INVENTORY_WITHIN, Inventory, duplicate_number};
 use crate::host::replica::Replica;
+use crate::safeguards::room::shortages::report_of;
 
 /// What becomes of groups with the plan's numbers that the program has created.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,8 +85,30 @@ async fn first_edits(
     } else {
         layout.begun_by = creator(&inventory, &layout, cluster)?;
     }
+    if layout.begun_by.is_some() {
+        check_open_files(node, &inventory, size).await?;
+    }
     edits.push(rows::write(table, LAYOUT, &layout));
     Ok(edits)
+}
+
+/// Fails with the numbers if a member could not keep its share of the new replicas open.
+async fn check_open_files(node: &Replica, inventory: &Inventory, size: Size) -> Result<(), String> {
+    let nodes = inventory.members.len() as u64;
+    for (&id, (_, address)) in &inventory.members {
+        let limit = match id == node.raft.replica().node_id {
+            true => node.host.budget.files.replica_limit(),
+            false => {
+                report_of(&node.host, id, address, INVENTORY_WITHIN).await.and_then(|it| it.replica_limit)
+            }
+        };
+        let added = (u64::from(size.groups) * u64::from(size.replicas).min(nodes)).div_ceil(nodes);
+        let replicas = inventory.replicas_on(id) + added;
+        if let Some(limit) = limit.filter(|limit| replicas > *limit) {
+            return Err(too_many_replicas(id, replicas, limit));
+        }
+    }
+    Ok(())
 }
 
 /// The cluster that may create the groups of a plan that adopts none.

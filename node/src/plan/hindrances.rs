@@ -8,8 +8,12 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openraft_engine::{ClusterId, Timestamp};
 
+use super::balancing::COST_FACTOR;
+use super::placing::MOVES_PER_NODE;
 use super::silence::Presences;
 use super::view::View;
+use crate::budget::disk::{Purpose, Space};
+use crate::cluster::inventory;
 use crate::cluster::node_inventory::{self, HeldReplica, NodeInventory};
 use crate::host::replica::Replica;
 use crate::peers::report::Report;
@@ -19,6 +23,8 @@ use crate::safeguards::room::shortages::report_of;
 /// How often the nodes are asked for their room, and how long each may take.
 const ROOM_EVERY: Duration = Duration::from_secs(5);
 const TOLD_WITHIN: Duration = Duration::from_secs(1);
+/// The same while nothing else happens, and rebalancing may be waiting for space.
+const HEADROOM_EVERY: Duration = Duration::from_secs(30);
 /// How often the target of a move is asked how far it is.
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
 /// A move without progress is given up after this time. A large state takes minutes to be synced and opened.
@@ -34,6 +40,47 @@ pub(super) struct Hindrances {
     /// The nodes whose disks have no room for more data.
     pub(super) full: BTreeSet<u64>,
     pub(super) stuck: BTreeSet<Move>,
+    pub(super) headroom: Headroom,
+}
+
+/// What limits rebalancing on nodes that could not take a full set of moves of the largest group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Headroom {
+    /// The space that each such node has for background work.
+    pub(super) spare_bytes: BTreeMap<u64, u64>,
+    /// The size of each group. Empty unless there is such a node.
+    pub(super) group_bytes: BTreeMap<u64, u64>,
+}
+
+impl Headroom {
+    /// Whether `group` may move to `node` only to even out the load, while `incoming` others are moving there.
+    pub(super) fn allows(&self, group: u64, node: u64, incoming: usize) -> bool {
+        let needed = self.group_bytes.get(&group).map_or(0, |bytes| bytes.saturating_mul(COST_FACTOR));
+        self.spare_bytes.get(&node).is_none_or(|spare| incoming == 0 && *spare > needed)
+    }
+
+    async fn of(node: &Replica, reports: &[(u64, Report)]) -> Self {
+        let disks = reports.iter().filter_map(|(id, report)| match &report.space {
+            Some(Space::Measured { disk, .. }) => Some((*id, disk)),
+            _ => None,
+        });
+        let disks = Vec::from_iter(disks);
+        let largest = disks.iter().map(|(_, disk)| disk.largest_state).max().unwrap_or(0);
+        let mut spare_bytes =
+            BTreeMap::from_iter(disks.iter().map(|(id, disk)| (*id, disk.allowance(Purpose::Move))));
+        spare_bytes.retain(|_, spare| *spare <= largest.saturating_mul(COST_FACTOR * MOVES_PER_NODE as u64));
+        if spare_bytes.is_empty() {
+            return Self::default();
+        }
+        let loads = inventory::take(node, None, TOLD_WITHIN).await.loads();
+        Self {
+            spare_bytes,
+            group_bytes: loads
+                .into_iter()
+                .map(|(group, load)| (group, load.bytes.unwrap_or(largest)))
+                .collect(),
+        }
+    }
 }
 
 impl Hindrances {
@@ -71,6 +118,8 @@ struct Watched {
 pub(super) struct Watch {
     rooms_asked: Option<Timestamp>,
     full: BTreeSet<u64>,
+    headroom: Headroom,
+    answering: usize,
     moves: BTreeMap<Move, Watched>,
     /// When each move was given up.
     stuck: BTreeMap<Move, Timestamp>,
@@ -78,7 +127,11 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn hindrances(&self) -> Hindrances {
-        Hindrances { full: self.full.clone(), stuck: self.stuck.keys().copied().collect() }
+        Hindrances {
+            full: self.full.clone(),
+            stuck: self.stuck.keys().copied().collect(),
+            headroom: self.headroom.clone(),
+        }
     }
 
     /// Notes the moves of `view`. Also those to silent nodes: one whose disk stalls takes no entries, but never counts as dead.
@@ -96,6 +149,10 @@ impl Watch {
                 self.moves.insert(key, before.remove(&key).unwrap_or(new));
             }
         }
+        // A move that has ended has taken space, and a new node is about to get replicas.
+        let answering = view.node_ids().filter(|id| presences.answers(*id)).count();
+        let has_new_node = std::mem::replace(&mut self.answering, answering) < answering;
+        self.rooms_asked.take_if(|_| has_new_node || !before.is_empty());
     }
 
     /// Notes what the target of a move has of its group.
@@ -124,7 +181,10 @@ impl Watch {
         let now = node.host.env.now();
         self.stuck.retain(|_, at| now.since(*at) < AVOIDED_FOR);
         let matters = will_place || !(self.full.is_empty() && self.moves.is_empty());
-        if matters && self.rooms_asked.is_none_or(|at| now.since(at) >= ROOM_EVERY) {
+        let is_older_than = |age| self.rooms_asked.is_none_or(|at| now.since(at) >= age);
+        if (matters && is_older_than(ROOM_EVERY))
+            || (!self.headroom.spare_bytes.is_empty() && is_older_than(HEADROOM_EVERY))
+        {
             self.rooms_asked = Some(now);
             self.ask_for_rooms(node, view, presences).await;
         }
@@ -132,15 +192,15 @@ impl Watch {
     }
 
     async fn ask_for_rooms(&mut self, node: &Replica, view: &View, presences: &Presences) {
-        let ask = async |id: u64| {
-            let report = report_from(node, view, id, TOLD_WITHIN).await?;
-            Some((id, report.spare_bytes? > 0 && !report.is_disk_full))
-        };
+        let ask = async |id: u64| Some((id, report_from(node, view, id, TOLD_WITHIN).await?));
         let asked: Vec<_> =
             view.node_ids().filter(|id| presences.answers(*id)).map(|id| ask(id).boxed()).collect();
         self.full.retain(|id| view.store_of(*id).is_some());
-        for (id, has_room) in join_all(asked).await.into_iter().flatten() {
-            if has_room {
+        let reports = Vec::from_iter(join_all(asked).await.into_iter().flatten());
+        self.headroom = Headroom::of(node, &reports).await;
+        for (id, report) in reports {
+            let Some(spare_bytes) = report.spare_bytes else { continue };
+            if spare_bytes > 0 && !report.is_disk_full {
                 self.full.remove(&id);
             } else if self.full.insert(id) {
                 tracing::warn!(

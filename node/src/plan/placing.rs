@@ -137,6 +137,10 @@ impl<'a> Placer<'a> {
         self.loads.get(&node).is_none_or(|load| load.incoming < MOVES_PER_NODE)
     }
 
+    fn has_headroom(&self, group: u64, node: u64) -> bool {
+        self.hindrances.headroom.allows(group, node, self.loads.get(&node).map_or(0, |load| load.incoming))
+    }
+
     fn must_leave(&self, row: &GroupRow, node: u64) -> Option<Reason> {
         match self.presences.of(node) {
             _ if row.declined.contains(&node) => Some(Reason::Lost),
@@ -234,7 +238,9 @@ impl<'a> Placer<'a> {
     fn balance(&mut self, group: u64, row: &GroupRow) {
         let gain = |from: u64| {
             let others: Vec<u64> = row.wanted.iter().copied().filter(|node| *node != from).collect();
-            let to = self.target(group, row, &others, Some(from)).filter(|to| self.may_take(*to))?;
+            let to = self
+                .target(group, row, &others, Some(from))
+                .filter(|to| self.may_take(*to) && self.has_headroom(group, *to))?;
             let zones = self.zones.crowding(from, &others).checked_sub(self.zones.crowding(to, &others))?;
             let replicas = self.replicas_on(from).saturating_sub(self.replicas_on(to) + 1);
             ((zones, replicas) > (0, 0)).then_some((zones, replicas, from, to))

@@ -44,6 +44,10 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         self.states.all().iter().filter_map(|(_, state)| state.gauges().size()).collect()
     }
 
+    fn footprints(&self) -> Vec<u64> {
+        self.states.all().iter().filter_map(|(_, state)| state.gauges().footprint()).collect()
+    }
+
     fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad> {
         let load = |gauges: &Gauges| {
             let [writes_per_s, reads_per_s] = gauges.traffic.rates(started, now);
@@ -64,7 +68,7 @@ impl<A: Protocol> StateSizes for Sizes<A> {
     fn estimate(&self, group: u64, command: &dyn Any) -> Option<Estimate> {
         let count = self.cost.as_ref()?(command.downcast_ref().expect("a node has one type of commands"))?;
         let state = self.states.get(group)?;
-        Some(Estimate { state_bytes: state.gauges().size(), bytes: count(state) })
+        Some(Estimate { state_bytes: state.gauges().footprint(), bytes: count(state) })
     }
 
     fn check_limit(&self, group: u64) -> Result<(), String> {

@@ -96,6 +96,8 @@ pub(crate) struct Gauges {
     is_database_waiting: AtomicBool,
     /// How many bytes of new data its database can take without a larger file.
     reusable_bytes: AtomicU64,
+    /// What its tables take on disk, without unused pages.
+    page_bytes: AtomicU64,
     changed: Notify,
     plan: Mutex<PlanTable>,
     /// Is told when `plan` changes.
@@ -208,8 +210,14 @@ impl Gauges {
     }
 
     #[cfg(feature = "sled")]
-    pub(crate) fn note_reusable(&self, bytes: u64) {
-        self.reusable_bytes.store(bytes, Ordering::Relaxed);
+    pub(crate) fn note_pages(&self, (used_bytes, reusable_bytes): (u64, u64)) {
+        self.page_bytes.store(used_bytes, Ordering::Relaxed);
+        self.reusable_bytes.store(reusable_bytes, Ordering::Relaxed);
+    }
+
+    /// The size on disk. With small rows or indexes, that is several times the size that the application reports.
+    pub(crate) fn footprint(&self) -> Option<u64> {
+        Some(self.size()?.max(self.page_bytes.load(Ordering::Relaxed)))
     }
 
     pub(crate) fn reusable_bytes(&self) -> u64 {

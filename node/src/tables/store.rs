@@ -272,15 +272,15 @@ impl<A: TableApp> DiskApp for Store<A> {
 
     fn enter_service(&self) {
         self.is_in_service.store(true, Ordering::Relaxed);
-        self.reporter.can_reuse(reusable_bytes(&self.tables.view()));
+        report_pages(&self.reporter, &self.tables.view());
         self.tables.serve(Box::new(Reporting::<A>(self.reporter.clone(), PhantomData)));
     }
 }
 
 /// Folds need some of the unused room for their own copies of pages, and not every gap fits a large row.
-fn reusable_bytes(view: &View) -> u64 {
-    let Sizes { allocated, in_use, .. } = view.sizes();
-    (allocated - in_use).saturating_sub(scaled(KEPT_FOR_FOLDS_BYTES)) / 2
+fn report_pages(reporter: &StateReporter, view: &View) {
+    let Sizes { in_use, free, .. } = view.sizes();
+    reporter.has_pages(in_use, free.saturating_sub(scaled(KEPT_FOR_FOLDS_BYTES).min(in_use)) / 2);
 }
 
 struct Reporting<A>(StateReporter, PhantomData<fn() -> A>);
@@ -295,7 +295,7 @@ impl<A: TableApp> Observer for Reporting<A> {
     }
 
     fn resized(&self, view: &View) {
-        self.0.can_reuse(reusable_bytes(view));
+        report_pages(&self.0, view);
         // A read that fails has reported that.
         let _ = A::size(view).map(|bytes| self.0.resized(bytes));
     }

@@ -15,8 +15,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use openraft_adapters::{
-    ClientSession, ENTRY_OVERHEAD_BYTES, Entry, Env, LogIdOf, PlanEdit, RaftLogStorage, RaftNetworkFactory,
-    RaftStateMachine, RaftTypeConfig, ReplicaOf, Snapshot, StateFence, StorageError, proposal_weight,
+    ClientSession, DurableState, ENTRY_OVERHEAD_BYTES, Entry, Env, LogIdOf, PlanEdit, RaftLogStorage,
+    RaftNetworkFactory, RaftStateMachine, RaftTypeConfig, ReplicaOf, Snapshot, StateFence, StorageError,
+    proposal_weight,
 };
 use openraft_engine::RaftEntry;
 use openraft_engine::{InitialNodes, ReadRefused, TransferRefused};
@@ -100,6 +101,8 @@ pub(crate) struct HandleState<C: RaftTypeConfig> {
     pub(crate) avoided: Avoided<C::NodeId>,
     /// See [`Raft::refuse_clients`].
     pub(crate) refuses_clients: AtomicBool,
+    /// Set if the state is on disk.
+    pub(crate) durable: Option<Weak<dyn DurableState>>,
     /// Whether the state machine keeps client sessions.
     pub(crate) keeps_sessions: bool,
     pub(crate) keeps_plan: bool,

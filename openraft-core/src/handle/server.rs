@@ -1,6 +1,6 @@
 //! Implements `RaftServer` for `Raft`: the calls that come from other nodes.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -72,7 +72,10 @@ impl<C: RaftTypeConfig> RaftServer<C> for Raft<C> {
             return ready(Err(ServerError::Overloaded)).boxed();
         };
         let weight = request.entries.weight();
-        if self.shared.budget.try_hold(weight).is_err() {
+        let state = self.shared.durable.as_ref().filter(|_| weight > 0).and_then(Weak::upgrade);
+        let is_backlogged =
+            state.is_some_and(|state| self.shared.budget.holds_more_than(state.backlog_limit()));
+        if is_backlogged || self.shared.budget.try_hold(weight).is_err() {
             return self.ask_from(permit, 0, |tx| RaftMsg::AppendWithoutRoom { header: request.header, tx });
         }
         self.ask_from(permit, weight, |tx| RaftMsg::AppendEntries { request, tx })

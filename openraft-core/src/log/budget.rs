@@ -75,6 +75,11 @@ impl Budget {
         self.held.load(Ordering::Relaxed)
     }
 
+    /// Whether this group holds anything, and all groups that share its memory together hold more than `bytes`.
+    pub(crate) fn holds_more_than(&self, bytes: u64) -> bool {
+        self.held() > 0 && self.shared.as_ref().map_or(self.held(), SharedBudget::held) > bytes
+    }
+
     /// Reserves `bytes` if the limits allow it. If nothing else is in use, any number is allowed. Zero bytes
     /// are always allowed.
     pub(crate) fn try_hold(&self, bytes: u64) -> Result<(), NoRoom> {

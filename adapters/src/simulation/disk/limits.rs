@@ -29,7 +29,8 @@ impl Limits {
     /// The caller must not have locked any file's content.
     pub(super) fn free_bytes(&self, names: &Names) -> u64 {
         let Some(capacity) = self.capacity else { return PLENTY };
-        let mut files: Vec<_> = names.files().chain(self.open_nodes().flat_map(|node| &node.file)).collect();
+        let mut files = names.reachable_files();
+        files.extend(self.open_nodes().flat_map(|node| &node.file));
         files.sort_unstable_by_key(|file| Arc::as_ptr(file));
         files.dedup_by_key(|file| Arc::as_ptr(file));
         capacity.saturating_sub(files.iter().map(|file| file.lock().allocated_bytes()).sum())

@@ -138,6 +138,17 @@ impl Names {
         !lost.is_empty()
     }
 
+    /// Like [`files`](Self::files), without those whose directory is gone.
+    pub(super) fn reachable_files(&self) -> Vec<&Arc<Mutex<Content>>> {
+        let (mut dirs, mut files) = (vec![ROOT.number], Vec::new());
+        while let Some(dir) = dirs.pop() {
+            for (_, node) in self.children(dir) {
+                node.file.as_ref().map_or_else(|| dirs.push(node.number), |file| files.push(file));
+            }
+        }
+        files
+    }
+
     /// The contents of all files that have a name.
     pub(super) fn files(&self) -> impl Iterator<Item = &Arc<Mutex<Content>>> {
         self.cached.values().filter_map(|node| node.file.as_ref())

@@ -29,6 +29,8 @@ const LEAST_COST: u64 = 1 << 10;
 const LARGEST_COST: u64 = 1 << 50;
 /// No stated cost is taken to exceed so many times the size of its state. With that much space, nothing is counted.
 const STATED_FACTOR: u64 = 8;
+/// A cost that takes too long to count is taken to be this many times the size of its state.
+const UNCOUNTED_FACTOR: u64 = 2;
 /// How long the leader relies on a look at its own disk.
 const OWN_DISK_FRESH_FOR: Duration = Duration::from_millis(100);
 /// How long it refuses commands without asking a voter again.
@@ -116,10 +118,7 @@ impl<'a> Request<'a> {
         let (end, mut checked) = (env.now() + within, self.check_limit().map_err(Outcome::Refused));
         if let Some(estimate) = estimate.filter(|_| checked.is_ok()) {
             checked = self.count(estimate, within / 2).await;
-            if checked.is_ok()
-                && self.need.purpose == Purpose::Deletion
-                && self.stated_bytes <= self.small_cost()
-            {
+            if checked.is_ok() && self.need.purpose == Purpose::Deletion && !self.is_wide() {
                 // It is never refused, but takes space like any other.
                 return Ok(Some(self.take(&mut Capacity::on(self.host).rooms.lock())));
             }
@@ -143,14 +142,21 @@ impl<'a> Request<'a> {
 
     /// Adds the stated cost to the need. If the state cannot be read, the cost is unknown, and the reserve covers it.
     async fn count(&mut self, estimate: Estimate, within: Duration) -> Result<(), Outcome> {
-        let too_slow = |_| {
+        let too_slow = || {
             let reason = "disk space is short, and the command touches too much data to measure in time: split it into smaller parts";
             Outcome::Refused(reason.to_owned())
         };
-        self.stated_bytes =
-            self.host.env.timeout(within, estimate.bytes).await.map_err(too_slow)?.unwrap_or(0);
+        self.stated_bytes = match self.host.env.timeout(within, estimate.bytes).await {
+            Ok(bytes) => bytes.unwrap_or(0),
+            Err(_) => estimate.state_bytes.ok_or_else(too_slow)?.saturating_mul(UNCOUNTED_FACTOR),
+        };
         self.need.bytes = self.need.bytes.saturating_add(self.stated_bytes).min(LARGEST_COST);
         Ok(())
+    }
+
+    /// Whether the command can be split, and could fill a disk alone.
+    fn is_wide(&self) -> bool {
+        self.stated_bytes > 0 && self.stated_bytes > self.small_cost()
     }
 
     fn small_cost(&self) -> u64 {
@@ -163,7 +169,28 @@ impl<'a> Request<'a> {
         states.map_or(Ok(()), |states| states.check_limit(self.need.group))
     }
 
+    /// Measures this node's disk once it shows the effect of all earlier commands, including those of a former leader.
+    async fn measure_after_flush(&self) {
+        let capacity = Capacity::on(self.host);
+        let asked = capacity.rooms.lock().ask();
+        let last = self.raft.metrics().last_log;
+        self.raft.wait_for(|metrics| metrics.applied >= last).await;
+        #[cfg(feature = "sled")]
+        if let Some((tables, _)) = self.host.budget.tables.get() {
+            tables.fold_all_and_wait().await;
+        }
+        capacity.rooms.lock().note(
+            self.host.env.now(),
+            self.raft.replica().node_id,
+            asked,
+            space_on_disk(self.host),
+        );
+    }
+
     async fn find_room(&self) -> Result<Admitted<'a>, Outcome> {
+        if self.is_wide() {
+            self.measure_after_flush().await;
+        }
         let metrics = self.raft.metrics();
         if let Ok(admitted) = self.try_to_take(&metrics) {
             return Ok(admitted);
@@ -181,7 +208,13 @@ impl<'a> Request<'a> {
     fn try_to_take(&self, metrics: &Metrics) -> Result<Admitted<'a>, Outcome> {
         let (members, need, mut rooms) =
             (&metrics.membership.membership, self.need, Capacity::on(self.host).rooms.lock());
+        // Followers that lag report space that earlier commands will take, so a quorum's word is not enough for a wide one.
+        let is_wide = self.is_wide();
+        let must_fit = |id: &u64| is_wide && answers(metrics, *id) && !rooms.is_exhausted(*id);
         let is_quorum_with = |has_room: &dyn Fn(Room) -> bool| {
+            if members.voter_ids().into_iter().filter(must_fit).any(|id| !has_room(rooms.of(id, need))) {
+                return false;
+            }
             // If no quorum answers, room is not what the write lacks.
             let all_count = !is_quorum(members.voters(), |id| answers(metrics, id));
             is_quorum(members.voters(), |id| {
@@ -199,7 +232,7 @@ impl<'a> Request<'a> {
         let full: BTreeSet<u64> =
             members.voter_ids().into_iter().filter(|id| rooms.of(*id, need) == Room::Lacking).collect();
         let left = full.iter().filter_map(|id| rooms.allowance(*id, need)).min().unwrap_or(0);
-        if self.stated_bytes > self.small_cost() {
+        if self.is_wide() {
             // Each part leaves a little less for the next.
             let parts = need.bytes.div_ceil((left / 2).max(self.small_cost()));
             return Err(Outcome::Refused(format!(

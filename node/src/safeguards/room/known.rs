@@ -79,6 +79,11 @@ impl Rooms {
         Some(self.nodes.get(&node)?.space.allowance(need.purpose, Some(need.group)))
     }
 
+    /// Whether `node` has stopped applying entries until it is given space.
+    pub(super) fn is_exhausted(&self, node: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|told| told.space == Space::Exhausted)
+    }
+
     pub(super) fn is_enough_everywhere(&self, need: Need) -> bool {
         self.nodes.values().all(|told| self.room_by(told, need) == Room::Enough)
     }

@@ -16,7 +16,7 @@ use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 
-/// The pause between two checks while the log is written to and near its share, and otherwise.
+/// The pause between two checks while the log is written to and it or the disk is near its limit, and otherwise.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_secs(1);
 /// A log that has had hardly any writes for this long returns its unused space.
@@ -89,9 +89,10 @@ impl LogBound {
         if let Some(states) = &Capacity::on(host).states
             && (is_idle || now.since(self.written_at) < SIZES_SETTLE_IN)
         {
-            budget.note_state_sizes(disk, &states.sizes());
+            budget.note_state_sizes(disk, &states.footprints());
         }
-        budget.probe().fit_log_into(share);
+        // A log that cannot be purged needs larger segments as it grows, or it would use up the file descriptors.
+        budget.probe().fit_log_into(share.max(disk.log.min(disk.free.saturating_mul(2))));
 
         let is_over = disk.log > share;
         let is_held = is_over && takes_snapshots(host) && self.purge_oldest(host, own, disk, share).await;
@@ -104,7 +105,8 @@ impl LogBound {
             self.shrunk_at = now;
             budget.probe().shrink_log((disk.allowance(Purpose::Checkpoint) / 4).min(disk.unit));
         }
-        if is_busy && disk.log > share / 2 { BUSY_PAUSE } else { PAUSE }
+        let is_near_a_limit = disk.log > share / 2 || disk.allowance(Purpose::Move) == 0;
+        if is_busy && is_near_a_limit { BUSY_PAUSE } else { PAUSE }
     }
 
     /// Returns whether a snapshot transfer keeps some of the oldest entries.

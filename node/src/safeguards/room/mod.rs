@@ -27,6 +27,9 @@ pub(crate) trait StateSizes: Send + Sync {
     /// The size of each state that knows it, in bytes.
     fn sizes(&self) -> Vec<u64>;
 
+    /// The same, including the overhead of their files.
+    fn footprints(&self) -> Vec<u64>;
+
     /// The load of each replica on this node, which has `started` then.
     fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad>;
 
@@ -50,7 +53,7 @@ pub(crate) trait StateSizes: Send + Sync {
 
 /// The disk space that a command needs. Nothing is counted until `bytes` is polled.
 pub(crate) struct Estimate {
-    /// The size of the state that it changes.
+    /// The size on disk of the state that it changes.
     pub(crate) state_bytes: Option<u64>,
     pub(crate) bytes: BoxFuture<'static, Option<u64>>,
 }

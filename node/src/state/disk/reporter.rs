@@ -38,7 +38,8 @@ struct Inner {
 struct Told {
     failure: Option<StateError>,
     waits_for_room: bool,
-    reusable_bytes: u64,
+    /// The used bytes, and the reusable ones.
+    pages: (u64, u64),
     /// How many sizes were told, and the last one.
     sizes: (u64, u64),
 }
@@ -98,10 +99,10 @@ impl StateReporter {
         self.in_service().inspect(|(state, ..)| state.gauges.note_size(bytes));
     }
 
-    /// The database can take so many bytes of new data without a larger file.
-    pub(crate) fn can_reuse(&self, bytes: u64) {
-        self.0.told.lock().reusable_bytes = bytes;
-        self.in_service().inspect(|(state, ..)| state.gauges.note_reusable(bytes));
+    /// The database's pages take `used_bytes`, and it can take `reusable_bytes` of new data without a larger file.
+    pub(crate) fn has_pages(&self, used_bytes: u64, reusable_bytes: u64) {
+        self.0.told.lock().pages = (used_bytes, reusable_bytes);
+        self.in_service().inspect(|(state, ..)| state.gauges.note_pages((used_bytes, reusable_bytes)));
     }
 
     /// Whether the disk has `bytes` of free space beyond the node's reserve. Always `true` outside a running
@@ -152,7 +153,7 @@ impl StateReporter {
             .service
             .get_or_init(|| (Arc::downgrade(state), Arc::downgrade(&opened.site), Arc::downgrade(opened)));
         state.gauges.note_database_waiting(self.is_waiting());
-        state.gauges.note_reusable(self.0.told.lock().reusable_bytes);
+        state.gauges.note_pages(self.0.told.lock().pages);
         self.pass_failure_on();
     }
 

@@ -213,7 +213,7 @@ impl DiskState {
         // A handle may keep the gauges.
         self.gauges.note_waiting(false);
         self.gauges.note_database_waiting(false);
-        self.gauges.note_reusable(0);
+        self.gauges.note_pages((0, 0));
         drop(files);
     }
 }
@@ -230,6 +230,10 @@ impl DurableState for DiskState {
 
     fn has_room(&self, bytes: u64) -> bool {
         self.site().ok().and_then(|site| site.budget.allowance(Purpose::Move)) > Some(bytes)
+    }
+
+    fn backlog_limit(&self) -> u64 {
+        self.site().map_or(u64::MAX, |site| site.budget.backlog_limit())
     }
 
     fn has_lacked_room(&self) -> bool {

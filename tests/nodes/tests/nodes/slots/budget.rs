@@ -205,6 +205,18 @@ async fn only_a_deletion_that_states_a_cost_beyond_the_free_space_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wide_deletion_must_fit_on_every_voter() {
+    let cost = |set: &Set| set.expect.map(|_| |_: &_| Ok(9 * MIB));
+    let cluster = start_with(3, move |builder| builder.command_cost(cost)).await;
+    load(&cluster).await;
+    cluster.machine(3).disk().tell_room(Some(10 * MIB));
+    sleep(10 * SECOND).await;
+    let deletion = Set { expect: Some(None), ..Set::of(&key(0), 1_000) };
+    let reason = refusal_of(cluster.on(2, async |node| node.write(deletion).await).await.unwrap());
+    assert!(reason.contains("available on node 3: split it"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_application_can_enlarge_the_reserve() {
     let cluster = start_with(1, |builder| builder).await;
     leave_for_new_data(&cluster, MIB as i64).await;
@@ -279,6 +291,32 @@ async fn a_resize_that_would_take_the_space_of_clients_is_refused_or_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replicas_spread_to_a_new_node_only_if_it_has_headroom() {
+    let cluster = planned(3, 2, |builder| builder).await;
+    load(&cluster).await;
+    cluster.machine(4).disk().tell_room(Some(4 * UNIT));
+    cluster.join(4).await.unwrap();
+    let replicas = async || cluster.look(4, |node| node.groups().list().len()).unwrap();
+    sleep(30 * SECOND).await;
+    assert_eq!(replicas().await, 0);
+    cluster.machine(4).disk().tell_room(None);
+    eventually(replicas, |count| *count == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_cannot_apply_does_not_fill_its_disk_with_log() {
+    let cluster = start_with(3, |builder| builder).await;
+    put(&cluster, 1, 10).await.unwrap();
+    cluster.machine(3).disk().tell_room(Some(UNIT / 4));
+    sleep(10 * SECOND).await;
+    write_to_logs(&cluster, &[0], 3).await;
+    assert!(log_bytes(&cluster, 3) < MIB, "{}", log_bytes(&cluster, 3));
+    cluster.machine(3).disk().tell_room(None);
+    let applied = |id| cluster.look(id, Node::status).unwrap().applied_index;
+    eventually(async || applied(3), |index| *index == applied(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_groups_must_fit_the_open_files_but_existing_ones_start_and_merge() {
     let limit = Arc::new(AtomicU64::new(32));
     let of_node = limit.clone();
@@ -301,6 +339,31 @@ async fn new_groups_must_fit_the_open_files_but_existing_ones_start_and_merge() 
     cluster.shutdown(1).await;
     cluster.restart(1).await.unwrap();
     assert_eq!(resize(&cluster, 7).await.groups, 7);
+    for number in 0..KEYS {
+        assert_eq!(names(&cluster, &key(number)).await, [1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_plan_waits_until_it_fits_the_open_files() {
+    let cluster = start_with(1, |builder| builder.open_file_limit(32).plan(GroupPlan::new(11, 1))).await;
+    let waiting_for = async || format!("{:?}", cluster.look(1, Node::status).unwrap().waiting_for);
+    eventually(waiting_for, |why| why.contains("11 replicas, but its limit on open files allows 10")).await;
+    cluster.join(2).await.unwrap();
+    until_keys_are_checked(&cluster).await;
+    put(&cluster, 1, 10).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn replicas_that_find_no_file_descriptor_start_once_there_is_one() {
+    let cluster = planned(1, 12, |builder| builder).await;
+    fill(&cluster, 1).await;
+    cluster.crash(1);
+    cluster.machine(1).disk().limit_open_files(Some(18));
+    cluster.launch(1);
+    sleep(30 * SECOND).await;
+    cluster.machine(1).disk().limit_open_files(None);
+    sleep(30 * SECOND).await;
     for number in 0..KEYS {
         assert_eq!(names(&cluster, &key(number)).await, [1]);
     }
