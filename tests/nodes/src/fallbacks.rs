@@ -26,7 +26,8 @@ impl Fallback {
             panic!("a row of fallbacks.txt needs three columns: {line}");
         };
         let modes = if modes.starts_with("no:") { Vec::new() } else { modes.split(' ').collect() };
-        let is_mode = |mode| ["memory", "on-disk", "plan", "tables", "tables+plan", "moves"].contains(mode);
+        let is_mode =
+            |mode| ["memory", "on-disk", "plan", "tables", "tables+plan", "moves", "scarce"].contains(mode);
         assert!(modes.iter().all(is_mode), "a row of fallbacks.txt needs modes or a reason: {line}");
         Self { module, words, modes, count: 0 }
     }

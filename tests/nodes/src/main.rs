@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use openraft_node_simulation::{
     Excuses, Fallbacks, Meetings, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_moves,
-    run_with_plan,
+    run_with_plan, run_with_scarcity,
 };
 use openraft_simulation::sim::seeds::{self, Sums};
 use openraft_simulation::sim::{Chosen, Options, ranges, shrink_by};
@@ -33,6 +33,9 @@ struct Arguments {
     /// Slots move between the groups of an application with keys.
     #[arg(long, conflicts_with_all = ["on_disk", "plan", "tables"])]
     moves: bool,
+    /// Like --moves, on small disks that clients fill, and with few file descriptors.
+    #[arg(long, conflicts_with_all = ["on_disk", "plan", "tables", "moves"])]
+    scarce: bool,
     /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
     let options =
         |seed| Options { seed, steps: arguments.steps, faults: faults.clone(), shown: arguments.events };
     let (run, kind): (fn(&Options) -> _, _) = match arguments {
+        Arguments { scarce: true, .. } => (run_with_scarcity, " --scarce"),
         Arguments { moves: true, .. } => (run_with_moves, " --moves"),
         Arguments { tables: true, plan: true, .. } => (run_on_tables_with_plan, " --tables --plan"),
         Arguments { tables: true, .. } => (run_on_tables, " --tables"),
@@ -86,6 +90,7 @@ fn main() -> ExitCode {
     outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
     let mut lacking = match arguments {
         Arguments { coverage: false, .. } => Vec::new(),
+        Arguments { scarce: true, .. } => meetings.lacking_with_scarcity(),
         Arguments { moves: true, .. } => meetings.lacking_with_moves(),
         Arguments { tables: true, .. } => meetings.lacking_on_tables(),
         Arguments { plan: true, .. } => meetings.lacking_with_plan(),

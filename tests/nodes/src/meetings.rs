@@ -159,6 +159,18 @@ pub(crate) enum Event {
     LostImportedNode,
     /// The same after a restore.
     LostRestoredNode,
+    /// New rows were refused for lack of disk space.
+    RefusedData,
+    /// A range deletion was refused for its cost.
+    RefusedDeletion,
+    ResizeLacksFiles,
+    ResizeLacksSpace,
+    /// A slow backup was cancelled before it filled a disk.
+    CancelledBackup,
+    /// The operator has enlarged the smallest disk, as the health status advised.
+    EnlargedDisk,
+    /// All groups accept writes after the advised deletions.
+    WritesAfterAdvice,
 }
 
 /// Something that lasts.
@@ -405,6 +417,23 @@ const REQUIRED_WITH_MOVES: &[(Event, During)] = &[
     (Event::Replacement, During::Anything),
 ];
 
+/// The same for those with scarce resources.
+const REQUIRED_WITH_SCARCITY: &[(Event, During)] = &[
+    (Event::RefusedData, During::Outage),
+    (Event::RefusedData, During::Resize),
+    (Event::RefusedData, During::Token),
+    (Event::RefusedData, During::Tls),
+    (Event::RefusedDeletion, During::Anything),
+    (Event::ResizeLacksFiles, During::Anything),
+    (Event::ResizeLacksSpace, During::Anything),
+    (Event::CancelledBackup, During::Anything),
+    (Event::EnlargedDisk, During::Anything),
+    (Event::MovedSlots, During::Anything),
+    (Event::WritesAfterAdvice, During::Replicas(1)),
+    (Event::WritesAfterAdvice, During::Replicas(3)),
+    (Event::WritesAfterAdvice, During::HandMade),
+];
+
 /// How often each event has happened during each condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meetings(BTreeMap<(Event, During), u64>);
@@ -432,6 +461,11 @@ impl Meetings {
     /// The same for runs with moves.
     pub fn lacking_with_moves(&self) -> Vec<String> {
         self.lacking_of(REQUIRED_WITH_MOVES)
+    }
+
+    /// The same for runs with scarce resources.
+    pub fn lacking_with_scarcity(&self) -> Vec<String> {
+        self.lacking_of(REQUIRED_WITH_SCARCITY)
     }
 
     fn lacking_of(&self, required: &[(Event, During)]) -> Vec<String> {

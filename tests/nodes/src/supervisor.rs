@@ -103,7 +103,8 @@ fn tend<A: Application>(scene: &Scene<A>, id: u64, unit: &mut Unit) {
         Ok(listed) => {
             let failed = listed.into_iter().filter(|info| info.role == "failed");
             // It must start by itself when there is room.
-            let failed = failed.filter(|info| !(was_full && info.waiting_for.starts_with(WAITS_FOR_ROOM)));
+            let may_wait = was_full || scene.settings.moves().is_some_and(|moves| moves.is_scarce());
+            let failed = failed.filter(|info| !(may_wait && info.waiting_for.starts_with(WAITS_FOR_ROOM)));
             let mut failed = failed.filter(|info| !excuse_halt(scene, id, unit, info));
             failed.next().map(|info| {
                 format!("the replica of the group {} has failed: {}", info.group, info.waiting_for)

@@ -36,9 +36,13 @@ impl Application for State {
             let counter = census.clone().map(|census| Counter::new(census, id, opening.group));
             State::with_cache(Registers(counter), opening, CACHE_BYTES)
         };
-        Node::builder_on_disk(id, directory(), open)
+        let builder = Node::builder_on_disk(id, directory(), open)
             .table_memory(settings.table_memory.expect("the run has tables"))
-            .serve_clients()
+            .serve_clients();
+        match settings.moves().and_then(|moves| moves.scarcity) {
+            Some(scarcity) => scarcity.give_to_node(builder),
+            None => builder,
+        }
     }
 
     fn opener() -> StateOpener {

@@ -7,6 +7,7 @@
 //! - `copies`: which replicas have which rows. `survivors`: what a recovery must keep.
 //! - `new_cluster` and `lost_groups`: restores and recoveries. `returning`: replaced nodes come back.
 //! - `verdict`: the checks at the end.
+//! - `scarcity`: other runs of this application, on small disks.
 
 mod application;
 mod backups;
@@ -20,6 +21,7 @@ mod operator;
 mod record;
 mod registers;
 mod returning;
+mod scarcity;
 mod settings;
 mod survivors;
 mod users;
@@ -36,12 +38,14 @@ use rand::{Rng, SeedableRng};
 
 pub(crate) use self::hand_made::HAND_MADE;
 pub use self::registers::{Done, Register, Registers, Set, Stray};
+pub use self::scarcity::bulk::Bulk;
+pub use self::scarcity::run_with_scarcity;
 pub(crate) use self::settings::Moves;
 use self::settings::{Beginning, Ending};
 use crate::faults::heal_lines;
 use crate::meetings::During;
 use crate::run::{Outcome, in_time, simulate};
-use crate::scene::{SECOND, UNTIL_FURTHER_NOTICE};
+use crate::scene::{Running, SECOND, UNTIL_FURTHER_NOTICE};
 use crate::schedule::Schedule;
 use crate::{planned, service, supervisor, watch, windows};
 
@@ -66,11 +70,7 @@ async fn play(scene: &Scene, options: &Options, rng: SmallRng, made: &mut BTreeS
     let _observer = scene.begin(operator::observe(scene.clone()));
     in_time(scene, "the beginning", begin(scene).boxed()).await;
 
-    // These assume that each group has one history.
-    let mut running = users::start(scene);
-    running.push(scene.begin(users::keep_listing(scene.clone())));
-    running.push(scene.begin(watch::watch(scene.clone())));
-    running.push(scene.begin(planned::checks::watch(scene.clone())));
+    let running = start_clients_and_checks(scene);
     disturb(scene, options, rng, made).boxed_local().await;
 
     let ending = match scene.moves().ending {
@@ -85,7 +85,20 @@ async fn play(scene: &Scene, options: &Options, rng: SmallRng, made: &mut BTreeS
     };
     in_time(scene, "the ending", ending).await;
     in_time(scene, "the last checks", verdict::check(scene).boxed()).await;
+    close_record(scene);
+}
 
+/// These assume that each group has one history.
+fn start_clients_and_checks(scene: &Scene) -> Vec<Running> {
+    let mut running = users::start(scene);
+    running.push(scene.begin(users::keep_listing(scene.clone())));
+    running.push(scene.begin(watch::watch(scene.clone())));
+    running.push(scene.begin(planned::checks::watch(scene.clone())));
+    running
+}
+
+/// Hands the clients' history to the book, for the run's report.
+fn close_record(scene: &Scene) {
     let (mut record, mut book) = (scene.record(), scene.book());
     book.history = std::mem::take(&mut record.history);
     book.groups.entry(0).or_default().acknowledged = std::mem::take(&mut record.acknowledged);

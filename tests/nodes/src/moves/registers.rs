@@ -5,6 +5,7 @@ use openraft_node::{Key, Keys, LogId, Opening, Protocol, SlotSet, StateError};
 use serde::{Deserialize, Serialize};
 
 use super::copies::Counter;
+use super::scarcity::bulk::{Bulk, ROWS_TABLE};
 use crate::workload::{SUMMARIES, Scope, TABLES, Workload, verify};
 
 /// The table that clients may list.
@@ -36,6 +37,8 @@ pub struct Set {
     pub stray: Option<Stray>,
     /// What else it does with the rows of its key.
     pub workload: Option<Workload>,
+    /// With this, it changes the key's bulk rows instead of the register.
+    pub bulk: Option<Bulk>,
 }
 
 /// A row that cannot move with the key of its command.
@@ -94,7 +97,7 @@ impl Protocol for Registers {
 
     fn keys() -> Option<Keys<Self>> {
         let keys = Keys::<Self>::new(|set| set.key.as_ref().map(Key::of), |key| key.as_ref().map(Key::of));
-        Some(keys.listed(&[LISTED, SUMMARIES, TABLES[0], TABLES[1], TABLES[2]]))
+        Some(keys.listed(&[LISTED, SUMMARIES, TABLES[0], TABLES[1], TABLES[2], ROWS_TABLE]))
     }
 }
 
@@ -127,6 +130,9 @@ impl TableApp for Registers {
     fn apply(&self, tables: &mut Writer, log_id: LogId<u64>, set: &Set) -> Result<Done, StateError> {
         let version = tables.version();
         let Some(key) = set.key.as_deref() else { return Ok(Done { found: None, version }) };
+        if let Some(bulk) = &set.bulk {
+            return bulk.apply(tables, key).map(|()| Done { found: None, version });
+        }
         let (before, name) = (read(tables, key)?, set.name.to_be_bytes());
         let place = before.writes.len() as u32;
         tables.put(WRITES.of(key), place.to_be_bytes(), [name, version.to_be_bytes()].concat());

@@ -6,6 +6,7 @@ use openraft_node::{ClusterVersion, GroupPlan};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use super::scarcity::settings::Scarcity;
 use crate::features::Features;
 use crate::planned::Planned;
 use crate::settings::{Settings, States, Step};
@@ -38,11 +39,16 @@ pub(crate) struct Moves {
     pub(super) has_hand_made_group: bool,
     /// Whether the plan splits large groups automatically.
     pub(super) splits: bool,
-    move_bytes: u64,
-    keep_empty_for: Duration,
+    pub(super) move_bytes: u64,
+    pub(super) keep_empty_for: Duration,
+    pub(super) scarcity: Option<Scarcity>,
 }
 
 impl Moves {
+    pub(crate) fn is_scarce(self) -> bool {
+        self.scarcity.is_some()
+    }
+
     pub(crate) fn give_to_plan(self, plan: GroupPlan) -> GroupPlan {
         // The rate spreads the moves over the run, at about one per second.
         let plan =
@@ -78,6 +84,7 @@ pub(super) fn draw(seed: u64, rng: &mut SmallRng) -> Settings {
         splits: matches!(beginning, Beginning::Bootstrap | Beginning::Upgrade) && rng.random_ratio(1, 4),
         move_bytes: rng.random_range(3_000..6_000),
         keep_empty_for: Duration::from_secs(rng.random_range(1..=8)),
+        scarcity: None,
     };
     let planned = Planned {
         groups: rng.random_range(1..=3),

@@ -81,7 +81,7 @@ async fn check_watcher(scene: &Scene, client: &Client<State>, key: &str, version
     }
 }
 
-async fn list(scene: &Scene, user: &User, table: &str) -> Vec<ListedRow> {
+pub(super) async fn list(scene: &Scene, user: &User, table: &str) -> Vec<ListedRow> {
     let (mut rows, mut next) = (Vec::new(), Some(Listing::of(table).at_most(10 + scene.below(60) as u32)));
     while let Some(listing) = next {
         let page = scene
