@@ -10,6 +10,8 @@ use super::is_simulated;
 
 /// The name of a subdirectory with data that was set aside begins with this. The store leaves these alone.
 pub const SET_ASIDE: &str = "set-aside-";
+/// The whole content of a snapshot that only marks how far an on-disk state is durable.
+pub const CHECKPOINT: &[u8] = b"openraft checkpoint 1: the state is in app-states\n";
 
 /// The subdirectories `set-aside-KIND-N` of a node's directory. The numbers begin with 1.
 #[derive(Clone, Debug)]

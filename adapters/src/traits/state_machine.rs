@@ -260,9 +260,15 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
     }
 
     /// How many of the first `entries` the next call of [`apply`](Self::apply) should get, because the disk has room for no more.
-    /// It gets at least one. This must not block. Default: all.
+    /// It gets at least one, after [`wait_for_room`](Self::wait_for_room) if this returns 0. This must not block. Default: all.
     fn entries_with_room(&self, entries: &EntryRange<C>) -> usize {
         entries.len()
+    }
+
+    /// Waits until the disk has space for `entries`, or `is_interrupted` returns `true`. Unlike a wait inside `apply`, this one
+    /// lets the core build a snapshot meanwhile, and free space by purging the log. Default: returns at once.
+    async fn wait_for_room(&mut self, entries: &EntryRange<C>, is_interrupted: &(dyn Fn() -> bool + Sync)) {
+        let _ = (entries, is_interrupted);
     }
 
     /// Whether the state machine keeps the [plan](crate::ClientSessions::plan) with its sessions. `false`, the

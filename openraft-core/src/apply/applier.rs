@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures::FutureExt;
 use openraft_adapters::{
@@ -95,6 +96,10 @@ pub(crate) struct Applier<C: RaftTypeConfig> {
     pub(crate) chunks: Chunks,
     /// The task that builds a snapshot. It is aborted when the node stops.
     pub(crate) builder: Option<TaskHandle>,
+    /// How many queued commands ask for a snapshot. Only on-disk states count them.
+    pub(crate) queued_builds: Option<Arc<AtomicU32>>,
+    /// How many of those were carried out early, while entries waited for disk space.
+    pub(crate) early_builds: u32,
     /// Every task that uses the state machine's store has a clone of this sender. At its end, the core waits
     /// until all clones are dropped.
     pub(crate) using: Arc<oneshot::Sender<Infallible>>,
@@ -107,7 +112,14 @@ impl<C: RaftTypeConfig> Applier<C> {
             StateMachineCommand::Apply { since, upto, tail } => {
                 self.apply(since, upto, tail).await.or_else(|error| self.wait_if_lost(error))
             }
-            StateMachineCommand::BuildSnapshot => self.build_snapshot().await,
+            StateMachineCommand::BuildSnapshot => {
+                self.queued_builds.as_ref().inspect(|queued| _ = queued.fetch_sub(1, Ordering::Relaxed));
+                if self.early_builds > 0 {
+                    self.early_builds -= 1;
+                    return Ok(());
+                }
+                self.build_snapshot().await
+            }
             StateMachineCommand::InstallSnapshot { meta } => {
                 let result = self.install_snapshot(meta).await;
                 self.inbox.notify(Notification::SnapshotInstalled { result });
@@ -285,7 +297,11 @@ impl<C: RaftTypeConfig> Applier<C> {
         for mut batch in self.chunks.cut(entries) {
             while let (Some(first), Some(end)) = (batch.first_index(), batch.end_index()) {
                 let cut = self.hashed_within(&batch).map_or(end, |index| index + 1);
-                let cut = cut.min(first + self.machine.entries_with_room(&batch).max(1) as u64);
+                let fitting = self.machine.entries_with_room(&batch);
+                if fitting == 0 {
+                    self.wait_for_room(&batch.slice(first..first + 1)).boxed().await?;
+                }
+                let cut = cut.min(first + fitting.max(1) as u64);
                 let rest = if cut < end { batch.slice(cut..end) } else { EntryRange::empty() };
                 self.apply_batch(if cut < end { batch.slice(first..cut) } else { batch }).await?;
                 self.hash(cut - 1).await;
@@ -293,6 +309,21 @@ impl<C: RaftTypeConfig> Applier<C> {
             }
         }
         Ok(last.index + 1)
+    }
+
+    /// Builds the snapshots that are ordered meanwhile, because only a purge of the log may free the space.
+    async fn wait_for_room(&mut self, entries: &EntryRange<C>) -> Result<(), StorageError> {
+        let Some(queued) = self.queued_builds.clone() else { return Ok(()) };
+        loop {
+            let built = self.early_builds;
+            let is_ordered = || queued.load(Ordering::Relaxed) > built;
+            self.machine.wait_for_room(entries, &is_ordered).await;
+            if !is_ordered() || self.machine.entries_with_room(entries) > 0 {
+                return Ok(());
+            }
+            self.early_builds += 1;
+            self.build_snapshot().await?;
+        }
     }
 
     /// Applies the entries if they are a single batch and the state machine can apply them at once. Otherwise
@@ -532,6 +563,8 @@ mod tests {
             pending: PendingWrites::new(),
             chunks: Chunks { max_bytes: 1 << 20, state_hash_every: None },
             builder: None,
+            queued_builds: None,
+            early_builds: 0,
             using: Arc::new(oneshot::channel().0),
         }
     }

@@ -12,7 +12,7 @@ pub(crate) mod pending_writes;
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
@@ -51,6 +51,8 @@ struct Worker<C: RaftTypeConfig> {
     commands: Mutex<Commands<C>>,
     /// How many of the core's commands are not completed yet.
     ordered: AtomicUsize,
+    /// See [`Applier::queued_builds`].
+    queued_builds: Option<Arc<AtomicU32>>,
     access: Option<Arc<dyn SnapshotAccess<C>>>,
     /// `None` unless the state is on disk.
     durable: Option<Box<OnDisk<C>>>,
@@ -74,6 +76,7 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
         let (group, access) = (applier.group, applier.machine.snapshot_access());
         let durable = applier.durable.clone().map(|state| Box::new((state, Lent::new())));
         let (fence, env, inbox) = (applier.fence.clone(), applier.env.clone(), applier.inbox.clone());
+        let queued_builds = applier.queued_builds.clone();
         let commands = Commands { waiting: VecDeque::new(), under_way: false, closed: false };
         let (applier, ordered) = (tokio::sync::Mutex::new(applier), AtomicUsize::new(0));
         Self(Arc::new(Worker {
@@ -81,6 +84,7 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
             applier,
             commands: commands.into(),
             ordered,
+            queued_builds,
             access,
             durable,
             fence,
@@ -125,6 +129,9 @@ impl<C: RaftTypeConfig> StateMachineLane<C> {
     /// Leaves a command to the task. If the state machine has failed, nothing happens: the core was told.
     pub(crate) fn order(&self, command: StateMachineCommand<C>) {
         self.0.ordered.fetch_add(1, Ordering::Relaxed);
+        if let (StateMachineCommand::BuildSnapshot, Some(queued)) = (&command, &self.0.queued_builds) {
+            queued.fetch_add(1, Ordering::Relaxed);
+        }
         self.0.take(command);
     }
 

@@ -232,6 +232,8 @@ impl<C: RaftTypeConfig> Raft<C> {
             pending: pending.clone(),
             chunks: Chunks { max_bytes: config.max_apply_bytes, state_hash_every: config.state_hash_every },
             builder: None,
+            queued_builds: durable.is_some().then(Arc::default),
+            early_builds: 0,
             using,
         });
 

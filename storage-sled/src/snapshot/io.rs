@@ -7,6 +7,7 @@ use std::{io, mem};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use openraft_adapters::system::data_dir::CHECKPOINT;
 use openraft_adapters::system::fs::File;
 use openraft_adapters::system::thread::{self, in_background};
 use openraft_adapters::{RaftTypeConfig, SnapshotMetaOf, SnapshotSource, StorageError};
@@ -29,9 +30,10 @@ enum OutputFile {
 
 impl OutputFile {
     /// The file for the next write, if the disk has room for it.
-    fn open(self, shared: &SharedStore, caller: &Weak<()>) -> io::Result<FileWriter> {
+    fn open(self, shared: &SharedStore, caller: &Weak<()>, is_checkpoint: bool) -> io::Result<FileWriter> {
         let (room, needed) = (shared.room(), shared.limits.room_for_snapshot());
-        if room < needed {
+        // A checkpoint takes about one block, and is what lets a full node purge its log.
+        if room < if is_checkpoint { needed / 64 } else { needed } {
             let (left, needed) = (room >> 20, needed >> 20);
             return Err(io::Error::other(format!(
                 "the disk has {left} MiB free, but snapshots need at least {needed} MiB"
@@ -96,7 +98,7 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
             file.write(&content)?;
             Ok(file)
         };
-        self.file = OutputFile::Open(self.with_file(write).await?);
+        self.file = OutputFile::Open(self.with_file(false, write).await?);
         Ok(())
     }
 
@@ -119,18 +121,20 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
     /// Writes the rest. The snapshot is durable when this returns, but it is not the current one.
     pub(super) async fn finish(mut self) -> Result<Arc<StoredSnapshot<C>>, StorageError> {
         let (buffer, meta, handle) = (mem::take(&mut self.buffer), self.meta.clone(), self.handle.clone());
+        let is_checkpoint = self.len == CHECKPOINT.len() as u64 && buffer == CHECKPOINT;
         let finish = move |shared: &SharedStore, mut file: FileWriter| {
             file.write(&buffer)?;
             // This must come before the manifest, which contains the version.
             shared.prepare_for(meta.members().version()).map_err(io::Error::other)?;
             Ok(StoredSnapshot::new(handle, file.finish(meta)?))
         };
-        self.with_file(finish).await
+        self.with_file(is_checkpoint, finish).await
     }
 
     /// Passes the file to `step`, on a blocking thread.
     async fn with_file<R: Send + 'static>(
         &mut self,
+        is_checkpoint: bool,
         step: impl FnOnce(&SharedStore, FileWriter) -> io::Result<R> + Send + 'static,
     ) -> Result<R, StorageError> {
         let file = mem::replace(&mut self.file, OutputFile::Lost);
@@ -139,7 +143,7 @@ impl<C: RaftTypeConfig> SnapshotOutput<C> {
         let caller = Arc::downgrade(&waiting);
         let work = move |shared: &SharedStore| {
             shared.check_writable()?;
-            file.open(shared, &caller)
+            file.open(shared, &caller, is_checkpoint)
                 .and_then(|file| step(shared, file))
                 .map_err(|error| write_failed(shared, &error))
         };

@@ -96,7 +96,10 @@ impl LogBound {
 
         let is_over = disk.log > share;
         let is_held = is_over && takes_snapshots(host) && self.purge_oldest(host, own, disk, share).await;
-        budget.delay_writes(if is_held { write_delay(disk.log, share) } else { Duration::ZERO });
+        // Writes must not outrun slow checkpoints when the excess is a good part of the free space.
+        let is_outrun =
+            is_over && !self.ordered.is_empty() && disk.log - share > disk.allowance(Purpose::NewData) / 4;
+        budget.delay_writes(if is_held || is_outrun { write_delay(disk.log, share) } else { Duration::ZERO });
         if is_idle {
             self.idle_since = (now, written);
             checkpoint_group_0(host, own, disk).await;

@@ -3,11 +3,11 @@
 //! find the members without the application.
 
 use bytes::Bytes;
+use openraft_adapters::system::data_dir::CHECKPOINT;
 use openraft_adapters::{LogIdOf, Snapshot, SnapshotSink, StorageError};
 
 use super::verdict::Kind;
 use crate::base::requirements::NodeTypeConfig;
-use crate::state::memory::machine::CHECKPOINT;
 
 /// Stores a checkpoint through the writer of its snapshot.
 pub(crate) async fn write(mut writer: Box<dyn SnapshotSink>) -> Result<(), StorageError> {

@@ -342,6 +342,25 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         self.part_that_fits(entries).len()
     }
 
+    async fn wait_for_room(
+        &mut self,
+        entries: &EntryRange<NodeTypes<A>>,
+        is_interrupted: &(dyn Fn() -> bool + Sync),
+    ) {
+        if self.state.current().is_ok() {
+            // `apply` meets the same error, and reports it.
+            let _ = self
+                .state
+                .await_room_unless(
+                    "applying entries to",
+                    Purpose::Apply,
+                    self.room_for(entries),
+                    is_interrupted,
+                )
+                .await;
+        }
+    }
+
     fn keeps_plan(&self) -> bool {
         true
     }

@@ -118,9 +118,20 @@ impl DiskState {
         purpose: Purpose,
         bytes: u64,
     ) -> Result<(), StorageError> {
+        self.await_room_unless(action, purpose, bytes, &|| false).await
+    }
+
+    /// Like [`await_room`](Self::await_room), but also returns once it `is_interrupted`.
+    pub(super) async fn await_room_unless(
+        &self,
+        action: &str,
+        purpose: Purpose,
+        bytes: u64,
+        is_interrupted: &(dyn Fn() -> bool + Sync),
+    ) -> Result<(), StorageError> {
         let site = self.site()?;
         let Err(cause) = site.check_room(action, purpose, bytes) else { return Ok(()) };
-        self.wait(&site, cause, || site.lacking(purpose, bytes) == 0).await
+        self.wait(&site, cause, || is_interrupted() || site.lacking(purpose, bytes) == 0).await
     }
 
     /// A call has failed with `cause`. Waits for the next of `pauses`, or until the disk has gained room for a checkpoint.
@@ -207,13 +218,13 @@ impl<A: DiskApp> DiskMachine<A> {
         }
     }
 
-    /// The first of `entries` for which the disk has room, and at least one. Deletions among them may make room for the rest.
+    /// The first of `entries` for which the disk has room. Deletions among them may make room for the rest.
     pub(super) fn part_that_fits(&self, entries: &EntryRange<NodeTypes<A>>) -> EntryRange<NodeTypes<A>> {
         let (first, mut part) = (entries.first_index().unwrap_or(0), entries.clone());
         let lacks_room = |part: &_| {
             self.state.site().is_ok_and(|site| site.lacking(Purpose::Apply, self.room_for(part)) > 0)
         };
-        while part.len() > 1 && lacks_room(&part) {
+        while !part.is_empty() && lacks_room(&part) {
             part = part.slice(first..first + part.len() as u64 / 2);
         }
         part

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use openraft_adapters::system::data_dir::CHECKPOINT;
 use openraft_adapters::{
     ClientSession, ClientSessions, Entry, EntryPayload, EntryRange, HistoryCut, LogIdOf, RaftStateMachine,
     RaftTypeConfig, SessionResult, Snapshot, SnapshotAccess, SnapshotBuilder, SnapshotMetaOf, SnapshotSink,
@@ -35,9 +36,6 @@ use crate::base::types::NodeTypes;
 use crate::plan::slots::holdings::{Gate, HOLDINGS, NEEDS_TABLES, admit};
 use crate::safeguards::comparison::gaps::Gap;
 use crate::state::{Context, SharedState, StateKind};
-
-/// The whole content of a snapshot that is a checkpoint of a state on disk.
-pub(crate) const CHECKPOINT: &[u8] = b"openraft checkpoint 1: the state is in app-states\n";
 
 /// The states of a node are values of `A`.
 pub(crate) struct InMemory;

@@ -317,6 +317,19 @@ async fn a_follower_that_cannot_apply_does_not_fill_its_disk_with_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_waits_for_space_purges_its_log_and_continues() {
+    let cluster = start_with(1, |builder| builder).await;
+    write_to_logs(&cluster, &[0], 8).await;
+    let (machine, capacity) = (cluster.machine(1), 100 * MIB);
+    machine.disk().set_capacity(Some(capacity));
+    sleep(8 * SECOND).await;
+    let free = cluster.look(1, Node::status).unwrap().disk.unwrap().free_bytes;
+    machine.disk().set_capacity(Some(capacity - free + UNIT / 4));
+    eventually(async || put(&cluster, 1, 0).await, Result::is_ok).await.unwrap();
+    eventually(async || put(&cluster, 1, 10).await, Result::is_ok).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_groups_must_fit_the_open_files_but_existing_ones_start_and_merge() {
     let limit = Arc::new(AtomicU64::new(32));
     let of_node = limit.clone();
