@@ -8,12 +8,9 @@ use futures::FutureExt;
 use futures::future::join_all;
 use openraft_engine::{ClusterId, Timestamp};
 
-use super::balancing::COST_FACTOR;
-use super::placing::MOVES_PER_NODE;
+use super::headroom::Headroom;
 use super::silence::Presences;
 use super::view::View;
-use crate::budget::disk::{Purpose, Space};
-use crate::cluster::inventory;
 use crate::cluster::node_inventory::{self, HeldReplica, NodeInventory};
 use crate::host::replica::Replica;
 use crate::peers::report::Report;
@@ -41,46 +38,6 @@ pub(super) struct Hindrances {
     pub(super) full: BTreeSet<u64>,
     pub(super) stuck: BTreeSet<Move>,
     pub(super) headroom: Headroom,
-}
-
-/// What limits rebalancing on nodes that could not take a full set of moves of the largest group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Headroom {
-    /// The space that each such node has for background work.
-    pub(super) spare_bytes: BTreeMap<u64, u64>,
-    /// The size of each group. Empty unless there is such a node.
-    pub(super) group_bytes: BTreeMap<u64, u64>,
-}
-
-impl Headroom {
-    /// Whether `group` may move to `node` only to even out the load, while `incoming` others are moving there.
-    pub(super) fn allows(&self, group: u64, node: u64, incoming: usize) -> bool {
-        let needed = self.group_bytes.get(&group).map_or(0, |bytes| bytes.saturating_mul(COST_FACTOR));
-        self.spare_bytes.get(&node).is_none_or(|spare| incoming == 0 && *spare > needed)
-    }
-
-    async fn of(node: &Replica, reports: &[(u64, Report)]) -> Self {
-        let disks = reports.iter().filter_map(|(id, report)| match &report.space {
-            Some(Space::Measured { disk, .. }) => Some((*id, disk)),
-            _ => None,
-        });
-        let disks = Vec::from_iter(disks);
-        let largest = disks.iter().map(|(_, disk)| disk.largest_state).max().unwrap_or(0);
-        let mut spare_bytes =
-            BTreeMap::from_iter(disks.iter().map(|(id, disk)| (*id, disk.allowance(Purpose::Move))));
-        spare_bytes.retain(|_, spare| *spare <= largest.saturating_mul(COST_FACTOR * MOVES_PER_NODE as u64));
-        if spare_bytes.is_empty() {
-            return Self::default();
-        }
-        let loads = inventory::take(node, None, TOLD_WITHIN).await.loads();
-        Self {
-            spare_bytes,
-            group_bytes: loads
-                .into_iter()
-                .map(|(group, load)| (group, load.bytes.unwrap_or(largest)))
-                .collect(),
-        }
-    }
 }
 
 impl Hindrances {
@@ -183,7 +140,7 @@ impl Watch {
         let matters = will_place || !(self.full.is_empty() && self.moves.is_empty());
         let is_older_than = |age| self.rooms_asked.is_none_or(|at| now.since(at) >= age);
         if (matters && is_older_than(ROOM_EVERY))
-            || (!self.headroom.spare_bytes.is_empty() && is_older_than(HEADROOM_EVERY))
+            || (self.headroom.is_short() && is_older_than(HEADROOM_EVERY))
         {
             self.rooms_asked = Some(now);
             self.ask_for_rooms(node, view, presences).await;
@@ -197,7 +154,7 @@ impl Watch {
             view.node_ids().filter(|id| presences.answers(*id)).map(|id| ask(id).boxed()).collect();
         self.full.retain(|id| view.store_of(*id).is_some());
         let reports = Vec::from_iter(join_all(asked).await.into_iter().flatten());
-        self.headroom = Headroom::of(node, &reports).await;
+        self.headroom.update(node, view, &reports).await;
         for (id, report) in reports {
             let Some(spare_bytes) = report.spare_bytes else { continue };
             if spare_bytes > 0 && !report.is_disk_full {

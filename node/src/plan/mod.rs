@@ -15,7 +15,7 @@
 // - `rows`: what is stored. `view`: the rows together with the members of the cluster.
 // - `beginning`: the first entries, which may adopt groups that the program has created.
 // - `driver` runs on the leader of the group 0, and only changes the plan. It decides by `silence` which nodes
-//   are dead, by `hindrances` and `placing` where replicas go, and by `voters` who votes in the group 0.
+//   are dead, by `hindrances`, `headroom` and `placing` where replicas go, and by `voters` who votes in the group 0.
 // - `keeper` runs on every node, and changes that node's replicas and the groups that it leads. `steps` decides
 //   what it does, `retirement` which voters may go, and `pace` when it tries again. `tending` does it.
 // - `recovery`: a group that has lost its majority gets a new id, at an operator's order.
@@ -31,6 +31,7 @@ pub(crate) mod drain;
 mod driver;
 mod earlier_history;
 pub(crate) mod guards;
+mod headroom;
 mod hindrances;
 mod keeper;
 pub(crate) mod own_groups;

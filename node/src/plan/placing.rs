@@ -156,11 +156,16 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// The best place for a further replica of `group` beside `others`, which is not `except`. The caller checks
+    /// The best place for a further replica of `group` beside `others`, among the possible ones. The caller checks
     /// whether it may take one now: a group waits for a node in a better zone.
-    fn target(&self, group: u64, row: &GroupRow, others: &[u64], except: Option<u64>) -> Option<u64> {
-        let free =
-            self.targets.iter().copied().filter(|node| !others.contains(node) && Some(*node) != except);
+    fn target(
+        &self,
+        group: u64,
+        row: &GroupRow,
+        others: &[u64],
+        is_possible: impl Fn(u64) -> bool,
+    ) -> Option<u64> {
+        let free = self.targets.iter().copied().filter(|node| !others.contains(node) && is_possible(*node));
         let free =
             free.filter(|node| !row.declined.contains(node) && !self.hindrances.hinder(row.id(), *node));
         // Among equals, each group has an order of its own. Otherwise the same nodes would always share groups.
@@ -188,7 +193,7 @@ impl<'a> Placer<'a> {
             }
         }
         while row.wanted.len() < self.view.layout.replicas.into()
-            && let Some(node) = self.target(group, &row, &row.wanted, None)
+            && let Some(node) = self.target(group, &row, &row.wanted, |_| true)
         {
             row.wanted.push(node);
             self.load(node).replicas += 1;
@@ -214,7 +219,7 @@ impl<'a> Placer<'a> {
             return false;
         }
         let others: Vec<u64> = row.wanted.iter().copied().filter(|node| Some(*node) != from).collect();
-        match self.target(group, row, &others, from) {
+        match self.target(group, row, &others, |to| Some(to) != from) {
             Some(to) if self.may_take(to) && (reason != Reason::Drained || self.may_give(from)) => {
                 self.shift(group, row, from, Some(to));
                 return true;
@@ -238,9 +243,8 @@ impl<'a> Placer<'a> {
     fn balance(&mut self, group: u64, row: &GroupRow) {
         let gain = |from: u64| {
             let others: Vec<u64> = row.wanted.iter().copied().filter(|node| *node != from).collect();
-            let to = self
-                .target(group, row, &others, Some(from))
-                .filter(|to| self.may_take(*to) && self.has_headroom(group, *to))?;
+            let is_possible = |to| to != from && self.has_headroom(group, to);
+            let to = self.target(group, row, &others, is_possible).filter(|to| self.may_take(*to))?;
             let zones = self.zones.crowding(from, &others).checked_sub(self.zones.crowding(to, &others))?;
             let replicas = self.replicas_on(from).saturating_sub(self.replicas_on(to) + 1);
             ((zones, replicas) > (0, 0)).then_some((zones, replicas, from, to))
