@@ -112,6 +112,11 @@ impl Disk {
         (self.allowance(Purpose::Deletion) / 8).max(self.unit / 32)
     }
 
+    /// How much the log may copy to free a larger file. Its new file takes four times that: half of even the last free space.
+    pub(crate) fn log_copy_limit(&self) -> u64 {
+        (self.allowance(Purpose::Checkpoint) / 4).max(self.free / 8).min(self.unit)
+    }
+
     /// How large the log may be: a quarter of the space that it could use. So it shrinks as the disk fills.
     pub(crate) fn log_share(&self, limit: Option<u64>) -> u64 {
         let usable = self.free.saturating_add(self.log).saturating_sub(self.floor(Purpose::Checkpoint));
@@ -277,6 +282,11 @@ mod tests {
     #[test]
     fn followers_accept_less_in_advance_as_the_disk_fills() {
         assert_eq!([824, 104, 24].map(|free| disk(free).backlog_limit()), [100, 10, 0]);
+    }
+
+    #[test]
+    fn the_log_may_shrink_even_within_the_reserve() {
+        assert_eq!([500, 60, 16, 0].map(|free| disk(free).log_copy_limit()), [20, 10, 2, 0]);
     }
 
     #[test]

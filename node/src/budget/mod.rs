@@ -112,9 +112,25 @@ impl Budget {
     }
 
     /// How many more bytes must be free before `purpose` may take `bytes`.
-    #[cfg_attr(not(feature = "sled"), allow(dead_code))]
     pub(crate) fn lacking(&self, purpose: Purpose, bytes: u64) -> u64 {
         self.disk().map_or(0, |disk| disk.lacking(purpose, bytes))
+    }
+
+    /// The most disk space that the changes in the tables' memory will take.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        #[cfg(feature = "sled")]
+        if let Some((tables, _)) = self.tables.get() {
+            return tables.room_for_folds();
+        }
+        0
+    }
+
+    /// Completes when those changes are on disk.
+    pub(crate) async fn flush(&self) {
+        #[cfg(feature = "sled")]
+        if let Some((tables, _)) = self.tables.get() {
+            tables.fold_all_and_wait().await;
+        }
     }
 
     pub(crate) fn log_share(&self, disk: &Disk) -> u64 {

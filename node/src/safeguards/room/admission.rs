@@ -45,6 +45,13 @@ pub(crate) struct Admitted<'a> {
     session: Option<ClientSession>,
 }
 
+impl<'a> Admitted<'a> {
+    fn new(host: &'a Host, rooms: &mut Rooms, cost: u64, session: Option<ClientSession>) -> Self {
+        rooms.admit(cost, session);
+        Self { host, cost, session }
+    }
+}
+
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         Capacity::on(self.host).rooms.lock().finish(self.cost, self.session);
@@ -59,6 +66,8 @@ pub(crate) struct Request<'a> {
     need: Need,
     /// The part of the need that the application has stated.
     stated_bytes: u64,
+    /// Shows retries in the same session that this attempt may still be admitted.
+    _attempt: Option<Admitted<'a>>,
 }
 
 impl<'a> Request<'a> {
@@ -74,7 +83,11 @@ impl<'a> Request<'a> {
         let (adds_data, estimate) = (states.adds_data(command), states.estimate(group, command));
         let purpose = if adds_data { Purpose::NewData } else { Purpose::Deletion };
         let need = Need { purpose, group, bytes: COST_FACTOR * bytes as u64 + LEAST_COST };
-        let request = Self { raft, host, session, need, stated_bytes: 0 };
+        if !adds_data && estimate.is_none() {
+            return None;
+        }
+        let _attempt = session.map(|_| Admitted::new(host, &mut Capacity::on(host).rooms.lock(), 0, session));
+        let request = Self { raft, host, session, need, stated_bytes: 0, _attempt };
         let is_worth_counting = |estimate: &Estimate| {
             let bytes = estimate.state_bytes.map(|bytes| bytes.saturating_mul(STATED_FACTOR));
             bytes.is_none_or(|bytes| !request.fresh_rooms().is_enough_everywhere(Need { bytes, ..need }))
@@ -103,8 +116,7 @@ impl<'a> Request<'a> {
     }
 
     fn take(&self, rooms: &mut Rooms) -> Admitted<'a> {
-        rooms.admit(self.need.bytes, self.session);
-        Admitted { host: self.host, cost: self.need.bytes, session: self.session }
+        Admitted::new(self.host, rooms, self.need.bytes, self.session)
     }
 
     /// Admits the command, or returns the outcome of its write, in about `within`. A repetition adds nothing, so it
@@ -123,8 +135,9 @@ impl<'a> Request<'a> {
                 return Ok(Some(self.take(&mut Capacity::on(self.host).rooms.lock())));
             }
         }
+        let half = end.since(env.now()) / 2;
         let refusal = match checked {
-            Ok(()) => match env.timeout(end.since(env.now()) / 2, self.find_room()).await {
+            Ok(()) => match env.timeout(half, self.find_room(half)).await {
                 Ok(Ok(admitted)) => return Ok(Some(admitted)),
                 Ok(Err(refusal)) => refusal,
                 Err(_) => Outcome::NotTaken("the voters did not report their free space in time".to_owned()),
@@ -169,27 +182,23 @@ impl<'a> Request<'a> {
         states.map_or(Ok(()), |states| states.check_limit(self.need.group))
     }
 
-    /// Measures this node's disk once it shows the effect of all earlier commands, including those of a former leader.
-    async fn measure_after_flush(&self) {
-        let capacity = Capacity::on(self.host);
-        let asked = capacity.rooms.lock().ask();
-        let last = self.raft.metrics().last_log;
+    /// Measures this node's disk once it has applied all earlier commands, including those of a former leader. What they have
+    /// not written to disk `within` this time adds to the need.
+    async fn count_earlier_commands(&mut self, within: Duration) {
+        let (Host { env, budget, .. }, rooms) = (self.host, &Capacity::on(self.host).rooms);
+        let (asked, last) = (rooms.lock().ask(), self.raft.metrics().last_log);
         self.raft.wait_for(|metrics| metrics.applied >= last).await;
-        #[cfg(feature = "sled")]
-        if let Some((tables, _)) = self.host.budget.tables.get() {
-            tables.fold_all_and_wait().await;
+        let fits = budget.lacking(self.need.purpose, self.need.bytes + budget.unflushed_bytes()) == 0;
+        if !fits && env.timeout(within, budget.flush()).await.is_err() {
+            self.need.bytes += budget.unflushed_bytes();
         }
-        capacity.rooms.lock().note(
-            self.host.env.now(),
-            self.raft.replica().node_id,
-            asked,
-            space_on_disk(self.host),
-        );
+        let space = space_on_disk(self.host);
+        rooms.lock().note(env.now(), self.raft.replica().node_id, asked, space);
     }
 
-    async fn find_room(&self) -> Result<Admitted<'a>, Outcome> {
+    async fn find_room(&mut self, within: Duration) -> Result<Admitted<'a>, Outcome> {
         if self.is_wide() {
-            self.measure_after_flush().await;
+            self.count_earlier_commands(within / 2).await;
         }
         let metrics = self.raft.metrics();
         if let Ok(admitted) = self.try_to_take(&metrics) {
@@ -277,9 +286,10 @@ impl<'a> Request<'a> {
         join_all(questions).await;
     }
 
-    /// Whether no earlier attempt of the write in `session` has been admitted here, is in the log, or has been executed.
+    /// Whether no other attempt of the write in `session` is under way here, is in the log, or has been executed.
     async fn is_new(&self, session: ClientSession) -> Result<bool, Outcome> {
-        if Capacity::on(self.host).rooms.lock().is_under_way(session) {
+        let is_only_attempt = || Capacity::on(self.host).rooms.lock().attempts(session) == 1;
+        if !is_only_attempt() {
             return Err(undecided());
         }
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await;
@@ -289,7 +299,7 @@ impl<'a> Request<'a> {
         let last = self.raft.metrics().last_log;
         self.raft.wait_for(|metrics| metrics.applied >= last).await.ok_or_else(undecided)?;
         let is_new = self.raft.would_execute(session).await;
-        is_new.filter(|_| !Capacity::on(self.host).rooms.lock().is_under_way(session)).ok_or_else(undecided)
+        is_new.filter(|_| is_only_attempt()).ok_or_else(undecided)
     }
 }
 

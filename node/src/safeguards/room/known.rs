@@ -45,7 +45,7 @@ pub(crate) struct Rooms {
     /// The cost of all commands that were admitted since the start, and of those whose writes have ended.
     admitted: u64,
     finished: u64,
-    /// How many attempts of each write in a session were admitted, and have not ended.
+    /// How many attempts of each write in a session await admission or their outcome.
     under_way: BTreeMap<(u128, u64), u32>,
 }
 
@@ -113,8 +113,8 @@ impl Rooms {
         }
     }
 
-    pub(super) fn is_under_way(&self, write: ClientSession) -> bool {
-        self.under_way.contains_key(&(write.client_id, write.sequence))
+    pub(super) fn attempts(&self, write: ClientSession) -> u32 {
+        self.under_way.get(&(write.client_id, write.sequence)).copied().unwrap_or(0)
     }
 }
 

@@ -106,7 +106,7 @@ impl LogBound {
         }
         if (is_over && now.since(self.shrunk_at) >= PAUSE) || (is_idle && disk.log > disk.unit) {
             self.shrunk_at = now;
-            budget.probe().shrink_log((disk.allowance(Purpose::Checkpoint) / 4).min(disk.unit));
+            budget.probe().shrink_log(disk.log_copy_limit());
         }
         let is_near_a_limit = disk.log > share / 2 || disk.allowance(Purpose::Move) == 0;
         if is_busy && is_near_a_limit { BUSY_PAUSE } else { PAUSE }
