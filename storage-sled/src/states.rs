@@ -120,8 +120,10 @@ impl StatePlace {
     pub fn complete(&self, part: &Path, number: u64) -> io::Result<()> {
         visit(part, &mut |path| File::open(path)?.sync_all())?;
         self.note_lack_of_checkpoint()?;
+        // Opened first, so that a lack of descriptors cannot leave the rename in doubt.
+        let dir = File::open(self.dir())?;
         fs::rename(part, &self.state(number))?;
-        sync_dir(&self.dir())
+        dir.sync_all()
     }
 
     /// Notes durably that the newest state is about to get further than the log and the checkpoint.

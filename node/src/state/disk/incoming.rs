@@ -40,6 +40,9 @@ impl Sink {
         let thread = move || {
             let made = site.make(Some((&meta, &mut input)));
             let made = made.map_err(|error| {
+                if error.is_lack_of_room() {
+                    state.drop_received_before(u64::MAX);
+                }
                 state.failed(&site, &format!("restoring snapshot {:?} as", meta.name()), &error)
             });
             // The sink may have been dropped.
@@ -71,6 +74,7 @@ impl SnapshotSink for Sink {
             );
             let cause = StorageError::message("receiving a snapshot", reason);
             self.state.note_shortage(Some(cause.clone()));
+            self.state.drop_received_before(u64::MAX);
             return Err(cause);
         }
         self.offset += chunk.len() as u64;

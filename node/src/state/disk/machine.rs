@@ -76,6 +76,7 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
             number: 0,
             checkpoint: None,
             unsynced: Unsynced::default(),
+            synced: None,
             syncing: Arc::default(),
             pauses: None,
         })
@@ -97,6 +98,8 @@ pub(super) struct DiskMachine<A: DiskApp> {
     /// What the start tells the core of the last checkpoint.
     pub(super) checkpoint: Option<Meta>,
     pub(super) unsynced: Unsynced,
+    /// The position at the last sync of the open database that ran on this lane.
+    pub(super) synced: Option<Meta>,
     /// A sync that runs beside the batches has a clone.
     pub(super) syncing: Arc<()>,
     /// Set when the database has failed by itself for lack of room, until the next batch.
@@ -138,7 +141,10 @@ impl<A: DiskApp> DiskMachine<A> {
         self.state.lineage.lock().record_entries(entries.runs());
         let applied = self.apply_in_parts(&entries).await;
         self.end_waiting();
-        applied.inspect(|results| self.state.gauges.traffic.note_commands(results.len()))
+        let results = applied?;
+        self.state.gauges.traffic.note_commands(results.len());
+        self.state.drop_received_before(entries.end_index().unwrap_or(0));
+        Ok(results)
     }
 
     async fn apply_in_parts(
@@ -255,6 +261,7 @@ impl<A: DiskApp> DiskMachine<A> {
         self.state.gauges.note_cuts(ledger.sessions.cuts());
         let end = ledger.position.applied.next_index();
         (self.ledger, self.number, self.unsynced) = (Some(ledger), opened.number, Unsynced::default());
+        self.synced = None;
         if let Some(call) = A::AFTER_ENTERING_SERVICE {
             let calling =
                 move || call(opened.database().typed()).unwrap_or_else(|error| opened.reporter.failed(error));
@@ -440,8 +447,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         if let Some(builder) = self.begin_checkpoint_beside()? {
             return Ok(Box::new(builder));
         }
-        self.sync().await?;
-        let meta = self.position().expect("it was just synced").meta();
+        let meta = self.durable_position().await?;
         Ok(Box::new(CheckpointBuilder {
             syncing: None,
             state: self.state.clone(),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use openraft_adapters::{DurableState, StateFault, StorageError};
-use openraft_engine::Lineage;
+use openraft_engine::{Lineage, LogIdOptionExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -147,6 +147,12 @@ impl DiskState {
             || StorageError::message(format!("using snapshot {:?}", meta.name()), "it has not been received");
         let received = self.inner.lock().received.take_if(|(received, _)| received == meta);
         received.map(|(_, part)| part).ok_or_else(missing)
+    }
+
+    /// Deletes a received snapshot if it ends before the index `end`. The core never says that it has refused one.
+    pub(super) fn drop_received_before(&self, end: u64) {
+        let obsolete = self.inner.lock().received.take_if(|(meta, _)| meta.last_log_id.next_index() < end);
+        drop(obsolete);
     }
 
     /// Lets the core ask whether the state [needs a checkpoint](DurableState::needs_checkpoint).

@@ -110,6 +110,18 @@ impl<A: DiskApp> DiskMachine<A> {
         Ok(synced?)
     }
 
+    /// Syncs the state. If there is no space for that, an earlier sync may still let the log be purged.
+    pub(super) async fn durable_position(&mut self) -> Result<Meta, StorageError> {
+        let Err(cause) = self.sync().await else {
+            return Ok(self.position().expect("it was just synced").meta());
+        };
+        let stored = self.snapshots.current().and_then(|stored| stored.meta.last_log_id);
+        self.synced
+            .clone()
+            .filter(|synced| synced.last_log_id > stored && self.state.current().is_ok())
+            .ok_or(cause)
+    }
+
     async fn try_to_sync(&mut self) -> Result<(), Failure> {
         let opened = self.state.current()?;
         let synced = match opened.begin_sync() {
@@ -120,6 +132,7 @@ impl<A: DiskApp> DiskMachine<A> {
         let finish =
             |opened: &Opened| synced.unwrap_or_else(|| opened.database().sync()).and_then(|()| opened.size());
         let size = self.change("syncing", finish).await?;
+        self.synced = self.position().map(|position| position.meta());
         self.unsynced = Unsynced::default();
         self.state
             .gauges

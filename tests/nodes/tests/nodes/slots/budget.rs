@@ -1,5 +1,7 @@
 //! One budget per node: the log of all groups, the last free space, open files and memory.
 
+mod combined;
+
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
@@ -93,6 +95,14 @@ async fn leave_for_new_data(cluster: &Cluster, bytes: i64) -> u64 {
     }
     sleep(5 * SECOND).await;
     free
+}
+
+/// Shrinks the disk until only `bytes` are free.
+fn leave_free<A: Protocol>(cluster: &TestCluster<A>, id: u64, bytes: u64) {
+    let (machine, capacity) = (cluster.machine(id), 1_000 * MIB);
+    machine.disk().set_capacity(Some(capacity));
+    let free = cluster.look(id, Node::status).unwrap().disk.unwrap().free_bytes;
+    machine.disk().set_capacity(Some(capacity - free + bytes));
 }
 
 fn refusal_of<T: Debug>(result: Result<T, WriteError>) -> String {
@@ -320,11 +330,8 @@ async fn a_follower_that_cannot_apply_does_not_fill_its_disk_with_log() {
 async fn a_node_that_waits_for_space_purges_its_log_and_continues() {
     let cluster = start_with(1, |builder| builder).await;
     write_to_logs(&cluster, &[0], 8).await;
-    let (machine, capacity) = (cluster.machine(1), 100 * MIB);
-    machine.disk().set_capacity(Some(capacity));
     sleep(8 * SECOND).await;
-    let free = cluster.look(1, Node::status).unwrap().disk.unwrap().free_bytes;
-    machine.disk().set_capacity(Some(capacity - free + UNIT / 4));
+    leave_free(&cluster, 1, UNIT / 4);
     eventually(async || put(&cluster, 1, 0).await, Result::is_ok).await.unwrap();
     eventually(async || put(&cluster, 1, 10).await, Result::is_ok).await.unwrap();
 }

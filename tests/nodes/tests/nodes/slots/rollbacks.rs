@@ -91,3 +91,15 @@ async fn a_preview_names_survivors_with_conflicting_histories() {
         eventually(async || preview(&cluster, request.clone()).await.remove(0), |it| !it.is_pending).await;
     assert!(found.detail.contains("conflicting histories on nodes 1"), "{}", found.detail);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_merge_keeps_no_copies_if_all_nodes_are_healthy() {
+    let cluster = start(3, GroupPlan::new(3, 3).keep_empty_for(5 * SECOND)).await;
+    fill(&cluster, 1).await;
+    resize(&cluster, 1).await;
+    sleep(90 * SECOND).await;
+    for id in 1..=3 {
+        let files = cluster.machine(id).disk().files(Path::new(Cluster::DIRECTORY));
+        assert!(files.iter().all(|(path, _)| !path.to_string_lossy().contains("set-aside")), "{files:?}");
+    }
+}
