@@ -36,7 +36,22 @@ fn parse_size(text: &str) -> Result<u64, &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
+
+        #[test]
+        fn a_size_is_exact_or_refused(digits in "[0-9]{1,22}", unit in 0..3_usize, noise in "[^0-9+]{1,3}") {
+            let text = format!("{digits}{}", ["MiB", "GiB", "TiB"][unit]);
+            let bytes = u64::try_from(digits.parse::<u128>().unwrap() << (20 + 10 * unit)).ok();
+            prop_assert_eq!(parse_size(&text).ok(), bytes.filter(|bytes| *bytes > 0));
+            prop_assert!(parse_size(&(noise + &text)).is_err());
+        }
+    }
 
     #[test]
     fn a_size_is_positive_and_has_a_unit() {
