@@ -26,6 +26,7 @@
 //! - `view`, `rows`: reads, which merge two layers with the file. `writer`: one batch.
 //! - `store`: the handle. `shared`: when a layer is frozen, and who waits for what.
 //! - `worker`: folds, and the other work on the file. `rewrite`: copies the rows into a smaller file (compaction).
+//!   `waste`: decides when.
 //! - `pool`: the threads and the budget that stores share.
 //! - `stream`: all tables as one stream of bytes.
 //! - `slots`: limits a view to some slots, and reads the rows of slots. `moving`: carries those to another store.
