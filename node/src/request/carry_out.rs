@@ -25,7 +25,7 @@ use crate::erased::error::CallError;
 use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::safeguards::app_version::{self, AppVersion};
-use crate::safeguards::room::admission::Request;
+use crate::safeguards::room::admission::{Attempt, Request};
 
 /// How long a request waits for a member that does not answer, before it is refused. One that has just come back
 /// may be ready before the leader knows it.
@@ -88,10 +88,10 @@ pub(crate) async fn carry_out(
             return Outcome::NotTaken(deadline::TIME_IS_OVER.to_owned());
         }
     }
+    let session = if let LeaderRequest::WriteInSession(session, _) = &order { Some(*session) } else { None };
+    let _attempt = session.map(|write| Attempt::begin(host, write));
     let (mut request, mut delay) = (None, Duration::ZERO);
     if let LeaderRequest::Write(data) | LeaderRequest::WriteInSession(_, data) = &order {
-        let session =
-            if let LeaderRequest::WriteInSession(session, _) = &order { Some(*session) } else { None };
         request = Request::of((raft, host, group), session, data.as_any(), bytes);
         needed = AppVersion::on(host).needed_by(data.as_any());
         delay = host.budget.write_delay().min(within / 2);

@@ -42,19 +42,28 @@ const TOLD_WITHIN: Duration = Duration::from_millis(500);
 pub(crate) struct Admitted<'a> {
     host: &'a Host,
     cost: u64,
-    session: Option<ClientSession>,
-}
-
-impl<'a> Admitted<'a> {
-    fn new(host: &'a Host, rooms: &mut Rooms, cost: u64, session: Option<ClientSession>) -> Self {
-        rooms.admit(cost, session);
-        Self { host, cost, session }
-    }
 }
 
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
-        Capacity::on(self.host).rooms.lock().finish(self.cost, self.session);
+        Capacity::on(self.host).rooms.lock().finish(self.cost);
+    }
+}
+
+/// One attempt of a write in a session. While it may still be proposed, a retry must not be told that nothing was written.
+pub(crate) struct Attempt<'a>(&'a Host, ClientSession);
+
+impl<'a> Attempt<'a> {
+    /// Call this before admission, and keep the result until the write has ended.
+    pub(crate) fn begin(host: &'a Host, write: ClientSession) -> Self {
+        Capacity::on(host).rooms.lock().begin_attempt(write);
+        Self(host, write)
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        Capacity::on(self.0).rooms.lock().end_attempt(self.1);
     }
 }
 
@@ -66,8 +75,6 @@ pub(crate) struct Request<'a> {
     need: Need,
     /// The part of the need that the application has stated.
     stated_bytes: u64,
-    /// Shows retries in the same session that this attempt may still be admitted.
-    _attempt: Option<Admitted<'a>>,
 }
 
 impl<'a> Request<'a> {
@@ -83,11 +90,7 @@ impl<'a> Request<'a> {
         let (adds_data, estimate) = (states.adds_data(command), states.estimate(group, command));
         let purpose = if adds_data { Purpose::NewData } else { Purpose::Deletion };
         let need = Need { purpose, group, bytes: COST_FACTOR * bytes as u64 + LEAST_COST };
-        if !adds_data && estimate.is_none() {
-            return None;
-        }
-        let _attempt = session.map(|_| Admitted::new(host, &mut Capacity::on(host).rooms.lock(), 0, session));
-        let request = Self { raft, host, session, need, stated_bytes: 0, _attempt };
+        let request = Self { raft, host, session, need, stated_bytes: 0 };
         let is_worth_counting = |estimate: &Estimate| {
             let bytes = estimate.state_bytes.map(|bytes| bytes.saturating_mul(STATED_FACTOR));
             bytes.is_none_or(|bytes| !request.fresh_rooms().is_enough_everywhere(Need { bytes, ..need }))
@@ -116,7 +119,8 @@ impl<'a> Request<'a> {
     }
 
     fn take(&self, rooms: &mut Rooms) -> Admitted<'a> {
-        Admitted::new(self.host, rooms, self.need.bytes, self.session)
+        rooms.admit(self.need.bytes);
+        Admitted { host: self.host, cost: self.need.bytes }
     }
 
     /// Admits the command, or returns the outcome of its write, in about `within`. A repetition adds nothing, so it

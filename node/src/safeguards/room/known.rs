@@ -96,19 +96,21 @@ impl Rooms {
         }
     }
 
-    pub(super) fn admit(&mut self, cost: u64, session: Option<ClientSession>) {
+    pub(super) fn admit(&mut self, cost: u64) {
         self.admitted += cost;
-        if let Some(ClientSession { client_id, sequence }) = session {
-            *self.under_way.entry((client_id, sequence)).or_default() += 1;
-        }
     }
 
     /// The write of a command that was admitted has ended.
-    pub(super) fn finish(&mut self, cost: u64, session: Option<ClientSession>) {
+    pub(super) fn finish(&mut self, cost: u64) {
         self.finished += cost;
-        if let Some(ClientSession { client_id, sequence }) = session
-            && let Some(attempts @ 2..) = self.under_way.remove(&(client_id, sequence))
-        {
+    }
+
+    pub(super) fn begin_attempt(&mut self, ClientSession { client_id, sequence }: ClientSession) {
+        *self.under_way.entry((client_id, sequence)).or_default() += 1;
+    }
+
+    pub(super) fn end_attempt(&mut self, ClientSession { client_id, sequence }: ClientSession) {
+        if let Some(attempts @ 2..) = self.under_way.remove(&(client_id, sequence)) {
             self.under_way.insert((client_id, sequence), attempts - 1);
         }
     }
@@ -132,13 +134,13 @@ mod tests {
     fn what_is_admitted_counts_until_a_node_was_asked_after_its_end() {
         let mut rooms = Rooms::default();
         rooms.note(NOW, 2, rooms.ask(), Some(Space::ForNewData(100)));
-        rooms.admit(70, None);
+        rooms.admit(70);
         assert_eq!(
             [30, 31, 101].map(|cost| rooms.of(2, need(cost))),
             [Room::Enough, Room::Promised, Room::Lacking]
         );
         let during_the_write = rooms.ask();
-        rooms.finish(70, None);
+        rooms.finish(70);
         rooms.note(NOW, 2, during_the_write, Some(Space::ForNewData(100)));
         assert!(!rooms.is_enough_everywhere(need(31)));
         rooms.note(NOW, 2, rooms.ask(), Some(Space::ForNewData(100)));
