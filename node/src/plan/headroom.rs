@@ -10,12 +10,14 @@ use crate::cluster::inventory::{self, INVENTORY_WITHIN};
 use crate::host::replica::Replica;
 use crate::peers::report::Report;
 
-/// Empty while every node could take a full set of moves of the largest group.
+/// Limits nothing while every node could take a full set of moves of the largest group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Headroom {
     /// The space for background work on the nodes that could not.
     spare_bytes: BTreeMap<u64, u64>,
     group_bytes: BTreeMap<u64, u64>,
+    /// By node, rounded up so that this value seldom changes.
+    largest_states: BTreeMap<u64, u64>,
 }
 
 impl Headroom {
@@ -31,15 +33,17 @@ impl Headroom {
         self.spare_bytes.get(&node).is_none_or(|spare| incoming == 0 && fits(*spare))
     }
 
-    /// A node without a report keeps its last figure.
+    /// A node without a report keeps its last figures.
     pub(super) async fn update(&mut self, node: &Replica, view: &View, reports: &[(u64, Report)]) {
-        let mut largest = 0;
         for (id, report) in reports {
             self.spare_bytes.extend(report.space().map(|space| (*id, space.allowance(Purpose::Move, None))));
             if let Some(Space::Measured { disk, .. }) = &report.space {
-                largest = disk.largest_state.max(largest);
+                self.largest_states
+                    .insert(*id, disk.largest_state.checked_next_power_of_two().unwrap_or(u64::MAX));
             }
         }
+        self.largest_states.retain(|id, _| view.store_of(*id).is_some());
+        let largest = self.largest_states.values().copied().max().unwrap_or(0);
         let plenty = largest.saturating_mul(COST_FACTOR * MOVES_PER_NODE as u64);
         self.spare_bytes.retain(|id, spare| *spare <= plenty && view.store_of(*id).is_some());
         self.group_bytes.clear();

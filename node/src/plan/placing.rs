@@ -243,8 +243,10 @@ impl<'a> Placer<'a> {
     fn balance(&mut self, group: u64, row: &GroupRow) {
         let gain = |from: u64| {
             let others: Vec<u64> = row.wanted.iter().copied().filter(|node| *node != from).collect();
-            let is_possible = |to| to != from && self.has_headroom(group, to);
-            let to = self.target(group, row, &others, is_possible).filter(|to| self.may_take(*to))?;
+            let is_possible = |to| to != from && self.hindrances.headroom.allows(group, to, 0);
+            let to = self
+                .target(group, row, &others, is_possible)
+                .filter(|to| self.may_take(*to) && self.has_headroom(group, *to))?;
             let zones = self.zones.crowding(from, &others).checked_sub(self.zones.crowding(to, &others))?;
             let replicas = self.replicas_on(from).saturating_sub(self.replicas_on(to) + 1);
             ((zones, replicas) > (0, 0)).then_some((zones, replicas, from, to))
