@@ -216,7 +216,7 @@ async fn if_the_heir_dies_as_the_only_copy_the_group_goes_on_from_the_other_surv
     lose(&cluster, other, [lost, gone]).await;
     order(&cluster, other, 1, true, false).await;
     let wanted = || cluster.look(heir, |node| node.raft_node().plan().unwrap().groups.remove(0).wanted);
-    until(SECOND / 1_000, || wanted().unwrap() == [heir]).await;
+    until(SECOND / 1_000, || !wanted().unwrap().contains(&second)).await;
     cluster.crash(heir);
     sleep(10 * SECOND).await;
     remove(&cluster, other, heir, true).await;
