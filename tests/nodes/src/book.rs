@@ -37,6 +37,8 @@ pub(crate) struct Book {
     pub(crate) full_until: BTreeMap<u64, Duration>,
     /// The groups whose recovery the operator has ordered.
     pub(crate) recovered: BTreeSet<u64>,
+    /// The groups that a merge has removed. A later split may use their numbers again.
+    pub(crate) merged: BTreeSet<u64>,
     /// The node that has an older copy of its whole directory, and cannot know it.
     pub(crate) older: Option<u64>,
     /// Planned groups may have members whose disks are lost, and remove them before they have a successor.

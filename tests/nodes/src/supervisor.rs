@@ -157,7 +157,8 @@ fn excuse_halt<A: Application>(
     GroupInfo { group, waiting_for, .. }: &GroupInfo,
 ) -> bool {
     let is_ordered = scene.book().recovered.contains(group);
-    let is_merged = scene.settings.planned.is_some() && !scene.groups().contains(group);
+    let was_merged = scene.book().merged.contains(group);
+    let is_merged = was_merged || (scene.settings.planned.is_some() && !scene.groups().contains(group));
     let is_halted = (is_ordered || is_merged) && waiting_for.contains("stopped for group recovery");
     if is_halted && unit.halted.insert(*group) {
         let what = format_args!("node {id} halts its replica of the group {group}");

@@ -50,7 +50,8 @@ fn note_groups(scene: &Scene, plan: &PlanStatus) {
     let mut book = scene.book();
     let others = [0].into_iter().chain((book.last_group == HAND_MADE).then_some(HAND_MADE));
     let groups: Vec<u64> = plan.groups.iter().map(|row| row.group).chain(others).collect();
-    book.groups.retain(|group, _| groups.contains(group));
+    let gone: Vec<_> = book.groups.extract_if(.., |group, _| !groups.contains(group)).collect();
+    book.merged.extend(gone.into_iter().map(|(group, _)| group));
     groups.into_iter().for_each(|group| _ = book.groups.entry(group).or_default());
 }
 
