@@ -18,7 +18,7 @@ use crate::plan::view::View;
 /// Moved rows leave their pages partly empty, and stay in the source's file until that is rewritten.
 const GROWTH: u64 = 2;
 
-/// Fails with the numbers if `goal` adds groups that do not fit. A merge always passes.
+/// Fails with the numbers if `goal` spreads the slots over more groups than fit. A merge always passes.
 pub(super) async fn check_fit(
     node: &Replica,
     view: &View,
@@ -27,7 +27,8 @@ pub(super) async fn check_fit(
 ) -> Result<(), String> {
     let added = u64::from(goal.groups().saturating_sub(view.layout.slots.groups));
     let nodes: Vec<u64> = view.node_ids().filter(|id| view.state_of(*id) == Some(NodeState::Up)).collect();
-    if added == 0 || nodes.is_empty() {
+    // The empty groups that a merge has left need no more files, but their rows need space.
+    if goal.groups() <= view.layout.groups_with_slots() || nodes.is_empty() {
         return Ok(());
     }
     let count = nodes.len() as u64;
@@ -47,7 +48,7 @@ pub(super) async fn check_fit(
     let asked: Vec<_> = answering.map(|id| ask(id).boxed()).collect();
     for (id, report) in join_all(asked).await.into_iter().flatten() {
         let replicas = inventory.replicas_on(id) + per_node(added);
-        if let Some(limit) = report.replica_limit.filter(|limit| replicas > *limit) {
+        if let Some(limit) = report.replica_limit.filter(|limit| added > 0 && replicas > *limit) {
             return Err(too_many_replicas(id, replicas, limit));
         }
         let available = report.space.map(|space| space.allowance(Purpose::Move, None));

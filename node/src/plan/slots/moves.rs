@@ -133,6 +133,10 @@ impl Layout {
         self.moves.as_ref().map_or(0, |moves| moves.epoch)
     }
 
+    pub(super) fn groups_with_slots(&self) -> u16 {
+        self.slots.owners().values().filter(|slots| !slots.is_empty()).count() as u16
+    }
+
     pub(super) fn slots_of(&self, group: u64) -> SlotSet {
         self.slots.owners().remove(&group).unwrap_or_default()
     }

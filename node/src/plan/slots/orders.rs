@@ -136,7 +136,7 @@ fn why_not(planning: &Planning, view: &View, cluster: Option<ClusterId>) -> Opti
 /// A group that does not answer now is examined before its first move.
 async fn check(node: &Replica, planning: &Planning, view: &View, groups: u16) -> Result<(), WriteError> {
     why_not(planning, view, node.cluster_id()).map_or(Ok(()), Err)?;
-    if groups > view.layout.slots.groups {
+    if groups > view.layout.groups_with_slots() {
         let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
         check_numbers(view, &inventory, groups).map_err(refused)?;
         check_fit(node, view, &inventory, Goal::Groups(groups)).await.map_err(refused)?;

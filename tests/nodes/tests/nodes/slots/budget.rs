@@ -301,6 +301,16 @@ async fn a_resize_that_would_take_the_space_of_clients_is_refused_or_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_split_into_the_empty_groups_of_a_merge_must_fit_too() {
+    let cluster = planned(1, 2, |builder| builder).await;
+    assert_eq!(resize(&cluster, 1).await.empty_groups, [2]);
+    load(&cluster).await;
+    leave_for_new_data(&cluster, UNIT as i64).await;
+    let reason = refusal_of(order(&cluster, 2).await);
+    assert!(reason.contains("MiB to spare"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn replicas_spread_to_a_new_node_only_if_it_has_headroom() {
     let cluster = planned(3, 2, |builder| builder).await;
     load(&cluster).await;
