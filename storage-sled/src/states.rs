@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::engine::StoreId;
 use openraft_adapters::system::data_dir::{DirCopy, SetAside};
-use openraft_adapters::system::fs::{self, Entry, File, Open, sync_dir};
+use openraft_adapters::system::fs::{self, Entry, File, Open};
 use openraft_adapters::system::random;
 use openraft_log_store::system::forget_cached;
 use serde::{Deserialize, Serialize};
@@ -120,10 +120,8 @@ impl StatePlace {
     pub fn complete(&self, part: &Path, number: u64) -> io::Result<()> {
         visit(part, &mut |path| File::open(path)?.sync_all())?;
         self.note_lack_of_checkpoint()?;
-        // Opened first, so that a lack of descriptors cannot leave the rename in doubt.
-        let dir = File::open(self.dir())?;
         fs::rename(part, &self.state(number))?;
-        dir.sync_all()
+        sync_dir(&self.dir())
     }
 
     /// Notes durably that the newest state is about to get further than the log and the checkpoint.
@@ -254,4 +252,9 @@ fn visit(dir: &Path, each: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Resul
         }
     }
     sync_dir(dir)
+}
+
+/// Waits for a descriptor, because a failure would leave a rename in doubt.
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    crate::directory::disk::with_descriptor(|| fs::sync_dir(dir))
 }

@@ -444,10 +444,11 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
         &mut self,
         _: StoredMembershipOf<NodeTypes<A>>,
     ) -> Result<Box<dyn SnapshotBuilder<NodeTypes<A>>>, StorageError> {
-        if let Some(builder) = self.begin_checkpoint_beside()? {
+        if let Some(builder) = self.begin_checkpoint_beside()?.or_else(|| self.checkpoint_at_last_sync()) {
             return Ok(Box::new(builder));
         }
-        let meta = self.durable_position().await?;
+        self.sync().await?;
+        let meta = self.position().expect("it was just synced").meta();
         Ok(Box::new(CheckpointBuilder {
             syncing: None,
             state: self.state.clone(),

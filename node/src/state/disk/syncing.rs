@@ -110,16 +110,18 @@ impl<A: DiskApp> DiskMachine<A> {
         Ok(synced?)
     }
 
-    /// Syncs the state. If there is no space for that, an earlier sync may still let the log be purged.
-    pub(super) async fn durable_position(&mut self) -> Result<Meta, StorageError> {
-        let Err(cause) = self.sync().await else {
-            return Ok(self.position().expect("it was just synced").meta());
-        };
+    /// If there is no space for another sync, a checkpoint at the last one may still let the log be purged.
+    pub(super) fn checkpoint_at_last_sync(&self) -> Option<CheckpointBuilder<A>> {
+        let opened = self.state.current().ok().filter(|opened| opened.reporter.check().is_ok())?;
+        opened.site.check_room("syncing", Purpose::Apply, self.unsynced.bytes).err()?;
         let stored = self.snapshots.current().and_then(|stored| stored.meta.last_log_id);
-        self.synced
-            .clone()
-            .filter(|synced| synced.last_log_id > stored && self.state.current().is_ok())
-            .ok_or(cause)
+        let meta = self.synced.clone().filter(|synced| synced.last_log_id > stored)?;
+        Some(CheckpointBuilder {
+            syncing: None,
+            state: self.state.clone(),
+            snapshots: self.snapshots.clone(),
+            meta,
+        })
     }
 
     async fn try_to_sync(&mut self) -> Result<(), Failure> {
