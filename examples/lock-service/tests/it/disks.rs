@@ -258,18 +258,18 @@ async fn full_disks_take_new_data_again_after_deletions_although_no_file_has_shr
     for id in 1..=3 {
         let disk = cluster.look(id, |node| node.raft_node().resources().disk).unwrap().unwrap();
         cluster.machine(id).disk().tell_room(Some(disk.reserve_bytes));
+        // As for a large state, there is no space to copy the rows into a smaller file.
+        cluster.machine(id).disk().set_quota(Some(|path, _| path.ends_with("openraft-tables.new")));
     }
     sleep(Duration::from_secs(6)).await;
     let is_refused = async |bytes| match set(&cluster, 99, bytes).await {
         Err(WriteError::Refused { reason }) => reason.contains("free some disk space"),
         other => other.map(|_| false).unwrap(),
     };
-    // A simulated file counts with all its length, so a part of it is unused already.
     assert!(is_refused(450_000).await);
     let length = || cluster.machine(1).disk().files(&file(&cluster, 1, "app-states").unwrap())[0].1;
     let before = length();
-    // With more deletions, the file would be rewritten.
-    for name in 0..11 {
+    for name in 0..19 {
         set(&cluster, name, 0).await.unwrap();
         sleep(Duration::from_secs(6)).await;
     }
