@@ -11,8 +11,10 @@ use openraft_adapters::system::scaled;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
+use crate::open_files::OpenFiles;
 use crate::system::{
     cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, room, sync_path,
+    unreadable, with_descriptor,
 };
 
 const LOCK_FILE: &str = "lock";
@@ -29,6 +31,7 @@ pub(crate) struct Directory {
     lock: Option<File>,
     is_read_only: bool,
     copies_on_write: bool,
+    segments: Arc<OpenFiles>,
 }
 
 impl Directory {
@@ -49,7 +52,8 @@ impl Directory {
         let lock = lock.map_err(failed("opening the lock file in", dir))?;
         check_lock(lock.try_lock(LockKind::Exclusive), dir)?;
         let copies_on_write = copies_on_write(&lock);
-        Ok(Self { dir: dir.to_owned(), lock: Some(lock), is_read_only: false, copies_on_write })
+        let (dir, segments) = (dir.to_owned(), Arc::default());
+        Ok(Self { dir, lock: Some(lock), is_read_only: false, copies_on_write, segments })
     }
 
     /// Opens `dir` for reading. Others may read it at the same time.
@@ -62,7 +66,19 @@ impl Directory {
         if let Some(lock) = &lock {
             check_lock(lock.try_lock(LockKind::Shared), dir)?;
         }
-        Ok(Self { dir: dir.to_owned(), lock, is_read_only: true, copies_on_write: false })
+        let (dir, segments) = (dir.to_owned(), Arc::default());
+        Ok(Self { dir, lock, is_read_only: true, copies_on_write: false, segments })
+    }
+
+    /// Wraps the newly opened `file`. The evidence files are written in every round, so they always stay open.
+    fn wrap(&self, id: u64, len: u64, file: File) -> Arc<dyn SegmentFile> {
+        let files = if EVIDENCE.contains(&id) { Arc::default() } else { self.segments.clone() };
+        files.insert(id, file);
+        Arc::new(DirectoryFile { id, len, path: self.path(id), how: self.how(), files })
+    }
+
+    fn how(&self) -> Open {
+        if self.is_read_only { Open::Read } else { Open::Existing }
     }
 
     fn path(&self, id: u64) -> PathBuf {
@@ -103,9 +119,9 @@ impl Disk for Directory {
 
     fn open(&self, id: u64) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let file = File::private(&path, if self.is_read_only { Open::Read } else { Open::Existing })?;
+        let file = self.segments.making_space(|| File::private(&path, self.how()))?;
         if self.is_read_only { drop_cached(&file) } else { forget_cached(&file, &path) }?;
-        Ok(Arc::new(OpenFile { id, len: file.len()?, file }))
+        Ok(self.wrap(id, file.len()?, file))
     }
 
     fn create(&self, id: u64, bytes: u64) -> io::Result<Arc<dyn SegmentFile>> {
@@ -119,15 +135,16 @@ impl Disk for Directory {
         is_awaited: &dyn Fn() -> bool,
     ) -> io::Result<Arc<dyn SegmentFile>> {
         let path = self.path(id);
-        let mut file = File::private(&path, Open::New)?;
+        let mut file = self.segments.making_space(|| File::private(&path, Open::New))?;
         inherit_owner(&path);
-        let filled = fill(&mut file, bytes, is_awaited).and_then(|()| sync_dir(&self.dir));
+        let filled =
+            fill(&mut file, bytes, is_awaited).and_then(|()| self.segments.making_space(|| sync_dir(&self.dir)));
         if let Err(error) = filled {
             // Free the space of the incomplete file. If this fails too, the next start removes it.
             let _ = fs::remove_file(&path);
             return Err(error);
         }
-        Ok(Arc::new(OpenFile { id, len: bytes, file }))
+        Ok(self.wrap(id, bytes, file))
     }
 
     fn remove(&self, id: u64) -> io::Result<()> {
@@ -162,13 +179,28 @@ fn fill(file: &mut File, bytes: u64, is_awaited: &dyn Fn() -> bool) -> io::Resul
     drop_cached(file)
 }
 
-struct OpenFile {
+/// A file that is opened again if its descriptor was closed to make space for others.
+struct DirectoryFile {
     id: u64,
     len: u64,
-    file: File,
+    path: PathBuf,
+    how: Open,
+    files: Arc<OpenFiles>,
 }
 
-impl SegmentFile for OpenFile {
+impl DirectoryFile {
+    fn open(&self) -> io::Result<Arc<File>> {
+        self.files.get(self.id, || File::private(&self.path, self.how))
+    }
+}
+
+impl Drop for DirectoryFile {
+    fn drop(&mut self) {
+        self.files.close(self.id);
+    }
+}
+
+impl SegmentFile for DirectoryFile {
     fn id(&self) -> u64 {
         self.id
     }
@@ -178,19 +210,27 @@ impl SegmentFile for OpenFile {
     }
 
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        self.file.read_at(bytes, at)
+        match with_descriptor(|| self.open()) {
+            // Somebody has deleted the file. Its entries are repaired like unreadable ones.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(unreadable()),
+            file => file?.read_at(bytes, at),
+        }
     }
 
     fn stop_reading_ahead(&self) {
         // If this fails, more blocks count as damaged than need to.
-        let _ = cache_single_pages(&self.file);
+        let _ = self.open().and_then(|file| cache_single_pages(&file));
+    }
+
+    fn begin_writing(&self) -> io::Result<()> {
+        self.open().map(|file| self.files.pin(file))
     }
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.file.write_at(bytes, at)
+        self.open()?.write_at(bytes, at)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.open()?.sync_data()
     }
 }

@@ -58,6 +58,11 @@ pub(crate) trait SegmentFile: Send + Sync + 'static {
     /// several blocks as one, and fail them all.
     fn stop_reading_ahead(&self) {}
 
+    /// Keeps this file open until another one begins writing. Call it before the first write to a segment.
+    fn begin_writing(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Writes `bytes` at the place `at`. A power failure may take any part of this until [`sync`](Self::sync)
     /// returns.
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()>;

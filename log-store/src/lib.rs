@@ -9,7 +9,7 @@
 //! From the files up:
 //!
 //! - `system`: what a store needs of the operating system beyond plain files: syncs, caches and errors.
-//! - `disk`, `directory`: files as a trait, and the real ones.
+//! - `disk`, `directory`: files as a trait, and the real ones. `open_files` limits their descriptors.
 //! - `sectors`: stamps in each sector, by which a start tells an unfinished write (torn write) from damage
 //!   (corruption).
 //! - `record`, `segment`: records with checksums, and one use of a file. `outline`: the record that repeats
@@ -42,6 +42,7 @@ mod group;
 mod journal;
 mod log;
 mod mark;
+mod open_files;
 mod outline;
 mod packed;
 mod queue;

@@ -4,15 +4,13 @@
 //! Waiting is safe as long as no sync has failed: nothing is lost, and nothing is acknowledged meanwhile.
 
 use std::io;
-use std::time::Duration;
 
 use openraft_adapters::RaftTypeConfig;
 
 use crate::error::Halt;
+use crate::system::SHORTAGE_PAUSE;
 use crate::writer::Writer;
 
-/// How often the writer tries again while something is short.
-const PAUSE: Duration = Duration::from_millis(500);
 /// What a file system that copies on write must have free besides the round: for the evidence, and for its
 /// own records.
 const ROOM_MARGIN: u64 = 1 << 20;
@@ -97,7 +95,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         if self.check_room(0).is_ok() {
             self.journal.evidence.sync()?;
         }
-        Ok(self.shared.queue.pause(PAUSE))
+        Ok(self.shared.queue.pause(SHORTAGE_PAUSE))
     }
 
     /// Repeats `attempt` while it fails for a shortage, until the store is closed.

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use openraft_adapters::StorageError;
 use openraft_adapters::system::data_dir::inherit_owner;
@@ -13,6 +14,29 @@ use openraft_adapters::system::{is_simulated, thread};
 #[cfg(unix)]
 use rustix::io::Errno;
 use tokio::runtime::Handle;
+
+/// The pause before a call is retried that found no free space, inode or file descriptor.
+pub const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
+
+/// Repeats `open` for as long as the process or the system has no file descriptor left. Connections give
+/// theirs back, at the latest when the node shuts down.
+///
+/// # Errors
+/// Any other error of `open`.
+pub fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut told = false;
+    loop {
+        match open() {
+            Err(error) if fs::lacks_descriptor(&error) => {
+                if !std::mem::replace(&mut told, true) {
+                    tracing::error!(%error, "too many open files: the store is waiting for a file descriptor");
+                }
+                thread::sleep(SHORTAGE_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
 
 /// Runs a read of a disk, which may block, on a thread for such work. Without a tokio runtime, runs it on
 /// this thread.
@@ -103,6 +127,12 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     // `ERROR_CRC`.
     #[cfg(not(unix))]
     return error.raw_os_error() == Some(23);
+}
+
+/// An error that [`is_unreadable`].
+pub(crate) fn unreadable() -> io::Error {
+    // `EIO`, or `ERROR_CRC`.
+    io::Error::from_raw_os_error(if cfg!(unix) { 5 } else { 23 })
 }
 
 /// Whether the file system of `file` needs new blocks for every write, also over data that exists. XFS needs

@@ -78,6 +78,7 @@ impl<C: RaftTypeConfig> Writer<C> {
                 })?
             }
         };
+        self.patiently(|_| file.begin_writing().map_err(|e| Halt::of("opening the next log file", e)))?;
         let mark = self.journal.mark;
         let active = self.journal.begin(file).map_err(|e| Halt::of("starting the next log segment", e))?;
         if mark != Mark::None {

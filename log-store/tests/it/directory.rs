@@ -76,6 +76,35 @@ async fn a_store_that_is_only_read_shows_entries_and_losses_and_changes_nothing(
     assert!(files(dir) == before);
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_long_log_keeps_few_files_open_and_notices_a_deleted_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = &dir.path().canonicalize().unwrap();
+    let open_files = || {
+        let targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+        targets.filter(|target| target.starts_with(dir)).count()
+    };
+    for first in [0, 30] {
+        let store = open(dir).unwrap();
+        store.fit_into(0);
+        let log = store.log(1);
+        for index in first..first + 30 {
+            flushed(|io| log.append(entry(index), io)).await.unwrap();
+        }
+        for index in 0..first + 30 {
+            assert_eq!(log.reader().read(index..index + 1, u64::MAX).await.unwrap().len(), 1);
+        }
+        assert!(open_files() <= 17, "{} files are open", open_files());
+        if first > 0 {
+            assert!(fs::read_dir(dir).unwrap().count() > 30);
+            fs::remove_file(dir.join("00000001.segment")).unwrap();
+            let error = log.reader().read(0..1, u64::MAX).await.unwrap_err().to_string();
+            assert!(error.contains("has lost entries 0..2"), "{error}");
+        }
+    }
+}
+
 #[test]
 fn readers_and_a_writer_exclude_each_other() {
     let dir = tempfile::tempdir().unwrap();

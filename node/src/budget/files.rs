@@ -1,9 +1,7 @@
 //! Divides a node's open files among its store, its peers, its replicas and the connections that it accepts.
 
-/// For the log's segments, sled, snapshots and the process's own files. A high limit gives them a sixteenth.
+/// For the log, sled, snapshots and the process's own files. A high limit gives them a sixteenth.
 const FOR_STORE: u64 = 64;
-/// The size of a large log's segments, each of which stays open.
-const SEGMENT_BYTES: u64 = 64 << 20;
 /// For connections to peers. The server reserves as many for theirs.
 const FOR_PEERS: u64 = 96;
 /// Even a node with too many replicas must accept its peers and an operator.
@@ -22,11 +20,6 @@ pub(crate) struct Files {
 impl Files {
     fn for_store(limit: u64) -> u64 {
         FOR_STORE.clamp(limit / 16, limit / 4)
-    }
-
-    /// How large the log may grow on half of the store's files.
-    pub(crate) fn log_bytes_limit(&self) -> u64 {
-        self.limit.map_or(u64::MAX, |limit| (Self::for_store(limit) / 2).max(1).saturating_mul(SEGMENT_BYTES))
     }
 
     /// What replicas and accepted connections share.
@@ -87,14 +80,6 @@ mod tests {
             let shares = (files.replica_limit(), files.connection_limit(replicas));
             assert_eq!(shares, (replica_limit, connections), "{files:?} with {replicas} replicas");
         }
-    }
-
-    #[test]
-    fn the_segments_of_the_log_fit_into_the_share_of_the_store() {
-        let gib = |limit| {
-            Files { limit: Some(limit), wanted_connections: 800, is_on_disk: true }.log_bytes_limit() >> 30
-        };
-        assert_eq!([128, 1_024, 4_096, 65_536].map(gib), [1, 2, 8, 128]);
     }
 
     #[test]

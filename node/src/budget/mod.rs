@@ -134,7 +134,7 @@ impl Budget {
     }
 
     pub(crate) fn log_share(&self, disk: &Disk) -> u64 {
-        disk.log_share(self.limits.log_bytes).min(self.files.log_bytes_limit())
+        disk.log_share(self.limits.log_bytes)
     }
 
     pub(crate) fn note_state_sizes(&self, disk: &Disk, sizes: &[u64]) {

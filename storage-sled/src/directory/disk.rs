@@ -3,15 +3,12 @@
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::time::Duration;
 
 use openraft_adapters::system::data_dir::{Owner, inherit_owner};
 use openraft_adapters::system::fs::{self, File, Open};
-use openraft_adapters::system::{simulated, thread};
+use openraft_adapters::system::simulated;
 use openraft_log_store::system;
-
-/// The pause before a call is tried again that found no room, no inode or no file descriptor.
-pub(crate) const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) use openraft_log_store::system::{SHORTAGE_PAUSE, with_descriptor};
 
 /// A power failure may undo a change of a directory until [`sync_dir`](Self::sync_dir) has returned. All
 /// functions block.
@@ -103,26 +100,6 @@ impl DiskFile for File {
 
     fn sync_all(&self) -> io::Result<()> {
         File::sync_all(self)
-    }
-}
-
-/// Repeats `open` for as long as the process or the system has no file descriptor left. Connections give
-/// theirs back, at the latest when the node shuts down.
-pub(crate) fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let mut told = false;
-    loop {
-        match open() {
-            Err(error) if fs::lacks_descriptor(&error) => {
-                if !std::mem::replace(&mut told, true) {
-                    tracing::error!(
-                        %error,
-                        "too many open files: the store is waiting for a file descriptor"
-                    );
-                }
-                thread::sleep(SHORTAGE_PAUSE);
-            }
-            result => return result,
-        }
     }
 }
 

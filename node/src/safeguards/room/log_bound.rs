@@ -91,7 +91,7 @@ impl LogBound {
         {
             budget.note_state_sizes(disk, &states.footprints());
         }
-        // A log that cannot be purged needs larger segments as it grows, or it would use up the file descriptors.
+        // A log that cannot be purged gets larger segments as it grows, or it would consist of very many files.
         budget.probe().fit_log_into(share.max(disk.log.min(disk.free.saturating_mul(2))));
 
         let is_over = disk.log > share;

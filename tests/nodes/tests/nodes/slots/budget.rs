@@ -400,6 +400,23 @@ async fn replicas_that_find_no_file_descriptor_start_once_there_is_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_log_with_more_segments_than_file_descriptors_grows_and_is_read() {
+    let cluster = start_with(1, |builder| {
+        let builder = builder.log_limit(2 * MIB);
+        builder.config(|config| (config.snapshot_every_entries, config.snapshot_every_bytes) = (None, None))
+    })
+    .await;
+    cluster.machine(1).disk().limit_open_files(Some(18));
+    write_to_logs(&cluster, &[0], 12).await;
+    assert!(cluster.machine(1).disk().files(&file("log")).len() > 18);
+    cluster.crash(1);
+    cluster.restart(1).await.unwrap();
+    cluster.join(2).await.unwrap();
+    let applied = |id| cluster.look(id, Node::status).unwrap().applied_index;
+    eventually(async || applied(2), |index| *index == applied(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_memory_limit_lowers_the_budget_for_entries_but_not_below_the_largest_one() {
     for (limit, expected) in [(4_096, 64), (256, 32), (1, 16)] {
         let cluster = start_with(1, move |builder| builder.memory_limit(limit * MIB)).await;
