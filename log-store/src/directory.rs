@@ -137,8 +137,8 @@ impl Disk for Directory {
         let path = self.path(id);
         let mut file = self.segments.making_space(|| File::private(&path, Open::New))?;
         inherit_owner(&path);
-        let filled =
-            fill(&mut file, bytes, is_awaited).and_then(|()| self.segments.making_space(|| sync_dir(&self.dir)));
+        let filled = fill(&mut file, bytes, is_awaited)
+            .and_then(|()| self.segments.making_space(|| sync_dir(&self.dir)));
         if let Err(error) = filled {
             // Free the space of the incomplete file. If this fails too, the next start removes it.
             let _ = fs::remove_file(&path);

@@ -82,7 +82,8 @@ async fn a_long_log_keeps_few_files_open_and_notices_a_deleted_one() {
     let dir = tempfile::tempdir().unwrap();
     let dir = &dir.path().canonicalize().unwrap();
     let open_files = || {
-        let targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+        let targets =
+            fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
         targets.filter(|target| target.starts_with(dir)).count()
     };
     for first in [0, 30] {

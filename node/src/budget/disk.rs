@@ -112,6 +112,11 @@ impl Disk {
         (self.allowance(Purpose::Deletion) / 8).max(self.unit / 32)
     }
 
+    /// How many in-memory states have space for a snapshot at the same time. The reserve covers one.
+    pub(crate) fn snapshots_that_fit(&self) -> u64 {
+        (self.allowance(Purpose::Checkpoint) / self.largest_state.max(1)).max(1)
+    }
+
     /// How much the log may copy to free a larger file. Its new file takes four times that: half of even the last free space.
     pub(crate) fn log_copy_limit(&self) -> u64 {
         (self.allowance(Purpose::Checkpoint) / 4).max(self.free / 8).min(self.unit)
@@ -282,6 +287,11 @@ mod tests {
     #[test]
     fn followers_accept_less_in_advance_as_the_disk_fills() {
         assert_eq!([824, 104, 24].map(|free| disk(free).backlog_limit()), [100, 10, 0]);
+    }
+
+    #[test]
+    fn fewer_snapshots_are_written_at_once_as_the_disk_fills() {
+        assert_eq!([820, 180, 179, 0].map(|free| disk(free).snapshots_that_fit()), [10, 2, 1, 1]);
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Divides a node's memory limit among its queues and caches.
 
+/// The smallest page cache of a group.
+const GROUP_CACHE_BYTES_MIN: u64 = 16 << 10;
+
 /// The most bytes that each part may take. A setting that asks for less gets less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "sled"), allow(dead_code))]
@@ -11,10 +14,12 @@ pub(crate) struct Memory {
     pub(crate) tables: u64,
     /// The page cache of group 0's tables.
     pub(crate) main_cache: u64,
-    /// The page cache of each other group's tables.
-    pub(crate) group_cache: u64,
+    /// The page caches of all other groups' tables together.
+    pub(crate) group_caches: u64,
     /// sled's cache.
     pub(crate) store_cache: u64,
+    /// The cost that one command may state. All its changes are in memory at once, where they take several times as much.
+    pub(crate) command_cost: u64,
 }
 
 impl Memory {
@@ -26,9 +31,17 @@ impl Memory {
             entries: part(8, max_proposal_bytes.saturating_mul(2).max(1 << 20)),
             tables: part(8, 1 << 20),
             main_cache: part(16, 1 << 20),
-            group_cache: part(4096, 64 << 10),
+            group_caches: part(8, 1 << 20),
             store_cache: part(32, 1 << 20),
+            command_cost: part(4, 4 << 20),
         }
+    }
+
+    /// The page cache of one more group, if the others have `taken` so much. A cache cannot shrink while its tables are
+    /// open, so each takes a small part of what is left.
+    #[cfg_attr(not(feature = "sled"), allow(dead_code))]
+    pub(crate) fn next_group_cache(&self, taken: u64) -> u64 {
+        (self.group_caches.saturating_sub(taken) / 512).max(GROUP_CACHE_BYTES_MIN)
     }
 }
 
@@ -50,5 +63,13 @@ mod tests {
             assert_eq!(shares.map(|bytes| bytes >> 20), expected, "{limit} MiB");
         }
         assert_eq!(Memory::divide(None, 8).entries, u64::MAX);
+    }
+
+    #[test]
+    fn the_caches_of_many_groups_stay_within_their_share() {
+        let memory = Memory::divide(Some(4 << 30), 8 << 20);
+        let total = |groups| (0..groups).fold(0, |taken, _| taken + memory.next_group_cache(taken));
+        assert_eq!([1, 256, 2_000].map(|groups| total(groups) >> 20), [1, 201, 501]);
+        assert!(total(16_384) <= memory.group_caches + 16_384 * GROUP_CACHE_BYTES_MIN);
     }
 }

@@ -53,6 +53,22 @@ pub(crate) struct Budget {
     largest_state: AtomicU64,
     backlog_limit: AtomicU64,
     write_delay_ms: AtomicU64,
+    /// The sum of all [`GroupCache`]s.
+    group_cache_bytes: AtomicU64,
+}
+
+/// The memory for one group's page cache. It returns to the budget when this is dropped.
+#[cfg(feature = "sled")]
+pub(crate) struct GroupCache {
+    budget: Arc<Budget>,
+    pub(crate) bytes: u64,
+}
+
+#[cfg(feature = "sled")]
+impl Drop for GroupCache {
+    fn drop(&mut self) {
+        self.budget.group_cache_bytes.fetch_sub(self.bytes, Relaxed);
+    }
 }
 
 impl Budget {
@@ -74,6 +90,7 @@ impl Budget {
             largest_state: AtomicU64::new(0),
             backlog_limit: AtomicU64::new(u64::MAX),
             write_delay_ms: AtomicU64::new(0),
+            group_cache_bytes: AtomicU64::new(0),
         })
     }
 
@@ -131,6 +148,23 @@ impl Budget {
         if let Some((tables, _)) = self.tables.get() {
             tables.fold_all_and_wait().await;
         }
+    }
+
+    /// Takes up to `wanted` bytes for the page cache of a group other than 0.
+    #[cfg(feature = "sled")]
+    pub(crate) fn take_group_cache(self: &Arc<Self>, wanted: u64) -> GroupCache {
+        let bytes = wanted.min(self.memory.next_group_cache(self.group_cache_bytes()));
+        self.group_cache_bytes.fetch_add(bytes, Relaxed);
+        GroupCache { budget: self.clone(), bytes }
+    }
+
+    pub(crate) fn group_cache_bytes(&self) -> u64 {
+        self.group_cache_bytes.load(Relaxed)
+    }
+
+    /// How many groups may write a snapshot at once. A checkpoint of an on-disk state takes no space.
+    pub(crate) fn snapshots_that_fit(&self, disk: &Disk) -> u64 {
+        if self.limits.is_on_disk { u64::MAX } else { disk.snapshots_that_fit() }
     }
 
     pub(crate) fn log_share(&self, disk: &Disk) -> u64 {

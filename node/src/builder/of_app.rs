@@ -109,7 +109,9 @@ impl<A: DiskApp> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     ///
     /// `estimate` is called for every command, and returns `None` for one that must never be refused for its cost. Otherwise
     /// it returns a function that counts the bytes in a view of the state. That runs on a thread that may block, and only
-    /// while a disk has less than eight times the state's size available. Costs of up to 2.5 MiB always pass.
+    /// while a disk has less than eight times the state's size available, or the state exceeds 1/32 of the
+    /// [memory limit](Self::memory_limit). A cost above a quarter of that limit is refused too, because all of a command's
+    /// changes are in memory at once. Costs of up to 2.5 MiB always pass.
     pub fn command_cost<F>(
         mut self,
         estimate: impl Fn(&A::Command) -> Option<F> + Send + Sync + 'static,

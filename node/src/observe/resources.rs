@@ -68,7 +68,7 @@ pub struct MemoryResources {
     pub table_bytes: u64,
     /// The limit for `table_bytes`, or `None` if the node has no tables.
     pub table_share_bytes: Option<u64>,
-    /// The most that the memory limit allows for sled's cache and the tables' page caches together. Their own settings
+    /// The most that the memory limit allows for sled's cache and the open tables' page caches together. Their own settings
     /// may allow less, and their actual size is not measured. `None` without a memory limit.
     pub cache_share_bytes: Option<u64>,
 }
@@ -136,14 +136,14 @@ fn disk(host: &Host) -> Option<DiskResources> {
 }
 
 fn memory(node: &Replica, replicas: u64) -> MemoryResources {
-    let Memory { limit, main_cache, group_cache, store_cache, .. } = node.host.budget.memory;
+    let Memory { limit, main_cache, store_cache, .. } = node.host.budget.memory;
     let own = node.raft.metrics();
     let in_groups: u64 = node.host.running_groups().map(|(_, raft)| raft.metrics().held_bytes).sum();
     #[cfg(feature = "sled")]
     let tables = node.host.budget.tables.get().map(|(pool, share)| (pool.used_bytes(), *share));
     #[cfg(not(feature = "sled"))]
     let tables: Option<(u64, u64)> = None;
-    let page_caches = tables.map_or(0, |_| main_cache.saturating_add(group_cache.saturating_mul(replicas)));
+    let page_caches = tables.map_or(0, |_| main_cache.saturating_add(node.host.budget.group_cache_bytes()));
     MemoryResources {
         limit_bytes: limit,
         resident_bytes: resident_bytes(),

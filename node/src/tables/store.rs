@@ -72,7 +72,7 @@ impl<A: TableApp> Store<A> {
     pub fn with_cache(app: A, opening: &Opening, cache_bytes: usize) -> Result<Self, StateError> {
         app.migration().map_or(Ok(()), |migration| migration.run_if_due(opening))?;
         check_nothing_is_left(&opening.directory)?;
-        let cache_bytes = cache_bytes.min(opening.reporter.most_cache_bytes(opening.group));
+        let cache_bytes = opening.reporter.take_cache(opening.group, cache_bytes);
         let tables = openraft_tables::Store::open(&opening.directory, opening.reporter.pool(), cache_bytes)?;
         Ok(Self::on(app, opening, tables))
     }

@@ -1,5 +1,5 @@
 //! The leader refuses a command that adds data while its state has reached the limit, and one that adds data or states a
-//! large cost while too few voters have the space. Sizes and disks differ between nodes, so `apply` could not decide this.
+//! large cost while too few voters have the space or its own memory is too small. Sizes and disks differ between nodes, so `apply` could not decide this.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -93,7 +93,10 @@ impl<'a> Request<'a> {
         let request = Self { raft, host, session, need, stated_bytes: 0 };
         let is_worth_counting = |estimate: &Estimate| {
             let bytes = estimate.state_bytes.map(|bytes| bytes.saturating_mul(STATED_FACTOR));
-            bytes.is_none_or(|bytes| !request.fresh_rooms().is_enough_everywhere(Need { bytes, ..need }))
+            bytes.is_none_or(|bytes| {
+                bytes > host.budget.memory.command_cost
+                    || !request.fresh_rooms().is_enough_everywhere(Need { bytes, ..need })
+            })
         };
         let estimate = estimate.filter(is_worth_counting);
         (adds_data || estimate.is_some()).then_some((request, estimate))
@@ -160,7 +163,8 @@ impl<'a> Request<'a> {
     /// Adds the stated cost to the need. If the state cannot be read, the cost is unknown, and the reserve covers it.
     async fn count(&mut self, estimate: Estimate, within: Duration) -> Result<(), Outcome> {
         let too_slow = || {
-            let reason = "disk space is short, and the command touches too much data to measure in time: split it into smaller parts";
+            let reason =
+                "the command touches too much data to measure its cost in time: split it into smaller parts";
             Outcome::Refused(reason.to_owned())
         };
         self.stated_bytes = match self.host.env.timeout(within, estimate.bytes).await {
@@ -168,6 +172,16 @@ impl<'a> Request<'a> {
             Err(_) => estimate.state_bytes.ok_or_else(too_slow)?.saturating_mul(UNCOUNTED_FACTOR),
         };
         self.need.bytes = self.need.bytes.saturating_add(self.stated_bytes).min(LARGEST_COST);
+        let most = self.host.budget.memory.command_cost;
+        if self.stated_bytes > most {
+            return Err(Outcome::Refused(format!(
+                "the command changes about {} MiB, but the leader's memory limit allows {} MiB at once: split it into {} \
+                 or more parts, or raise the limit",
+                self.stated_bytes.div_ceil(1 << 20),
+                most >> 20,
+                self.stated_bytes.div_ceil(most)
+            )));
+        }
         Ok(())
     }
 

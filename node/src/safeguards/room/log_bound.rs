@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 const SIZES_SETTLE_IN: Duration = Duration::from_secs(10);
 /// How many groups may start a snapshot at once.
-const SNAPSHOTS_AT_ONCE: usize = 16;
+const SNAPSHOTS_AT_ONCE: u64 = 16;
 /// After this time, a snapshot that is slow or has failed no longer holds up the others.
 const SNAPSHOT_COUNTS_FOR: Duration = Duration::from_secs(2);
 /// And after this time, it is ordered again.
@@ -117,7 +117,8 @@ impl LogBound {
         let (now, groups, mut is_held) = (host.env.now(), host.groups(), false);
         self.ordered.retain(|_, (at, _)| now.since(*at) < RETRY_AFTER);
         let mut building =
-            self.ordered.values().filter(|(at, _)| now.since(*at) < SNAPSHOT_COUNTS_FOR).count();
+            self.ordered.values().filter(|(at, _)| now.since(*at) < SNAPSHOT_COUNTS_FOR).count() as u64;
+        let at_once = host.budget.snapshots_that_fit(disk).min(SNAPSHOTS_AT_ONCE);
         for (group, end) in host.budget.probe().oldest_entries(share / 2) {
             let other = || Some(groups.as_ref()?.replica(group)?.raft);
             let Some(raft) = (group == 0).then(|| own.clone()).or_else(other) else { continue };
@@ -132,7 +133,7 @@ impl LogBound {
             }
             let is_due =
                 covered < end.min(metrics.applied.next_index()) && !self.ordered.contains_key(&group);
-            if is_due && building < SNAPSHOTS_AT_ONCE && raft.trigger_snapshot().await == Ok(true) {
+            if is_due && building < at_once && raft.trigger_snapshot().await == Ok(true) {
                 self.ordered.insert(group, (now, covered));
                 building += 1;
             }

@@ -12,8 +12,8 @@ use parking_lot::{Mutex, MutexGuard};
 use super::error::StateError;
 use super::site::{Opened, Site};
 use super::state::DiskState;
-use crate::budget::Budget;
 use crate::budget::disk::Purpose;
+use crate::budget::{Budget, GroupCache};
 
 /// The default of `NodeBuilder::table_memory`.
 const TABLE_MEMORY_BYTES: u64 = 64 << 20;
@@ -28,6 +28,7 @@ struct Inner {
     pool: Arc<NodePool>,
     /// `None` in tools.
     budget: Option<Arc<Budget>>,
+    cache: OnceLock<GroupCache>,
     told: Mutex<Told>,
     /// Set when the database enters service. The last is only compared: a thread of the database must never be the one
     /// that closes it.
@@ -120,6 +121,7 @@ impl StateReporter {
         Self(Arc::new(AssertUnwindSafe(Inner {
             pool,
             budget,
+            cache: OnceLock::new(),
             told: Mutex::default(),
             service: OnceLock::new(),
         })))
@@ -135,12 +137,14 @@ impl StateReporter {
         })
     }
 
-    /// The largest page cache that the node's memory allows for the tables of `group`.
-    pub(crate) fn most_cache_bytes(&self, group: u64) -> usize {
-        let of = |budget: &Arc<Budget>| {
-            if group == 0 { budget.memory.main_cache } else { budget.memory.group_cache }
+    /// Takes up to `wanted` bytes of the node's memory for the page cache of `group`, until the database is closed.
+    pub(crate) fn take_cache(&self, group: u64, wanted: usize) -> usize {
+        let allowed = match &self.0.budget {
+            None => u64::MAX,
+            Some(budget) if group == 0 => budget.memory.main_cache,
+            Some(budget) => self.0.cache.get_or_init(|| budget.take_group_cache(wanted as u64)).bytes,
         };
-        self.0.budget.as_ref().and_then(|budget| of(budget).try_into().ok()).unwrap_or(usize::MAX)
+        allowed.min(wanted as u64) as usize
     }
 
     /// Blocks while another state of the node moves into tables.

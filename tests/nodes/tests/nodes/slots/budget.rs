@@ -227,6 +227,18 @@ async fn a_wide_deletion_must_fit_on_every_voter() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wide_deletion_must_fit_into_memory() {
+    let cost = |set: &Set| set.expect.flatten().map(|mib| move |_: &_| Ok(mib * MIB));
+    let cluster = start_with(1, move |builder| builder.command_cost(cost).memory_limit(32 * MIB)).await;
+    load(&cluster).await;
+    let deletion = |mib| Set { expect: Some(Some(mib)), ..Set::of(&key(0), 1_000) };
+    let delete = async |mib| cluster.on(1, async move |node| node.write(deletion(mib)).await).await.unwrap();
+    let reason = refusal_of(delete(20).await);
+    assert!(reason.contains("memory limit allows 8 MiB at once: split it into 3 or more parts"), "{reason}");
+    delete(7).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_application_can_enlarge_the_reserve() {
     let cluster = start_with(1, |builder| builder).await;
     leave_for_new_data(&cluster, MIB as i64).await;
