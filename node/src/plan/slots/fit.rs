@@ -28,7 +28,8 @@ pub(super) async fn check_fit(
     let added = u64::from(goal.groups().saturating_sub(view.layout.slots.groups));
     let nodes: Vec<u64> = view.node_ids().filter(|id| view.state_of(*id) == Some(NodeState::Up)).collect();
     // The empty groups that a merge has left need no more files, but their rows need space.
-    if goal.groups() <= view.layout.groups_with_slots() || nodes.is_empty() {
+    let is_merge = matches!(goal, Goal::Groups(groups) if groups <= view.layout.groups_with_slots());
+    if is_merge || nodes.is_empty() {
         return Ok(());
     }
     let count = nodes.len() as u64;

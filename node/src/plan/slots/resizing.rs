@@ -289,8 +289,8 @@ impl Resizer<'_> {
 
     async fn split_if_large(&mut self, view: &View, moves: &Moves) -> Result<(), String> {
         let (node, Some(most)) = (self.node, self.settings.split_above) else { return Ok(()) };
-        let (loads, owners) =
-            (inventory::take(node, None, INVENTORY_WITHIN).await.loads(), view.layout.slots.owners());
+        let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
+        let (loads, owners) = (inventory.loads(), view.layout.slots.owners());
         let can_split = |group: &u64| {
             owners.get(group).is_some_and(|slots| slots.len() > 1 && !(slots - &moves.too_large).is_empty())
         };
@@ -318,6 +318,13 @@ impl Resizer<'_> {
             to: spare.unwrap_or(view.layout.slots.groups + 1),
             keeps: owners[&from].len().div_ceil(2),
         };
+        // A split into a new group is checked when that group is added.
+        if spare.is_some()
+            && let Err(reason) = check_fit(node, view, &inventory, goal).await
+        {
+            tell(node, view, format!("{NOT_SPLIT}{reason}")).await;
+            return Ok(());
+        }
         tracing::info!(
             group = from,
             bytes = loads[&from].bytes,

@@ -162,17 +162,12 @@ impl<'a> Request<'a> {
 
     /// Adds the stated cost to the need. If the state cannot be read, the cost is unknown, and the reserve covers it.
     async fn count(&mut self, estimate: Estimate, within: Duration) -> Result<(), Outcome> {
-        let too_slow = || {
-            let reason =
-                "the command touches too much data to measure its cost in time: split it into smaller parts";
-            Outcome::Refused(reason.to_owned())
-        };
+        let most = self.host.budget.memory.command_cost;
         self.stated_bytes = match self.host.env.timeout(within, estimate.bytes).await {
             Ok(bytes) => bytes.unwrap_or(0),
-            Err(_) => estimate.state_bytes.ok_or_else(too_slow)?.saturating_mul(UNCOUNTED_FACTOR),
+            Err(_) => uncounted_cost(estimate.state_bytes, most)?,
         };
         self.need.bytes = self.need.bytes.saturating_add(self.stated_bytes).min(LARGEST_COST);
-        let most = self.host.budget.memory.command_cost;
         if self.stated_bytes > most {
             return Err(Outcome::Refused(format!(
                 "the command changes about {} MiB, but the leader's memory limit allows {} MiB at once: split it into {} \
@@ -318,6 +313,21 @@ impl<'a> Request<'a> {
         self.raft.wait_for(|metrics| metrics.applied >= last).await.ok_or_else(undecided)?;
         let is_new = self.raft.would_execute(session).await;
         is_new.filter(|_| is_only_attempt()).ok_or_else(undecided)
+    }
+}
+
+/// The cost to assume for a command that could not be measured in time, if that fits into `most` bytes of memory.
+fn uncounted_cost(state_bytes: Option<u64>, most: u64) -> Result<u64, Outcome> {
+    match state_bytes.map(|bytes| bytes.saturating_mul(UNCOUNTED_FACTOR)) {
+        Some(bytes) if bytes <= most => Ok(bytes),
+        // The command may be small, and the leader merely busy.
+        Some(_) => Err(Outcome::Overloaded(
+            "the leader could not measure the command's cost in time: try again, or split it into smaller parts"
+                .to_owned(),
+        )),
+        None => Err(Outcome::Refused(
+            "the command touches too much data to measure its cost in time: split it into smaller parts".to_owned(),
+        )),
     }
 }
 

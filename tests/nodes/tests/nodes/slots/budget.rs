@@ -239,6 +239,23 @@ async fn a_wide_deletion_must_fit_into_memory() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deletion_that_is_not_measured_in_time_may_be_retried() {
+    let slow_cost = |_: &_| {
+        openraft_adapters::system::thread::sleep(60 * SECOND);
+        Ok(1)
+    };
+    let cost = move |set: &Set| set.expect.map(|_| slow_cost);
+    let cluster = start_with(1, move |builder| builder.command_cost(cost).memory_limit(16 * MIB)).await;
+    load(&cluster).await;
+    let deletion = Set { expect: Some(None), ..Set::of(&key(0), 1_000) };
+    let result = cluster.on(1, async |node| node.write(deletion).await).await.unwrap();
+    assert!(
+        matches!(&result, Err(WriteError::Overloaded { reason }) if reason.contains("try again")),
+        "{result:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_application_can_enlarge_the_reserve() {
     let cluster = start_with(1, |builder| builder).await;
     leave_for_new_data(&cluster, MIB as i64).await;
@@ -320,6 +337,18 @@ async fn a_split_into_the_empty_groups_of_a_merge_must_fit_too() {
     leave_for_new_data(&cluster, UNIT as i64).await;
     let reason = refusal_of(order(&cluster, 2).await);
     assert!(reason.contains("MiB to spare"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_automatic_split_into_an_empty_group_must_fit_too() {
+    let cluster = start_with(1, |builder| builder.plan(GroupPlan::new(2, 3).split_above(2 * MIB))).await;
+    until_keys_are_checked(&cluster).await;
+    assert_eq!(resize(&cluster, 1).await.empty_groups, [2]);
+    load(&cluster).await;
+    leave_for_new_data(&cluster, UNIT as i64).await;
+    let blocked =
+        progress(&cluster, |it| it.obstacle.as_ref().is_some_and(|why| why.contains("to spare"))).await;
+    assert_eq!((blocked.goal, blocked.empty_groups), (None, vec![2]));
 }
 
 #[tokio::test(start_paused = true)]
