@@ -11,10 +11,10 @@ use openraft_adapters::system::scaled;
 
 use crate::disk::{Disk, EVIDENCE, SegmentFile};
 use crate::error::OpenError;
-use crate::open_files::OpenFiles;
+use crate::open_files::{LazyFile, OpenFiles};
 use crate::system::{
     cache_single_pages, copies_on_write, create_private_dir, drop_cached, forget_cached, room, sync_path,
-    unreadable, with_descriptor,
+    unreadable,
 };
 
 const LOCK_FILE: &str = "lock";
@@ -73,8 +73,19 @@ impl Directory {
     /// Wraps the newly opened `file`. The evidence files are written in every round, so they always stay open.
     fn wrap(&self, id: u64, len: u64, file: File) -> Arc<dyn SegmentFile> {
         let files = if EVIDENCE.contains(&id) { Arc::default() } else { self.segments.clone() };
-        files.insert(id, file);
-        Arc::new(DirectoryFile { id, len, path: self.path(id), how: self.how(), files })
+        Arc::new(DirectoryFile { id, len, file: files.add(id, file, self.path(id), self.how()) })
+    }
+
+    fn create_file(&self, path: &Path, bytes: u64, is_awaited: &dyn Fn() -> bool) -> io::Result<File> {
+        let mut file = File::private(path, Open::New)?;
+        inherit_owner(path);
+        let filled = fill(&mut file, bytes, is_awaited).and_then(|()| sync_dir(&self.dir));
+        if let Err(error) = filled {
+            // Free the space of the incomplete file. If this fails too, the next start removes it.
+            let _ = fs::remove_file(path);
+            return Err(error);
+        }
+        Ok(file)
     }
 
     fn how(&self) -> Open {
@@ -134,16 +145,7 @@ impl Disk for Directory {
         bytes: u64,
         is_awaited: &dyn Fn() -> bool,
     ) -> io::Result<Arc<dyn SegmentFile>> {
-        let path = self.path(id);
-        let mut file = self.segments.making_space(|| File::private(&path, Open::New))?;
-        inherit_owner(&path);
-        let filled = fill(&mut file, bytes, is_awaited)
-            .and_then(|()| self.segments.making_space(|| sync_dir(&self.dir)));
-        if let Err(error) = filled {
-            // Free the space of the incomplete file. If this fails too, the next start removes it.
-            let _ = fs::remove_file(&path);
-            return Err(error);
-        }
+        let file = self.segments.making_space(|| self.create_file(&self.path(id), bytes, is_awaited))?;
         Ok(self.wrap(id, bytes, file))
     }
 
@@ -179,25 +181,10 @@ fn fill(file: &mut File, bytes: u64, is_awaited: &dyn Fn() -> bool) -> io::Resul
     drop_cached(file)
 }
 
-/// A file that is opened again if its descriptor was closed to make space for others.
 struct DirectoryFile {
     id: u64,
     len: u64,
-    path: PathBuf,
-    how: Open,
-    files: Arc<OpenFiles>,
-}
-
-impl DirectoryFile {
-    fn open(&self) -> io::Result<Arc<File>> {
-        self.files.get(self.id, || File::private(&self.path, self.how))
-    }
-}
-
-impl Drop for DirectoryFile {
-    fn drop(&mut self) {
-        self.files.close(self.id);
-    }
+    file: LazyFile,
 }
 
 impl SegmentFile for DirectoryFile {
@@ -210,7 +197,7 @@ impl SegmentFile for DirectoryFile {
     }
 
     fn read(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
-        match with_descriptor(|| self.open()) {
+        match self.file.open() {
             // Somebody has deleted the file. Its entries are repaired like unreadable ones.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(unreadable()),
             file => file?.read_at(bytes, at),
@@ -219,18 +206,18 @@ impl SegmentFile for DirectoryFile {
 
     fn stop_reading_ahead(&self) {
         // If this fails, more blocks count as damaged than need to.
-        let _ = self.open().and_then(|file| cache_single_pages(&file));
+        let _ = self.file.open().and_then(|file| cache_single_pages(&file));
     }
 
     fn begin_writing(&self) -> io::Result<()> {
-        self.open().map(|file| self.files.pin(file))
+        self.file.pin()
     }
 
     fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.open()?.write_at(bytes, at)
+        self.file.open()?.write_at(bytes, at)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.open()?.sync_data()
+        self.file.sync_data()
     }
 }

@@ -18,7 +18,7 @@ use crate::group::{Group, Work};
 use crate::mark::Mark;
 use crate::queue::Submission;
 use crate::store::{OpenStore, ReadOnly};
-use crate::system::blocking;
+use crate::system::{blocking, retry_for_descriptor};
 
 /// The durable log of one group, returned by [`LogStore::log`](crate::LogStore::log). The store stays open as
 /// long as this value exists.
@@ -143,19 +143,22 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
         self.handle.shared.queue.shown(&self.group).await?;
         // The semaphore is never closed.
         let _permit = self.handle.shared.reads.acquire().await;
-        let group = self.group.clone();
-        let read = move || read::<C>(&group, indexes, max_bytes);
-        blocking(read).await?
+        // The thread must not wait for a file descriptor after this future is gone, or it would block the runtime's shutdown.
+        let alive = Arc::new(());
+        let (group, caller) = (self.group.clone(), Arc::downgrade(&alive));
+        blocking(move || read::<C>(&group, indexes, max_bytes, || caller.strong_count() > 0)).await?
     }
 }
 
 /// The most bytes that are decoded at once.
 const DECODED_BYTES: u64 = 1 << 20;
 
+/// If the process has no file descriptor left, this waits for one for as long as the result `is_wanted`.
 pub(crate) fn read<C: RaftTypeConfig>(
     group: &Group<IdsOf<C>>,
     indexes: Range<u64>,
     max_bytes: u64,
+    is_wanted: impl Fn() -> bool,
 ) -> Result<EntryRange<C>, ReadError> {
     let (mut run, mut next, mut weight, mut truncations) = (EntryRange::<C>::empty(), indexes.start, 0, None);
     while next < indexes.end && weight <= max_bytes {
@@ -178,7 +181,7 @@ pub(crate) fn read<C: RaftTypeConfig>(
             let place = index.extents.find(next);
             (place.ok_or_else(|| StorageError::message(action(), "they are missing"))?, index.moves)
         };
-        let entries = match read_at(group.id, &place, next..indexes.end, max_bytes - weight) {
+        let entries = match read_at(group.id, &place, next..indexes.end, max_bytes - weight, &is_wanted) {
             Ok(entries) => entries,
             Err((lost, error)) => {
                 let mut index = group.index.lock();
@@ -211,10 +214,18 @@ fn read_at<C: RaftTypeConfig>(
     place: &Location,
     indexes: Range<u64>,
     max_bytes: u64,
+    is_wanted: &dyn Fn() -> bool,
 ) -> Result<EntryRange<C>, (Range<u64>, StorageError)> {
     let action = || reading(group, &indexes);
     let (mut bytes, wanted) = (Vec::new(), max_bytes.clamp(1, DECODED_BYTES) as usize);
-    let read = entries::read(group, place, indexes.start, indexes.end, wanted, &mut bytes);
+    let attempt = || {
+        bytes.clear();
+        entries::read(group, place, indexes.start, indexes.end, wanted, &mut bytes)
+    };
+    let read = retry_for_descriptor(attempt, |failure| match failure {
+        ReadFailure::Io { source, .. } => Some(source).filter(|_| is_wanted()),
+        _ => None,
+    });
     let end = read.map_err(|failure| {
         let lost = match &failure {
             ReadFailure::Lost { entries, .. } => entries.clone(),

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use openraft_adapters::system::fs::{File, lacks_descriptor};
+use openraft_adapters::system::fs::{File, Open, lacks_descriptor};
 use parking_lot::Mutex;
 
 /// How many files stay open. A file that is being read or written is never closed, so reads can briefly add to this.
@@ -21,19 +22,55 @@ struct State {
     pinned: Option<Arc<File>>,
 }
 
-impl OpenFiles {
-    /// Returns file `id`, which `open` opens unless it is open already.
-    pub(crate) fn get(&self, id: u64, open: impl Fn() -> io::Result<File>) -> io::Result<Arc<File>> {
-        if let Some(file) = self.0.lock().touch(id) {
+/// A file that is opened again if its descriptor was closed to make space for others.
+pub(crate) struct LazyFile {
+    id: u64,
+    path: PathBuf,
+    how: Open,
+    files: Arc<OpenFiles>,
+}
+
+impl LazyFile {
+    pub(crate) fn open(&self) -> io::Result<Arc<File>> {
+        if let Some(file) = self.files.0.lock().touch(self.id) {
             return Ok(file);
         }
-        // Closing one first leaves a descriptor for the new one.
-        self.close_idle(OPEN_MAX - 1);
-        Ok(self.insert(id, self.making_space(open)?))
+        // Closing one first leaves a descriptor for this one.
+        self.files.close_idle(OPEN_MAX - 1);
+        Ok(self.files.insert(self.id, self.files.making_space(|| File::private(&self.path, self.how))?))
+    }
+
+    /// Keeps this file open until another one is pinned.
+    pub(crate) fn pin(&self) -> io::Result<()> {
+        let file = self.open()?;
+        let _unpinned = self.files.0.lock().pinned.replace(file);
+        Ok(())
+    }
+
+    pub(crate) fn sync_data(&self) -> io::Result<()> {
+        self.open()?.sync_data()
+    }
+}
+
+impl Drop for LazyFile {
+    fn drop(&mut self) {
+        let mut state = self.files.0.lock();
+        let closed = state.touch(self.id).and_then(|_| state.files.pop_back());
+        let unpinned = closed.as_ref().and_then(|(_, file)| state.pinned.take_if(|it| Arc::ptr_eq(it, file)));
+        drop(state);
+        drop((closed, unpinned));
+    }
+}
+
+impl OpenFiles {
+    /// Takes over the open `file`, which is at `path`.
+    pub(crate) fn add(self: Arc<Self>, id: u64, file: File, path: PathBuf, how: Open) -> LazyFile {
+        self.insert(id, file);
+        LazyFile { id, path, how, files: self }
     }
 
     /// Adds a file that was just opened, unless another thread was faster.
-    pub(crate) fn insert(&self, id: u64, file: File) -> Arc<File> {
+    fn insert(&self, id: u64, file: File) -> Arc<File> {
         self.close_idle(OPEN_MAX - 1);
         let (file, mut state) = (Arc::new(file), self.0.lock());
         state.touch(id).unwrap_or_else(|| {
@@ -48,20 +85,6 @@ impl OpenFiles {
             Err(error) if lacks_descriptor(&error) && self.close_idle(0) => call(),
             result => result,
         }
-    }
-
-    /// Keeps `file` open until another one is pinned.
-    pub(crate) fn pin(&self, file: Arc<File>) {
-        let _unpinned = self.0.lock().pinned.replace(file);
-    }
-
-    /// Closes a file that nobody will use again.
-    pub(crate) fn close(&self, id: u64) {
-        let mut state = self.0.lock();
-        let closed = state.touch(id).and_then(|_| state.files.pop_back());
-        let unpinned = closed.as_ref().and_then(|(_, file)| state.pinned.take_if(|it| Arc::ptr_eq(it, file)));
-        drop(state);
-        drop((closed, unpinned));
     }
 
     /// Closes the least recently used idle files until at most `keep` are open. Returns whether it closed any.

@@ -24,7 +24,13 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// Recycles unused segments, as [`Journal::release`](crate::journal::Journal::release) does. Removes the spare files
     /// that are too large for the share, or while `shrinking`, for the live entries.
     pub(crate) fn release(&mut self, shrinking: bool) {
+        // The spare files may take what the log has just freed, because it will grow as much again. But together they
+        // stay within half of the share, or they would cause purges.
+        let wanted = if shrinking { 0 } else { self.shared.spare_bytes.load(Relaxed) };
+        self.journal.spares.limit_to(wanted);
         self.journal.release();
+        let unused = (self.shared.share.load(Relaxed) / 2).saturating_sub(self.segment_bytes());
+        self.journal.spares.limit_to(wanted.min(unused));
         let is_limited = self.largest_segment() < *self.sizes.end();
         if self.journal.mark == Mark::None && (shrinking || is_limited) {
             let largest = if shrinking { self.usual } else { self.usual.max(self.largest_segment()) };
@@ -34,8 +40,11 @@ impl<C: RaftTypeConfig> Writer<C> {
     }
 
     pub(crate) fn note_files(&self) {
-        let segments: u64 = self.journal.segments.values().map(|segment| segment.file.len()).sum();
-        self.shared.counters.file_bytes.store(segments + self.journal.spares.bytes(), Relaxed);
+        self.shared.counters.file_bytes.store(self.segment_bytes() + self.journal.spares.bytes(), Relaxed);
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.journal.segments.values().map(|segment| segment.file.len()).sum()
     }
 
     /// Begins a segment early, for a round of `len` bytes, if that frees at least twice its size or retires a segment

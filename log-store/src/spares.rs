@@ -10,11 +10,12 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::disk::{Disk, SegmentFile};
 use crate::system::is_full;
 
-/// The most files that are kept for later. Others are removed.
-const SPARES_MAX: usize = 2;
+/// This many files are always kept for later. Further ones must fit into the [limit](Spares::limit_to).
+const SPARES_MIN: usize = 2;
 
 struct SparesState {
     files: Vec<Arc<dyn SegmentFile>>,
+    limit_bytes: u64,
     next_id: u64,
     /// The length of the file that the thread should make next.
     wanted: Option<u64>,
@@ -31,7 +32,15 @@ impl SparesState {
     /// Keeps a file for later, and has the thread remove one if there are too many.
     fn keep(&mut self, file: Arc<dyn SegmentFile>) {
         self.files.push(file);
-        if self.files.len() > SPARES_MAX {
+        self.trim();
+    }
+
+    fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.len()).sum()
+    }
+
+    fn trim(&mut self) {
+        while self.files.len() > SPARES_MIN && self.bytes() > self.limit_bytes {
             // The larger ones serve longer.
             let smallest = (0..self.files.len()).min_by_key(|at| self.files[*at].len()).unwrap_or(0);
             self.unwanted.push(self.files.swap_remove(smallest).id());
@@ -50,6 +59,7 @@ impl Spares {
     pub(crate) fn new(disk: Arc<dyn Disk>, next_id: u64) -> Self {
         let state = SparesState {
             files: Vec::new(),
+            limit_bytes: 0,
             next_id,
             wanted: None,
             unwanted: Vec::new(),
@@ -68,11 +78,11 @@ impl Spares {
         Ok(())
     }
 
-    /// Asks the thread for a file of at least `bytes`, unless there is one.
+    /// Asks the thread for a file of `bytes`, unless the spare files have as much together.
     pub(crate) fn prepare(&self, bytes: u64) {
         let (state, changed) = &*self.state;
         let mut state = state.lock();
-        if self.thread.is_some() && !state.files.iter().any(|file| file.len() >= bytes) {
+        if self.thread.is_some() && state.bytes() < bytes {
             state.wanted = Some(bytes);
             changed.notify_all();
         }
@@ -113,6 +123,16 @@ impl Spares {
         self.remove_unwanted(state);
     }
 
+    /// Keeps files of up to `bytes` in all from now on.
+    pub(crate) fn limit_to(&self, bytes: u64) {
+        let mut state = self.state.0.lock();
+        state.limit_bytes = bytes;
+        state.trim();
+        if !state.unwanted.is_empty() {
+            self.remove_unwanted(state);
+        }
+    }
+
     /// Removes the files that are longer than `bytes`.
     pub(crate) fn remove_above(&self, bytes: u64) {
         let mut state = self.state.0.lock();
@@ -127,7 +147,7 @@ impl Spares {
     /// The lengths of all files, including one that is ordered.
     pub(crate) fn bytes(&self) -> u64 {
         let state = self.state.0.lock();
-        state.files.iter().map(|file| file.len()).chain(state.wanted).chain(state.making).sum()
+        state.bytes() + state.wanted.unwrap_or(0) + state.making.unwrap_or(0)
     }
 
     /// Removes a file. If this fails, the next start finds the file and uses it again.

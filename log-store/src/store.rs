@@ -99,6 +99,8 @@ pub(crate) struct SharedLogs<C: RaftTypeConfig> {
     pub(crate) counters: Counters,
     /// See [`LogStore::fit_into`].
     pub(crate) share: AtomicU64,
+    /// See [`LogStore::keep_spares`].
+    pub(crate) spare_bytes: AtomicU64,
     /// The store's [`Mark`], as a number.
     mark: AtomicU8,
     /// What the start has found.
@@ -371,6 +373,12 @@ impl<C: RaftTypeConfig> LogStore<C> {
         self.handle.shared.share.store(bytes, Relaxed);
     }
 
+    /// Keeps up to `bytes` of purged segments for reuse, which saves filling new files with zeros. A good value is what the
+    /// log grows by between two purges. By default two files are kept, and [`shrink`](Self::shrink) goes back to that.
+    pub fn keep_spares(&self, bytes: u64) {
+        self.handle.shared.spare_bytes.store(bytes, Relaxed);
+    }
+
     /// What must be purged so that the segments with live entries take at most `keep_bytes`, or only the newest
     /// remains. Returns groups, each with the index to purge before. Those in the oldest segment come first.
     pub fn oldest_entries(&self, keep_bytes: u64) -> Vec<(u64, u64)> {
@@ -446,6 +454,7 @@ pub(crate) fn prepare<C: RaftTypeConfig>(
         reads: Semaphore::new(READS_AT_ONCE),
         counters: Counters::default(),
         share: AtomicU64::new(u64::MAX),
+        spare_bytes: AtomicU64::new(0),
         mark: AtomicU8::new(journal.mark as u8),
         damage,
     });

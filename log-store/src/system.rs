@@ -23,18 +23,24 @@ pub const SHORTAGE_PAUSE: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// Any other error of `open`.
-pub fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub fn with_descriptor<T>(open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    retry_for_descriptor(open, |error| Some(error))
+}
+
+/// Repeats `call` for as long as the `cause` of its error is the lack of a file descriptor.
+pub(crate) fn retry_for_descriptor<T, E>(
+    mut call: impl FnMut() -> Result<T, E>,
+    cause: impl Fn(&E) -> Option<&io::Error>,
+) -> Result<T, E> {
     let mut told = false;
     loop {
-        match open() {
-            Err(error) if fs::lacks_descriptor(&error) => {
-                if !std::mem::replace(&mut told, true) {
-                    tracing::error!(%error, "too many open files: the store is waiting for a file descriptor");
-                }
-                thread::sleep(SHORTAGE_PAUSE);
-            }
-            result => return result,
+        let result = call();
+        let lack = result.as_ref().err().and_then(&cause).filter(|error| fs::lacks_descriptor(error));
+        let Some(error) = lack else { return result };
+        if !std::mem::replace(&mut told, true) {
+            tracing::error!(%error, "too many open files: the store is waiting for a file descriptor");
         }
+        thread::sleep(SHORTAGE_PAUSE);
     }
 }
 

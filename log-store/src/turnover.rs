@@ -167,7 +167,7 @@ impl<C: RaftTypeConfig> Writer<C> {
         new_bytes: u64,
         copy_bytes: Option<u64>,
     ) -> Vec<u64> {
-        let room: u64 = self.journal.segments.values().map(|segment| segment.file.len()).sum();
+        let room = self.segment_bytes();
         // With a mark, no segment is used again.
         if (copy_bytes.is_none() && room <= ROOM * (total + new_bytes)) || self.journal.mark != Mark::None {
             return Vec::new();

@@ -119,7 +119,7 @@ fn read_all(files: Arc<Files>) -> Result<(), String> {
         let parts: Vec<_> = group.index.lock().extents.iter().map(|part| part.first..part.end).collect();
         for indexes in parts.into_iter().chain(std::iter::once(first..end)) {
             // Damaged entries are an error here, and no reason to refuse the log.
-            if let Ok(entries) = crate::log::read::<Types>(group, indexes.clone(), u64::MAX) {
+            if let Ok(entries) = crate::log::read::<Types>(group, indexes.clone(), u64::MAX, || true) {
                 assert!(entries.iter().map(|entry| entry.log_id.index).eq(indexes), "a read skips nothing");
             }
         }
@@ -294,7 +294,7 @@ mod tests {
         let seeds = (LOG_ROUNDS.seeds)();
         let group = |seed: &[u8]| start(sealed(seed).unwrap()).unwrap().shared.groups.lock()[&3].clone();
         assert!(records(&seeds[1]).any(|(head, _)| kind(&head) == Some(Kind::Index)));
-        assert_eq!(crate::log::read::<Types>(&group(&seeds[1]), 1..8, u64::MAX).unwrap().len(), 7);
+        assert_eq!(crate::log::read::<Types>(&group(&seeds[1]), 1..8, u64::MAX, || true).unwrap().len(), 7);
         assert_eq!(group(&seeds[2]).index.lock().damaged.to_vec(), [Range { start: 0, end: 6 }]);
     }
 }

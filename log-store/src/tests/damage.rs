@@ -55,7 +55,7 @@ pub(super) fn damaged_entries(group: &Group<DefaultIds>, model: &Model) -> Resul
     }
     let mut damaged = Vec::new();
     for (log_id, data) in &model.entries {
-        match crate::log::read::<T>(group, log_id.index..log_id.index + 1, u64::MAX) {
+        match crate::log::read::<T>(group, log_id.index..log_id.index + 1, u64::MAX, || true) {
             Ok(entries) => {
                 let whole = entries.iter().all(|entry| entry.log_id == *log_id && proposal(entry) == *data);
                 assert!(whole && !entries.is_empty(), "{log_id} is served as {entries:?}");
@@ -138,7 +138,8 @@ fn a_changed_bit_in_an_older_segment_is_reported_where_it_is_read_and_hides_no_o
     let group = the_group(&writer);
     let lost = damaged_entries(&group, &model).unwrap();
     assert_eq!(lost.len(), 3, "{lost:?} were in one record");
-    let error = crate::log::read::<T>(&group, lost[0]..lost[0] + 1, u64::MAX).unwrap_err().to_string();
+    let error =
+        crate::log::read::<T>(&group, lost[0]..lost[0] + 1, u64::MAX, || true).unwrap_err().to_string();
     assert!(
         error.contains("of group 7") && error.contains(&format!("file {old} is corrupt at byte ")),
         "{error}"

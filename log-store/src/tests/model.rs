@@ -64,7 +64,7 @@ impl Model {
         let next = state.last_log_id.map_or(0, |last| last.index + 1);
         let entries = if first < next {
             // A log that cannot be read is like no model.
-            crate::log::read::<T>(group, first..next, u64::MAX)
+            crate::log::read::<T>(group, first..next, u64::MAX, || true)
                 .unwrap_or_else(|_| entries(99, first..next, 0))
         } else {
             EntryRange::empty()

@@ -75,7 +75,7 @@ fn a_read_during_which_the_log_is_replaced_returns_the_new_one() {
     });
     let mut expected = Model::default();
     expected.change(&Work::Append(Box::new(entries(2, 0..100, 1_000))));
-    let found = crate::log::read::<T>(&read, 0..100, u64::MAX).unwrap();
+    let found = crate::log::read::<T>(&read, 0..100, u64::MAX, || true).unwrap();
     let mut model = Model::default();
     model.change(&Work::Append(Box::new(found)));
     assert!(model == expected, "{:?}", model.entries.iter().map(|(log_id, _)| log_id).collect::<Vec<_>>());

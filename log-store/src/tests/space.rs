@@ -103,3 +103,27 @@ fn the_oldest_entries_are_those_beyond_the_bytes_to_keep() {
     assert!((400..560).contains(&end) && end_of_small == end.div_ceil(50), "{end}, {end_of_small}");
     assert!(store.oldest_entries(0)[0].1 < 600, "the newest segment stays");
 }
+
+#[test]
+fn purged_segments_are_reused_within_their_limit_and_returned_by_shrinking() {
+    for (spares, share, is_reused) in
+        [(1 << 20, u64::MAX, true), (0, u64::MAX, false), (1 << 20, 600_000, false)]
+    {
+        let disk = MemoryDisk::new(1);
+        let mut writer = start(&disk, 1).unwrap();
+        writer.shared.spare_bytes.store(spares, Relaxed);
+        writer.shared.share.store(share, Relaxed);
+        let mut newest_files = Vec::new();
+        for interval in 0..4 {
+            for index in 600 * interval..600 * (interval + 1) {
+                write(&mut writer, 1, Work::Append(Box::new(entries(1, index..index + 1, 1_000))));
+            }
+            newest_files.push(disk.segment_files().into_keys().max());
+            write(&mut writer, 1, Work::Purge(LogId::new(1, 1, 600 * interval + 599)));
+            assert!(disk.bytes() <= share / 2, "{}", disk.bytes());
+        }
+        assert_eq!(newest_files[2] == newest_files[3], is_reused, "{spares}, {share}: {newest_files:?}");
+        write(&mut writer, 0, Work::Shrink(1 << 20));
+        assert!(disk.bytes() < 70_000, "{}", disk.bytes());
+    }
+}

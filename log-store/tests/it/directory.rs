@@ -101,7 +101,7 @@ async fn a_long_log_keeps_few_files_open_and_notices_a_deleted_one() {
             assert!(fs::read_dir(dir).unwrap().count() > 30);
             fs::remove_file(dir.join("00000001.segment")).unwrap();
             let error = log.reader().read(0..1, u64::MAX).await.unwrap_err().to_string();
-            assert!(error.contains("has lost entries 0..2"), "{error}");
+            assert!(error.contains("has lost entries 0..1"), "{error}");
         }
     }
 }

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 const DELETION_RESERVE_UNITS_MAX: u64 = 25;
 /// By default, the log takes at most this many units, however large the disk is.
 const LOG_UNITS_MAX: u64 = 400;
+/// How many units of purged segments are kept if checkpoints do not depend on bytes.
+const SPARE_UNITS_DEFAULT: u64 = 12;
 /// The longest that a write waits because a snapshot transfer keeps the log above its share.
 const WRITE_DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -120,6 +122,14 @@ impl Disk {
     /// How much the log may copy to free a larger file. Its new file takes four times that: half of even the last free space.
     pub(crate) fn log_copy_limit(&self) -> u64 {
         (self.allowance(Purpose::Checkpoint) / 4).max(self.free / 8).min(self.unit)
+    }
+
+    /// How many bytes of purged segments the log may keep for reuse, if it grows by `interval` between two checkpoints. They
+    /// are the first thing to go as the disk fills.
+    pub(crate) fn log_spares(&self, interval: Option<u64>) -> u64 {
+        // Segments are freed whole, so a purge may free one more.
+        let wanted = interval.unwrap_or(SPARE_UNITS_DEFAULT * self.unit).saturating_add(self.log_growth);
+        if self.allowance(Purpose::Move) < self.log { 0 } else { wanted }
     }
 
     /// How large the log may be: a quarter of the space that it could use. So it shrinks as the disk fills.
@@ -281,6 +291,14 @@ mod tests {
         ];
         for (free, limit, expected) in table {
             assert_eq!(disk(free).log_share(limit), expected, "{free} free, {limit:?}");
+        }
+    }
+
+    #[test]
+    fn spare_segments_are_kept_only_while_background_work_has_plenty_of_space() {
+        let table = [(154, Some(256), 260), (154, None, 244), (153, Some(256), 0)];
+        for (free, interval, expected) in table {
+            assert_eq!(disk(free).log_spares(interval), expected, "{free} free, {interval:?}");
         }
     }
 

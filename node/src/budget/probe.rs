@@ -35,8 +35,8 @@ pub(crate) trait DiskProbe: Send + Sync {
         None
     }
 
-    /// Sizes the log's files for a log of `share` bytes.
-    fn fit_log_into(&self, _share: u64) {}
+    /// Sizes the log's files for a log of `share` bytes, of which purged segments may keep `spare_bytes` for reuse.
+    fn fit_log_into(&self, _share: u64, _spare_bytes: u64) {}
 
     /// What must be purged so that the log's segments take `keep_bytes`: groups, each with the index to purge before,
     /// oldest first.
@@ -96,8 +96,11 @@ impl<C: crate::base::requirements::NodeTypeConfig> DiskProbe
         openraft_adapters::GroupStore::unfinished_write(&*self.upgrade()?)
     }
 
-    fn fit_log_into(&self, share: u64) {
-        self.upgrade().inspect(|store| store.logs().fit_into(share));
+    fn fit_log_into(&self, share: u64, spare_bytes: u64) {
+        if let Some(store) = self.upgrade() {
+            store.logs().fit_into(share);
+            store.logs().keep_spares(spare_bytes);
+        }
     }
 
     fn oldest_entries(&self, keep_bytes: u64) -> Vec<(u64, u64)> {

@@ -41,6 +41,7 @@ pub(crate) fn start_bounding_log(node: &Arc<Replica>) {
         written_at: now,
         idle_since: (now, 0),
         shrunk_at: now,
+        keeps_spares: false,
         ordered: BTreeMap::new(),
     };
     let rounds = async move {
@@ -68,6 +69,7 @@ struct LogBound {
     /// Since when it has hardly written, and its count then.
     idle_since: (Timestamp, u64),
     shrunk_at: Timestamp,
+    keeps_spares: bool,
     /// The snapshots that were ordered and are not finished: when, and the end of the snapshot before.
     ordered: BTreeMap<u64, (Timestamp, u64)>,
 }
@@ -92,45 +94,54 @@ impl LogBound {
             budget.note_state_sizes(disk, &states.footprints());
         }
         // A log that cannot be purged gets larger segments as it grows, or it would consist of very many files.
-        budget.probe().fit_log_into(share.max(disk.log.min(disk.free.saturating_mul(2))));
+        let spares = disk.log_spares(host.config.snapshot_every_bytes);
+        budget.probe().fit_log_into(share.max(disk.log.min(disk.free.saturating_mul(2))), spares);
+        let drops_spares = std::mem::replace(&mut self.keeps_spares, spares > 0) && spares == 0;
 
         let is_over = disk.log > share;
         let is_held = is_over && takes_snapshots(host) && self.purge_oldest(host, own, disk, share).await;
+        let awaits_snapshots = is_over && !self.ordered.is_empty();
         // Writes must not outrun slow checkpoints when the excess is a good part of the free space.
-        let is_outrun =
-            is_over && !self.ordered.is_empty() && disk.log - share > disk.allowance(Purpose::NewData) / 4;
+        let is_outrun = awaits_snapshots && disk.log - share > disk.allowance(Purpose::NewData) / 4;
         budget.delay_writes(if is_held || is_outrun { write_delay(disk.log, share) } else { Duration::ZERO });
         if is_idle {
             self.idle_since = (now, written);
             checkpoint_group_0(host, own, disk).await;
         }
-        if (is_over && now.since(self.shrunk_at) >= PAUSE) || (is_idle && disk.log > disk.unit) {
+        if (is_over && now.since(self.shrunk_at) >= PAUSE)
+            || (is_idle && disk.log > disk.unit)
+            || drops_spares
+        {
             self.shrunk_at = now;
             budget.probe().shrink_log(disk.log_copy_limit());
         }
         let is_near_a_limit = disk.log > share / 2 || disk.allowance(Purpose::Move) == 0;
-        if is_busy && is_near_a_limit { BUSY_PAUSE } else { PAUSE }
+        if (is_busy && is_near_a_limit) || awaits_snapshots { BUSY_PAUSE } else { PAUSE }
     }
 
     /// Returns whether a snapshot transfer keeps some of the oldest entries.
     async fn purge_oldest(&mut self, host: &Host, own: &Arc<dyn AnyRaft>, disk: &Disk, share: u64) -> bool {
         let (now, groups, mut is_held) = (host.env.now(), host.groups(), false);
-        self.ordered.retain(|_, (at, _)| now.since(*at) < RETRY_AFTER);
-        let mut building =
-            self.ordered.values().filter(|(at, _)| now.since(*at) < SNAPSHOT_COUNTS_FOR).count() as u64;
+        let raft_of = |group: u64| match group {
+            0 => Some(own.clone()),
+            _ => Some(groups.as_ref()?.replica(group)?.raft),
+        };
+        self.ordered.retain(|group, (at, before)| {
+            let is_unfinished = |raft: Arc<dyn AnyRaft>| raft.metrics().snapshot.next_index() <= *before;
+            now.since(*at) < RETRY_AFTER && raft_of(*group).is_some_and(is_unfinished)
+        });
         let at_once = host.budget.snapshots_that_fit(disk).min(SNAPSHOTS_AT_ONCE);
+        // If memory or disk space sets the limit, slow snapshots count too.
+        let counts_for = if at_once < SNAPSHOTS_AT_ONCE { RETRY_AFTER } else { SNAPSHOT_COUNTS_FOR };
+        let mut building = self.ordered.values().filter(|(at, _)| now.since(*at) < counts_for).count() as u64;
         for (group, end) in host.budget.probe().oldest_entries(share / 2) {
-            let other = || Some(groups.as_ref()?.replica(group)?.raft);
-            let Some(raft) = (group == 0).then(|| own.clone()).or_else(other) else { continue };
+            let Some(raft) = raft_of(group) else { continue };
             let metrics = raft.metrics();
             // Such a log may be the last copy of its entries.
             if metrics.misfit.is_some() || raft.state_loss().is_some() {
                 continue;
             }
             let covered = metrics.snapshot.next_index();
-            if self.ordered.get(&group).is_some_and(|(_, before)| covered > *before) {
-                self.ordered.remove(&group);
-            }
             let is_due =
                 covered < end.min(metrics.applied.next_index()) && !self.ordered.contains_key(&group);
             if is_due && building < at_once && raft.trigger_snapshot().await == Ok(true) {
