@@ -194,7 +194,8 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
     /// [`Reply::Snapshot`](crate::Reply::Snapshot) when it is installed, or at once if it is refused: because
     /// the leader's vote is old, because its description is not valid or contradicts committed entries, or
     /// because another snapshot is being installed (`Busy`). A snapshot that covers nothing new is not
-    /// installed, and the answer is a match.
+    /// installed, and the answer is a match. A former leader's snapshot is installed if this node lacks its last entry, but
+    /// the answer is still `HigherVote`.
     pub fn handle_install_snapshot(&mut self, now: Timestamp, token: u64, header: SnapshotHeader<NID, N>) {
         self.enter("handle_install_snapshot");
         let position = header.position;
@@ -207,7 +208,14 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             return self.send_snapshot_reply(token, position, AppendResult::Refused);
         }
         if !self.accept_leader(now, &sender, header.vote) {
-            return self.send_snapshot_reply(token, position, AppendResult::HigherVote);
+            if !self.keeps_snapshot_of_former_leader(&header, &last) {
+                return self.send_snapshot_reply(token, position, AppendResult::HigherVote);
+            }
+            if !matches!(self.state.role, Role::Follower) {
+                // A campaign must not succeed while the log is replaced.
+                self.become_follower(now);
+            }
+            return self.order_installation(token, header);
         }
         if self.state.installing.is_some() {
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
@@ -233,10 +241,29 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             }
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
         }
-        let meta = header.meta;
+        self.order_installation(token, header);
+    }
+
+    fn order_installation(&mut self, token: u64, header: SnapshotHeader<NID, N>) {
+        let SnapshotHeader { meta, position, vote, .. } = header;
         self.push(Command::InstallSnapshot { meta: meta.clone() });
-        let vote = header.vote;
         self.state.installing = Some(Box::new(Installing { meta, token, position, vote }));
+    }
+
+    /// Whether to install a snapshot whose sender has been deposed meanwhile, so that its successor need not send
+    /// another. A snapshot holds only committed entries, and every later leader has them (paper, 5.4.3). So whatever this
+    /// node has acknowledged to such a leader is either covered by the snapshot, or stays in the log behind it.
+    fn keeps_snapshot_of_former_leader(&self, header: &SnapshotHeader<NID, N>, last: &LogId<NID>) -> bool {
+        let vote = &header.vote;
+        let has_led = vote.committed && vote.node_id == header.from.node_id && vote.node_id != self.id();
+        has_led
+            && vote.term < self.state.vote.term
+            && !self.is_leader()
+            && self.state.installing.is_none()
+            && last.index >= self.state.committed.next_index()
+            && !self.state.log.holds(last)
+            && !self.conflicts_with_lineage(&header.meta)
+            && !self.contradicts_commit(&header.meta)
     }
 
     /// Handles a snapshot that the driver has fetched from a member, because the members have purged an entry

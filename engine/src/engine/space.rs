@@ -6,7 +6,7 @@ use super::Engine;
 use super::state::Role;
 use crate::{Node, NodeId, Timestamp};
 
-/// A transfer counts as advancing for this long after its last progress. The follower reports none while it installs.
+/// A transfer counts as advancing for this long after its last progress, which includes writes and syncs of the installation.
 const ADVANCING_FOR: Duration = Duration::from_secs(30);
 
 impl<NID: NodeId, N: Node> Engine<NID, N> {

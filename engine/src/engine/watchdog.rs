@@ -112,7 +112,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
         watched.into_iter().find(|(_, watch, limit)| stands(watch, *limit)).map(|(stall, ..)| stall)
     }
 
-    /// The follower of `session` has received more of a snapshot. The next commit may need the
+    /// The follower of `session` has received or stored more of a snapshot. The next commit may need the
     /// acknowledgement of this follower, so the watchdog counts this as progress of commit.
     pub fn handle_snapshot_progress(&mut self, now: Timestamp, target: NID, session: u64) {
         self.enter("handle_snapshot_progress");

@@ -234,13 +234,29 @@ fn a_stale_membership_does_not_outlive_the_installed_snapshot() {
 }
 
 #[test]
-fn a_snapshot_of_a_deposed_leader_is_not_taken() {
+fn a_snapshot_of_a_deposed_leader_is_installed_but_acknowledged_only_to_its_successor() {
     let mut node = Bench::node(1, &[1, 2, 3], &[2]);
     node.heartbeat(13, None);
     let token = node.snapshot(12, at(2, 9), stated(7, &[1, 2, 3]));
+    node.engine.handle_snapshot_installed(true);
     node.flush_all();
     assert_eq!(node.snapshot_answer(token), Some(AppendResult::HigherVote));
-    assert!(!node.orders.iter().any(|c| matches!(c, Command::InstallSnapshot { .. })));
+    assert_eq!((node.engine.applied(), node.engine.vote().term), (Some(at(2, 9)), 13));
+    let token = node.append(13, Some(at(2, 9)), &entries(10, &[13]), None);
+    node.flush_all();
+    assert_eq!(node.append_answer(token), Some(AppendResult::Matched(Some(at(13, 10)))));
+}
+
+#[test]
+fn a_snapshot_of_a_deposed_leader_is_dropped_if_the_log_has_it_or_contradicts_it() {
+    for (committed, last) in [(None, at(2, 2)), (Some(at(2, 3)), at(2, 2)), (Some(at(2, 3)), at(1, 9))] {
+        let mut node = Bench::node(1, &[1, 2, 3], &[2, 2, 2]);
+        node.heartbeat(13, committed);
+        let token = node.snapshot(12, last, StoredMembership::new(at(1, 1), voters(&[1, 2, 3])));
+        node.flush_all();
+        assert_eq!(node.snapshot_answer(token), Some(AppendResult::HigherVote), "{last}");
+        assert!(!node.orders.iter().any(|c| matches!(c, Command::InstallSnapshot { .. })), "{last}");
+    }
 }
 
 #[test]
