@@ -127,7 +127,8 @@ async fn the_hash_of_a_revision_is_the_same_on_all_members_and_during_a_sweep() 
     let (client, puts) =
         (members.client(1), (0..100).map(|key| json!({"request_put": {"key": key.to_string()}})));
     let puts = json!({"success": puts.collect::<Vec<_>>()});
-    for _ in 0..8 {
+    // The sweep must outlast the first hash.
+    for _ in 0..28 {
         client.ok("kv/txn", puts.clone()).await;
     }
     let hash = async |id, revision: i64| {
@@ -137,17 +138,17 @@ async fn the_hash_of_a_revision_is_the_same_on_all_members_and_during_a_sweep() 
             .await
             .map(|it| it["hash"].clone())
     };
-    client.ok("kv/compaction", json!({"revision": 8})).await;
-    let (at_first, size) = (hash(1, 9).await, members.head(1).await.used_bytes);
+    client.ok("kv/compaction", json!({"revision": 28})).await;
+    let (at_first, size) = (hash(1, 29).await, members.head(1).await.used_bytes);
     client.put("a", "").await;
     sleep(Duration::from_secs(5)).await;
     assert!(members.head(1).await.used_bytes < size);
     for id in IDS {
         assert!(
-            hash(id, 9).await == at_first && hash(id, 8).await != at_first && hash(id, 0).await != at_first
+            hash(id, 29).await == at_first && hash(id, 28).await != at_first && hash(id, 0).await != at_first
         );
     }
-    assert_eq!((hash(1, 7).await, hash(1, 11).await), (Err(Error::COMPACTED), Err(Error::FUTURE_REVISION)));
+    assert_eq!((hash(1, 27).await, hash(1, 31).await), (Err(Error::COMPACTED), Err(Error::FUTURE_REVISION)));
 }
 
 #[tokio::test(start_paused = true)]
