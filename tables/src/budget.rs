@@ -16,6 +16,9 @@ pub(crate) struct Budget {
     used: Mutex<[u64; 3]>,
     /// How many bytes of the disk the folds of all layers may take.
     pub(crate) room: AtomicU64,
+    /// How many bytes of unsorted rows all loads may hold, and how many they do.
+    pub(crate) load_limit: AtomicU64,
+    pub(crate) loading: AtomicU64,
     /// Is notified of all that a store of the pool may wait for.
     pub(crate) changed: Notify,
 }
@@ -40,7 +43,14 @@ pub(crate) struct Charge {
 
 impl Budget {
     pub(crate) fn new(bytes: u64) -> Self {
-        Self { bytes, used: Mutex::default(), room: AtomicU64::new(0), changed: Notify::new() }
+        Self {
+            bytes,
+            used: Mutex::default(),
+            room: AtomicU64::new(0),
+            load_limit: AtomicU64::new(bytes),
+            loading: AtomicU64::new(0),
+            changed: Notify::new(),
+        }
     }
 
     /// A layer of this size is full.

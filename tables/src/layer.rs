@@ -3,6 +3,7 @@
 //! Its maps are persistent: a clone shares their nodes, and a change copies only the path to its row. So a view needs no
 //! lock, and a batch that fails leaves no trace.
 
+use std::iter;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +12,7 @@ use rpds::RedBlackTreeMapSync;
 
 use crate::budget::{Budget, Charge, Stage};
 use crate::file::PAGE_BYTES;
+use crate::run::Run;
 use crate::span::{Direction, End, Span};
 use crate::table::{Name, OwnedName};
 
@@ -34,11 +36,16 @@ struct Common {
     slows_reads: AtomicBool,
 }
 
-/// The changes of one table. The rows are newer than the deleted ranges.
+/// A key, and its new value or `None` for a deletion.
+pub(crate) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// The changes of one table. The rows are newer than the run, and both are newer than the deleted ranges.
 #[derive(Clone, Default)]
 pub(crate) struct Changes {
     /// `None` is a deletion.
     pub(crate) rows: RedBlackTreeMapSync<Box<[u8]>, Option<Box<[u8]>>>,
+    /// What a load has appended. It grows only while no other view has it.
+    run: Option<Arc<Run>>,
     /// The start and the end of each deleted range. No two of them overlap or touch.
     deleted: RedBlackTreeMapSync<Vec<u8>, End>,
 }
@@ -71,23 +78,39 @@ impl Layer {
     }
 
     pub(crate) fn set(&mut self, name: Name<'_>, key: &[u8], value: Option<&[u8]>) {
-        let rows = &mut self.table_mut(name).rows;
-        let replaced = rows.get(key).map_or(0, |old| data_bytes(name, key, old.as_deref()));
-        rows.insert_mut(key.into(), value.map(Box::from));
+        let changes = self.table_mut(name);
+        let replaced = data_bytes(name, key, changes.written(key).flatten());
+        changes.rows.insert_mut(key.into(), value.map(Box::from));
         self.bytes += ROW_BYTES + (key.len() + value.map_or(0, <[u8]>::len)) as u64;
         self.data_bytes = self.data_bytes - replaced + data_bytes(name, key, value);
+    }
+
+    /// Like [`set`](Self::set), but much cheaper. Returns `false`, and changes no row, unless `key` comes after all keys that
+    /// were appended to this table.
+    pub(crate) fn append(&mut self, name: Name<'_>, key: &[u8], value: &[u8]) -> bool {
+        let Changes { rows, run, .. } = self.table_mut(name);
+        let run = Arc::get_mut(run.get_or_insert_default());
+        let Some(run) = run.filter(|run| run.can_append(key) && !rows.contains_key(key)) else {
+            return false;
+        };
+        run.append(key, value);
+        self.bytes += Run::ROW_BYTES + (key.len() + value.len()) as u64;
+        self.data_bytes += data_bytes(name, key, Some(value));
+        true
     }
 
     /// `span` must not be empty.
     pub(crate) fn delete_range(&mut self, name: Name<'_>, span: Span) {
         self.bytes += ROW_BYTES + 2 * span.from.len() as u64;
         let (changes, mut removed) = (self.table_mut(name), 0);
+        let unpacked = changes.unpack_run();
         for (key, value) in changes.rows.clone().range::<[u8], _>(span.bounds()) {
             removed += data_bytes(name, key, value.as_deref());
             changes.rows.remove_mut(key);
         }
         changes.add_deleted(span);
         self.data_bytes -= removed;
+        self.bytes += unpacked * ROW_BYTES;
     }
 
     pub(crate) fn book(&self, stage: Stage) {
@@ -99,7 +122,10 @@ impl Layer {
     pub(crate) fn book_room(&self, in_use: u64, free_bytes: u64) {
         let rows: usize =
             self.tables().map(|(_, changes)| changes.rows.size() + changes.deleted.size()).sum();
-        let written = self.bytes + in_use.min(rows as u64 * PAGE_BYTES);
+        // Appended rows copy few pages, but may leave theirs half empty.
+        let runs = self.tables().filter_map(|(_, changes)| changes.run.as_ref());
+        let slack: u64 = runs.map(|run| run.data_bytes()).sum();
+        let written = self.bytes + in_use.min(rows as u64 * PAGE_BYTES) + slack;
         self.common.charge.book_room(written.saturating_sub(free_bytes / 2));
     }
 
@@ -121,10 +147,40 @@ pub(crate) fn data_bytes(name: Name<'_>, key: &[u8], value: Option<&[u8]>) -> u6
 impl Changes {
     /// `None` if the layers below decide.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        match self.rows.get(key) {
-            Some(value) => Some(value.as_deref()),
-            None => self.deleted_from(key).filter(|(_, end)| end.is_after(key)).map(|_| None),
+        self.written(key)
+            .or_else(|| self.deleted_from(key).filter(|(_, end)| end.is_after(key)).map(|_| None))
+    }
+
+    /// Like [`get`](Self::get), but ignores the deleted ranges.
+    pub(crate) fn written(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        self.rows.get(key).map(Option::as_deref).or_else(|| self.run.as_ref()?.get(key).map(Some))
+    }
+
+    /// The puts and single deletions in `span`, which must not be empty.
+    pub(crate) fn range(&self, span: Span, direction: Direction) -> impl Iterator<Item = Change<'_>> {
+        let mut run = self.run.as_ref().map(|run| run.range(&span));
+        let mut older = iter::from_fn(move || direction.next(run.as_mut()?)).peekable();
+        let mut rows = self.rows.range::<[u8], _>(span);
+        let mut newer = iter::from_fn(move || direction.next(&mut rows)).peekable();
+        iter::from_fn(move || {
+            let next_newer = newer.peek().map(|(key, _)| &key[..]);
+            match older.next_if(|(key, _)| next_newer.is_none_or(|newer| direction.order(key, newer).is_le()))
+            {
+                Some((key, value)) if Some(key) != next_newer => Some((key, Some(value))),
+                _ => newer.next().map(|(key, value)| (&**key, value.as_deref())),
+            }
+        })
+    }
+
+    /// Moves the run into the rows, from which ranges can be removed. Returns how many rows that adds.
+    fn unpack_run(&mut self) -> u64 {
+        let (run, before) = (self.run.take(), self.rows.size());
+        for (key, value) in run.iter().flat_map(|run| run.range(&Span::ALL)) {
+            if !self.rows.contains_key(key) {
+                self.rows.insert_mut(key.into(), Some(value.into()));
+            }
         }
+        (self.rows.size() - before) as u64
     }
 
     /// The last deleted range that begins at `key` or before.
@@ -157,7 +213,7 @@ impl Changes {
     /// The parts of `span` that are in no deleted range. Some may be empty.
     pub(crate) fn gaps(&self, span: Span, direction: Direction) -> impl Iterator<Item = Span> {
         let mut rest = Some(span);
-        std::iter::from_fn(move || {
+        iter::from_fn(move || {
             let span = rest.take().filter(|span| !span.is_empty())?;
             let Some((from, end)) = self.first_deleted(&span, direction) else { return Some(span) };
             let below = Some(Span { from: span.from, end: End::Before(from.clone()) });

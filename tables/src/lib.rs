@@ -24,6 +24,7 @@
 //! - `file`: the database on disk. Only this module knows redb.
 //! - `layer`: the changes that are in memory. `budget` counts their bytes.
 //! - `view`, `rows`: reads, which merge two layers with the file. `writer`: one batch.
+//! - `load`: the bulk loader, which appends sorted rows to a `run`.
 //! - `store`: the handle. `shared`: when a layer is frozen, and who waits for what.
 //! - `worker`: folds, and the other work on the file. `rewrite`: copies the rows into a smaller file (compaction).
 //!   `waste`: decides when.
@@ -34,11 +35,16 @@
 mod budget;
 mod error;
 mod file;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod layer;
+mod load;
 mod moving;
 mod pool;
 mod rewrite;
 mod rows;
+mod run;
 mod shared;
 mod slots;
 mod span;

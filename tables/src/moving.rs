@@ -66,31 +66,41 @@ impl Writer {
     /// If a read fails, or the stream is not valid.
     pub fn import_piece(&mut self, piece: &[u8], is_last: bool) -> Result<(), Error> {
         let bytes = [&self.get(REST, [])?.unwrap_or_default()[..], piece].concat();
-        // The item of the present table, and its name.
-        let (mut rest, mut table) = (&bytes[..], None::<(&[u8], &str)>);
-        while let Some((kind, parts)) = rest.split_first() {
-            let Some((first, behind)) = counted(parts) else { break };
-            rest = match (*kind, table) {
-                (TABLE, _) => {
-                    let name = str::from_utf8(first).map_err(|_| invalid("a table name is malformed"))?;
-                    table = Some((&rest[..rest.len() - behind.len()], name));
-                    behind
-                }
-                (ROW, Some((_, name))) => {
-                    let Some((value, behind)) = counted(behind) else { break };
-                    self.set(Name(Kind::Slotted, name), first, Some(value));
-                    behind
-                }
-                _ => return Err(invalid("it contains an unknown or misplaced item")),
-            };
-        }
+        let (table, rest) =
+            read_piece(&bytes, |name, key, value| self.set(Name(Kind::Slotted, name), key, Some(value)))?;
         match (is_last, rest) {
-            (false, _) => self.put(REST, [], [table.unwrap_or_default().0, rest].concat()),
+            (false, _) => self.put(REST, [], [table, rest].concat()),
             (true, []) => self.delete(REST, []),
             (true, _) => return Err(invalid("it ends in the middle of an item")),
         }
         Ok(())
     }
+}
+
+/// Passes on each complete row with its table's name. Returns the item of the last table, and the incomplete item at the end.
+pub(crate) fn read_piece<'a>(
+    bytes: &'a [u8],
+    mut each: impl FnMut(&'a str, &[u8], &[u8]),
+) -> Result<(&'a [u8], &'a [u8]), Error> {
+    // The item of the present table, and its name.
+    let (mut rest, mut table) = (bytes, None::<(&[u8], &str)>);
+    while let Some((kind, parts)) = rest.split_first() {
+        let Some((first, behind)) = counted(parts) else { break };
+        rest = match (*kind, table) {
+            (TABLE, _) => {
+                let name = str::from_utf8(first).map_err(|_| invalid("a table name is malformed"))?;
+                table = Some((&rest[..rest.len() - behind.len()], name));
+                behind
+            }
+            (ROW, Some((_, name))) => {
+                let Some((value, behind)) = counted(behind) else { break };
+                each(name, first, value);
+                behind
+            }
+            _ => return Err(invalid("it contains an unknown or misplaced item")),
+        };
+    }
+    Ok((table.unwrap_or_default().0, rest))
 }
 
 /// The bytes behind a length, and what follows them. `None` if not all have arrived.

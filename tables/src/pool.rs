@@ -69,9 +69,17 @@ impl Pool {
         }))
     }
 
-    /// How many bytes of changes are in memory, with those that only old views keep.
+    /// Lets all [loads](crate::Store::load) together hold about `bytes` of rows that arrive out of order, in addition to the
+    /// budget. The default is the budget's size.
+    #[must_use]
+    pub fn with_load_memory(self, bytes: u64) -> Self {
+        self.0.budget.load_limit.store(bytes, Ordering::Relaxed);
+        self
+    }
+
+    /// How many bytes of changes are in memory, including those that only loads and old views hold.
     pub fn used_bytes(&self) -> u64 {
-        self.0.budget.used()
+        self.0.budget.used() + self.0.budget.loading.load(Ordering::Relaxed)
     }
 
     /// How long each fold has taken to write and sync its file. The pool goes on counting in it.

@@ -69,10 +69,8 @@ impl Layers {
         let Some(changes) = layer.table(name) else { return below(span) };
         // So the rows of a deleted range are never read.
         let older = changes.gaps(span.clone(), direction).flat_map(below).peekable();
-        let mut rows = changes.rows.range::<[u8], _>(span);
-        let newer =
-            iter::from_fn(move || direction.next(&mut rows)).map(|(key, value)| (&**key, value.as_deref()));
-        Box::new(Merge { layer, direction, newer: newer.peekable(), older, deletions: 0 })
+        let newer = changes.range(span, direction).peekable();
+        Box::new(Merge { layer, direction, newer, older, deletions: 0 })
     }
 }
 
@@ -95,12 +93,11 @@ where
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let order = match (self.newer.peek(), self.older.peek(), self.direction) {
+            let order = match (self.newer.peek(), self.older.peek()) {
                 // Nobody knows which keys the error hides.
-                (None, ..) | (_, Some(Err(_)), _) => Ordering::Greater,
-                (Some(_), None, _) => Ordering::Less,
-                (Some((key, _)), Some(Ok(row)), Direction::Up) => (*key).cmp(row.key()),
-                (Some((key, _)), Some(Ok(row)), Direction::Down) => row.key().cmp(key),
+                (None, _) | (_, Some(Err(_))) => Ordering::Greater,
+                (Some(_), None) => Ordering::Less,
+                (Some((key, _)), Some(Ok(row))) => self.direction.order(key, row.key()),
             };
             let older = if order.is_ge() { self.older.next() } else { None };
             let row = match if order.is_le() { self.newer.next() } else { None } {

@@ -3,6 +3,7 @@
 //! No call to the disk or to the observer is made under its lock.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -29,6 +30,10 @@ pub(crate) struct Shared {
     me: Weak<Self>,
     pub(crate) pool: Pool,
     pub(crate) observer: OnceLock<Box<dyn Observer>>,
+    /// See [`Store::count_activity_in`](crate::Store::count_activity_in).
+    pub(crate) activity: OnceLock<Arc<AtomicU64>>,
+    /// Whether a load has run since the last blocking sync.
+    pub(crate) is_loaded: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -99,8 +104,8 @@ impl State {
 impl Shared {
     pub(crate) fn new(pool: &Pool, worker: Worker, base: Base) -> Arc<Self> {
         let (database, hash) = (worker.database().clone(), base.hash);
-        let layers =
-            Layers { active: Layer::new(pool.budget().clone()), frozen: None, base: base.into(), hash };
+        let active = Layer::new(pool.budget().clone());
+        let layers = Layers { unsorted: None, active, frozen: None, base: base.into(), hash };
         let state = Mutex::new(State {
             view: View(layers.into(), Origin::Store, None),
             last: 0,
@@ -120,6 +125,8 @@ impl Shared {
             me: me.clone(),
             pool: pool.clone(),
             observer: OnceLock::new(),
+            activity: OnceLock::new(),
+            is_loaded: AtomicBool::new(false),
             state,
         });
         database.report_to(shared.owner());
@@ -131,7 +138,7 @@ impl Shared {
         self.me.clone()
     }
 
-    fn budget(&self) -> &Arc<Budget> {
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
         self.pool.budget()
     }
 
@@ -395,6 +402,10 @@ impl Owner for Shared {
             self.view().0.base.database().fail(error.clone());
             self.budget().changed.notify_waiters();
         }
+    }
+
+    fn note_activity(&self) {
+        self.activity.get().inspect(|counter| _ = counter.fetch_add(1, Ordering::Relaxed));
     }
 
     fn share_of_next_layer(&self, whole: u64) -> u64 {

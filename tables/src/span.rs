@@ -129,6 +129,14 @@ impl RangeBounds<[u8]> for Span {
 }
 
 impl Direction {
+    /// `Less` if a scan meets `one` first.
+    pub(crate) fn order(self, one: &[u8], other: &[u8]) -> std::cmp::Ordering {
+        match self {
+            Self::Up => one.cmp(other),
+            Self::Down => other.cmp(one),
+        }
+    }
+
     pub(crate) fn next<I: DoubleEndedIterator>(self, items: &mut I) -> Option<I::Item> {
         match self {
             Self::Up => items.next(),

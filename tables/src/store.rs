@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft_adapters::system::fs;
 
@@ -115,7 +116,12 @@ impl Store {
         finish(Writer::for_batch(&self.0)?, work)
     }
 
-    /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store after an error.
+    /// Like [`write`](Self::write), for more than fits into memory. It is not atomic: do not use the store after an error,
+    /// or after a crash that came before the next [`sync`](Self::sync) returned.
+    ///
+    /// Puts whose keys ascend within their table are appended, which is several times faster. Other writes
+    /// [wait in memory](Pool::with_load_memory), and reach the file in sorted batches. `work` reads all its own writes.
+    ///
     /// The tables have no [hash](View::hash_of_writes) afterwards, unless `work` [imports](Writer::import) one.
     /// A cluster that starts from such tables computes a hash from their rows, if its application uses
     /// that hash and the default snapshot format.
@@ -124,6 +130,7 @@ impl Store {
     /// Like [`write`](Self::write).
     #[doc(alias = "bulk load")]
     pub fn load<T, E: From<Error>>(&self, work: impl FnOnce(&mut Writer) -> Result<T, E>) -> Result<T, E> {
+        self.0.is_loaded.store(true, Ordering::Relaxed);
         finish(Writer::for_load(&self.0)?, work)
     }
 
@@ -144,7 +151,18 @@ impl Store {
     /// If the store fails.
     #[doc(alias("fsync", "flush"))]
     pub fn sync(&self) -> Result<(), Error> {
-        self.0.sync()
+        self.0.sync()?;
+        if self.0.is_loaded.swap(false, Ordering::Relaxed) {
+            // One bit without a checksum selects the commit before the last. So that one must have the whole load too.
+            self.0.with_worker(|worker| worker.commit_nothing(&self.0))?;
+        }
+        Ok(())
+    }
+
+    /// Increments `counter` whenever this store writes or syncs its file, which shows that a long load or sync is advancing.
+    /// A second call does nothing.
+    pub fn count_activity_in(&self, counter: Arc<AtomicU64>) {
+        self.0.activity.get_or_init(|| counter);
     }
 
     /// Begins to give the unused room of the file back to the file system. It copies the rows into a new file, while reads
@@ -178,6 +196,7 @@ fn finish<T, E: From<Error>>(
     // The caller may have turned damage into another error.
     writer.check_all()?;
     let done = done?;
+    writer.pass_unsorted_on();
     writer.commit()?;
     Ok(done)
 }

@@ -13,7 +13,7 @@ use crate::view::View;
 use crate::writer::Writer;
 
 const FORMAT: u8 = 1;
-const END: u8 = 0;
+pub(crate) const END: u8 = 0;
 /// Its name. The rows after it are its own.
 pub(crate) const TABLE: u8 = 1;
 /// Its key, and its value.
@@ -28,8 +28,7 @@ impl View {
         let mut write = |kind: &[u8], parts: &[&[u8]]| {
             write_item(out, kind, parts).map_err(|error| Error::of_io("writing a table snapshot", &error))
         };
-        let hash = self.0.hash;
-        write(&[&[FORMAT, hash.is_some().into()], &hash.unwrap_or(0).to_le_bytes()[..]].concat(), &[])?;
+        write(&header(self.0.hash), &[])?;
         for name in self.0.names().into_iter().filter(|name| name.is_data()) {
             for (number, row) in self.0.scan(name, Span::ALL, Direction::Up).enumerate() {
                 let row = row?;
@@ -42,6 +41,10 @@ impl View {
         self.check()?;
         write(&[END], &[])
     }
+}
+
+pub(crate) fn header(hash: Option<u64>) -> Vec<u8> {
+    [&[FORMAT, hash.is_some().into()], &hash.unwrap_or(0).to_le_bytes()[..]].concat()
 }
 
 pub(crate) fn write_item(out: &mut dyn Write, kind: &[u8], parts: &[&[u8]]) -> io::Result<()> {
@@ -59,37 +62,49 @@ impl Writer {
     /// # Errors
     /// If the file or `input` fails, or the stream is not valid.
     pub fn import(&mut self, input: &mut dyn Read) -> Result<(), Error> {
-        let [FORMAT] = fixed(input)? else {
-            return Err(invalid("its format is unknown; a newer release may have written it"));
-        };
-        let hash = match (fixed(input)?, u64::from_le_bytes(fixed(input)?)) {
-            ([0], 0) => None,
-            ([1], hash) => Some(hash),
-            _ => return Err(invalid("its hash is malformed")),
-        };
+        let hash = read_header(input)?;
         self.set_hash(None);
-        let (mut table, mut last_key) = (None::<OwnedName>, None);
-        loop {
-            self.check_all()?;
-            let may_end = table.is_none() || last_key.is_some();
-            match (fixed(input)?, &table) {
-                ([END], _) if may_end => break,
-                ([TABLE], _) if may_end => {
-                    (table, last_key) = (Some(next_table(input, table.as_ref())?), None)
-                }
-                ([ROW], Some(table)) => {
-                    let (key, value) = (counted(input)?, counted(input)?);
-                    if last_key.as_ref() >= Some(&key) {
-                        return Err(invalid("its keys are out of order"));
-                    }
-                    self.set(table.get(), &key, Some(&value));
-                    last_key = Some(key);
-                }
-                _ => return Err(invalid("it contains an unknown or misplaced item")),
-            }
-        }
+        read_rows(input, &mut |name, key, value| {
+            self.set(name, key, Some(value));
+            self.check_all()
+        })?;
         self.set_hash(hash);
         Ok(())
+    }
+}
+
+/// Returns the hash.
+pub(crate) fn read_header(input: &mut dyn Read) -> Result<Option<u64>, Error> {
+    let [FORMAT] = fixed(input)? else {
+        return Err(invalid("its format is unknown; a newer release may have written it"));
+    };
+    match (fixed(input)?, u64::from_le_bytes(fixed(input)?)) {
+        ([0], 0) => Ok(None),
+        ([1], hash) => Ok(Some(hash)),
+        _ => Err(invalid("its hash is malformed")),
+    }
+}
+
+type EachRow<'a> = &'a mut dyn FnMut(Name<'_>, &[u8], &[u8]) -> Result<(), Error>;
+
+/// Reads the items after the header, up to the end.
+pub(crate) fn read_rows(input: &mut dyn Read, each: EachRow<'_>) -> Result<(), Error> {
+    let (mut table, mut last_key) = (None::<OwnedName>, None);
+    loop {
+        let may_end = table.is_none() || last_key.is_some();
+        match (fixed(input)?, &table) {
+            ([END], _) if may_end => return Ok(()),
+            ([TABLE], _) if may_end => (table, last_key) = (Some(next_table(input, table.as_ref())?), None),
+            ([ROW], Some(table)) => {
+                let (key, value) = (counted(input)?, counted(input)?);
+                if last_key.as_ref() >= Some(&key) {
+                    return Err(invalid("its keys are out of order"));
+                }
+                each(table.get(), &key, &value)?;
+                last_key = Some(key);
+            }
+            _ => return Err(invalid("it contains an unknown or misplaced item")),
+        }
     }
 }
 

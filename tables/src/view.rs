@@ -29,6 +29,8 @@ pub(crate) enum Origin {
 /// From the newest to the oldest.
 #[derive(Clone)]
 pub(crate) struct Layers {
+    /// Only in the view of a load: the rows that it could not append. See [`crate::load`].
+    pub(crate) unsorted: Option<Layer>,
     pub(crate) active: Layer,
     pub(crate) frozen: Option<Layer>,
     pub(crate) base: Arc<Base>,
@@ -95,7 +97,8 @@ impl View {
     #[must_use]
     pub fn empty_with_hash(&self, hash: u64) -> Self {
         let (active, base) = (Layer::new(Arc::new(Budget::new(0))), Arc::new(self.0.base.without_rows()));
-        Self(Arc::new(Layers { active, frozen: None, base, hash: Some(hash) }), Origin::Store, None)
+        let layers = Layers { unsorted: None, active, frozen: None, base, hash: Some(hash) };
+        Self(Arc::new(layers), Origin::Store, None)
     }
 
     /// How large the store is.
@@ -128,7 +131,7 @@ impl View {
 
 impl Layers {
     pub(crate) fn in_memory(&self) -> impl Iterator<Item = &Layer> {
-        [&self.active].into_iter().chain(&self.frozen)
+        self.unsorted.iter().chain([&self.active]).chain(&self.frozen)
     }
 
     /// The tables that may have rows, in the order of their names.

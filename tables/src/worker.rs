@@ -148,12 +148,17 @@ impl Worker {
     }
 
     fn free_pages_if_due(&mut self, shared: &Shared) -> Result<(), Error> {
-        let base = shared.view().0.base.clone();
-        if self.needs(base.sizes).is_empty_commit_due(shared) {
-            self.database.commit(base.hash, |_| Ok(()))?;
-            self.retired.push(shared.publish(self.database.base()?.into(), None));
+        if self.needs(shared.view().0.base.sizes).is_empty_commit_due(shared) {
+            self.commit_nothing(shared)?;
             self.waste.note_empty_commit();
         }
+        Ok(())
+    }
+
+    pub(crate) fn commit_nothing(&mut self, shared: &Shared) -> Result<(), Error> {
+        let hash = shared.view().0.base.hash;
+        self.database.commit(hash, |_| Ok(()))?;
+        self.retired.push(shared.publish(self.database.base()?.into(), None));
         Ok(())
     }
 

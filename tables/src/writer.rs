@@ -8,6 +8,7 @@ use openraft_adapters::slots::SlotSet;
 use twox_hash::XxHash3_64;
 
 use crate::error::Error;
+use crate::load::Loader;
 use crate::shared::Shared;
 use crate::slots::Limit;
 use crate::span::{Direction, End, KeyRange, Span};
@@ -22,6 +23,7 @@ pub struct Writer {
     view: View,
     shared: Arc<Shared>,
     mode: Mode,
+    loader: Option<Loader>,
     has_changes: bool,
     version: u64,
 }
@@ -134,12 +136,45 @@ impl Writer {
 
     pub(crate) fn set(&mut self, name: Name<'_>, key: &[u8], value: Option<&[u8]>) {
         let action = if value.is_some() { Action::Put } else { Action::Delete };
+        if self.loader.is_some() {
+            return self.load(action, name, key, value);
+        }
         if let Some(layers) = self.change(action, name, key, value.unwrap_or_default()) {
             layers.active.set(name, key, value);
         }
     }
 
+    fn load(&mut self, action: Action, name: Name<'_>, key: &[u8], value: Option<&[u8]>) {
+        if self.change(action, name, key, value.unwrap_or_default()).is_some()
+            && let Some(loader) = &mut self.loader
+        {
+            loader.set(Arc::make_mut(&mut self.view.0), name, key, value);
+            if loader.is_full() {
+                self.pass_unsorted_on();
+            }
+        }
+    }
+
+    /// Moves the rows that a load has held back into the active layer, in order.
+    pub(crate) fn pass_unsorted_on(&mut self) {
+        let layers = if self.loader.is_some() { self.layers() } else { None };
+        let Some(unsorted) = layers.and_then(|layers| layers.unsorted.take()) else { return };
+        for (name, changes) in unsorted.tables() {
+            for (key, value) in changes.range(Span::ALL, Direction::Up) {
+                self.commit_if_full();
+                let Some(Layers { active, .. }) = self.layers() else { return };
+                if !value.is_some_and(|value| active.append(name, key, value)) {
+                    active.set(name, key, value);
+                }
+            }
+        }
+        self.loader.iter_mut().for_each(Loader::release);
+    }
+
     pub(crate) fn delete_span(&mut self, name: Name<'_>, span: Span) {
+        if self.view.0.unsorted.as_ref().is_some_and(|unsorted| unsorted.table(name).is_some()) {
+            self.pass_unsorted_on();
+        }
         let layers = match &span.end {
             _ if span.is_empty() => None,
             End::Before(end) => self.change(Action::DeleteRange, name, &span.from, end),
@@ -152,17 +187,24 @@ impl Writer {
 
     /// Takes a write into the hash, and returns where it goes. After a load has failed, it goes nowhere.
     fn change(&mut self, action: Action, name: Name<'_>, key: &[u8], rest: &[u8]) -> Option<&mut Layers> {
-        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.fold_bytes() {
-            match self.commit().and_then(|()| self.shared.begin()) {
-                Ok(view) => (self.view, self.mode) = (view, Mode::Load),
-                Err(error) => self.mode = Mode::Over(Some(error)),
-            }
-        }
+        self.commit_if_full();
         let layers = self.layers()?;
         if name.is_data() {
             layers.hash = layers.hash.map(|hash| action.extend_hash(hash, name, key, rest));
         }
         Some(layers)
+    }
+
+    fn commit_if_full(&mut self) {
+        if matches!(self.mode, Mode::Load) && self.view.0.active.bytes >= self.shared.fold_bytes() {
+            match self.commit().and_then(|()| self.shared.begin()) {
+                Ok(mut view) => {
+                    Arc::make_mut(&mut view.0).unsorted = self.view.0.unsorted.clone();
+                    (self.view, self.mode) = (view, Mode::Load);
+                }
+                Err(error) => self.mode = Mode::Over(Some(error)),
+            }
+        }
     }
 
     fn layers(&mut self) -> Option<&mut Layers> {
@@ -181,6 +223,7 @@ impl Writer {
             view: shared.begin()?,
             shared: shared.clone(),
             mode: Mode::Batch,
+            loader: None,
             has_changes: false,
             version: 0,
         })
@@ -188,7 +231,7 @@ impl Writer {
 
     pub(crate) fn for_load(shared: &Arc<Shared>) -> Result<Self, Error> {
         let mut writer = Self::for_batch(shared)?;
-        writer.mode = Mode::Load;
+        (writer.mode, writer.loader) = (Mode::Load, Some(Loader::new(shared.budget())));
         writer.set_hash(None);
         Ok(writer)
     }

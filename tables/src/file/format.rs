@@ -9,10 +9,10 @@ use crate::error::Error;
 
 pub(crate) const PAGE_BYTES: u64 = 4096;
 pub(super) const HEADER_BYTES: usize = 320;
-const VERSION: u8 = 3;
-const PAGES_IN_A_REGION: u64 = 1 << 20;
-const LEAF: u8 = 1;
-const BRANCH: u8 = 2;
+pub(super) const VERSION: u8 = 3;
+pub(super) const PAGES_IN_A_REGION: u64 = 1 << 20;
+pub(super) const LEAF: u8 = 1;
+pub(super) const BRANCH: u8 = 2;
 
 /// A little-endian number.
 pub(super) fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
@@ -32,13 +32,13 @@ pub(super) fn extent(page_number: u64) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     /// The width of all keys and that of all values, or [`Self::ANY`].
-    key: u8,
-    value: u8,
-    is_catalogue: bool,
+    pub(super) key: u8,
+    pub(super) value: u8,
+    pub(super) is_catalogue: bool,
 }
 
 impl Shape {
-    const ANY: u8 = u8::MAX;
+    pub(super) const ANY: u8 = u8::MAX;
     const CATALOGUE: Self = Self { key: Self::ANY, value: Self::ANY, is_catalogue: true };
 }
 
@@ -118,7 +118,7 @@ impl Column {
     }
 }
 
-/// A verified page of a tree.
+/// A page of a tree.
 pub(super) struct Node<'a> {
     page: &'a [u8],
     shape: Shape,
@@ -132,6 +132,11 @@ pub(super) struct Node<'a> {
 impl<'a> Node<'a> {
     /// `None` unless `page` has this sum.
     pub(super) fn verified(page: &'a [u8], shape: Shape, sum: u32) -> Option<Self> {
+        Self::parse(page, shape).filter(|node| XxHash3_128::oneshot(node.used_bytes()) as u32 == sum)
+    }
+
+    /// Finds the parts of a page without verifying it.
+    pub(super) fn parse(page: &'a [u8], shape: Shape) -> Option<Self> {
         let count = number(page, 2, 2)? as usize;
         let (key_list, value_list) =
             (Column::list_bytes(shape.key, count), Column::list_bytes(shape.value, count));
@@ -148,7 +153,11 @@ impl<'a> Node<'a> {
             _ => return None,
         };
         let page = page.get(..values.unwrap_or(keys).end(page, count)?)?;
-        (XxHash3_128::oneshot(page) as u32 == sum).then_some(Self { page, shape, count, keys, values })
+        Some(Self { page, shape, count, keys, values })
+    }
+
+    pub(super) fn used_bytes(&self) -> &'a [u8] {
+        self.page
     }
 
     pub(super) fn is_leaf(&self) -> bool {

@@ -1,8 +1,8 @@
 //! The database on disk: one file of redb, whose every commit is durable and has two phases.
 //!
 //! - This file opens, creates and replaces it. `transaction` changes it, and `base` reads it.
-//! - `pages` is what redb has in the place of a file. It verifies each page, with `sums`. `device` is the real file,
-//!   and `direct` reads it past the page cache.
+//! - `pages` is what redb has in the place of a file. It verifies each page with `sums`, and sorts writes in `gathered`.
+//!   `device` is the real file, and `direct` reads it past the page cache.
 //! - `format` reads redb's pages. `scrub` walks through all of them, and `usage` counts those in use.
 //!
 //! The file is never closed cleanly. So each opening is one after a crash, and a stop needs neither time nor room.
@@ -11,7 +11,10 @@ mod base;
 mod device;
 mod direct;
 mod format;
+mod gathered;
 mod pages;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod samples;
 mod scrub;
 mod sums;
 mod transaction;

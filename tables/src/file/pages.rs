@@ -1,5 +1,5 @@
 //! `Pages`: what redb has in the place of a file. It hands out no page that is not verified, keeps the first error for
-//! ever, and waits for room inside a write.
+//! ever, writes pages in file order, and waits for room inside a write.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,16 +13,22 @@ use redb::{BackendError, StorageBackend};
 
 use super::device::{Device, Source};
 use super::format::{HEADER_BYTES, Header};
+use super::gathered::Gathered;
 use super::sums::Sums;
 use crate::error::Error;
 
 /// The file is synced after each slice of a fold. Otherwise a sync of the log would wait behind all of it. Short
 /// slices keep that wait short, and long ones end the fold sooner.
 const SLICE_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
+/// Pages are written once this many bytes have gathered, or before the next sync. That covers a typical fold.
+const GATHERED_BYTES: u64 = 8 << 20;
 
 /// The store whose file this is.
 pub(crate) trait Owner: Send + Sync {
     fn failed(&self, error: &Error);
+
+    /// A write or a sync has succeeded.
+    fn note_activity(&self);
 
     /// The part of `whole` that stands for how full the next layer is. When that is full, writers wait.
     fn share_of_next_layer(&self, whole: u64) -> u64;
@@ -36,6 +42,7 @@ pub(super) struct Pages {
     sums: Sums,
     /// As it was last written.
     header: Mutex<Vec<u8>>,
+    gathered: Mutex<Gathered>,
     unsynced_bytes: AtomicU64,
     fault: OnceLock<Error>,
     owner: OnceLock<Weak<dyn Owner>>,
@@ -47,6 +54,7 @@ impl Pages {
             device,
             sums: Sums::default(),
             header: Mutex::default(),
+            gathered: Mutex::default(),
             unsynced_bytes: AtomicU64::new(0),
             fault: OnceLock::new(),
             owner: OnceLock::new(),
@@ -93,6 +101,9 @@ impl Pages {
     /// Reads without verifying. What cannot be read twice is damaged.
     pub(super) fn load(&self, source: &Source, bytes: &mut [u8], at: u64) -> Result<(), Error> {
         self.check()?;
+        if self.gathered.lock().read(at, bytes) {
+            return Ok(());
+        }
         self.device.read(source, bytes, at).or_else(|_| self.device.read(source, bytes, at)).map_err(
             |error| {
                 self.fail(Error::damaged(format_args!(
@@ -137,13 +148,47 @@ impl Pages {
     }
 
     fn write(&self, at: u64, bytes: &[u8]) -> Result<(), Error> {
-        self.change("writing to", || self.device.write(bytes, at))?;
-        match at {
-            0 => *self.header.lock() = bytes[..HEADER_BYTES.min(bytes.len())].to_vec(),
-            _ => self.sums.note_written(at, bytes),
+        self.check()?;
+        if at == 0 {
+            self.write_gathered()?;
+            self.write_now(at, bytes)?;
+            *self.header.lock() = bytes[..HEADER_BYTES.min(bytes.len())].to_vec();
+            return Ok(());
         }
+        self.sums.note_written(at, bytes);
+        if bytes.len() as u64 > scaled(*SLICE_BYTES.end()) {
+            // A huge row gains nothing from being copied.
+            self.gathered.lock().discard(at, bytes.len());
+            return self.write_now(at, bytes);
+        }
+        let (page, mut gathered) = (bytes.to_vec(), self.gathered.lock());
+        gathered.insert(at, page);
+        let is_full = gathered.bytes() >= scaled(GATHERED_BYTES);
+        drop(gathered);
+        if is_full { self.write_gathered() } else { Ok(()) }
+    }
+
+    /// Only the thread that has the write transaction calls this, so no page changes meanwhile.
+    fn write_gathered(&self) -> Result<(), Error> {
+        let mut joined = Vec::new();
+        loop {
+            let first = self.gathered.lock().join_first(scaled(*SLICE_BYTES.start()), &mut joined);
+            let Some(at) = first else { return Ok(()) };
+            self.write_now(at, &joined)?;
+            self.gathered.lock().discard(at, joined.len());
+        }
+    }
+
+    fn write_now(&self, at: u64, bytes: &[u8]) -> Result<(), Error> {
+        self.change("writing to", || self.device.write(bytes, at))?;
         let unsynced = self.unsynced_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         if self.is_slice(unsynced + bytes.len() as u64) { self.sync() } else { Ok(()) }
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), Error> {
+        // A gathered page may lie beyond the new end.
+        self.write_gathered()?;
+        self.change("resizing", || self.device.set_len(len))
     }
 
     /// Whether so many unsynced bytes are a slice. It grows as the writers catch up with the fold.
@@ -162,13 +207,19 @@ impl Pages {
                 !lacks_room(&done)
             });
         }
-        done.map_err(|error| self.failed_in(action, &error))
+        self.outcome_of(action, done)
     }
 
     fn sync(&self) -> Result<(), Error> {
         self.check()?;
         self.unsynced_bytes.store(0, Ordering::Relaxed);
-        self.device.sync().map_err(|error| self.failed_in("syncing", &error))
+        self.outcome_of("syncing", self.device.sync())
+    }
+
+    fn outcome_of(&self, action: &str, done: io::Result<()>) -> Result<(), Error> {
+        done.map_err(|error| self.failed_in(action, &error))?;
+        self.owner().inspect(|owner| owner.note_activity());
+        Ok(())
     }
 
     fn len(&self) -> Result<u64, Error> {
@@ -203,11 +254,11 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        for_redb(self.0.change("resizing", || self.0.device.set_len(len)))
+        for_redb(self.0.set_len(len))
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        for_redb(self.0.sync())
+        for_redb(self.0.write_gathered().and_then(|()| self.0.sync()))
     }
 
     fn write(&self, at: u64, bytes: &[u8]) -> Result<(), BackendError> {

@@ -1,13 +1,19 @@
 //! The tables during a commit.
 
+use std::iter::Peekable;
+use std::ops::Bound::Included;
+
 use redb::{ReadableTable, TableDefinition, WriteTransaction};
 
 use super::base::{Bytes, DATA_BYTES_ROW, FORMAT, FORMAT_ROW, HASH_ROW, TOTALS};
 use super::pages::Pages;
 use crate::error::Error;
-use crate::layer::{Layer, data_bytes};
-use crate::span::Span;
+use crate::layer::{Change, Layer, data_bytes};
+use crate::span::{Direction, Span};
 use crate::table::Name;
+
+/// After this many new keys in a row, the following ones probably fall into the same gap between two stored keys.
+const STREAK_MIN: usize = 8;
 
 pub(crate) struct Tables<'t> {
     transaction: &'t WriteTransaction,
@@ -39,7 +45,7 @@ impl<'t> Tables<'t> {
         for (name, changes) in layer.tables() {
             let mut table = self.open(name)?;
             changes.deleted_ranges().try_for_each(|span| table.delete(&span))?;
-            changes.rows.iter().try_for_each(|(key, value)| table.set(key, value.as_deref()))?;
+            table.set_all(changes.range(Span::ALL, Direction::Up))?;
         }
         Ok(())
     }
@@ -60,6 +66,46 @@ impl<'t> Tables<'t> {
 
 impl OpenTable<'_, '_> {
     pub(crate) fn set(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+        self.replace(key, value).map(drop)
+    }
+
+    /// Makes changes whose keys ascend. Rows that share a gap go through a cursor, which builds each page only once.
+    fn set_all<'r>(&mut self, changes: impl Iterator<Item = Change<'r>>) -> Result<(), Error> {
+        let (mut changes, mut streak, mut needed) = (changes.peekable(), 0, STREAK_MIN);
+        while let Some((key, value)) = changes.next() {
+            let was_there = self.replace(key, value)?;
+            streak = if was_there || value.is_none() { 0 } else { streak + 1 };
+            if streak == needed {
+                // A cursor costs more than an insertion, so it is tried less often where keys are scattered.
+                let filled = self.fill_gap_after(key, &mut changes)?;
+                (streak, needed) = (0, if filled < STREAK_MIN { 2 * needed } else { STREAK_MIN });
+            }
+        }
+        Ok(())
+    }
+
+    /// Inserts the next puts that come before the stored key after `last`. Returns how many they were.
+    fn fill_gap_after<'r>(
+        &mut self,
+        last: &[u8],
+        changes: &mut Peekable<impl Iterator<Item = Change<'r>>>,
+    ) -> Result<usize, Error> {
+        let (pages, mut count) = (self.tables.pages, 0);
+        let mut cursor = self.table.upper_bound_mut(Included(last)).map_err(|error| pages.explain(error))?;
+        let end =
+            cursor.peek_next().map_err(|error| pages.explain(error))?.map(|(key, _)| key.value().to_vec());
+        let fits = |(key, value): &Change<'_>| value.is_some() && end.as_deref().is_none_or(|end| *key < end);
+        while let Some((key, Some(value))) = changes.next_if(fits) {
+            cursor.insert_before(key, value).map_err(|error| pages.explain(error))?;
+            self.tables.data_bytes += data_bytes(self.name, key, Some(value));
+            count += 1;
+        }
+        cursor.close().map_err(|error| pages.explain(error))?;
+        Ok(count)
+    }
+
+    /// Returns whether `key` had a value.
+    fn replace(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, Error> {
         let old = match value {
             Some(value) => self.table.insert(key, value),
             None => self.table.remove(key),
@@ -67,7 +113,7 @@ impl OpenTable<'_, '_> {
         let old = old.map_err(|error| self.tables.pages.explain(error))?;
         self.tables.data_bytes += data_bytes(self.name, key, value);
         self.tables.data_bytes -= data_bytes(self.name, key, old.as_ref().map(|old| old.value()));
-        Ok(())
+        Ok(old.is_some())
     }
 
     fn delete(&mut self, span: &Span) -> Result<(), Error> {

@@ -29,7 +29,7 @@ pub(super) fn bytes_in_use(pages: &Pages) -> Result<(u64, u64), Error> {
 }
 
 /// A region has its highest order, its number of pages, and for each order the end of a bitmap. Then the bitmaps follow.
-fn allocated_in(region: &[u8]) -> Option<u64> {
+pub(super) fn allocated_in(region: &[u8]) -> Option<u64> {
     let (orders, mut allocated) = (usize::from(*region.first()?) + 1, number(region, 4, 4)?);
     let mut start = 8 + 4 * orders;
     for order in 0..orders {
@@ -49,7 +49,7 @@ fn free_in(bitmap: &[u8]) -> Option<u64> {
 }
 
 /// A list has its length in two bytes, and then the numbers of pages.
-fn listed_in(list: &[u8]) -> Option<u64> {
+pub(super) fn listed_in(list: &[u8]) -> Option<u64> {
     (0..number(list, 0, 2)? as usize).map(|index| number(list, 2 + 8 * index, 8).map(extent)).sum()
 }
 

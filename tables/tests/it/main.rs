@@ -2,11 +2,12 @@
 //!
 //! - `model`: random batches, for a store and for a `BTreeMap` beside it. `rig`: a store on a simulated machine.
 //! - `reading`: what views show. `crashes`, `damage`, `full_disk`: faults. `memory`: the budget. `room`: sizes.
-//! - `streams`: export and import.
+//! - `streams`: export and import. `loading`: the bulk loader.
 
 mod crashes;
 mod damage;
 mod full_disk;
+mod loading;
 mod memory;
 mod model;
 mod reading;

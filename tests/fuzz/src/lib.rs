@@ -10,6 +10,7 @@ pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
         openraft_network_http::fuzzing::DECODERS,
         openraft_log_store::fuzzing::DECODERS,
         openraft_storage_sled::fuzzing::DECODERS,
+        openraft_tables::fuzzing::DECODERS,
         openraft_node::fuzzing::DECODERS,
         raft_kv::fuzzing::DECODERS,
         raft_meta::fuzzing::DECODERS,
@@ -24,6 +25,7 @@ pub fn decoders() -> impl Iterator<Item = &'static Decoder> {
 /// # Panics
 /// If the decoder breaks a rule for all decoders, or no decoder has this name.
 pub fn check(name: &str, input: &[u8]) {
-    let decoder = decoders().find(|decoder| decoder.name == name).expect("each target is named after a decoder");
+    let decoder =
+        decoders().find(|decoder| decoder.name == name).expect("each target is named after a decoder");
     openraft_hostile::check(decoder, input);
 }

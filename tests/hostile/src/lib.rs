@@ -56,7 +56,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 const CASES: u32 = 10_000;
 
 /// The files that define decoders, relative to the workspace.
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 9] = [
     "adapters/src/testing/fuzzing.rs",
     "examples/raft-kv/src/fuzzing.rs",
     "examples/raftexample/src/fuzzing.rs",
@@ -65,6 +65,7 @@ const SOURCES: [&str; 8] = [
     "node/src/testing/fuzzing.rs",
     "raft-meta/src/fuzzing.rs",
     "storage-sled/src/testing/fuzzing.rs",
+    "tables/src/fuzzing.rs",
 ];
 
 /// Checks each decoder with its seeds, and with mutations of them. The inputs are the same every time.

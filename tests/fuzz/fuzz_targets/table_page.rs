@@ -1,0 +1,5 @@
+//! Pages of a tables file.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| openraft_fuzz::check("table_page", input));
