@@ -40,7 +40,8 @@
 //! in the header `x-raft-snapshot-resume` of request and answer that they can do this. The receiver then says
 //! twice that it is ready: after the handshake, when it has a place for a snapshot, and after the description
 //! of the snapshot, with the number of bytes that it has already and their checksum. Release 0.1.0 does not
-//! send the header, and gets no such frames.
+//! send the header, and gets no such frames. If the request also has `x-raft-snapshot-progress`, the receiver repeats that
+//! frame while its installation advances.
 //!
 //! `POST /raft/form` and `POST /raft/join` are plain requests, for nodes that are not in a cluster yet. With
 //! `POST /raft/group`, a node asks another one about a group: to join it, to leave it, or to end it. With

@@ -34,8 +34,8 @@ pub struct SnapshotLimits {
     /// How many snapshots this node receives at the same time. Default 4, at least 1. Other senders are told
     /// to ask again later, before they open their snapshot.
     pub max_receiving: usize,
-    /// How many bytes per second this node sends, for all its snapshots together. Default 100 MiB, at least
-    /// 64 KiB. `None`: no limit.
+    /// How many bytes per second this node sends, for all its snapshots together. At least 64 KiB.
+    /// The default, `None`, sends as fast as the link and the receiver allow.
     pub max_bytes_per_second: Option<u64>,
     /// How long after a break the transfer of a snapshot can continue where it was. Default 5 minutes. The
     /// receiver keeps what it has for this long, and the sender tries for this long to reach it again.
@@ -50,7 +50,7 @@ impl Default for SnapshotLimits {
         Self {
             max_sending: 4,
             max_receiving: 4,
-            max_bytes_per_second: Some(100 << 20),
+            max_bytes_per_second: None,
             resume_within: Duration::from_secs(300),
             max_kept_bytes: 64 << 30,
         }
@@ -346,7 +346,7 @@ mod tests {
             resume_within,
             max_kept_bytes,
         } = SnapshotLimits::default();
-        let rate = max_bytes_per_second.unwrap();
+        let rate = max_bytes_per_second.map_or("none".to_owned(), |rate| rate.to_string());
         let rows = [
             format!("| `max_sending` | {max_sending} |"),
             format!("| `max_receiving` | {max_receiving} |"),

@@ -8,7 +8,7 @@
 //! | One node's disk | [`Node::replace_member`](crate::Node::replace_member) |
 //! | A majority of a planned group | [`Node::recover_groups`](crate::Node::recover_groups) |
 //! | A majority of the cluster | [`Survivor`], on the directory of a stopped node |
-//! | All nodes | [`Backup::restore`] |
+//! | All nodes | [`Restore`] |
 //! | You don't know yet | [`Examination`], which is read-only |
 
 #[cfg(feature = "sled")]
@@ -16,6 +16,8 @@ pub use crate::cluster::discard::Discard;
 pub use crate::cluster::rejoin::ReplacedNode;
 pub use crate::cluster::removal::Removal;
 pub use crate::cluster::replacement::Replacement;
+#[cfg(feature = "sled")]
+pub use crate::offline::backup::Restore;
 #[cfg(feature = "sled")]
 pub use crate::offline::backup::origin::BackupOrigin;
 pub use crate::offline::backup::{Backup, BackupError};

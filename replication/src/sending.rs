@@ -101,4 +101,8 @@ impl SnapshotSource for ReportingSource {
         self.signals.snapshot_taken.store(true, Ordering::Relaxed);
         self.source.read_at(offset, max_bytes).await
     }
+
+    fn note_progress(&self) {
+        self.signals.snapshot_taken.store(true, Ordering::Relaxed);
+    }
 }

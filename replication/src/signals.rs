@@ -12,7 +12,7 @@ pub(crate) struct Signals {
     pub(crate) snapshot_wanted: AtomicBool,
     /// Whether to try the follower soon if it is silent.
     pub(crate) retry_wanted: AtomicBool,
-    /// Whether the connection has taken more of the snapshot since the last report.
+    /// Whether the connection has taken, or the follower has stored, more of the snapshot since the last report.
     pub(crate) snapshot_taken: AtomicBool,
 }
 

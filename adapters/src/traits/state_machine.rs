@@ -1,6 +1,7 @@
 //! The traits for the state machine and its snapshots.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -49,6 +50,10 @@ pub trait SnapshotSource: Send + Sync + 'static {
     /// # Errors
     /// If the content cannot be read, or is not what was written.
     async fn read_at(&self, offset: u64, max_bytes: usize) -> Result<Bytes, StorageError>;
+
+    /// The network calls this when the receiver reports that it has written or synced more of the content. Each read
+    /// counts as progress too. The default does nothing.
+    fn note_progress(&self) {}
 }
 
 /// Receives the content of a snapshot, for example from another node.
@@ -72,6 +77,13 @@ pub trait SnapshotSink: Send + 'static {
 
     /// Deletes what was written. If the sink is dropped instead, the content is deleted later.
     async fn abort(self: Box<Self>);
+
+    /// A counter that grows while the content is being written or synced, also during `finish` and the installation.
+    /// The network reports that to the leader, which then waits instead of stepping down or sending the snapshot again.
+    /// With the default, `None`, only chunks that are written count as progress.
+    fn activity(&self) -> Option<Arc<AtomicU64>> {
+        None
+    }
 }
 
 /// A consistent view of the state, from which a snapshot is written. Meanwhile, the state machine continues

@@ -198,6 +198,7 @@ pub(crate) async fn open_stream(
     let mut request = post(name, address, kind.path(), authorization, body)?;
     if kind == StreamKind::Snapshot {
         request.headers_mut().insert(RESUME_HEADER, 1.into());
+        request.headers_mut().insert(wire::PROGRESS_HEADER, 1.into());
     }
     let keep_alive = match kind {
         StreamKind::Control => KeepAlive::Pings,

@@ -63,6 +63,11 @@ impl<'a> SentPart<'a> {
         self.arrived = Some(self.offset);
     }
 
+    /// The receiver has stored more.
+    pub(super) fn note_progress(&self) {
+        self.source.note_progress();
+    }
+
     /// Reads the next chunk, of at most `max_bytes`. `None` at the end.
     ///
     /// # Errors

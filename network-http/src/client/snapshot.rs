@@ -241,9 +241,8 @@ impl Connection {
         sent: &mut SentPart<'_>,
         progress: &mut Progress,
     ) -> Result<Frame, TransferError> {
-        if let Step::Answered(frame) =
-            self.send_frame(frame::encode_small(self.peer.group, Kind::SnapshotBegin, 0, description)).await?
-        {
+        let begin = frame::encode_small(self.peer.group, Kind::SnapshotBegin, 0, description);
+        if let Step::Answered(frame) = self.send_frame(begin, sent).await? {
             return self.answer(&frame);
         }
         let ready = if self.link.resumes { self.ready().await? } else { SnapshotReady::default() };
@@ -262,7 +261,7 @@ impl Connection {
             let begun = Instant::now();
             for (number, piece) in pieces.into_iter().enumerate() {
                 let piece = if number == 0 { Piece::counted(piece) } else { piece.into() };
-                if let Step::Answered(frame) = self.send(piece).await? {
+                if let Step::Answered(frame) = self.send(piece, sent).await? {
                     return self.answer(&frame);
                 }
             }
@@ -274,16 +273,25 @@ impl Connection {
         let length = sent.offset();
         let end = SnapshotEnd { length, crc32: sent.crc32() };
         if let Step::Answered(frame) =
-            self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, length, &end)).await?
+            self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, length, &end), sent).await?
         {
             return self.answer(&frame);
         }
         // The connection has taken everything, but the last part may still be on its way.
         let on_its_way = WINDOW_BYTES.min(length);
-        let answer = timeout(self.within + transfer_time(on_its_way), self.link.reader.next());
-        let frame = answer.await.map_err(|_| self.timed_out())?;
-        let frame = self.arrived(frame)?;
+        let frame = self.last_frame(self.within + transfer_time(on_its_way), sent).await?;
         self.answer(&frame)
+    }
+
+    /// Waits for the peer's answer. That or a report of progress must arrive `within` this time.
+    async fn last_frame(&mut self, within: Duration, sent: &SentPart<'_>) -> Result<Frame, TransferError> {
+        loop {
+            let frame = timeout(within, self.link.reader.next()).await.map_err(|_| self.timed_out())?;
+            match self.arrived(frame)? {
+                Frame { kind: Kind::SnapshotReady, .. } => sent.note_progress(),
+                frame => return Ok(frame),
+            }
+        }
     }
 
     /// Waits for the peer to say how much of the snapshot it has.
@@ -312,8 +320,9 @@ impl Connection {
         if own != ready.crc32 {
             // With this the peer sees that the two differ, and deletes its part.
             let end = SnapshotEnd { length: ready.bytes, crc32: own };
-            self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, ready.bytes, &end)).await?;
-            let _ = timeout(self.within, self.link.reader.next()).await;
+            self.send_frame(wire::to_frame(self.peer.group, Kind::SnapshotEnd, ready.bytes, &end), sent)
+                .await?;
+            let _ = self.last_frame(self.within, sent).await;
             return Err(self.bad(
                 "the part of the snapshot that it has received differs from this node's copy".to_owned(),
             ));
@@ -330,29 +339,38 @@ impl Connection {
         Ok(())
     }
 
-    async fn send_frame(&mut self, frame: Bytes) -> Result<Step, TransferError> {
-        self.send(Piece::counted(frame)).await
+    async fn send_frame(&mut self, frame: Bytes, sent: &SentPart<'_>) -> Result<Step, TransferError> {
+        self.send(Piece::counted(frame), sent).await
     }
 
     /// Puts a piece into the queue, as soon as the connection has taken earlier ones.
-    async fn send(&mut self, piece: Piece) -> Result<Step, TransferError> {
+    async fn send(&mut self, piece: Piece, sent: &SentPart<'_>) -> Result<Step, TransferError> {
         // The piece before this one may be as large as the largest chunk.
         let within = self.within + transfer_time(MAX_SNAPSHOT_CHUNK_BYTES.into());
-        let sending = async {
-            tokio::select! {
-                biased;
-                frame = self.link.reader.next() => Some(frame),
-                sent = self.outbound.send(piece) => match sent {
-                    Ok(()) => None,
-                    // The connection has ended. Its reader returns the reason.
-                    Err(_) => Some(self.link.reader.next().await),
-                },
+        loop {
+            let waiting = async {
+                tokio::select! {
+                    biased;
+                    frame = self.link.reader.next() => Err(frame),
+                    place = self.outbound.reserve() => match place {
+                        Ok(place) => Ok(place),
+                        // The connection has ended. Its reader returns the reason.
+                        Err(_) => Err(self.link.reader.next().await),
+                    },
+                }
+            };
+            let frame = match timeout(within, waiting).await {
+                Ok(Ok(place)) => {
+                    place.send(piece);
+                    return Ok(Step::Taken);
+                }
+                Ok(Err(frame)) => frame,
+                Err(_) => return Err(self.timed_out()),
+            };
+            match self.arrived(frame)? {
+                Frame { kind: Kind::SnapshotReady, .. } => sent.note_progress(),
+                frame => return Ok(Step::Answered(frame)),
             }
-        };
-        match timeout(within, sending).await {
-            Ok(None) => Ok(Step::Taken),
-            Ok(Some(frame)) => self.arrived(frame).map(Step::Answered),
-            Err(_) => Err(self.timed_out()),
         }
     }
 

@@ -63,7 +63,7 @@ pub enum Kind {
     #[cfg(feature = "next-release")]
     MadeUp = 18,
     /// The receiver has a place for a snapshot, or for the rest of one. Sent only to a peer that can resume a
-    /// transfer.
+    /// transfer. If the peer asks for it, later ones report that the receiver has stored more.
     SnapshotReady = 19,
 }
 

@@ -45,6 +45,8 @@ pub const KNOWN_VERSION_HEADER: &str = "x-raft-cluster-version-known";
 /// transfer that broke. Release 0.1.0 ignores it and does not send it. If both nodes say so, the receiver
 /// sends [`Kind::SnapshotReady`] twice: after the handshake, and after the description of the snapshot.
 pub(crate) const RESUME_HEADER: &str = "x-raft-snapshot-resume";
+/// With this header, the sender of a snapshot accepts further `SnapshotReady` frames as reports of progress.
+pub(crate) const PROGRESS_HEADER: &str = "x-raft-snapshot-progress";
 
 /// Why a snapshot is refused while the receiver installs one. Senders recognize these words, so they must not change.
 pub(crate) const INSTALLING: &str = "a snapshot is being installed";

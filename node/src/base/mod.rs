@@ -4,7 +4,7 @@
 //! - `status` and `error`: what a node tells its program. `message`: what it asks of a leader.
 //! - `answers`, `bodies`, `deadline` and `at_address`: the parts of serving a request that need no router.
 //! - `threads` and `pipe`: for the application's code that blocks.
-//! - `check`: addresses and lists of nodes. `sets`: quorums.
+//! - `check`: addresses and lists of nodes. `sets`: quorums. `checksum`: SHA-256 on its own thread.
 
 pub(crate) mod answers;
 #[cfg(feature = "sled")]
@@ -12,6 +12,7 @@ pub(crate) mod any_types;
 pub(crate) mod at_address;
 pub(crate) mod bodies;
 pub(crate) mod check;
+pub(crate) mod checksum;
 pub(crate) mod deadline;
 pub(crate) mod error;
 pub(crate) mod message;

@@ -12,6 +12,8 @@ pub(crate) struct Memory {
     pub(crate) entries: u64,
     /// Changes that the tables have not flushed yet.
     pub(crate) tables: u64,
+    /// Rows that arrive out of order while snapshots are loaded into tables.
+    pub(crate) loads: u64,
     /// The page cache of group 0's tables.
     pub(crate) main_cache: u64,
     /// The page caches of all other groups' tables together.
@@ -30,6 +32,7 @@ impl Memory {
             limit,
             entries: part(8, max_proposal_bytes.saturating_mul(2).max(1 << 20)),
             tables: part(8, 1 << 20),
+            loads: part(8, 0),
             main_cache: part(16, 1 << 20),
             group_caches: part(8, 1 << 20),
             store_cache: part(32, 1 << 20),

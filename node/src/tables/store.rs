@@ -74,6 +74,7 @@ impl<A: TableApp> Store<A> {
         check_nothing_is_left(&opening.directory)?;
         let cache_bytes = opening.reporter.take_cache(opening.group, cache_bytes);
         let tables = openraft_tables::Store::open(&opening.directory, opening.reporter.pool(), cache_bytes)?;
+        tables.count_activity_in(opening.reporter.activity());
         Ok(Self::on(app, opening, tables))
     }
 

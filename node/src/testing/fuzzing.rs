@@ -43,7 +43,7 @@ const BACKUP: Decoder = Decoder {
 /// A whole backup, decoded and written again.
 fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
     let mut contents = BTreeMap::<u64, Vec<u8>>::new();
-    let heads = read(input, &mut |group, piece| contents.entry(group).or_default().write_all(piece));
+    let heads = read(input, &mut |head, piece| contents.entry(head.group).or_default().write_all(piece));
     let heads = heads.map_err(|error| error.to_string())??;
     let content = |head: &Head| contents.get(&head.group).map_or(&[][..], |content| content);
     Ok(if input.starts_with(b"openraft backup 3") {
@@ -57,7 +57,7 @@ fn backup(input: &[u8]) -> Result<Vec<u8>, String> {
 
 fn bundle_of(parts: &[Vec<u8>]) -> Vec<u8> {
     let bytes = [bundle::first_lines(parts.len()).into_bytes(), parts.concat()].concat();
-    [&bytes, last_line(Sha256::new_with_prefix(&bytes)).as_bytes()].concat()
+    [&bytes, last_line(Sha256::digest(&bytes).into()).as_bytes()].concat()
 }
 
 /// Backups that this release writes.
@@ -91,7 +91,7 @@ fn in_pieces(head: Head, content: &[u8]) -> Vec<u8> {
 fn file_of(head: &Head, content: &[u8]) -> Vec<u8> {
     let first = first_lines(head);
     let hasher = Sha256::new().chain_update(&first).chain_update(content);
-    [first.as_bytes(), content, last_line(hasher).as_bytes()].concat()
+    [first.as_bytes(), content, last_line(hasher.finalize().into()).as_bytes()].concat()
 }
 
 const ORDERS: Decoder = Decoder {

@@ -7,6 +7,7 @@ use openraft_node::{DiskApp, Node, Opening, StateOpener};
 use crate::blueprint::{Admits, Blueprint};
 use crate::ledger::Ledger;
 use crate::scene::{Builder, Scene, directory};
+use crate::settings::{Settings, States};
 use crate::{backups, clients, database};
 
 pub(crate) trait Application: DiskApp {
@@ -20,6 +21,11 @@ pub(crate) trait Application: DiskApp {
 
     /// Lets offline tools read its states.
     fn opener() -> StateOpener;
+
+    /// Creates the states that every node of this run can start on, if there is such a kind.
+    fn creator(_: &Settings) -> Option<StateOpener> {
+        Some(Self::opener())
+    }
 
     /// Adds a write to the log of `group`, through its replica on node `id`.
     fn touch(scene: &Scene<Self>, id: u64, group: u64) -> BoxFuture<'_, Result<(), String>>;
@@ -73,6 +79,17 @@ impl Application for Ledger {
 
     fn opener() -> StateOpener {
         database::opener()
+    }
+
+    fn creator(settings: &Settings) -> Option<StateOpener> {
+        let workload = settings.workload;
+        match (&settings.states, settings.table_memory) {
+            (States::InMemory | States::Moving(_), _) => None,
+            (_, Some(_)) => {
+                Some(StateOpener::new(move |opening: &Opening| database::open_tables(opening, workload)))
+            }
+            (_, None) => Some(StateOpener::new(database::open_journal)),
+        }
     }
 
     fn touch(scene: &Scene, id: u64, group: u64) -> BoxFuture<'_, Result<(), String>> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use openraft_adapters::simulation::{Strike, sleep};
 use openraft_adapters::system::fs::{self, File};
-use openraft_node::{Backup, BackupError, Consistency, Node};
+use openraft_node::{Backup, BackupError, Consistency, Node, Restore};
 
 use crate::aims::{Aim, Moment};
 use crate::application::Application;
@@ -264,7 +264,17 @@ pub(crate) async fn restore<A: Application>(
         let aim = (!scene.chance.one_in(3))
             .then(|| Aim::at(scene, std::slice::from_ref(&machine), Moment::Restore));
         let address = address.clone();
-        let restore = async move { Backup::open(FILE).await?.restore(directory(), id, &address, None).await };
+        let creator = A::creator(&scene.settings).filter(|_| scene.chance.one_in(2));
+        let restore = async move {
+            match creator {
+                Some(creator) => Restore::new(directory(), id, address)
+                    .into_states(&creator)
+                    .read_backup(FILE)
+                    .await
+                    .map(drop),
+                None => Backup::open(FILE).await?.restore(directory(), id, &address, None).await,
+            }
+        };
         match machine.start().run(restore).await {
             Some(Ok(())) => {
                 // What the tool has reported is durable.

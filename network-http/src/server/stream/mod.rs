@@ -94,7 +94,8 @@ async fn serve(
     origin: &Origin,
 ) {
     let known = wire::known_version(request.headers());
-    let resumes = request.headers().contains_key(RESUME_HEADER);
+    let has = |header| request.headers().contains_key(header);
+    let sender = snapshot::Sender { resumes: has(RESUME_HEADER), wants_progress: has(wire::PROGRESS_HEADER) };
     let has_token = server.guard.is_of_a_node(request.headers());
     let mut reader = FrameReader::new(request.into_body(), MAX_SMALL_FRAME_BYTES);
     let Some(service) = shake_hands(&mut reader, known, has_token, &outbound, server, origin).await else {
@@ -112,7 +113,7 @@ async fn serve(
         StreamKind::Control => control::run(stream, server.limits.max_control_in_flight).await,
         StreamKind::Append => append::run(stream, server.limits.max_appends_in_flight).await,
         StreamKind::Snapshot => {
-            snapshot::run(stream, &server.intake, resumes, server.limits.snapshot_idle_timeout).await
+            snapshot::run(stream, &server.intake, sender, server.limits.snapshot_idle_timeout).await
         }
     };
     match end {

@@ -1,30 +1,45 @@
 //! The snapshot stream: receives the description of a snapshot, writes its content to a sink, and answers
 //! whether it was installed.
 
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft_adapters::{ServerError, StorageError, transfer_time};
 use openraft_engine::HumanTime;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::PeerStream;
+use crate::body::Piece;
 use crate::server::intake::{Intake, ReceivedPart, Transfer};
 use crate::server::service::StreamEnd;
-use crate::wire::frame::{Frame, Kind};
+use crate::wire::frame::{self, Frame, Kind};
 use crate::wire::snapshot_content::Part;
 use crate::wire::{self, FIRST_GROUP, SnapshotReady};
 
+/// How often the sender is told of progress, at most.
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+
+/// What the sender's release understands.
+#[derive(Clone, Copy)]
+pub(super) struct Sender {
+    /// It can continue a transfer that broke.
+    pub(super) resumes: bool,
+    pub(super) wants_progress: bool,
+}
+
 /// Serves the stream until it ends. Each frame must arrive `within` this time after the one before was
-/// handled. `resumes` says whether the sender can continue a transfer that broke.
+/// handled.
 pub(super) async fn run(
     mut stream: PeerStream,
     intake: &Intake,
-    resumes: bool,
+    sender: Sender,
     within: Duration,
 ) -> StreamEnd {
-    match receive(&mut stream, intake, resumes, within).await {
+    match receive(&mut stream, intake, sender, within).await {
         Ok(()) => StreamEnd::Closed,
         Err(end) => end,
     }
@@ -39,7 +54,7 @@ async fn next(stream: &mut PeerStream, within: Duration) -> Result<Frame, Stream
 async fn receive(
     stream: &mut PeerStream,
     intake: &Intake,
-    resumes: bool,
+    Sender { resumes, wants_progress }: Sender,
     within: Duration,
 ) -> Result<(), StreamEnd> {
     let Some(_place) = intake.place() else {
@@ -67,12 +82,17 @@ async fn receive(
         Ok(begun) => begun,
         Err(error) => return stream.answer_error(group, 0, error).await,
     };
+    let activity = arrived.sink.activity().unwrap_or_default();
+    let outbound = wants_progress.then(|| stream.outbound.clone());
+    let mut reporter = Reporter { outbound, group, reported: activity.load(Relaxed), activity: &activity };
     let content = async {
         if resumes {
             let ready = arrived.content.ready();
             say_ready(stream, group, ready).await.map_err(ContentError::Broken)?;
         }
-        receive_content(stream, &mut transfer, &mut arrived, outvoted, within).await
+        reporter
+            .during(receive_content(stream, &mut transfer, &mut arrived, &activity, outvoted, within))
+            .await
     };
     match content.await {
         Ok(()) => {}
@@ -98,8 +118,35 @@ async fn receive(
     arrived.progress.done();
     transfer.installs();
     let length = arrived.content.written();
-    let installed = offer.core.finish(arrived.sink).await;
+    let installed = reporter.during(offer.core.finish(arrived.sink)).await;
     stream.answer(group, length, installed).await
+}
+
+/// Tells the sender that the snapshot is still being stored. Buffers hide that from it, and so does the installation.
+struct Reporter<'a> {
+    outbound: Option<mpsc::Sender<Piece>>,
+    group: u64,
+    activity: &'a AtomicU64,
+    reported: u64,
+}
+
+impl Reporter<'_> {
+    async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let Some(outbound) = &self.outbound else { return work.await };
+        let mut work = pin!(work);
+        loop {
+            if let Ok(done) = timeout(PROGRESS_EVERY, &mut work).await {
+                return done;
+            }
+            let now = self.activity.load(Relaxed);
+            if std::mem::replace(&mut self.reported, now) != now {
+                let payload = wire::to_payload(&SnapshotReady::default());
+                // A full queue has reports already.
+                let _ = outbound
+                    .try_send(frame::encode_small(self.group, Kind::SnapshotReady, 0, &payload).into());
+            }
+        }
+    }
 }
 
 /// Tells the sender how much of the snapshot is here.
@@ -127,6 +174,7 @@ async fn receive_content(
     stream: &mut PeerStream,
     transfer: &mut Transfer,
     arrived: &mut ReceivedPart,
+    activity: &AtomicU64,
     mut outvoted: BoxFuture<'static, ()>,
     within: Duration,
 ) -> Result<(), ContentError> {
@@ -145,6 +193,7 @@ async fn receive_content(
                 let bytes = frame.payload.len() as u64;
                 arrived.sink.write_at(offset, frame.payload).await.map_err(ContentError::Sink)?;
                 arrived.progress.advance(offset + bytes, bytes);
+                activity.fetch_add(1, Relaxed);
             }
             Part::End => return Ok(()),
         }

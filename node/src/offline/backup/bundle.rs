@@ -11,9 +11,9 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use openraft_adapters::StorageError;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::format::{self, END_IS_MISSING, GroupContent, Head, MAX_HEAD_BYTES, OTHER_CHECKSUM};
+use crate::base::checksum::Checksum;
 
 const FIRST_LINE: &str = "openraft backup 3\n";
 pub(crate) const EMPTY_LINE: Bytes = Bytes::from_static(b"\n");
@@ -32,14 +32,15 @@ pub(crate) fn first_lines(parts: usize) -> String {
 /// The bytes of a file with so many `parts`, whose bytes are `pieces`. It ends with their first error.
 pub(crate) fn encoded(parts: usize, pieces: Pieces) -> Pieces {
     let pieces = stream::iter([Ok(Bytes::from(first_lines(parts)))]).chain(pieces);
-    let next = async |state: Option<(_, Sha256)>| {
-        let Some((mut pieces, hasher)) = state else { return Ok(None) };
-        Ok(Some(match TryStreamExt::try_next(&mut pieces).await? {
-            Some(piece) => (Bytes::clone(&piece), Some((pieces, hasher.chain_update(piece)))),
-            None => (format::last_line(hasher).into(), None),
-        }))
+    let next = async |state: Option<(Pieces, Checksum)>| {
+        let Some((mut pieces, mut hasher)) = state else { return Ok(None) };
+        let Some(piece) = pieces.try_next().await? else {
+            return Ok(Some((format::last_line(hasher.finish().await).into(), None)));
+        };
+        hasher.add(piece.clone()).await;
+        Ok(Some((piece, Some((pieces, hasher)))))
     };
-    stream::try_unfold(Some((pieces, Sha256::new())), next).boxed()
+    stream::try_unfold(Some((pieces.boxed(), Checksum::default())), next).boxed()
 }
 
 /// The heads of all groups in a file of any format, or why it is no whole backup. The first is that of the group 0.
@@ -53,7 +54,7 @@ pub(crate) fn read(
 ) -> io::Result<Result<Vec<Head>, String>> {
     let first = format::read_first_line(&mut input)?;
     let heads = match first == FIRST_LINE.as_bytes() {
-        true => read_parts(Hashing { input: &mut input, hasher: Sha256::new_with_prefix(first) }, content)?,
+        true => read_parts(Hashing { input: &mut input, hasher: Checksum::of(&first) }, content)?,
         false => format::read(&first, &mut input, content)?.map(|head| vec![head]),
     };
     Ok(match heads {
@@ -92,12 +93,12 @@ fn read_parts(mut input: Hashing<'_>, content: GroupContent<'_>) -> io::Result<R
 /// Hashes all that is read through it.
 struct Hashing<'a> {
     input: &'a mut dyn BufRead,
-    hasher: Sha256,
+    hasher: Checksum,
 }
 
 impl Read for Hashing<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.input.read(bytes).inspect(|length| self.hasher.update(&bytes[..*length]))
+        self.input.read(bytes).inspect(|length| self.hasher.add_blocking(&bytes[..*length]))
     }
 }
 
@@ -109,7 +110,7 @@ impl BufRead for Hashing<'_> {
     fn consume(&mut self, length: usize) {
         // These bytes are in the buffer already, so this reads nothing.
         if let Some(Ok(buffered)) = (length > 0).then(|| self.input.fill_buf()) {
-            self.hasher.update(&buffered[..length]);
+            self.hasher.add_blocking(&buffered[..length]);
         }
         self.input.consume(length);
     }

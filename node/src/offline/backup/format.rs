@@ -15,8 +15,8 @@ use futures::stream::{self, BoxStream};
 use openraft_adapters::{SnapshotSource, StorageError, UNKNOWN_LENGTH};
 use openraft_engine::{ClusterId, ClusterVersion, LogId};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
+use crate::base::checksum::Checksum;
 use crate::base::pipe::CHUNK_BYTES;
 
 /// The first line of a backup that states its length, and of one in pieces.
@@ -90,26 +90,26 @@ pub(crate) fn encoded(
     source: Arc<dyn SnapshotSource>,
 ) -> BoxStream<'static, Result<Bytes, StorageError>> {
     let first = first_lines(head);
-    let hasher = Sha256::new().chain_update(&first);
+    let hasher = Checksum::of(first.as_bytes());
     let begin = stream::iter([Ok(Bytes::from(first))]);
     let rest = stream::unfold(Some((source, 0, hasher)), |state| async move {
         let (source, offset, mut hasher) = state?;
         if offset == source.len() {
-            return Some((Ok(Bytes::from(last_line(hasher))), None));
+            return Some((Ok(Bytes::from(last_line(hasher.finish().await))), None));
         }
         match source.read_at(offset, CHUNK_BYTES).await {
             Ok(piece) if is_unknown(&source.len()) => {
-                let frame = framed(&piece);
-                hasher.update(&frame);
+                let frame = Bytes::from(framed(&piece));
+                hasher.add(frame.clone()).await;
                 let next = if piece.is_empty() { UNKNOWN_LENGTH } else { offset + piece.len() as u64 };
-                Some((Ok(frame.into()), Some((source, next, hasher))))
+                Some((Ok(frame), Some((source, next, hasher))))
             }
             Ok(piece) if piece.is_empty() => {
                 let reason = format!("the snapshot ends at byte {offset} of {}", source.len());
                 Some((Err(StorageError::message("reading a snapshot for a backup", reason)), None))
             }
             Ok(piece) => {
-                hasher.update(&piece);
+                hasher.add(piece.clone()).await;
                 let next = (source, offset + piece.len() as u64, hasher);
                 Some((Ok(piece), Some(next)))
             }
@@ -125,8 +125,8 @@ pub(crate) fn first_lines(head: &Head) -> String {
     format!("{first}{head}\n")
 }
 
-pub(crate) fn last_line(hasher: Sha256) -> String {
-    let hex: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+pub(crate) fn last_line(hash: [u8; 32]) -> String {
+    let hex: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{CHECKSUM}{hex}\n")
 }
 
@@ -136,8 +136,8 @@ pub(super) fn read_first_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
     input.take(FIRST_LINE.len() as u64).read_to_end(&mut first).map(|_| first)
 }
 
-/// Gets the number of a group, and a piece of its snapshot.
-pub(crate) type GroupContent<'a> = &'a mut dyn FnMut(u64, &[u8]) -> io::Result<()>;
+/// Gets the head of a group, and a piece of its snapshot. Each group's first piece is empty, and no other is.
+pub(crate) type GroupContent<'a> = &'a mut dyn FnMut(&Head, &[u8]) -> io::Result<()>;
 
 /// The head of the backup that begins with the line `first`, or why it is no whole backup. `content` gets the
 /// snapshot in pieces, before the checksum is known. The head that this returns always has the length.
@@ -168,9 +168,10 @@ pub(super) fn read(
     if let Err(reason) = head.check_version() {
         return Ok(Err(reason));
     }
-    let mut hasher = Sha256::new().chain_update(first).chain_update(&line);
-    let (group, mut reader) = (head.group, &mut *input);
-    let content = &mut |piece: &[u8]| content(group, piece);
+    let mut hasher = Checksum::of(&[first, &line].concat());
+    let (stated, mut reader) = (head.clone(), &mut *input);
+    let content = &mut |piece: &[u8]| content(&stated, piece);
+    content(&[])?;
     let mut copying = Copying { input: &mut reader, hasher: &mut hasher, buffer: vec![0; CHUNK_BYTES] };
     if is_in_pieces {
         let Some(bytes) = copying.pieces(content)? else { return Ok(Err(END_IS_MISSING.to_owned())) };
@@ -189,10 +190,10 @@ pub(super) fn read(
 }
 
 /// Reads the line with the checksum of what `hasher` has got.
-pub(super) fn check_last_line(input: &mut dyn BufRead, hasher: Sha256) -> io::Result<Result<(), String>> {
+pub(super) fn check_last_line(input: &mut dyn BufRead, hasher: Checksum) -> io::Result<Result<(), String>> {
     let mut last = Vec::new();
     input.take(CHECKSUM_BYTES as u64).read_to_end(&mut last)?;
-    Ok(match last == last_line(hasher).as_bytes() {
+    Ok(match last == last_line(hasher.finish_blocking()).as_bytes() {
         true => Ok(()),
         false if last.len() < CHECKSUM_BYTES => Err(END_IS_MISSING.to_owned()),
         false => Err(OTHER_CHECKSUM.to_owned()),
@@ -209,7 +210,7 @@ type Content<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 /// Reads the middle of a backup, and hashes it.
 struct Copying<'a> {
     input: &'a mut dyn Read,
-    hasher: &'a mut Sha256,
+    hasher: &'a mut Checksum,
     buffer: Vec<u8>,
 }
 
@@ -222,7 +223,7 @@ impl Copying<'_> {
             if length == 0 {
                 break;
             }
-            self.hasher.update(&self.buffer[..length]);
+            self.hasher.add_blocking(&self.buffer[..length]);
             content(&self.buffer[..length])?;
             left -= length as u64;
         }

@@ -4,12 +4,12 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 
 use openraft_adapters::{ClientSessions, UNKNOWN_LENGTH};
 use openraft_engine::ClusterVersion;
-use sha2::{Digest, Sha256};
 
 use super::Backup;
 use super::format::{Head, first_lines, framed, last_line};
 use super::origin::BackupOrigin;
 use crate::base::any_types::AnyTypes;
+use crate::base::checksum::Checksum;
 use crate::base::pipe::CHUNK_BYTES;
 use crate::state::disk::error::StateError;
 
@@ -93,26 +93,26 @@ fn write(
     head: &Head,
     content: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
 ) -> Result<(), StateError> {
-    let mut pieces = Pieces { out, hasher: Sha256::new() };
+    let mut pieces = Pieces { out, hasher: Checksum::default() };
     pieces.put(first_lines(head).as_bytes())?;
     let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut pieces);
     content(&mut buffered)?;
     buffered.flush()?;
     drop(buffered);
     pieces.put(&framed(&[]))?;
-    pieces.out.write_all(last_line(pieces.hasher).as_bytes())?;
+    pieces.out.write_all(last_line(pieces.hasher.finish_blocking()).as_bytes())?;
     Ok(pieces.out.flush()?)
 }
 
 /// Writes a content whose length is not known in advance.
 struct Pieces<'a> {
     out: &'a mut dyn Write,
-    hasher: Sha256,
+    hasher: Checksum,
 }
 
 impl Pieces<'_> {
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.hasher.update(bytes);
+        self.hasher.add_blocking(bytes);
         self.out.write_all(bytes)
     }
 }

@@ -1,8 +1,10 @@
 //! Backups as files: the state of an application with a checksum, and a new cluster from such a file.
 //!
-//! `format` has the bytes of one group, and `bundle` those of all groups in one file. `restore` makes a store from it, which
-//! `target` puts into the node's directory. `make` writes one without a cluster, and `origin` is what such a backup says of itself.
+//! `format` has the bytes of one group, and `bundle` those of all groups in one file. `restore` has `building` make a store
+//! from it, which `target` puts into the node's directory. `make` writes one without a cluster, and `origin` is what such a backup says of itself.
 
+#[cfg(feature = "sled")]
+mod building;
 pub(crate) mod bundle;
 pub(crate) mod format;
 #[cfg(feature = "sled")]
@@ -27,6 +29,8 @@ use openraft_engine::LogId;
 use openraft_storage_sled::OpenError;
 
 use self::format::{GroupContent, Head};
+#[cfg(feature = "sled")]
+pub use self::restore::Restore;
 use crate::base::pipe::CHUNK_BYTES;
 
 /// Why a backup could not be taken or restored.
@@ -62,6 +66,12 @@ pub enum BackupError {
         /// The path of the file.
         file: PathBuf,
         /// What is wrong with the file, and what to do about it.
+        reason: String,
+    },
+    /// The application could not produce the state to restore. Nothing was restored.
+    #[error("{reason}")]
+    State {
+        /// The application's error.
         reason: String,
     },
     /// The directory for the new node cannot be used.
@@ -125,8 +135,23 @@ impl Backup {
     /// Fails if the file cannot be read, is not a backup, is incomplete or corrupt, or was written by a newer
     /// release.
     pub async fn open(file: impl AsRef<Path>) -> Result<Self, BackupError> {
+        Self::open_with_progress(file, |_| ()).await
+    }
+
+    /// Like [`open`](Self::open), and calls `progress` with the size of each piece that it has read.
+    ///
+    /// # Errors
+    /// The same as for [`open`](Self::open).
+    pub async fn open_with_progress(
+        file: impl AsRef<Path>,
+        progress: impl Fn(usize) + Send + 'static,
+    ) -> Result<Self, BackupError> {
         let file = file.as_ref().to_owned();
-        on_disk(move || Self::read(file, &mut |_, _| Ok(()))).await
+        let mut count = move |_: &Head, piece: &[u8]| {
+            progress(piece.len());
+            Ok(())
+        };
+        on_disk(move || Self::read(file, &mut count)).await
     }
 
     /// Like [`open`](Self::open), and passes the snapshots to `content` in pieces. Blocks.
@@ -134,26 +159,28 @@ impl Backup {
         let found = File::open_uncached(&file)
             .and_then(|opened| bundle::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
         match found {
-            Ok(Ok(heads)) => {
-                let Head { cluster, requires_token, app_version, taken_at, is_stale, last_log_id, .. } =
-                    heads[0].clone();
-                let bytes = heads.iter().map(|head| head.bytes).sum();
-                let groups = heads[1..].iter().map(|head| head.group).collect();
-                Ok(Self {
-                    file,
-                    cluster,
-                    last_log_id,
-                    bytes,
-                    groups,
-                    requires_token,
-                    app_version,
-                    taken_at,
-                    is_stale,
-                    heads,
-                })
-            }
+            Ok(Ok(heads)) => Ok(Self::of(file, heads)),
             Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
             Err(source) => Err(BackupError::Io { path: file, source }),
+        }
+    }
+
+    fn of(file: PathBuf, heads: Vec<Head>) -> Self {
+        let Head { cluster, requires_token, app_version, taken_at, is_stale, last_log_id, .. } =
+            heads[0].clone();
+        let bytes = heads.iter().map(|head| head.bytes).sum();
+        let groups = heads[1..].iter().map(|head| head.group).collect();
+        Self {
+            file,
+            cluster,
+            last_log_id,
+            bytes,
+            groups,
+            requires_token,
+            app_version,
+            taken_at,
+            is_stale,
+            heads,
         }
     }
 }

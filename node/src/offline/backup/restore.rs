@@ -1,26 +1,195 @@
-//! The store of a new cluster's first node, made from a backup.
+//! `Restore`: creates the directory of a new cluster's first node. `building` writes the store in it.
 
-use std::io;
-use std::path::Path;
+use std::fmt;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use bytes::Bytes;
+use openraft_adapters::ClientSessions;
 use openraft_adapters::system::fs::{self, Entry};
-use openraft_adapters::system::thread::block_on;
-use openraft_adapters::{GroupRecord, GroupStage, IdentityStore, SnapshotMetaOf, StorageError, flushed};
-use openraft_engine::{BasicNode, ClusterId, ClusterVersion, Membership, StoredMembership};
-use openraft_storage_sled::{SledOptions, SledStore};
+use openraft_engine::{ClusterId, ClusterVersion};
 
-use super::format::Head;
+use super::building::{self, Source};
+use super::format::{GroupContent, Head};
+use super::origin::BackupOrigin;
 use super::target::Target;
 use super::{Backup, BackupError, on_disk};
 use crate::base::any_types::AnyTypes;
 use crate::base::check;
-use crate::base::requirements::GROUP;
+use crate::base::pipe::CHUNK_BYTES;
+use crate::state::disk::database::StateOpener;
+use crate::state::disk::error::StateError;
 
-/// How many pieces of the file are read ahead of the store.
-const PIECES_AHEAD: usize = 4;
 /// How many clusters a caller may name as replaced. A store keeps the last 32, and those of the backup need room too.
 const MOST_NAMED: usize = 16;
+
+/// Creates the data directory for the only member of a new cluster, reading its source only once. Start the node on it,
+/// and let other nodes [`join`](crate::NodeBuilder::join).
+///
+/// Restore on one machine only. Each restore creates a cluster with its own id, and nodes of different clusters reject each
+/// other. The directory becomes usable only after the whole source has been verified. After an error, anything that was
+/// created is removed. After a crash or a cancellation no node starts on it, and you can repeat the restore.
+///
+/// ```no_run
+/// # async fn restore(opener: openraft_node::StateOpener) -> Result<(), openraft_node::BackupError> {
+/// let restore = openraft_node::Restore::new("data-1", 1, "10.0.0.1:7001").into_states(&opener);
+/// let backup = restore.read_backup("monday.backup").await?;
+/// println!("restored {} bytes", backup.bytes);
+/// # Ok(())
+/// # }
+/// ```
+#[must_use]
+pub struct Restore {
+    dir: PathBuf,
+    pub(super) id: u64,
+    pub(super) address: String,
+    pub(super) name: Option<String>,
+    others: Vec<ClusterId>,
+    pub(super) opener: Option<StateOpener>,
+    pub(super) progress: Arc<dyn Fn(usize) + Send + Sync>,
+}
+
+impl fmt::Debug for Restore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Restore").field("dir", &self.dir).field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl Restore {
+    /// Restores node `id` into `dir`, which must not exist, or be a directory in which a node would start empty.
+    /// `address` is the `host:port` at which other nodes will reach this one.
+    pub fn new(dir: impl Into<PathBuf>, id: u64, address: impl Into<String>) -> Self {
+        let (dir, address, progress) = (dir.into(), address.into(), Arc::new(|_| ()));
+        Self { dir, id, address, name: None, others: Vec::new(), opener: None, progress }
+    }
+
+    /// Sets the cluster name that the node will pass to [`name`](crate::NodeBuilder::name). The default is the old
+    /// cluster's name.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+
+    /// Makes the new cluster also replace the clusters in `others` (at most 16). Their clients switch to the new cluster,
+    /// and their nodes stop if they find it while they have no leader. Use this for clusters that the backup
+    /// [does not know about](Backup::cluster_ids), such as an earlier restore of the same file.
+    pub fn replacing(self, others: &[ClusterId]) -> Self {
+        Self { others: others.to_vec(), ..self }
+    }
+
+    /// Loads the data straight into the on-disk states that `opener` creates, so the node starts at once. Otherwise the
+    /// data is stored as snapshots, which the node loads at its first start; an on-disk state then needs twice the space.
+    ///
+    /// Your application's `restore` sees the data before its checksum is known. It must fail or return on any input.
+    pub fn into_states(self, opener: &StateOpener) -> Self {
+        Self { opener: Some(opener.clone()), ..self }
+    }
+
+    /// Calls `progress` with the size of each piece that is restored. It must not block.
+    pub fn on_progress(self, progress: impl Fn(usize) + Send + Sync + 'static) -> Self {
+        Self { progress: Arc::new(progress), ..self }
+    }
+
+    /// Restores all groups in the backup `file`, which may be a pipe. Returns what the file contained.
+    ///
+    /// # Errors
+    /// Like [`Backup::open`]. Also fails if the directory is not empty or cannot be written, or if the application
+    /// rejects the data.
+    pub async fn read_backup(self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        let file = file.as_ref().to_owned();
+        self.run(Box::new(move |content| Backup::read(file, content))).await
+    }
+
+    /// Restores a state that was saved at `origin` in a format of your own, or that comes from
+    /// [another system](BackupOrigin::elsewhere). This needs no temporary backup. The result has no `file`.
+    ///
+    /// `state` runs on a thread that may block, and must write what your application's `restore` reads. If it returns an
+    /// error, nothing is restored, so it can verify its own checksum last.
+    ///
+    /// # Errors
+    /// [`BackupError::State`] if `state` fails. Otherwise like [`read_backup`](Self::read_backup).
+    pub async fn write_state(
+        self,
+        origin: &BackupOrigin,
+        state: impl FnOnce(&mut dyn Write) -> Result<(), StateError> + Send + 'static,
+    ) -> Result<Backup, BackupError> {
+        let head = origin.0.clone();
+        let source = move |content: GroupContent<'_>| {
+            let sessions = ClientSessions::<AnyTypes>::new().encode(ClusterVersion(head.cluster_version));
+            let mut out = BufWriter::with_capacity(CHUNK_BYTES, Feed { head: &head, content, bytes: 0 });
+            let write = || {
+                out.get_mut().begin()?;
+                out.write_all(&sessions)?;
+                state(&mut out)?;
+                Ok::<_, StateError>(out.flush()?)
+            };
+            write().map_err(|error| BackupError::State { reason: error.to_string() })?;
+            Ok(Backup::of(PathBuf::new(), vec![Head { bytes: out.get_ref().bytes, ..head.clone() }]))
+        };
+        self.run(Box::new(source)).await
+    }
+
+    async fn run(self, source: Source) -> Result<Backup, BackupError> {
+        self.check().map_err(|reason| BackupError::Directory { reason })?;
+        let dir = self.dir.clone();
+        let target = on_disk(move || Target::prepare(&dir)).await?;
+        let built = building::build(&self, &target.unfinished(), source).await;
+        on_disk(move || {
+            built.and_then(|backup| target.finish().map(|()| backup)).inspect_err(|_| target.abandon())
+        })
+        .await
+    }
+
+    fn check(&self) -> Result<(), String> {
+        check_count(&self.others)?;
+        check::reachable(&format!("node {}", self.id), &self.address).map_err(|error| error.into_reason())
+    }
+
+    /// The clusters that the new one replaces, oldest first.
+    pub(super) fn replaced(&self, backup: &Backup) -> Vec<ClusterId> {
+        let mut replaced = backup.cluster_ids().to_vec();
+        for other in &self.others {
+            replaced.retain(|known| known != other);
+            replaced.push(*other);
+        }
+        replaced
+    }
+}
+
+fn check_count(others: &[ClusterId]) -> Result<(), String> {
+    match others.len() {
+        ..=MOST_NAMED => Ok(()),
+        _ => Err(format!("at most {MOST_NAMED} clusters can be named as replaced")),
+    }
+}
+
+/// Passes an application's output on as the content of one group.
+struct Feed<'a, 'c> {
+    head: &'a Head,
+    content: GroupContent<'c>,
+    bytes: u64,
+}
+
+impl Feed<'_, '_> {
+    fn begin(&mut self) -> io::Result<()> {
+        (self.content)(self.head, &[])
+    }
+}
+
+impl Write for Feed<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        // An empty piece would begin another group.
+        if !piece.is_empty() {
+            (self.content)(self.head, piece)?;
+        }
+        self.bytes += piece.len() as u64;
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 impl Backup {
     /// The ids of the clusters that a [restore](Self::restore) replaces, oldest first: those that the
@@ -31,14 +200,7 @@ impl Backup {
     }
 
     /// Creates the data directory for the only member of a new cluster, with all the groups in the backup.
-    /// Start the node on it, and let other nodes [`join`](crate::NodeBuilder::join).
-    ///
-    /// Restore on one machine only. Each call creates a cluster with its own id, and nodes of different
-    /// clusters reject each other.
-    ///
-    /// `dir` must either not exist, or be a directory in which a node would start empty. `address` is the
-    /// `host:port` at which other nodes will reach this one. `name` is the cluster name that the node will
-    /// pass to [`name`](crate::NodeBuilder::name), and defaults to the old cluster's name.
+    /// [`Restore`] explains the arguments, and is faster because it reads the file only once.
     ///
     /// # Errors
     /// Fails if the directory is not empty or cannot be written, or if the file has changed since it was
@@ -57,10 +219,7 @@ impl Backup {
         self.restore_replacing(dir, id, address, name, &[]).await
     }
 
-    /// Like [`restore`](Self::restore), but the new cluster also replaces the clusters in `others` (at most
-    /// 16). Their clients switch to the new cluster, and their nodes stop if they find it while they have no
-    /// leader. Use this for clusters that the backup [does not know about](Self::cluster_ids), such as an
-    /// earlier restore of the same file.
+    /// Like [`restore`](Self::restore), but the new cluster also [replaces](Restore::replacing) the clusters in `others`.
     ///
     /// # Errors
     /// The same as for [`restore`](Self::restore). Also fails if `others` is too long.
@@ -75,114 +234,26 @@ impl Backup {
         name: Option<&str>,
         others: &[ClusterId],
     ) -> Result<(), BackupError> {
-        if others.len() > MOST_NAMED {
-            return Err(self.refused(&format!("at most {MOST_NAMED} clusters can be named as replaced")));
-        }
-        let mut replaced = self.cluster_ids().to_vec();
-        for other in others {
-            replaced.retain(|known| known != other);
-            replaced.push(*other);
-        }
-        check::reachable(&format!("node {id}"), address)
-            .map_err(|error| BackupError::Directory { reason: error.into_reason() })?;
+        check_count(others).map_err(|reason| self.refused(&reason))?;
+        let restore =
+            Restore::new(dir.as_ref(), id, address).name(name.unwrap_or(&self.cluster)).replacing(others);
+        restore.check().map_err(|reason| BackupError::Directory { reason })?;
         if matches!(fs::entry(&self.file), Ok(Entry::Dir | Entry::Other)) {
             return Err(
                 self.refused("it must be a regular file, because it is read twice: save it to a file first")
             );
         }
-        let dir = dir.as_ref().to_owned();
-        let target = on_disk(move || Target::prepare(&dir)).await?;
-        let options = SledOptions::new(id, name.unwrap_or(&self.cluster));
-        let built = self.build(&target.unfinished(), options, BasicNode::new(address), replaced).await;
-        on_disk(move || {
-            let done = built.and_then(|()| target.finish());
-            if done.is_err() {
-                target.abandon();
-            }
-            done
-        })
-        .await
-    }
-
-    /// Creates a store in `dir` with the snapshots, and with what makes a cluster of its node. Closes it
-    /// again.
-    async fn build(
-        &self,
-        dir: &Path,
-        options: SledOptions<u64>,
-        node: BasicNode,
-        replaced: Vec<ClusterId>,
-    ) -> Result<(), BackupError> {
-        let dir = dir.to_owned();
-        let store = on_disk(move || Ok(SledStore::<AnyTypes>::open(&dir, options)?)).await?;
-        self.copy_to(&store, &node).await?;
-        store.record_replaced_clusters(replaced).await?;
-        store.found_new_cluster(node).await?;
-        Ok(())
-    }
-
-    /// Writes all groups. The file is checked again on the way: a newer backup may have replaced it since
-    /// it was opened.
-    async fn copy_to(&self, store: &SledStore<AnyTypes>, node: &BasicNode) -> Result<(), BackupError> {
-        let (pieces, mut content) = tokio::sync::mpsc::channel(PIECES_AHEAD);
-        let file = self.file.clone();
-        let reading = on_disk(move || {
-            Self::read(file, &mut |group, piece| {
-                block_on(pieces.send((group, Bytes::copy_from_slice(piece)))).map_err(io::Error::other)
-            })
-        });
-        let writing = async move {
-            let mut next = content.recv().await;
-            for head in &self.heads {
-                let mut writer = store.snapshots(head.group).writer(described(head, store, node));
-                while let Some((_, piece)) = next.take_if(|(group, _)| *group == head.group) {
-                    writer.write(piece).await?;
-                    next = content.recv().await;
-                }
-                writer.finish().await?;
-                finish_group(head, store).await?;
-            }
-            // Only another file has more.
-            while content.recv().await.is_some() {}
-            Ok::<_, BackupError>(())
-        };
-        // If writing fails, reading does too, and says less.
-        let (written, read) = futures::join!(writing, reading);
-        written?;
-        if read? != *self {
-            return Err(self.refused(
+        let checked = self.clone();
+        let source = move |content: GroupContent<'_>| match Self::read(checked.file.clone(), content)? {
+            read if read == checked => Ok(read),
+            _ => Err(checked.refused(
                 "the file was replaced by another backup after it was checked: run the restore again",
-            ));
-        }
-        Ok(())
+            )),
+        };
+        restore.run(Box::new(source)).await.map(drop)
     }
 
     fn refused(&self, reason: &str) -> BackupError {
         BackupError::Damaged { file: self.file.clone(), reason: reason.to_owned() }
     }
-}
-
-/// The description of the snapshot of a group whose only member is the node of `store`.
-fn described(head: &Head, store: &SledStore<AnyTypes>, node: &BasicNode) -> SnapshotMetaOf<AnyTypes> {
-    let replica = store.identity().replica;
-    let membership = Membership::new_initial([(replica.node_id, replica.store_id, node.clone())])
-        .with_version(ClusterVersion(head.cluster_version))
-        .with_token_required(head.requires_token)
-        .with_app_version(head.app_version);
-    SnapshotMetaOf::<AnyTypes> {
-        last_log_id: Some(head.last_log_id),
-        membership: StoredMembership::new(head.last_log_id, membership),
-        snapshot_id: head.last_log_id.to_string(),
-    }
-}
-
-/// Gives a group that has its snapshot a log and a record. The new cluster then gives it its ids.
-async fn finish_group(head: &Head, store: &SledStore<AnyTypes>) -> Result<(), StorageError> {
-    flushed(|io| store.log(head.group).purge(head.last_log_id, io)).await?;
-    if head.group == GROUP {
-        return Ok(());
-    }
-    let record =
-        GroupRecord { store_id: store.identity().replica.store_id, group_id: None, stage: GroupStage::Led };
-    openraft_adapters::GroupStore::record(store, head.group, Some(record)).await
 }

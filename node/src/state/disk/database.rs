@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::BoxFuture;
 use openraft_adapters::{ClientSessions, EntryBatch, EntryRange};
@@ -158,6 +159,8 @@ pub struct StateOpener {
     pub(crate) open: Arc<Open>,
     pub(crate) pool: Arc<NodePool>,
     pub(crate) budget: Option<Arc<Budget>>,
+    /// Grows whenever a database of one replica writes or syncs. It tells the leader that an installation is advancing.
+    pub(crate) activity: Arc<AtomicU64>,
     pub(crate) only_inspects_tables: bool,
 }
 
@@ -178,12 +181,18 @@ impl StateOpener {
             }
             Ok(Box::new(open(opening)?) as Box<dyn Database>)
         };
-        Self { open: Arc::new(open), pool: Arc::default(), budget: None, only_inspects_tables: false }
+        let (pool, activity) = Default::default();
+        Self { open: Arc::new(open), pool, budget: None, activity, only_inspects_tables: false }
     }
 
-    /// The same, for a node that runs on `disk`.
+    /// The same, for one replica of a node that has this `budget`.
     pub(super) fn on(&self, budget: Arc<Budget>) -> Self {
-        Self { budget: Some(budget), ..self.clone() }
+        Self { budget: Some(budget), activity: Arc::default(), ..self.clone() }
+    }
+
+    /// A step of an installation has ended.
+    pub(super) fn note_activity(&self) {
+        self.activity.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn open(&self, group: u64, directory: &Path) -> Result<Box<dyn Database>, StateError> {
@@ -195,9 +204,11 @@ impl StateOpener {
         group: u64,
         directory: &Path,
     ) -> Result<(Box<dyn Database>, StateReporter), StateError> {
-        let reporter = StateReporter::new(self.pool.clone(), self.budget.clone());
+        let reporter = StateReporter::new(self.clone());
         let opening = Opening { group, directory: directory.to_owned(), reporter };
-        Ok(((self.open)(&opening)?, opening.reporter))
+        let database = (self.open)(&opening)?;
+        self.note_activity();
+        Ok((database, opening.reporter))
     }
 
     /// Makes a state in the empty directory `dir`, from a snapshot or else an empty one. Syncs and closes it.
@@ -223,6 +234,7 @@ impl StateOpener {
         }
         database.store(position.records(&mut sessions, true))?;
         database.sync()?;
+        self.note_activity();
         match database.view()?.records()? {
             Some(stored) if stored.position == position => Ok(()),
             _ => Err(StateError::new(

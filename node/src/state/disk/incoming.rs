@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -24,6 +25,7 @@ const WAITING_CHUNKS: usize = 2;
 pub(super) struct Sink {
     offset: u64,
     budget: Arc<Budget>,
+    activity: Arc<AtomicU64>,
     state: Arc<DiskState>,
     /// `None` is the end of the content.
     chunks: mpsc::Sender<Option<Bytes>>,
@@ -36,7 +38,7 @@ impl Sink {
         let ((chunks, arriving), (tell, restored)) = (mpsc::channel(WAITING_CHUNKS), oneshot::channel());
         let mut input = content(arriving, state.closing().boxed());
         let (site, state, meta) = (state.site()?, state.clone(), meta.clone());
-        let (budget, of_sink) = (site.budget.clone(), state.clone());
+        let (budget, activity, of_sink) = (site.budget.clone(), site.opener.activity.clone(), state.clone());
         let thread = move || {
             let made = site.make(Some((&meta, &mut input)));
             let made = made.map_err(|error| {
@@ -50,7 +52,7 @@ impl Sink {
         };
         let started = Thread::start("raft-restore", Box::new(thread));
         started.map_err(|error| StorageError::new("receiving a snapshot", &error))?;
-        Ok(Box::new(Self { offset: 0, budget, state: of_sink, chunks, restored }))
+        Ok(Box::new(Self { offset: 0, budget, activity, state: of_sink, chunks, restored }))
     }
 
     async fn result(&mut self) -> Result<(), StorageError> {
@@ -92,6 +94,10 @@ impl SnapshotSink for Sink {
     }
 
     async fn abort(self: Box<Self>) {}
+
+    fn activity(&self) -> Option<Arc<AtomicU64>> {
+        Some(self.activity.clone())
+    }
 }
 
 /// The content, for the thread. Only a sink that finishes gives it an end: otherwise reads fail.

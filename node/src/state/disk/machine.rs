@@ -486,6 +486,7 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
             }
             return Err(error);
         }
+        self.opener.note_activity();
         self.note_checkpoint().await;
         Ok(())
     }

@@ -2,21 +2,27 @@
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 use openraft_adapters::StateFault;
+use openraft_adapters::system::limits::memory_limit;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_tables::Pool;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::database::StateOpener;
 use super::error::StateError;
 use super::site::{Opened, Site};
 use super::state::DiskState;
 use crate::budget::disk::Purpose;
+use crate::budget::memory::Memory;
 use crate::budget::{Budget, GroupCache};
 
 /// The default of `NodeBuilder::table_memory`.
 const TABLE_MEMORY_BYTES: u64 = 64 << 20;
+/// Loads may hold this many times as much. By default that covers an index of a million keys.
+const LOAD_FACTOR: u64 = 4;
 
 /// Lets a database report events from its own threads to the node. It is cheap to clone, and its methods
 /// never block.
@@ -29,6 +35,7 @@ struct Inner {
     /// `None` in tools.
     budget: Option<Arc<Budget>>,
     cache: OnceLock<GroupCache>,
+    activity: Arc<AtomicU64>,
     told: Mutex<Told>,
     /// Set when the database enters service. The last is only compared: a thread of the database must never be the one
     /// that closes it.
@@ -117,11 +124,17 @@ impl StateReporter {
         self.0.budget.as_ref().is_some_and(|budget| budget.allowance(Purpose::Move) == Some(0))
     }
 
-    pub(super) fn new(pool: Arc<NodePool>, budget: Option<Arc<Budget>>) -> Self {
+    /// See [`StateOpener::activity`].
+    pub(crate) fn activity(&self) -> Arc<AtomicU64> {
+        self.0.activity.clone()
+    }
+
+    pub(super) fn new(StateOpener { pool, budget, activity, .. }: StateOpener) -> Self {
         Self(Arc::new(AssertUnwindSafe(Inner {
             pool,
             budget,
             cache: OnceLock::new(),
+            activity,
             told: Mutex::default(),
             service: OnceLock::new(),
         })))
@@ -131,9 +144,15 @@ impl StateReporter {
         let NodePool { budget_bytes, made, .. } = &*self.0.pool;
         made.get_or_init(|| {
             let wanted = budget_bytes.get().copied().unwrap_or(TABLE_MEMORY_BYTES);
-            let Some(budget) = &self.0.budget else { return Pool::new(wanted) };
-            let bytes = wanted.min(budget.memory.tables);
-            budget.tables.get_or_init(|| (Pool::new(bytes), bytes)).0.clone()
+            let of_tool = || Memory::divide(memory_limit(), 0);
+            let memory = self.0.budget.as_ref().map_or_else(of_tool, |budget| budget.memory);
+            let (bytes, for_loads) =
+                (wanted.min(memory.tables), wanted.saturating_mul(LOAD_FACTOR).min(memory.loads));
+            let new = || Pool::new(bytes).with_load_memory(for_loads);
+            self.0
+                .budget
+                .as_ref()
+                .map_or_else(new, |budget| budget.tables.get_or_init(|| (new(), bytes)).0.clone())
         })
     }
 

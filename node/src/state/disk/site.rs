@@ -227,6 +227,7 @@ impl Part {
             let _ = self.site.place.note_checkpoint();
         }
         completed?;
+        self.site.opener.note_activity();
         self.site.open(number)
     }
 

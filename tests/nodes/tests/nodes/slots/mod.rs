@@ -1,6 +1,7 @@
 //! Applications with keys, and slots that move between groups.
 
 mod budget;
+mod bulk;
 mod last_copies;
 mod removed_replicas;
 mod returns;
