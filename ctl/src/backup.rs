@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use http::Method;
-use openraft_node::{Backup, GroupInfo};
+use openraft_node::{Backup, GroupInfo, Restore, StateOpener};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::timeout;
@@ -103,10 +103,60 @@ pub struct Restored {
 /// Checks a backup, and makes the directory of a new node from it if one is named. `start` says how to start
 /// that node.
 pub async fn restore(options: RestoreOptions, start: impl Fn(&Restored) -> String) -> Result<(), Failure> {
+    restore_with(options, None, start).await
+}
+
+/// Like [`restore`]. With `opener`, it loads the data straight into states on disk.
+///
+/// # Errors
+/// If the backup is not intact, or the directory holds something or cannot be written.
+pub async fn restore_with(
+    options: RestoreOptions,
+    opener: Option<&StateOpener>,
+    start: impl Fn(&Restored) -> String,
+) -> Result<(), Failure> {
     let file = if options.file.as_os_str() == "-" { Path::new("/dev/stdin") } else { &options.file };
-    let backup = open(file).await?;
-    let name = backup.file.clone();
-    restore_as(options, backup, name, describe_restore, start).await
+    let backup = match options.restore() {
+        Some(restore) => read_into(opener.into_iter().fold(restore, Restore::into_states), file).await?,
+        None => open(file).await?,
+    };
+    show_backup(&options, &backup, backup.file.clone())?;
+    show_node(options, backup, describe_restore, start)
+}
+
+/// Restores the backup `file`, and shows its progress.
+///
+/// # Errors
+/// Those of [`Restore::read_backup`].
+pub async fn read_into(restore: Restore, file: &Path) -> Result<Backup, Failure> {
+    let restoring = restore.on_progress(progress_through("restoring", file)).read_backup(file);
+    restoring.await.map_err(|error| Failure::error(error.to_string()))
+}
+
+/// Prints the outcome for a program that has run the [restore](RestoreOptions::restore) of `options` itself.
+///
+/// # Errors
+/// If standard output fails.
+pub fn show_restore(
+    options: RestoreOptions,
+    backup: Backup,
+    start: impl Fn(&Restored) -> String,
+) -> Result<(), Failure> {
+    show_backup(&options, &backup, options.file.clone())?;
+    show_node(options, backup, describe_restore, start)
+}
+
+/// Like [`show_restore`], with advice for a file that comes from another system.
+///
+/// # Errors
+/// If standard output fails.
+pub fn show_import(
+    options: RestoreOptions,
+    backup: Backup,
+    start: impl Fn(&Restored) -> String,
+) -> Result<(), Failure> {
+    show_backup(&options, &backup, options.file.clone())?;
+    show_node(options, backup, describe_import, start)
 }
 
 /// Like [`restore`], for a program that has made `backup` from the [file](RestoreOptions::file) of `options`.
@@ -118,8 +168,7 @@ pub async fn restore_converted(
     backup: Backup,
     start: impl Fn(&Restored) -> String,
 ) -> Result<(), Failure> {
-    let name = options.file.clone();
-    restore_as(options, backup, name, describe_restore, start).await
+    restore_checked(options, backup, describe_restore, start).await
 }
 
 /// Like [`restore_converted`], with advice for a file that comes from another system.
@@ -131,34 +180,47 @@ pub async fn import_converted(
     backup: Backup,
     start: impl Fn(&Restored) -> String,
 ) -> Result<(), Failure> {
-    let name = options.file.clone();
-    restore_as(options, backup, name, describe_import, start).await
+    restore_checked(options, backup, describe_import, start).await
 }
 
-/// `name` is what the operator calls the file. `advice` gets the ids of the replaced clusters.
-async fn restore_as(
+async fn restore_checked(
     options: RestoreOptions,
     backup: Backup,
-    name: PathBuf,
     advice: fn(&[String]) -> String,
     start: impl Fn(&Restored) -> String,
 ) -> Result<(), Failure> {
+    show_backup(&options, &backup, options.file.clone())?;
+    if let (Some(data), Some(id), Some(address)) = (&options.data, options.id, &options.address) {
+        let _progress = Progress::begin(format_args!("restoring to {}", data.display()));
+        let restoring =
+            backup.restore_replacing(data, id, address, options.name.as_deref(), &options.replaces);
+        restoring.await.map_err(|error| Failure::error(error.to_string()))?;
+    }
+    show_node(options, backup, advice, start)
+}
+
+/// `name` is what the operator calls the file.
+fn show_backup(options: &RestoreOptions, backup: &Backup, name: PathBuf) -> Result<(), Failure> {
     let mut shown = backup.clone();
     shown.file = name;
     let mut text = describe(&shown);
     if options.data.is_none() {
         text += "The backup is intact. To restore it, pass --data, --id and --address.\n";
     }
-    options.output.show(&BackupSummary::of(&shown), text)?;
+    options.output.show(&BackupSummary::of(&shown), text)
+}
+
+/// Describes the restored node, if there is one. `advice` gets the ids of the replaced clusters.
+fn show_node(
+    options: RestoreOptions,
+    backup: Backup,
+    advice: fn(&[String]) -> String,
+    start: impl Fn(&Restored) -> String,
+) -> Result<(), Failure> {
     // One is not given without the others.
     let (Some(data), Some(id), Some(address)) = (options.data, options.id, options.address) else {
         return Ok(());
     };
-    let progress = Progress::begin(format_args!("restoring to {}", data.display()));
-    let restored =
-        backup.restore_replacing(&data, id, &address, options.name.as_deref(), &options.replaces).await;
-    drop(progress);
-    restored.map_err(|error| Failure::error(error.to_string()))?;
     let replaces = backup.cluster_ids().last().filter(|own| !options.replaces.contains(own));
     let replaces: Vec<_> = replaces.into_iter().chain(&options.replaces).map(ToString::to_string).collect();
     let cluster = options.name.unwrap_or(backup.cluster);
@@ -206,8 +268,15 @@ fn describe_restore(ids: &[String]) -> String {
 }
 
 async fn open(file: &Path) -> Result<Backup, Failure> {
-    let _progress = Progress::begin(format_args!("checking {}", file.display()));
-    Backup::open(file).await.map_err(|error| Failure::error(error.to_string()))
+    let opening = Backup::open_with_progress(file, progress_through("checking", file));
+    opening.await.map_err(|error| Failure::error(error.to_string()))
+}
+
+/// Counts the bytes that were read from `file`. The line ends when this is dropped.
+fn progress_through(doing: &str, file: &Path) -> impl Fn(usize) + Send + Sync + use<> {
+    let length = file.metadata().ok().map(|found| found.len());
+    let progress = Progress::begin(format_args!("{doing} {}", file.display())).of_total(length);
+    move |bytes| progress.add(bytes)
 }
 
 /// A backup, in JSON.

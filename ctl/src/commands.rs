@@ -236,7 +236,7 @@ impl Tree {
             Self::RaiseVersion { options, of_app: true } => orders::raise_app_version(options).await,
             Self::Snapshot(options) => orders::snapshot(options).await,
             Self::Backup(options) => backup::backup(options).await,
-            Self::Restore(options) => backup::restore(options, program.start).await,
+            Self::Restore(options) => backup::restore_with(options, opener, program.start).await,
             Self::GoBack(options) => go_back::go_back(options).await,
             Self::Doctor { options, entries: None, .. } => doctor::examine(options, opener).await,
             Self::Doctor { options, entries: Some(indexes), group } => {

@@ -260,6 +260,12 @@ impl RestoreOptions {
     pub fn data(&self) -> Option<&std::path::Path> {
         self.data.as_deref()
     }
+
+    /// The restore that the flags describe. `None` if the file is only checked.
+    pub fn restore(&self) -> Option<openraft_node::Restore> {
+        let restore = openraft_node::Restore::new(self.data.as_ref()?, self.id?, self.address.as_ref()?);
+        Some(self.name.iter().fold(restore, openraft_node::Restore::name).replacing(&self.replaces))
+    }
 }
 
 /// The commands of `member`.

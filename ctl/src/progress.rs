@@ -14,7 +14,7 @@ pub const AGAIN: &str = "\r\x1b[K";
 const WIDTH: usize = 79;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While this exists, the terminal has a line that says what the command does and for how long. Nothing is
+/// While this exists, the terminal has a line that says what the command does, for how long, and how fast. Nothing is
 /// written to a pipe or a file.
 pub struct Progress(Arc<Mutex<ProgressState>>);
 
@@ -25,6 +25,7 @@ impl RefUnwindSafe for Progress {}
 struct ProgressState {
     doing: String,
     bytes: u64,
+    total_bytes: Option<u64>,
     begun: Instant,
     shown: bool,
     ended: bool,
@@ -41,12 +42,26 @@ impl Progress {
     #[must_use]
     pub fn begin_if(visible: bool, doing: impl fmt::Display) -> Self {
         let doing = doing.to_string();
-        let state = ProgressState { doing, bytes: 0, begun: Instant::now(), shown: false, ended: false };
+        let state = ProgressState {
+            doing,
+            bytes: 0,
+            total_bytes: None,
+            begun: Instant::now(),
+            shown: false,
+            ended: false,
+        };
         let progress = Self(Arc::new(Mutex::new(state)));
         if visible && std::io::stderr().is_terminal() {
             tokio::spawn(show(progress.0.clone()));
         }
         progress
+    }
+
+    /// Sets how many bytes there are in all, if that is known, so that the line can estimate the time left.
+    #[must_use]
+    pub fn of_total(self, bytes: Option<u64>) -> Self {
+        self.0.lock().total_bytes = bytes;
+        self
     }
 
     /// So many more bytes are done.
@@ -73,13 +88,28 @@ async fn show(state: Arc<Mutex<ProgressState>>) {
             return;
         }
         state.shown = true;
-        eprint!("{AGAIN}{}", line(&state.doing, state.begun.elapsed(), state.bytes));
+        eprint!("{AGAIN}{}", line(&state.doing, state.begun.elapsed(), state.bytes, state.total_bytes));
         let _ = std::io::stderr().flush(); // Progress that cannot be shown is no reason to stop.
     }
 }
 
-fn line(doing: &str, time: Duration, bytes: u64) -> String {
-    let done = if bytes == 0 { String::new() } else { format!(", {} MiB", bytes >> 20) };
+/// Says how many `bytes` were done in this `time`, at what rate, and how long the rest will take.
+pub(crate) fn pace(time: Duration, bytes: u64, total_bytes: Option<u64>) -> String {
+    let total_bytes = total_bytes.filter(|total| *total > bytes);
+    let of_total = total_bytes.map(|total| format!(" of {}", total.div_ceil(1 << 20))).unwrap_or_default();
+    let mut text = format!("{}{of_total} MiB", bytes >> 20);
+    if bytes > 0 && !time.is_zero() {
+        let rate = bytes as f64 / time.as_secs_f64();
+        text += &format!(", {:.1} MiB/s", rate / f64::from(1 << 20));
+        text.extend(
+            total_bytes.map(|total| format!(", {:.0} s left", ((total - bytes) as f64 / rate).ceil())),
+        );
+    }
+    text
+}
+
+fn line(doing: &str, time: Duration, bytes: u64, total_bytes: Option<u64>) -> String {
+    let done = if bytes == 0 { String::new() } else { format!(", {}", pace(time, bytes, total_bytes)) };
     let line = format!("{} s{done}: {doing}", time.as_secs());
     match line.char_indices().nth(WIDTH) {
         Some(_) => line.chars().take(WIDTH - 1).chain(['…']).collect(),
@@ -94,9 +124,26 @@ mod tests {
     #[test]
     fn a_line_says_how_long_it_takes_and_never_needs_a_second_one() {
         let time = Duration::from_millis(12_900);
-        assert_eq!(line("reading data-1", time, 0), "12 s: reading data-1");
-        assert_eq!(line("copying", time, 5 << 20), "12 s, 5 MiB: copying");
-        let long = line(&"ä".repeat(200), time, 0);
+        assert_eq!(line("reading data-1", time, 0, None), "12 s: reading data-1");
+        assert_eq!(line("copying", time, 5 << 20, None), "12 s, 5 MiB, 0.4 MiB/s: copying");
+        let long = line(&"ä".repeat(200), time, 0, None);
         assert_eq!((long.chars().count(), long.chars().last()), (WIDTH, Some('…')));
+    }
+
+    #[test]
+    fn the_time_left_is_estimated_only_from_a_rate_and_a_total() {
+        let table = [
+            (4, 100, Some(300), "100 of 300 MiB, 25.0 MiB/s, 8 s left"),
+            (4, 100, None, "100 MiB, 25.0 MiB/s"),
+            (4, 100, Some(0), "100 MiB, 25.0 MiB/s"),
+            (0, 100, Some(300), "100 of 300 MiB"),
+            (4, 0, Some(300), "0 of 300 MiB"),
+        ];
+        for (seconds, mib, total_mib, expected) in table {
+            assert_eq!(
+                pace(Duration::from_secs(seconds), mib << 20, total_mib.map(|mib| mib << 20)),
+                expected
+            );
+        }
     }
 }

@@ -20,6 +20,7 @@ use crate::names::names_of;
 use crate::options::{HealthOptions, StatusOptions};
 use crate::output::{pretty, say};
 use crate::program::way_to_join;
+use crate::progress::pace;
 use crate::spoken;
 use crate::table::{self, Found, Table};
 use crate::wire::{self, ErrorBody};
@@ -90,7 +91,7 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
             say(fitted(table.lines(&group) + &table::releases(&group)))?;
             found.extend(group);
         }
-        say(fitted(table::version(program, &found)))?;
+        say(fitted(transfers(&found) + &table::version(program, &found)))?;
     }
     if found.iter().all(|(_, status)| status.is_err()) {
         let mut reasons = found.iter().filter_map(|(_, status)| status.as_ref().err());
@@ -101,6 +102,28 @@ pub async fn status(program: &str, options: StatusOptions) -> Result<(), Failure
     }
     check_one_cluster(&found)?;
     if options.output.json { Ok(()) } else { say(fitted(health::verdict_on_groups(&client, &found).await)) }
+}
+
+/// One line for each snapshot in transit. If both of its ends have answered, the receiver knows better how far it is.
+fn transfers(found: &[Found]) -> String {
+    let (answered, mut text) =
+        (|| found.iter().filter_map(|(_, status)| status.as_ref().ok()), String::new());
+    for status in answered() {
+        for transfer in &status.snapshot_transfers {
+            let is_listed_by = |peer: &NodeStatus| {
+                peer.id.to_string() == transfer.peer
+                    && peer.snapshot_transfers.iter().any(|it| !it.sends && it.snapshot == transfer.snapshot)
+            };
+            if transfer.sends && answered().any(is_listed_by) {
+                continue;
+            }
+            let doing = if transfer.sends { "sending a snapshot to" } else { "receiving a snapshot from" };
+            let pace = pace(Duration::from_secs(transfer.age_s), transfer.bytes, Some(transfer.length));
+            let broken = if transfer.broken { "; waiting to reconnect" } else { "" };
+            text += &format!("node {} is {doing} node {}: {pace}{broken}\n", status.id, transfer.peer);
+        }
+    }
+    text
 }
 
 /// Awaits `asked`, but gives up `patience` after another endpoint has `answered`.
@@ -222,8 +245,10 @@ async fn watch(program: &str, mut options: StatusOptions) -> Result<(), Failure>
     loop {
         let asked = client.endpoints().iter().map(|endpoint| node_status(&client, endpoint));
         let (found, ()) = tokio::join!(join_all(asked), sleep(WATCH_EVERY));
-        let text =
-            Table::default().lines(&found) + &table::releases(&found) + &table::version(program, &found);
+        let text = Table::default().lines(&found)
+            + &table::releases(&found)
+            + &transfers(&found)
+            + &table::version(program, &found);
         let apart = check_one_cluster(&found).err().map(|failure| format!("{failure}\n")).unwrap_or_default();
         let verdict = health::verdict_now(&client, &found).await;
         say(format!("{begin}{}\n", fitted(text + &apart + &verdict)))?;
@@ -283,6 +308,22 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[test]
+    fn a_snapshot_transfer_is_shown_once() {
+        let node = |id, peer: &str, sends| -> Found {
+            let transfer = serde_json::json!({
+                "peer": peer, "sends": sends, "snapshot": "T1-N1-9", "bytes": 40 << 20, "length": 100 << 20, "breaks": 0,
+                "broken": false, "age_s": 2,
+            });
+            let snapshot_transfers = vec![serde_json::from_value(transfer).unwrap()];
+            (String::new(), Ok(NodeStatus { id, snapshot_transfers, ..Default::default() }))
+        };
+        let (found, pace) =
+            ([node(1, "2", true), node(2, "1", false)], "40 of 100 MiB, 20.0 MiB/s, 3 s left");
+        assert_eq!(transfers(&found), format!("node 2 is receiving a snapshot from node 1: {pace}\n"));
+        assert_eq!(transfers(&found[..1]), format!("node 1 is sending a snapshot to node 2: {pace}\n"));
+    }
 
     #[test]
     fn two_leaders_are_of_one_cluster_only_if_one_knows_the_store_of_the_other() {
