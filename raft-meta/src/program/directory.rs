@@ -189,8 +189,25 @@ pub(super) fn write_note(data: &Path, name: &str, content: &[u8]) -> io::Result<
     File::open(data)?.sync_all()
 }
 
-/// Lets a restore write into `data`, and its store take the place of etcd's data there. Call it after [`check_target`].
-pub(super) fn take_over(data: &Path) -> Result<(), Failure> {
+/// Lets `restore` write into `data`, and its store take the place of etcd's data there. If it fails, the notes that this
+/// needs are removed again. Call it after [`check_target`].
+pub(super) async fn taking_over<T>(
+    data: &Path,
+    restore: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let before = Listing::of(data)?;
+    take_over(data)?;
+    let mut notes = Listing::of(data)?.0;
+    notes.retain(|name| !before.has(name));
+    let restored = restore.await;
+    if restored.is_err() && !data.join(MARKER).exists() {
+        // Without a store, a note that stays has no effect.
+        notes.iter().for_each(|name| drop(std::fs::remove_file(data.join(name))));
+    }
+    restored
+}
+
+fn take_over(data: &Path) -> Result<(), Failure> {
     let note_database = || {
         let Some(database) = if_found(File::open(data.join(DATABASE_OF_ETCD)))? else { return Ok(()) };
         match database.try_lock_shared() {

@@ -7,11 +7,13 @@
 //! - `options`: what the used ones mean. `certificates`: those about TLS. `listen`: binds their addresses.
 //! - `member`: the process of a member. `directory`: what may lie beside its store. `place`: under which id it joins.
 //!   `origin`: how its cluster began. `twins`: when it must not serve. `demo`: three members.
-//! - `restore`: a new cluster from a backup, or from a snapshot of etcd. `recover`: one from what is left of the old one.
+//! - `restore`: a new cluster from a backup, or from a snapshot of etcd, which `database_file` reads.
+//!   `recover`: one from what is left of the old one.
 #![allow(clippy::disallowed_methods)] // Processes keep real time.
 
 mod certificates;
 mod config_file;
+mod database_file;
 mod demo;
 mod directory;
 mod flags;

@@ -1,30 +1,32 @@
 //! `restore` and `import`: the first directory of a new cluster, from a backup or from a snapshot of etcd.
 //!
-//! What is not a plain backup becomes one in a temporary file. The library restores that, so no member ever starts on a part.
+//! The library loads the data straight into the tables, and no member can start on them before the file's checksum is verified.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use openraft_ctl::Restored;
-use openraft_ctl::backup::{import_converted, restore_converted};
+use openraft_ctl::backup::{read_into, show_import, show_restore};
 use openraft_ctl::exit::Failure;
 use openraft_ctl::options::RestoreOptions;
 use openraft_ctl::output::say;
 use openraft_ctl::progress::Progress;
 use openraft_ctl::recover::for_a_shell;
-use openraft_node::{Backup, BackupOrigin, StateError};
+use openraft_node::{Backup, BackupError, Opening, Restore, StateError, StateOpener};
 use tempfile::{NamedTempFile, TempPath};
 use tokio::task::block_in_place;
 
-use super::directory::{check_target, take_over};
-use super::options::USUAL_TOKEN;
+use super::database_file::DatabaseFile;
+use super::directory::{check_target, taking_over};
 use super::origin::record_import;
-use crate::server::{APP_VERSION, BLOCK_BYTES, sealed_bytes};
-use crate::store::{Amended, Import, Imported, amend};
+use crate::server::{BLOCK_BYTES, Settings, sealed_bytes};
+use crate::store::{Amendment, Import, Store};
 
 pub(super) const BUMP: &str = "bump-revision";
 const NOT_OF_ETCD: &str = "it is not an etcd-format snapshot from `etcdctl snapshot save`. For other \
@@ -89,52 +91,124 @@ pub(super) fn how_to_start(node: &Restored) -> String {
 pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Failure> {
     let options =
         RestoreOptions::from_arg_matches(matches).map_err(|error| Failure::Usage(error.to_string()))?;
-    let (bump, name) = (matches.get_one::<i64>(BUMP).copied(), options.file().display().to_string());
-    let file = if name == "-" { Path::new("/dev/stdin") } else { options.file() };
-    let (data, verb) = (options.data(), if is_import { "imported" } else { "restored" });
-    let refused = |error: StateError| Failure::error(format!("{name} cannot be {verb}: {error}"));
-    let open =
-        async |path: &Path| Backup::open(path).await.map_err(|error| Failure::error(error.to_string()));
-    let goes_back = !is_import && bump.is_none() && data.is_some();
-    data.map_or(Ok(()), check_target)?;
-    let progress = Progress::begin(format_args!("reading {name}"));
-    let is_piped = file.metadata().is_ok_and(|found| found.file_type().is_fifo());
-    // A check of a plain backup reads it once, and must work where there is no room for a copy.
-    let is_copied = is_piped && (is_import || data.is_some());
-    let copy = is_copied.then(|| block_in_place(|| Temporary::copy_of(file, data)));
-    let copy = copy.transpose().map_err(|error| refused(error.into()))?;
-    let file = copy.as_ref().map_or(file, |it| &it.path);
-    let (mut converted, may_expect_members) =
-        match block_in_place(|| inspect(file)).map_err(|error| refused(error.into()))? {
-            Some((file, true)) => {
-                (Some(block_in_place(|| convert(file, is_import, data)).map_err(refused)?), false)
-            }
-            _ if is_import => return Err(refused(StateError::new(NOT_OF_ETCD))),
-            Some((file, false)) => (block_in_place(|| unseal(file, data)).map_err(refused)?, data.is_some()),
-            None => (None, false),
-        };
-    let backup = Backup::open(converted.as_ref().map_or(file, |it| &it.path)).await;
-    let advice = if is_piped && !is_copied { NO_PIPE } else { "" };
-    let mut backup = backup.map_err(|error| Failure::error(format!("{error}{advice}")))?;
-    // Looking first spares most restores the room for another copy.
-    let expects_members =
-        || Ok(may_expect_members && backup.groups.is_empty() && rewrite(&backup, &mut io::sink(), None)? > 0);
-    if bump.is_some() || block_in_place(expects_members).map_err(refused)? {
-        let mut amended = Temporary::near(data).map_err(|error| refused(error.into()))?;
-        block_in_place(|| rewrite(&backup, &mut amended.file, bump)).map_err(refused)?;
-        backup = open(&converted.insert(amended).path).await?;
+    let (bump, data) = (matches.get_one::<i64>(BUMP).copied(), options.data().map(Path::to_owned));
+    data.as_deref().map_or(Ok(()), check_target)?;
+    let input = Input { name: options.file(), data: data.as_deref(), is_import };
+    let source = block_in_place(|| input.open()).map_err(|error| input.refused(error))?;
+    let amendment = Arc::new(Amendment { bump, ..Amendment::default() });
+    let backup = match options.restore().zip(data.as_deref()) {
+        Some((restore, data)) => {
+            taking_over(data, input.restore(source, restore.into_states(&opener(amendment.clone())))).await?
+        }
+        None => input.check(source).await?,
+    };
+    if let Some(data) = data.as_deref().filter(|_| is_import) {
+        block_in_place(|| record_import(data));
     }
-    drop(progress);
-    data.map_or(Ok(()), take_over)?;
-    let imported = data.filter(|_| is_import).map(Path::to_owned);
+    if bump.is_some() && data.is_some() {
+        let revision = amendment.revision.load(Relaxed);
+        eprintln!("raised the revision to {revision} and marked all earlier revisions as compacted");
+    }
     match is_import {
-        true => import_converted(options, backup, how_to_start).await?,
-        false => restore_converted(options, backup, how_to_start).await?,
+        true => show_import(options, backup, how_to_start)?,
+        false => show_restore(options, backup, how_to_start)?,
     }
-    if let Some(data) = imported {
-        block_in_place(|| record_import(&data));
-    }
+    let goes_back = !is_import && bump.is_none() && data.is_some();
     if goes_back { say_beside(matches, GONE_BACK) } else { Ok(()) }
+}
+
+fn opener(amendment: Arc<Amendment>) -> StateOpener {
+    StateOpener::new(move |opening: &Opening| {
+        let store = Store::open(opening, Settings::default().cache_bytes, None)?;
+        Ok(if opening.group == 0 { store.with_amendment(amendment.clone()) } else { store })
+    })
+}
+
+/// The file that the operator has named.
+struct Input<'a> {
+    name: &'a Path,
+    /// The new directory, unless the file is only checked.
+    data: Option<&'a Path>,
+    is_import: bool,
+}
+
+/// What that file has turned out to be.
+enum Source {
+    Database(Box<DatabaseFile>),
+    /// A backup of the library, and what keeps its path valid.
+    Backup(PathBuf, Option<Temporary>),
+}
+
+impl Input<'_> {
+    fn refused(&self, error: impl std::fmt::Display) -> Failure {
+        let verb = if self.is_import { "imported" } else { "restored" };
+        Failure::error(format!("{} cannot be {verb}: {error}", self.name.display()))
+    }
+
+    fn path(&self) -> &Path {
+        if self.name.as_os_str() == "-" { Path::new("/dev/stdin") } else { self.name }
+    }
+
+    fn is_piped(&self) -> bool {
+        self.path().metadata().is_ok_and(|found| found.file_type().is_fifo())
+    }
+
+    fn open(&self) -> Result<Source, StateError> {
+        let _progress = Progress::begin(format_args!("reading {}", self.name.display()));
+        // A check of a plain backup reads it once, and must work where there is no room for a copy.
+        let is_copied = self.is_piped() && (self.is_import || self.data.is_some());
+        let mut copy = is_copied.then(|| Temporary::copy_of(self.path(), self.data)).transpose()?;
+        match inspect(copy.as_ref().map_or(self.path(), |it| &it.path))? {
+            Some((file, true)) => {
+                return Ok(Source::Database(DatabaseFile::open(file, self.is_import)?.into()));
+            }
+            _ if self.is_import => return Err(StateError::new(NOT_OF_ETCD)),
+            Some((file, false)) => copy = unseal(file, self.data)?.or(copy),
+            None => {}
+        }
+        Ok(Source::Backup(copy.as_ref().map_or(self.path(), |it| &it.path).to_owned(), copy))
+    }
+
+    async fn restore(&self, source: Source, restore: Restore) -> Result<Backup, Failure> {
+        match source {
+            Source::Backup(path, _copy) => read_into(restore, &path).await,
+            Source::Database(database) => {
+                let (origin, progress) = (database.origin.clone(), self.progress(&database));
+                restore.write_state(&origin, move |out| database.write(out, progress)).await.map_err(
+                    |error| match error {
+                        BackupError::State { reason } => self.refused(reason),
+                        error => Failure::error(error.to_string()),
+                    },
+                )
+            }
+        }
+    }
+
+    async fn check(&self, source: Source) -> Result<Backup, Failure> {
+        let (path, _copy) = match source {
+            Source::Backup(path, copy) => (path, copy),
+            Source::Database(database) => {
+                let converted =
+                    block_in_place(|| self.convert(*database)).map_err(|error| self.refused(error))?;
+                (converted.path.clone(), Some(converted))
+            }
+        };
+        let _progress = Progress::begin(format_args!("checking {}", self.name.display()));
+        let advice = if self.is_piped() && !self.is_import { NO_PIPE } else { "" };
+        Backup::open(path).await.map_err(|error| Failure::error(format!("{error}{advice}")))
+    }
+
+    /// A backup with the content of a database.
+    fn convert(&self, database: DatabaseFile) -> Result<Temporary, StateError> {
+        let (mut backup, origin, progress) =
+            (Temporary::near(None)?, database.origin.clone(), self.progress(&database));
+        Backup::write_state_from(&origin, &mut backup.file, |out| database.write(out, progress))?;
+        Ok(backup)
+    }
+
+    fn progress(&self, database: &DatabaseFile) -> Progress {
+        Progress::begin(format_args!("reading {}", self.name.display())).of_total(Some(database.bytes))
+    }
 }
 
 /// A file that the library can open by a path. Where the system allows that, it has no name, so a process that is killed leaves no
@@ -184,44 +258,6 @@ fn inspect(path: &Path) -> io::Result<Option<(File, bool)>> {
     Ok(Some((file, Import::recognizes(&first))))
 }
 
-/// A backup with the content of a database. An import takes any for one of etcd, and so replaces no cluster.
-fn convert(file: File, is_import: bool, data: Option<&Path>) -> Result<Temporary, StateError> {
-    let bytes = sealed_bytes(&file)?.ok_or_else(|| {
-        StateError::new(
-            "it does not end with a valid checksum. It is truncated or corrupt, or it is a member's `db` \
-             file, which may lack the latest writes: save it again with `etcdctl snapshot save`",
-        )
-    })?;
-    let (mut import, mut key) = (Import::open(file, bytes)?, vec![0; 32]);
-    let origin = match is_import {
-        // Patroni leaves a member whose term is lower than one that it has seen.
-        true => BackupOrigin::elsewhere(USUAL_TOKEN, import.term()?, APP_VERSION),
-        false => import
-            .origin()?
-            .ok_or_else(|| StateError::new("it was written by etcd: use `raft-meta import`"))?,
-    };
-    getrandom::fill(&mut key)
-        .map_err(|error| StateError::new(format!("cannot generate random numbers: {error}")))?;
-    let (mut backup, mut found) = (Temporary::near(data)?, Imported::default());
-    Backup::write_state_from(&origin, &mut backup.file, |out| {
-        import.write(key.into(), out).map(|it| found = it)
-    })?;
-    let Imported { revision, versions, leases, users, roles, .. } = found;
-    let authentication = if found.has_authentication { "on" } else { "off" };
-    eprintln!(
-        "revision: {revision}, history from: {}, key versions: {versions}, leases: {leases}, users: {users}, \
-         roles: {roles}, authentication: {authentication}",
-        found.compacted.max(1)
-    );
-    if found.is_marked_corrupt {
-        eprintln!(
-            "warning: etcd had raised the CORRUPT alarm, so its members may have diverged. This file holds \
-             the data of only one of them"
-        );
-    }
-    Ok(backup)
-}
-
 /// The backup inside a file of `etcdctl snapshot save` that has the old form. `None` if it is no such file.
 fn unseal(mut file: File, data: Option<&Path>) -> Result<Option<Temporary>, StateError> {
     let Some(last_block) = sealed_bytes(&file)?.and_then(|bytes| bytes.checked_sub(BLOCK_BYTES)) else {
@@ -237,24 +273,10 @@ fn unseal(mut file: File, data: Option<&Path>) -> Result<Option<Temporary>, Stat
     Ok(Some(backup))
 }
 
-/// Writes `backup` with its revision raised by `bump`, and without the members that were added and have never started: they belong
-/// to the old cluster. Returns how many these are.
-fn rewrite(backup: &Backup, out: &mut dyn Write, bump: Option<i64>) -> Result<usize, StateError> {
-    let mut amended = Amended::default();
-    backup.rewrite_state(out, |old, new| {
-        amend(old, new, bump, |member| member.peer_urls.is_empty()).map(|it| amended = it)
-    })?;
-    if bump.is_some() {
-        eprintln!(
-            "raised the revision to {} and marked all earlier revisions as compacted",
-            amended.revision
-        );
-    }
-    Ok(amended.dropped_members)
-}
-
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::io::Write;
+
     use super::*;
 
     #[test]

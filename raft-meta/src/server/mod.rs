@@ -66,6 +66,7 @@ pub use self::methods::{Answers, Context, Credentials, Encoded, METHODS, Method,
 pub(crate) use self::port::{Entrance, Socket, serve_entrance};
 pub use self::port::{Offer, Port, serve};
 pub(crate) use self::saving::APP_VERSION;
+pub(crate) use self::seal::content_bytes;
 pub use self::seal::{BLOCK_BYTES, sealed_bytes};
 pub use self::settings::{Retention, Settings, Url};
 pub use self::shared::Shared;

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use openraft_node::{BackupOrigin, Consistency, HeldView};
 
 use super::seal::Seal;
@@ -112,44 +113,53 @@ fn incomplete(error: Error) -> Error {
     }
 }
 
-/// A database of etcd that is being sent.
+/// A database of etcd that is being sent. The next step of its export runs while the last one is on its way.
 struct Sending {
     server: Server,
     held: Arc<HeldView<Store>>,
-    export: Export,
+    /// `None` once the last step has ended.
+    next_step: Option<BoxFuture<'static, Result<(Bytes, Export), Error>>>,
     /// What the last step has written, and no message has had yet.
     unsent: Bytes,
-    sent_bytes: u64,
+    /// How many bytes later steps will write.
+    later_bytes: u64,
+}
+
+impl Sending {
+    fn begin_step(&mut self, mut export: Export) {
+        let step = self.server.scan_held(&self.held, move |view| Ok((export.step(view)?.into(), export)));
+        self.next_step = Some(step.boxed());
+    }
+
+    async fn next(mut self) -> Result<Option<(SnapshotResponse, Self)>, Error> {
+        while self.unsent.is_empty() {
+            let Some(step) = self.next_step.take() else { return Ok(None) };
+            let export;
+            (self.unsent, export) = step.await.map_err(incomplete)?;
+            self.later_bytes = export.bytes_left().unwrap_or(u64::MAX);
+            if self.later_bytes > 0 {
+                self.begin_step(export);
+            }
+        }
+        let blob = self.unsent.split_to(self.unsent.len().min(MESSAGE_BYTES));
+        let remaining_bytes = self.later_bytes + self.unsent.len() as u64;
+        Ok(Some((SnapshotResponse { remaining_bytes, blob }, self)))
+    }
 }
 
 fn database(server: Server, held: Arc<HeldView<Store>>, origin: BackupOrigin) -> Pieces {
-    let first = Sending { server, held, export: Export::new(origin), unsent: Bytes::new(), sent_bytes: 0 };
-    let next = async |Sending { server, held, mut export, mut unsent, sent_bytes }| {
-        if export.bytes() == Some(sent_bytes) {
-            return Ok(None);
-        }
-        while unsent.is_empty() {
-            let step = server.scan_held(&held, move |view| Ok((export.step(view)?.into(), export)));
-            (unsent, export) = step.await.map_err(incomplete)?;
-        }
-        let blob = unsent.split_to(unsent.len().min(MESSAGE_BYTES));
-        let sent_bytes = sent_bytes + blob.len() as u64;
-        let remaining_bytes = export.bytes().map_or(0, |bytes| bytes.saturating_sub(sent_bytes));
-        Ok(Some((
-            SnapshotResponse { remaining_bytes, blob },
-            Sending { server, held, export, unsent, sent_bytes },
-        )))
-    };
-    stream::try_unfold(first, next).boxed()
+    let mut sending = Sending { server, held, next_step: None, unsent: Bytes::new(), later_bytes: 0 };
+    sending.begin_step(Export::new(origin));
+    stream::try_unfold(sending, Sending::next).boxed()
 }
 
 fn sealed(pieces: Pieces) -> Pieces {
     let sealed = stream::try_unfold(Some((pieces, Seal::default())), async |saving| {
         let Some((mut pieces, mut seal)) = saving else { return Ok(None) };
         let Some(piece) = pieces.try_next().await? else {
-            return Ok(Some((SnapshotResponse { remaining_bytes: 0, blob: seal.end().into() }, None)));
+            return Ok(Some((SnapshotResponse { remaining_bytes: 0, blob: seal.end().await.into() }, None)));
         };
-        seal.update(&piece.blob);
+        seal.add(piece.blob.clone()).await;
         Ok(Some((piece, Some((pieces, seal)))))
     });
     sealed.boxed()

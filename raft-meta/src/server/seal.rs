@@ -1,45 +1,58 @@
 //! The end of a file of `etcdctl snapshot save`: zeros up to a multiple of 512 bytes, and the SHA-256 of all before it.
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io;
+use std::os::unix::fs::FileExt;
 
-use sha2::{Digest, Sha256};
+use bytes::Bytes;
+use openraft_node::Checksum;
+use ring::digest::{Context, SHA256};
 
 /// The content and its zeros are a multiple of this.
 pub const BLOCK_BYTES: u64 = 512;
 const HASH_BYTES: u64 = 32;
+const READ_BYTES: usize = 256 << 10;
 
 /// Makes that end for a content that comes in pieces.
 #[derive(Default)]
 pub(super) struct Seal {
-    hasher: Sha256,
+    checksum: Checksum,
     bytes: u64,
 }
 
 impl Seal {
-    pub(super) fn update(&mut self, piece: &[u8]) {
-        self.hasher.update(piece);
+    pub(super) async fn add(&mut self, piece: Bytes) {
         self.bytes += piece.len() as u64;
+        self.checksum.add(piece).await;
     }
 
-    pub(super) fn end(self) -> Vec<u8> {
+    pub(super) async fn end(mut self) -> Vec<u8> {
         let zeros = vec![0; (self.bytes.next_multiple_of(BLOCK_BYTES) - self.bytes) as usize];
-        [&zeros[..], &self.hasher.chain_update(&zeros).finalize()].concat()
+        self.add(zeros.clone().into()).await;
+        [&zeros[..], &self.checksum.finish().await].concat()
     }
+}
+
+/// The length that `file` has without its hash, if it can end with one.
+pub(crate) fn content_bytes(file: &File) -> io::Result<Option<u64>> {
+    let length = file.metadata()?.len();
+    Ok((length % BLOCK_BYTES == HASH_BYTES).then(|| length - HASH_BYTES))
 }
 
 /// The length of `file` without its hash. `None` if it ends with none, or with that of another content.
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn sealed_bytes(mut file: &File) -> io::Result<Option<u64>> {
-    let length = file.metadata()?.len();
-    if length % BLOCK_BYTES != HASH_BYTES {
-        return Ok(None);
+pub fn sealed_bytes(file: &File) -> io::Result<Option<u64>> {
+    let Some(bytes) = content_bytes(file)? else { return Ok(None) };
+    let (mut hasher, mut buffer, mut stated) =
+        (Context::new(&SHA256), vec![0; READ_BYTES], [0; HASH_BYTES as usize]);
+    // These reads leave the file's position alone, so another thread can read it meanwhile.
+    for at in (0..bytes).step_by(READ_BYTES) {
+        let piece = &mut buffer[..(bytes - at).min(READ_BYTES as u64) as usize];
+        file.read_exact_at(piece, at)?;
+        hasher.update(piece);
     }
-    let (mut hasher, mut stated) = (Sha256::new(), [0; HASH_BYTES as usize]);
-    file.rewind()?;
-    io::copy(&mut io::BufReader::with_capacity(1 << 20, file.take(length - HASH_BYTES)), &mut hasher)?;
-    file.read_exact(&mut stated)?;
-    Ok((hasher.finalize()[..] == stated).then_some(length - HASH_BYTES))
+    file.read_exact_at(&mut stated, bytes)?;
+    Ok((hasher.finish().as_ref() == stated).then_some(bytes))
 }

@@ -77,11 +77,16 @@ impl Server {
     }
 
     /// A task waits for the turn and uses it. Nobody polls a stream whose client does not read, so that would keep a turn for ever.
-    async fn in_turn<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send>(
+    fn in_turn<T, F, R>(
         &self,
         turns: &Arc<Semaphore>,
-        read: impl FnOnce(OwnedSemaphorePermit) -> F + Send + 'static,
-    ) -> Result<T, Error> {
+        read: R,
+    ) -> impl Future<Output = Result<T, Error>> + use<T, F, R>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send,
+        R: FnOnce(OwnedSemaphorePermit) -> F + Send + 'static,
+    {
         let ((mut tell, told), turns) = (oneshot::channel(), turns.clone());
         self.shared.env.spawn("read", async move {
             let turn = tokio::select! {
@@ -92,7 +97,7 @@ impl Server {
             // The caller may have given up.
             drop(tell.send(read(turn).await));
         });
-        told.await.map_err(|_| Error::STOPPED)?
+        async { told.await.map_err(|_| Error::STOPPED)? }
     }
 
     /// Like [`read_as_caller`](Self::read_as_caller), for many keys.
@@ -104,17 +109,21 @@ impl Server {
         self.read_in_turn(&self.shared.turns.lists, consistency, self.as_caller(look)).await?
     }
 
-    /// Reads many keys of a view that is held.
-    pub(super) async fn scan_held<T: Send + 'static>(
+    /// Reads many keys of a view that is held. The read starts at once, before its result is awaited.
+    pub(super) fn scan_held<T, L>(
         &self,
         held: &Arc<HeldView<Store>>,
-        look: impl FnOnce(&View) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, Error> {
+        look: L,
+    ) -> impl Future<Output = Result<T, Error>> + use<T, L>
+    where
+        T: Send + 'static,
+        L: FnOnce(&View) -> Result<T, StateError> + Send + 'static,
+    {
         let (server, held) = (self.clone(), held.clone());
         let read = |turn| async move {
             held.look(with_turn(turn, look)).await.map_err(|error| server.read_failed(error))
         };
-        self.in_turn(&self.shared.turns.lists, read).await
+        self.in_turn(&self.shared.turns.lists, read)
     }
 
     /// Refuses a write whose answer would be too large, before it is proposed. Otherwise, waits until there is room for that.

@@ -3,6 +3,8 @@
 //! A *node* of a tree is a page with those that continue it. Each is written when it is full, so children come before their
 //! parents, and one node of each level is in memory. Only the first two pages depend on what follows them.
 
+use bytes::Bytes;
+
 use super::bolt::{BRANCH, ELEMENT_BYTES, HEAD_BYTES, LEAF, MAGIC, VERSION, fnv};
 
 const PAGE_BYTES: usize = 4_096;
@@ -17,7 +19,7 @@ const IS_BUCKET: u32 = 1;
 /// bbolt panics when it deletes below a branch with fewer children.
 const FEWEST_CHILDREN: usize = 2;
 
-type Element = (Vec<u8>, Vec<u8>);
+pub(super) type Element = (Vec<u8>, Bytes);
 
 /// What the first two pages say of the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,8 +46,9 @@ fn bytes_of((key, value): &Element) -> usize {
 }
 
 pub(super) struct BoltWriter {
-    /// What is written, and not taken yet.
-    out: Vec<u8>,
+    /// What is written, and not taken yet. `None` if pages are only counted.
+    out: Option<Vec<u8>>,
+    taken_pages: u64,
     next_page: u64,
     /// Of the present bucket, from its leaf up.
     levels: Vec<Level>,
@@ -54,23 +57,32 @@ pub(super) struct BoltWriter {
 }
 
 impl BoltWriter {
-    /// `shape` is what a writer has found that got the same calls. That one can begin with any.
+    /// A writer that produces no bytes, and only finds the shape.
+    pub(super) fn measuring() -> Self {
+        Self::begin(Shape::default(), None)
+    }
+
+    /// `shape` is what a measuring writer has found that got the same calls.
     pub(super) fn new(shape: Shape) -> Self {
-        let mut writer = Self { out: Vec::new(), next_page: 0, levels: Vec::new(), buckets: Vec::new() };
+        Self::begin(shape, Some(Vec::new()))
+    }
+
+    fn begin(shape: Shape, out: Option<Vec<u8>>) -> Self {
+        let mut writer = Self { out, taken_pages: 0, next_page: 0, levels: Vec::new(), buckets: Vec::new() };
         for transaction in 0..2 {
             let mut meta = [MAGIC, VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat();
             meta.extend(
                 [shape.root, 0, FREE_LIST_PAGE, shape.pages, transaction].map(u64::to_le_bytes).concat(),
             );
             meta.extend(fnv(&meta).to_le_bytes());
-            writer.write_node(META, 0, &meta);
+            writer.write_node(META, 0, meta.len(), |out| out.extend(meta));
         }
-        writer.write_node(FREE_LIST, 0, &[]);
+        writer.write_node(FREE_LIST, 0, 0, |_| ());
         writer
     }
 
     /// Adds an element to the present bucket. Keys must ascend.
-    pub(super) fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
+    pub(super) fn put(&mut self, key: Vec<u8>, value: Bytes) {
         self.push(0, (key, value));
     }
 
@@ -91,19 +103,27 @@ impl BoltWriter {
         self.buckets.sort_unstable();
         // After the id of its root comes a counter.
         let element =
-            |(name, root): &(&str, u64)| ((*name).into(), [*root, 0].map(u64::to_le_bytes).concat());
+            |(name, root): &(&str, u64)| ((*name).into(), [*root, 0].map(u64::to_le_bytes).concat().into());
         let elements: Vec<Element> = self.buckets.iter().map(element).collect();
         Shape { root: self.write_elements(0, IS_BUCKET, &elements), pages: self.next_page }
     }
 
-    /// How many bytes [`take`](Self::take) would return.
+    /// How many bytes were written since the last [`take`](Self::take).
     pub(super) fn ready_bytes(&self) -> usize {
-        self.out.len()
+        (self.next_page - self.taken_pages) as usize * PAGE_BYTES
+    }
+
+    pub(super) fn taken_bytes(&self) -> u64 {
+        self.taken_pages * PAGE_BYTES as u64
     }
 
     /// The next bytes of the file.
     pub(super) fn take(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.out)
+        self.taken_pages = self.next_page;
+        // The next piece will be about as long.
+        let renew =
+            |out: &mut Vec<u8>| std::mem::replace(out, Vec::with_capacity(out.len() + 2 * NODE_BYTES));
+        self.out.as_mut().map(renew).unwrap_or_default()
     }
 
     fn push(&mut self, depth: usize, element: Element) {
@@ -126,37 +146,53 @@ impl BoltWriter {
         let mut elements: Vec<Element> = level.elements.drain(..count).collect();
         level.bytes = level.elements.iter().map(bytes_of).sum();
         let id = self.write_elements(depth, 0, &elements);
-        self.push(depth + 1, (elements.swap_remove(0).0, id.to_le_bytes().into()));
+        self.push(depth + 1, (elements.swap_remove(0).0, Bytes::copy_from_slice(&id.to_le_bytes())));
     }
 
     fn write_elements(&mut self, depth: usize, flags: u32, elements: &[Element]) -> u64 {
         assert!(depth == 0 || elements.len() >= FEWEST_CHILDREN, "a branch has {} children", elements.len());
-        let mut body = vec![0; elements.len() * ELEMENT_BYTES];
-        for (number, (key, value)) in elements.iter().enumerate() {
-            let at = number * ELEMENT_BYTES;
-            let [distance, key_bytes, value_bytes] = [body.len() - at, key.len(), value.len()]
-                .map(|length| u32::try_from(length).expect("a row has less than 4 GiB").to_le_bytes());
-            body.extend(key);
-            let fields: &[&[u8]] = if depth == 0 {
-                body.extend(value);
-                &[&flags.to_le_bytes(), &distance, &key_bytes, &value_bytes]
-            } else {
-                &[&distance, &key_bytes, value]
-            };
-            body[at..at + ELEMENT_BYTES].copy_from_slice(&fields.concat());
-        }
-        self.write_node(if depth == 0 { LEAF } else { BRANCH }, elements.len() as u16, &body)
+        let is_leaf = depth == 0;
+        // The value of an element in a branch is part of its header.
+        let stored_bytes = |(key, value): &Element| key.len() + if is_leaf { value.len() } else { 0 };
+        let headers_bytes = elements.len() * ELEMENT_BYTES;
+        let write = |out: &mut Vec<u8>| {
+            let mut distance = headers_bytes;
+            for element @ (key, value) in elements {
+                let [to_key, key_bytes, value_bytes] = [distance, key.len(), value.len()]
+                    .map(|length| u32::try_from(length).expect("a row has less than 4 GiB").to_le_bytes());
+                let fields: &[&[u8]] = match is_leaf {
+                    true => &[&flags.to_le_bytes(), &to_key, &key_bytes, &value_bytes],
+                    false => &[&to_key, &key_bytes, value],
+                };
+                fields.iter().for_each(|field| out.extend_from_slice(field));
+                distance = distance + stored_bytes(element) - ELEMENT_BYTES;
+            }
+            for (key, value) in elements {
+                out.extend_from_slice(key);
+                out.extend_from_slice(if is_leaf { value } else { &[] });
+            }
+        };
+        let bytes = headers_bytes + elements.iter().map(stored_bytes).sum::<usize>();
+        self.write_node(if is_leaf { LEAF } else { BRANCH }, elements.len() as u16, bytes, write)
     }
 
-    /// Returns its id.
-    fn write_node(&mut self, kind: u16, count: u16, body: &[u8]) -> u64 {
-        let (id, pages) = (self.next_page, (HEAD_BYTES + body.len()).div_ceil(PAGE_BYTES));
-        let end = self.out.len() + pages * PAGE_BYTES;
-        self.out.extend(id.to_le_bytes());
-        self.out.extend([kind, count].map(u16::to_le_bytes).concat());
-        self.out.extend((pages as u32 - 1).to_le_bytes());
-        self.out.extend(body);
-        self.out.resize(end, 0);
+    /// Writes a node with a body of `bytes`, and returns its id.
+    fn write_node(
+        &mut self,
+        kind: u16,
+        count: u16,
+        bytes: usize,
+        write_body: impl FnOnce(&mut Vec<u8>),
+    ) -> u64 {
+        let (id, pages) = (self.next_page, (HEAD_BYTES + bytes).div_ceil(PAGE_BYTES));
+        if let Some(out) = &mut self.out {
+            let end = out.len() + pages * PAGE_BYTES;
+            out.extend(id.to_le_bytes());
+            out.extend([kind, count].map(u16::to_le_bytes).as_flattened());
+            out.extend((pages as u32 - 1).to_le_bytes());
+            write_body(out);
+            out.resize(end, 0);
+        }
         self.next_page += pages as u64;
         id
     }
@@ -173,15 +209,14 @@ mod tests {
     use super::*;
 
     fn file_of(buckets: &[(&'static str, Vec<Element>)]) -> Vec<u8> {
-        let write = |shape| {
-            let mut writer = BoltWriter::new(shape);
+        let write = |mut writer: BoltWriter| {
             for (name, elements) in buckets {
                 elements.iter().cloned().for_each(|(key, value)| writer.put(key, value));
                 writer.end_bucket(name);
             }
             (writer.end(), writer.take())
         };
-        let (shape, file) = write(write(Shape::default()).0);
+        let (shape, file) = write(BoltWriter::new(write(BoltWriter::measuring()).0));
         assert_eq!(shape.bytes(), file.len() as u64);
         file
     }
@@ -221,7 +256,7 @@ mod tests {
                 let (key_bytes, value_bytes, count) = (most(), most(), dice.random_range(0..60_u32));
                 let element = |number: u32| {
                     let key = [&number.to_be_bytes()[..], &vec![1; dice.random_range(0..key_bytes)]].concat();
-                    (key, vec![number as u8; dice.random_range(0..value_bytes)])
+                    (key, vec![number as u8; dice.random_range(0..value_bytes)].into())
                 };
                 (name, (0..count).map(element).collect::<Vec<_>>())
             });
@@ -229,10 +264,7 @@ mod tests {
             let mut bolt = Bolt::open(Cursor::new(&file), file.len() as u64).unwrap();
             for (name, elements) in &buckets {
                 let read = bolt.bucket(name).unwrap().unwrap().map(Result::unwrap);
-                assert!(
-                    read.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(elements.clone()),
-                    "seed {seed}"
-                );
+                assert!(read.map(|(key, value)| (key.to_vec(), value)).eq(elements.clone()), "seed {seed}");
             }
             let mut uses = vec![0; file.len() / PAGE_BYTES];
             highest = highest.max(walk(&file, uses.len() - 1, &mut uses).1);

@@ -2,12 +2,12 @@
 //!
 //! The bucket `raft-meta` is ours, and etcd ignores it. Its key `origin` has the text of a [`BackupOrigin`].
 
+use bytes::Bytes;
 use openraft_node::{BackupOrigin, StateError};
 use prost::Message;
 
-use super::bolt_writer::{BoltWriter, Shape};
+use super::bolt_writer::{BoltWriter, Element, Shape};
 use super::rows::{self, LEASES, Place, ROLES, USERS, number_key};
-use super::versions::Stored;
 use super::{Lease, User, View};
 use crate::api::KeyValue;
 
@@ -31,10 +31,9 @@ const BUCKETS: [&str; 11] = [
 /// A step ends with the node by which it has written so much.
 const STEP_BYTES: usize = 1 << 20;
 
-type Element = (Vec<u8>, Vec<u8>);
 type Elements<'a> = Box<dyn Iterator<Item = Result<Element, StateError>> + 'a>;
 
-/// The file begins with its length and its root, so the view is read twice. The first pass only finds these.
+/// The file begins with its length and its root, so the view is read twice. The first pass only adds up lengths.
 pub(crate) struct Export {
     origin: BackupOrigin,
     writer: BoltWriter,
@@ -46,12 +45,12 @@ pub(crate) struct Export {
 
 impl Export {
     pub(crate) fn new(origin: BackupOrigin) -> Self {
-        Self { origin, writer: BoltWriter::new(Shape::default()), shape: None, next: (0, Vec::new()) }
+        Self { origin, writer: BoltWriter::measuring(), shape: None, next: (0, Vec::new()) }
     }
 
-    /// The length of the file. It is known before its first byte.
-    pub(crate) fn bytes(&self) -> Option<u64> {
-        self.shape.map(Shape::bytes)
+    /// How many bytes later steps will return. It is known before the first byte.
+    pub(crate) fn bytes_left(&self) -> Option<u64> {
+        Some(self.shape?.bytes().saturating_sub(self.writer.taken_bytes()))
     }
 
     /// The next bytes of the file, which are none during the first pass. Each call must get the same view, and none may follow the
@@ -98,11 +97,15 @@ impl Export {
             "authUsers" => {
                 return Ok(Box::new(view.tables.range(USERS, from.to_vec()..).map(|row| {
                     let (name, user) = row?;
-                    Ok((name, User { password_set_at: 0, ..rows::decode(user)? }.encode_to_vec()))
+                    Ok((name, User { password_set_at: 0, ..rows::decode(user)? }.encode_to_vec().into()))
                 })));
             }
             "authRoles" => {
-                return Ok(Box::new(view.tables.range(ROLES, from.to_vec()..).map(|row| Ok(row?))));
+                return Ok(Box::new(
+                    view.tables
+                        .range(ROLES, from.to_vec()..)
+                        .map(|row| Ok(row.map(|(name, role)| (name, role.into()))?)),
+                ));
             }
             "auth" => vec![
                 ("authEnabled", vec![u8::from(head.auth_enabled_at.is_some())]),
@@ -122,7 +125,7 @@ impl Export {
             _ => Vec::new(),
         };
         let rest: Vec<_> = few.into_iter().filter(|(key, _)| key.as_bytes() >= from).collect();
-        Ok(Box::new(rest.into_iter().map(|(key, value)| Ok((key.into(), value)))))
+        Ok(Box::new(rest.into_iter().map(|(key, value)| Ok((key.into(), value.into())))))
     }
 }
 
@@ -135,20 +138,21 @@ fn events<'a>(view: &'a View, from: &[u8]) -> Result<Elements<'a>, StateError> {
         [] => (i64::MIN, 0),
         name => (i64::from_be_bytes(name[..8].try_into()?), u32::from_be_bytes(name[13..17].try_into()?)),
     };
-    let events = view.keys().events(from).map(|event| {
-        let Stored { place, kv, .. } = event?;
+    let events = view.keys().encoded_events(from).map(|event| {
+        let (place, encoded) = event?;
+        let kv = KeyValue::decode(encoded.clone())?;
         Ok(match kv.version {
             0 => (
                 [&name_of(place)[..], b"t"].concat(),
-                KeyValue { key: kv.key, ..KeyValue::default() }.encode_to_vec(),
+                KeyValue { key: kv.key, ..KeyValue::default() }.encode_to_vec().into(),
             ),
-            _ => (name_of(place), kv.encode_to_vec()),
+            _ => (name_of(place), encoded),
         })
     });
     // etcd takes its revision from the last row. So one that has no event gets a row without a value, as from `--bump-revision`.
     let last = (view.head().revision, 0);
     let is_bumped = last.0 > 1 && view.keys().events(last).next().transpose()?.is_none();
-    Ok(Box::new(events.chain(is_bumped.then(|| Ok((name_of(last), Vec::new()))))))
+    Ok(Box::new(events.chain(is_bumped.then(|| Ok((name_of(last), Bytes::new()))))))
 }
 
 /// In the order of big-endian ids, the negative ones come last.
@@ -161,6 +165,6 @@ fn leases<'a>(view: &'a View, from: &[u8]) -> Elements<'a> {
     Box::new(all.map(|row| {
         // For etcd, the third field is the time that is left. Without it, a lease gets its whole time.
         let lease = Lease { renewed: 0, ..rows::decode(row?.1)? };
-        Ok((lease.id.to_be_bytes().into(), lease.encode_to_vec()))
+        Ok((lease.id.to_be_bytes().into(), lease.encode_to_vec().into()))
     }))
 }

@@ -61,8 +61,8 @@ pub use self::rights::{Caller, Rights, Use};
 pub(crate) use self::room::Room;
 pub use self::rows::Lease;
 pub(crate) use self::rows::Place;
+pub(crate) use self::snapshot::Amendment;
 pub use self::snapshot::raise_revision;
-pub(crate) use self::snapshot::{Amended, amend};
 #[cfg(feature = "fuzzing")]
 pub(crate) use self::snapshot::{read_rows, write_rows};
 pub use self::sweep::SWEEP_STEP;

@@ -10,7 +10,7 @@ use openraft_node::{Batch, DiskApp, Opening, Protocol, StateError, tables};
 
 use super::list::Counts;
 use super::rules::Rules;
-use super::{Bump, Command, Observer, View};
+use super::{Amendment, Bump, Command, Observer, View};
 use crate::api::{Error, RequestOp, ResponseOp};
 
 type Tables = tables::Store<Rules>;
@@ -41,6 +41,12 @@ impl Store {
     #[must_use]
     pub fn with_bump(self, bump: Bump) -> Self {
         *self.tables.app().bump.lock() = Some(bump);
+        self
+    }
+
+    /// The same store, which amends the snapshot that it restores.
+    pub(crate) fn with_amendment(self, amendment: Arc<Amendment>) -> Self {
+        self.tables.app().amendment.get_or_init(|| amendment);
         self
     }
 

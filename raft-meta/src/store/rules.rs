@@ -1,15 +1,17 @@
 //! `Rules`: the application that the library runs on its tables.
 
 use std::io::{Read, Write};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use openraft_node::tables::{Migration, TableApp, View as Tables, Writer as TableWriter};
 use openraft_node::{HistoryCut, LogId, Protocol, StateError};
 use parking_lot::Mutex;
 
 use super::writer::Writer;
-use super::{Bump, Changes, Command, Head, Observer, Rights, View, divide, former, rows, snapshot};
+use super::{
+    Amendment, Bump, Changes, Command, Head, Observer, Rights, View, divide, former, rows, snapshot,
+};
 use crate::api::{Error, RequestOp, ResponseOp};
 
 #[derive(Default)]
@@ -20,6 +22,8 @@ pub(super) struct Rules {
     /// What the batch has done so far, if it has had a command.
     changes: Mutex<Option<Changes>>,
     pub(super) bump: Mutex<Option<Bump>>,
+    /// Set only in the tools that restore a new cluster.
+    pub(super) amendment: OnceLock<Arc<Amendment>>,
     /// Whether the order of `bump` was carried out since the last sync.
     pub(super) is_bumped: AtomicBool,
     /// Whether the last batch has had an [`Action::Defragment`](super::Action::Defragment) of this process.
@@ -110,7 +114,12 @@ impl TableApp for Rules {
     }
 
     fn restore(&self, tables: &mut TableWriter, input: &mut dyn Read) -> Result<(), StateError> {
-        snapshot::restore(tables, &mut snapshot::read_rows(input)?).map(drop)
+        let amend = |row| match self.amendment.get() {
+            Some(amendment) => amendment.apply(row),
+            None => Ok(Some(row)),
+        };
+        let mut rows = snapshot::read_rows(input)?.filter_map(|row| row.and_then(amend).transpose());
+        snapshot::restore(tables, &mut rows).map(drop)
     }
 
     fn hash(tables: &Tables) -> Result<Option<u64>, StateError> {

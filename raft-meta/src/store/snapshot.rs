@@ -4,6 +4,7 @@
 //! the members, the users, the roles, and last the head. The other tables are made again from the events.
 
 use std::io::{Read, Write};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use openraft_node::StateError;
@@ -82,9 +83,11 @@ pub(crate) fn read_rows(
 }
 
 fn read_row(input: &mut dyn Read) -> Result<Row, StateError> {
-    let (mut length, mut bytes) = ([0; 4], Vec::new());
+    let mut length = [0; 4];
     input.read_exact(&mut length)?;
     let length = u64::from(u32::from_le_bytes(length));
+    // A corrupt length must not take memory.
+    let mut bytes = Vec::with_capacity(length.min(16 << 10) as usize);
     if input.take(length).read_to_end(&mut bytes)? as u64 != length {
         return Err(StateError::new("the snapshot ends inside a row"));
     }
@@ -110,40 +113,40 @@ pub(super) fn write(view: &View, out: &mut dyn Write) -> Result<(), StateError> 
 /// # Errors
 /// If `input` is no snapshot, or `out` fails.
 pub fn raise_revision(input: &mut dyn Read, out: &mut dyn Write, by: i64) -> Result<i64, StateError> {
-    amend(input, out, Some(by), |_| true).map(|amended| amended.revision)
+    let mut revision = 0;
+    let mut raise = |mut row: Row| {
+        if let Content::Head(head) = row.content.as_mut().ok_or_else(later)? {
+            head.raise_revision(by)?;
+            revision = head.revision;
+        }
+        Ok(row)
+    };
+    write_rows(&mut read_rows(input)?.map(|row| row.and_then(&mut raise)), out)?;
+    Ok(revision)
 }
 
-/// What [`amend`] has done.
-#[derive(Default)]
-pub(crate) struct Amended {
-    pub(crate) revision: i64,
-    pub(crate) dropped_members: usize,
+/// What changes when a snapshot becomes the state of a new cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Amendment {
+    /// [Raises the revision](raise_revision) by this much.
+    pub(crate) bump: Option<i64>,
+    /// The revision after that, once the snapshot is restored.
+    pub(crate) revision: AtomicI64,
 }
 
-/// Copies a snapshot with the members that `stays` accepts. `bump` [raises its revision](raise_revision).
-pub(crate) fn amend(
-    input: &mut dyn Read,
-    out: &mut dyn Write,
-    bump: Option<i64>,
-    stays: fn(&Member) -> bool,
-) -> Result<Amended, StateError> {
-    let mut amended = Amended::default();
-    let mut change = |mut row: Row| {
-        match row.content.as_mut().ok_or_else(later)? {
-            Content::Head(head) => {
-                bump.map_or(Ok(()), |by| head.raise_revision(by))?;
-                amended.revision = head.revision;
+impl Amendment {
+    /// Returns `None` for a member that was added and has never started, because it belongs to the old cluster.
+    pub(super) fn apply(&self, mut row: Row) -> Result<Option<Row>, StateError> {
+        match &mut row.content {
+            Some(Content::Head(head)) => {
+                self.bump.map_or(Ok(()), |by| head.raise_revision(by))?;
+                self.revision.store(head.revision, Relaxed);
             }
-            Content::Member(member) if !stays(member) => {
-                amended.dropped_members += 1;
-                return Ok(None);
-            }
+            Some(Content::Member(member)) if !member.peer_urls.is_empty() => return Ok(None),
             _ => {}
         }
         Ok(Some(row))
-    };
-    write_rows(&mut read_rows(input)?.filter_map(|row| row.and_then(&mut change).transpose()), out)?;
-    Ok(amended)
+    }
 }
 
 /// Fills empty tables with the rows of a snapshot. Returns what their events weigh.
@@ -179,4 +182,66 @@ pub(super) fn restore(
         Ok(())
     })?;
     Ok(used_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_node::tables::Writer as Tables;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::super::{Action, Command};
+    use super::*;
+    use crate::api::{DeleteRangeRequest, LeaseGrantRequest, PutRequest};
+
+    /// Overwrites, deletions and leases, and then a compaction whose sweep stops halfway.
+    fn write_history(tables: &mut Tables) -> Result<(), StateError> {
+        let mut dice = SmallRng::seed_from_u64(1);
+        let grants = (1..4).map(|id| Action::Grant(LeaseGrantRequest { id, ttl: 60 }));
+        let writes = (0..1_500).map(|_| {
+            let most = [5, 400][dice.random_range(0..2)];
+            let key = Bytes::from(format!("key-{}", dice.random_range(0..most)));
+            Action::Keys(match dice.random_range(0..6) {
+                0 => DeleteRangeRequest { key, ..Default::default() }.into(),
+                kind => PutRequest { key, value: vec![7; 90].into(), lease: kind % 4, ..Default::default() }
+                    .into(),
+            })
+        });
+        let actions = grants.chain(writes).chain([Action::Compact(700), Action::Sweep(350)]);
+        (1..).zip(actions).try_for_each(|(index, action)| {
+            Writer::run(tables, &mut Changes::default(), |writer| {
+                writer.execute(index, &Command::from(action))
+            })
+        })
+    }
+
+    #[test]
+    fn a_restore_gives_the_same_rows_however_much_of_its_index_fits_into_memory() {
+        let with_store = |load_bytes, work: &mut dyn FnMut(&openraft_tables::Store)| {
+            let (dir, pool) = (tempfile::tempdir().unwrap(), openraft_tables::Pool::new(1 << 17));
+            let store = openraft_tables::Store::open(dir.path(), &pool.with_load_memory(load_bytes), 1 << 20)
+                .unwrap();
+            work(&store);
+            store.sync().unwrap();
+            let mut rows = Vec::new();
+            store.view().export(&mut rows).unwrap();
+            // The hash of the writes comes first, and a load has none.
+            (rows.split_off(10), store.view().sizes().data)
+        };
+        let mut stream = Vec::new();
+        with_store(0, &mut |store| {
+            store.write(write_history).unwrap();
+            let view = View::of(store.view(), Default::default()).unwrap();
+            assert!(!view.head().is_swept_to(700) && view.head().sweep_revision > 100);
+            write(&view, &mut stream).unwrap();
+        });
+        let fill = |tables: &mut Tables| restore(tables, &mut read_rows(&mut &stream[..])?);
+        let in_one_batch = with_store(0, &mut |store| _ = store.write(fill).unwrap());
+        for load_bytes in [0, 50_000, 1 << 30] {
+            assert!(
+                with_store(load_bytes, &mut |store| _ = store.load(fill).unwrap()) == in_one_batch,
+                "{load_bytes}"
+            );
+        }
+    }
 }

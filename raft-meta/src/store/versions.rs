@@ -164,7 +164,19 @@ impl<'a> Keyspace<'a> {
         })
     }
 
-    /// The same for one key.
+    /// Like [`events`](Self::events), but returns each place with the encoded `KeyValue`.
+    pub(super) fn encoded_events(
+        self,
+        from: Place,
+    ) -> impl Iterator<Item = Result<(Place, Bytes), StateError>> + use<'a> {
+        self.0.range(EVENTS, place_key(from)..).map(|row| {
+            let (place, row) = row?;
+            let kv = (row.len() >= PLACE_BYTES).then(|| Bytes::from(row).slice(PLACE_BYTES..));
+            Ok((place_of(place[..].try_into()?), kv.ok_or_else(|| StateError::new("an event has no link"))?))
+        })
+    }
+
+    /// Like [`events`](Self::events), for one key.
     pub(super) fn events_of(
         self,
         key: &'a [u8],
