@@ -32,15 +32,28 @@ memory_of() {
     awk '/^RssAnon/ { print int($2 / 1024) }' "/proc/$1/status"
 }
 
+# The processor time that the members of the system $1 have used, in clock ticks.
+ticks_of() {
+    cat "/proc/${pids[${1}1]}/stat" "/proc/${pids[${1}2]}/stat" "/proc/${pids[${1}3]}/stat" | awk '{ sum += $14 + $15 } END { print sum }'
+}
+
+# Like `load`, and adds the members' processor time per request in microseconds. The clients share the cores with the members, so
+# the rate alone understates the difference.
+load_with_processor() {
+    local before figures
+    before=$(ticks_of "$1") figures=$(load "$@")
+    echo "$figures $((($(ticks_of "$1") - before) * 1000000 / $(getconf CLK_TCK) / ${figures##* }))"
+}
+
 part_requests() {
-    local clients
+    local clients more="p99 of those, ms|-|-|processor time of each, µs"
     anew --keys 10000
-    measure "gets a second, 64 clients|p99 of those, ms" load get --seconds 2
+    measure "gets a second, 64 clients|$more" load_with_processor get --seconds 2
     for clients in 1 64 1000; do
-        measure "puts a second, $clients at once|p99 of those, ms" load put --clients $clients --seconds 2
+        measure "puts a second, $clients at once|$more" load_with_processor put --clients $clients --seconds 2
     done
     for clients in 1 64 1000; do
-        measure "transactions of 2 KiB a second, $clients at once|p99 of those, ms" load txn --clients $clients --value-bytes 2048 --seconds 2
+        measure "transactions of 2 KiB a second, $clients at once|$more" load_with_processor txn --clients $clients --value-bytes 2048 --seconds 2
     done
 }
 
@@ -168,7 +181,7 @@ END {
     for (at = 1; at <= rows; at++) {
         times = median(factor[at])
         printf "| %s | %s | %s | %.1f |\n", name[at], median(meta[at]), median(etcd[at]), times
-        if (name[at] ~ /^p99/) continue
+        if (name[at] ~ /^(p99|processor)/) continue
         y = 34 + 22 * bars++; width = 40 * log(times) / log(2); width = width > 280 ? 280 : width < -110 ? -110 : width
         drawn = drawn sprintf("<text x=\"340\" y=\"%d\" text-anchor=\"end\">%s</text>", y + 12, name[at]) \
             sprintf("<rect x=\"%d\" y=\"%d\" width=\"%d\" height=\"16\" fill=\"%s\"/>", width < 0 ? 460 + width : 460, y, width < 0 ? -width : width, width < 0 ? "#c0622b" : "#2b6cb0") \
