@@ -447,9 +447,9 @@ async fn a_log_with_more_segments_than_file_descriptors_grows_and_is_read() {
         builder.config(|config| (config.snapshot_every_entries, config.snapshot_every_bytes) = (None, None))
     })
     .await;
-    cluster.machine(1).disk().limit_open_files(Some(18));
-    write_to_logs(&cluster, &[0], 12).await;
-    assert!(cluster.machine(1).disk().files(&file("log")).len() > 18);
+    cluster.machine(1).disk().limit_open_files(Some(24));
+    write_to_logs(&cluster, &[0], 20).await;
+    assert!(cluster.machine(1).disk().files(&file("log")).len() > 24);
     cluster.crash(1);
     cluster.restart(1).await.unwrap();
     cluster.join(2).await.unwrap();

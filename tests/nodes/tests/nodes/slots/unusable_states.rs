@@ -61,7 +61,10 @@ async fn a_removed_replica_without_a_usable_state_is_set_aside_unless_the_new_ow
         merge_without_node_3(&cluster).await;
         (5..=7).filter(|_| is_target_lost).for_each(|id| cluster.crash(id));
         saved_on_return(&cluster).await;
-        assert_eq!(has_set_aside(&cluster, "group-2-", &last), is_target_lost, "{case:?}");
+        // The replica leaves the list when it stops, which is before it is copied.
+        sleep(5 * SECOND).await;
+        let files = set_aside(&cluster, 3, "");
+        assert_eq!(has_set_aside(&cluster, "group-2-", &last), is_target_lost, "{case:?}: {files:?}");
     }
 }
 
