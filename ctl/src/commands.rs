@@ -191,7 +191,7 @@ impl Commands {
     }
 
     /// Like [`run`](Self::run), for a program that keeps its state on disk. With `opener`, `doctor` and `recover`
-    /// read that state too.
+    /// read that state too, and `restore` [loads the backup into it](openraft_node::Restore::into_states).
     ///
     /// # Errors
     /// Like [`run`](Self::run).

@@ -130,8 +130,9 @@ impl Store {
     /// Like [`write`](Self::write).
     #[doc(alias = "bulk load")]
     pub fn load<T, E: From<Error>>(&self, work: impl FnOnce(&mut Writer) -> Result<T, E>) -> Result<T, E> {
+        let loaded = finish(Writer::for_load(&self.0)?, work);
         self.0.is_loaded.store(true, Ordering::Relaxed);
-        finish(Writer::for_load(&self.0)?, work)
+        loaded
     }
 
     /// Begins to make all batches so far durable, and completes when they are. Later batches go on meanwhile. The fold
@@ -151,8 +152,9 @@ impl Store {
     /// If the store fails.
     #[doc(alias("fsync", "flush"))]
     pub fn sync(&self) -> Result<(), Error> {
+        let is_loaded = self.0.is_loaded.swap(false, Ordering::Relaxed);
         self.0.sync()?;
-        if self.0.is_loaded.swap(false, Ordering::Relaxed) {
+        if is_loaded {
             // One bit without a checksum selects the commit before the last. So that one must have the whole load too.
             self.0.with_worker(|worker| worker.commit_nothing(&self.0))?;
         }

@@ -26,7 +26,7 @@ use super::database_file::DatabaseFile;
 use super::directory::{check_target, taking_over};
 use super::origin::record_import;
 use crate::server::{BLOCK_BYTES, Settings, sealed_bytes};
-use crate::store::{Amendment, Import, Store};
+use crate::store::{Amendment, Import, Store, raise_revision};
 
 pub(super) const BUMP: &str = "bump-revision";
 const NOT_OF_ETCD: &str = "it is not an etcd-format snapshot from `etcdctl snapshot save`. For other \
@@ -100,12 +100,12 @@ pub(super) async fn run(is_import: bool, matches: &ArgMatches) -> Result<(), Fai
         Some((restore, data)) => {
             taking_over(data, input.restore(source, restore.into_states(&opener(amendment.clone())))).await?
         }
-        None => input.check(source).await?,
+        None => input.check(source, &amendment).await?,
     };
     if let Some(data) = data.as_deref().filter(|_| is_import) {
         block_in_place(|| record_import(data));
     }
-    if bump.is_some() && data.is_some() {
+    if bump.is_some() {
         let revision = amendment.revision.load(Relaxed);
         eprintln!("raised the revision to {revision} and marked all earlier revisions as compacted");
     }
@@ -184,7 +184,8 @@ impl Input<'_> {
         }
     }
 
-    async fn check(&self, source: Source) -> Result<Backup, Failure> {
+    /// Verifies the file, and that its revision can be raised as requested.
+    async fn check(&self, source: Source, amendment: &Amendment) -> Result<Backup, Failure> {
         let (path, _copy) = match source {
             Source::Backup(path, copy) => (path, copy),
             Source::Database(database) => {
@@ -195,7 +196,15 @@ impl Input<'_> {
         };
         let _progress = Progress::begin(format_args!("checking {}", self.name.display()));
         let advice = if self.is_piped() && !self.is_import { NO_PIPE } else { "" };
-        Backup::open(path).await.map_err(|error| Failure::error(format!("{error}{advice}")))
+        let backup = Backup::open(path).await.map_err(|error| Failure::error(format!("{error}{advice}")))?;
+        if let Some(by) = amendment.bump {
+            let raise = |old: &mut dyn Read, new: &mut dyn io::Write| {
+                raise_revision(old, new, by).map(|revision| amendment.revision.store(revision, Relaxed))
+            };
+            block_in_place(|| backup.rewrite_state(&mut io::sink(), raise))
+                .map_err(|error| self.refused(error))?;
+        }
+        Ok(backup)
     }
 
     /// A backup with the content of a database.

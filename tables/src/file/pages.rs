@@ -168,7 +168,8 @@ impl Pages {
         if is_full { self.write_gathered() } else { Ok(()) }
     }
 
-    /// Only the thread that has the write transaction calls this, so no page changes meanwhile.
+    /// Only the thread that has the write transaction calls this, so no page changes meanwhile. redb's readers write
+    /// pages only after a commit that is not durable, and there are none.
     fn write_gathered(&self) -> Result<(), Error> {
         let mut joined = Vec::new();
         loop {

@@ -25,15 +25,17 @@ pub(super) struct Target {
     dir: PathBuf,
     /// The directories that were created for it, the outermost first.
     created: Vec<PathBuf>,
+    /// An earlier restore was interrupted, so nodes must stay out even if this one fails.
+    was_unfinished: bool,
     _lock: File,
 }
 
 impl Target {
     /// Creates `dir` if it is missing, and removes what an interrupted restore has left in it.
     pub(super) fn prepare(dir: &Path) -> Result<Self, BackupError> {
-        let mut created = Vec::new();
+        let (mut created, was_unfinished) = (Vec::new(), fs::exists(&dir.join(UNFINISHED)));
         match create_missing(dir, &mut created).map_err(failed(dir)).and_then(|()| claim(dir)) {
-            Ok(lock) => Ok(Self { dir: dir.to_owned(), created, _lock: lock }),
+            Ok(lock) => Ok(Self { dir: dir.to_owned(), created, was_unfinished, _lock: lock }),
             Err(error) => {
                 remove_created(&created);
                 Err(error)
@@ -78,7 +80,11 @@ impl Target {
 
     /// Removes what this restore has made, as far as the disk allows.
     pub(super) fn abandon(&self) {
-        if let Err(error) = remove_unfinished(&self.dir) {
+        let keep_nodes_out = |()| match self.was_unfinished && !fs::exists(&self.dir.join(MARKER)) {
+            true => create_dir(&self.unfinished(), 0o700).and_then(|()| sync_dir(&self.dir)),
+            false => Ok(()),
+        };
+        if let Err(error) = remove_unfinished(&self.dir).and_then(keep_nodes_out) {
             tracing::warn!(
                 dir = %self.dir.display(), %error,
                 "a failed restore left files behind; the next restore will remove them"
@@ -220,6 +226,17 @@ mod tests {
         fs::write(root.path().join("thesis"), "precious").unwrap();
         assert!(Target::prepare(root.path()).is_err_and(|error| error.to_string().contains("thesis")));
         assert_eq!(names(root.path()), ["thesis"]);
+    }
+
+    #[test]
+    fn no_node_starts_after_an_interrupted_restore_and_a_failed_one() {
+        let root = tempfile::tempdir().unwrap();
+        Target::prepare(root.path()).unwrap().abandon();
+        assert!(names(root.path()).is_empty());
+        drop(Target::prepare(root.path()).unwrap());
+        Target::prepare(root.path()).unwrap().abandon();
+        assert!(open(root.path()).is_err());
+        Target::prepare(root.path()).unwrap();
     }
 
     #[test]
