@@ -27,7 +27,6 @@ use crate::arrival::rejoining::{RejoinNote, Rejoining};
 use crate::arrival::task::{Arrival, ArrivalContext};
 use crate::arrival::versions::Versions;
 use crate::arrival::waiting::Waiting;
-use crate::base::bodies::room::BodyMemory;
 use crate::base::error::StartError;
 use crate::base::message::largest_request;
 use crate::base::status::NodeStatus;
@@ -237,7 +236,7 @@ impl Starting {
             member_names: self.settings.names.clone(),
             budget,
             forwarder,
-            room_for_bodies: BodyMemory::new(bodies::share_of(&self.settings.config)),
+            room_for_bodies: bodies::memory_for(&self.settings.config),
             versions,
             rejoining: self.rejoining.clone(),
             wrong_cluster: self.wrong_cluster.clone(),

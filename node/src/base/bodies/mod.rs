@@ -102,9 +102,14 @@ impl axum::response::IntoResponse for BodyError {
     }
 }
 
+/// If the budget barely fits the largest entry, the share is zero, and two ordinary bodies must still be able to overlap.
+pub(crate) fn memory_for(config: &Config) -> BodyMemory {
+    BodyMemory::new(share_of(config)).at_least(config.memory_budget_bytes / 8)
+}
+
 /// How many bytes of the budget all bodies together may take. The rest is a quarter of what entries may take,
 /// and at least the largest message of a leader. So a follower can always take what its leader sends.
-pub(crate) fn share_of(config: &Config) -> u64 {
+fn share_of(config: &Config) -> u64 {
     let for_entries = config.memory_budget_bytes / 2;
     let largest_entry = config.max_proposal_bytes.saturating_add(openraft_adapters::ENTRY_OVERHEAD_BYTES);
     for_entries.saturating_sub((for_entries / 4).max(largest_entry).max(config.replication.max_append_bytes))

@@ -16,9 +16,10 @@ pub(crate) type Reserve<'a> = &'a (dyn Fn(u64) -> Result<Box<dyn Send>, String> 
 
 /// The memory for all bodies of a node.
 pub(crate) struct BodyMemory {
-    /// How many bytes they may hold together. A body that is alone may be larger; the excess is not taken
-    /// from the budget.
+    /// How many bytes of the budget they may take together.
     share: u64,
+    /// How many bytes they may hold together, unless one is alone. What exceeds the share is not taken from the budget.
+    limit: u64,
     holders: Mutex<Holders>,
 }
 
@@ -54,7 +55,12 @@ impl Holders {
 
 impl BodyMemory {
     pub(crate) fn new(share: u64) -> Self {
-        Self { share, holders: Mutex::default() }
+        Self { share, limit: share, holders: Mutex::default() }
+    }
+
+    /// Lets the bodies hold `bytes` even if their share is smaller.
+    pub(super) fn at_least(self, bytes: u64) -> Self {
+        Self { limit: self.limit.max(bytes), ..self }
     }
 }
 
@@ -76,19 +82,19 @@ impl<'a> Upload<'a> {
     /// # Errors
     /// Why there is no room. Call [`release`](Self::release) then.
     pub(super) fn hold(&mut self, bytes: u64, kept: Timestamp, now: Timestamp) -> Result<(), String> {
-        let (share, mut holders) = (self.room.share, self.room.holders.lock());
+        let (limit, mut holders) = (self.room.limit, self.room.holders.lock());
         let earlier =
             self.held.as_ref().and_then(|(number, _)| Some((*number, holders.remove(*number)?.stays)));
-        while holders.bytes > 0 && holders.bytes + bytes > share {
+        while holders.bytes > 0 && holders.bytes + bytes > limit {
             if !holders.end_slowest(now) {
                 return Err(format!(
-                    "other incoming requests are using {} of the {share} bytes of memory available for \
+                    "other incoming requests are using {} of the {limit} bytes of memory available for \
                      request bodies: retry later, or raise memory_budget_bytes",
                     holders.bytes
                 ));
             }
         }
-        let reserved = (self.reserve)(bytes.min(share))?;
+        let reserved = (self.reserve)(bytes.min(self.room.share.saturating_sub(holders.bytes)))?;
         let (number, stays) = earlier.unwrap_or_else(|| {
             let (stays, ended) = oneshot::channel();
             holders.last_number += 1;

@@ -118,6 +118,17 @@ async fn of_many_bodies_that_do_not_fit_together_some_arrive_and_none_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bodies_may_overlap_although_the_budget_barely_fits_the_largest_entry() {
+    let config =
+        Config { memory_budget_bytes: 8 * SHARE, max_proposal_bytes: 4 * SHARE, ..Config::default() };
+    let memory = Memory { room: memory_for(&config).into(), ..Memory::new() };
+    let uploads: Vec<_> = (0..4).map(|_| memory.upload(vec![(MILLISECOND, 50 * KIB); 4])).collect();
+    sleep(3 * MILLISECOND).await;
+    assert_eq!(memory.reserved.load(Relaxed), 0, "the budget stays free for the largest entry");
+    assert_eq!(futures::future::try_join_all(uploads).await.unwrap(), vec![Ok(200 * KIB); 4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_body_that_is_alone_may_be_as_large_as_its_limit_and_a_larger_one_is_measured() {
     let memory = Memory::new();
     let quarters = |count| memory.upload(vec![(MILLISECOND, LIMIT / 4); count]);
