@@ -215,7 +215,6 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
                 // A campaign must not succeed while the log is replaced.
                 self.become_follower(now);
             }
-            return self.order_installation(token, header);
         }
         if self.state.installing.is_some() {
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
@@ -241,12 +240,9 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             }
             return self.send_snapshot_reply(token, position, AppendResult::Busy);
         }
-        self.order_installation(token, header);
-    }
-
-    fn order_installation(&mut self, token: u64, header: SnapshotHeader<NID, N>) {
-        let SnapshotHeader { meta, position, vote, .. } = header;
+        let meta = header.meta;
         self.push(Command::InstallSnapshot { meta: meta.clone() });
+        let vote = header.vote;
         self.state.installing = Some(Box::new(Installing { meta, token, position, vote }));
     }
 
@@ -263,6 +259,7 @@ impl<NID: NodeId, N: Node> Engine<NID, N> {
             && last.index >= self.state.committed.next_index()
             && !self.state.log.holds(last)
             && !self.conflicts_with_lineage(&header.meta)
+            && !self.is_of_another_history(last)
             && !self.contradicts_commit(&header.meta)
     }
 
