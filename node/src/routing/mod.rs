@@ -58,7 +58,9 @@ impl Known {
     pub(crate) fn check(&self, plan: &dyn Directory, group: u64, serving: ClusterId) -> Result<(), String> {
         let is_replaced = || self.ids.iter().find(|known| plan.may_replace(**known, group, serving));
         match is_replaced() {
-            Some(_) => Err(format!("a recovery has replaced group {group} as this node knows it")),
+            Some(ClusterId { .. }) => {
+                Err(format!("a recovery has replaced group {group} as this node knows it"))
+            }
             None => Ok(()),
         }
     }
