@@ -17,7 +17,11 @@ use self::checked::Checked;
 ///
 /// Those are encoded with postcard, which stores neither names nor types. It cannot decode a `serde_json::Value`, or a type with
 /// `#[serde(untagged)]`, `#[serde(tag)]`, `#[serde(flatten)]` or `skip_serializing_if`. `Json` stores such a value as JSON text.
-/// It also suits a struct that will gain `#[serde(default)]` fields later. On the JSON routes, the wrapper is invisible.
+/// It also suits a struct that will gain fields later. Existing commands must keep writing the same bytes, or replicas diverge. So
+/// give a new field `#[serde(default, skip_serializing_if = "Option::is_none")]`, and let only a new command set it, which
+/// needs a new application version.
+///
+/// On the JSON routes, the wrapper is invisible.
 ///
 /// Maps are written in the order of their keys, so every replica stores the same bytes, even for a `HashMap`. Sequences keep their
 /// order, so use a `BTreeSet` rather than a `HashSet`.

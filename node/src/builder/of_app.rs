@@ -263,6 +263,9 @@ impl<A: Protocol> NodeBuilder<NodeTypes<A>, OfApp<A>> {
     /// Leaders refuse commands that require a higher version than the cluster's. Even in a new cluster, that
     /// version is 0 until you call [`Node::raise_app_version`]. Once it is raised, a build that does not
     /// support it can neither start nor join.
+    ///
+    /// This only holds back new commands. An existing command must make the same writes in every build, whatever
+    /// the version, or replicas diverge.
     pub fn app_version(mut self, known: u16, needed_by: fn(&A::Command) -> u16) -> Self {
         self.settings.app_version = Arc::new(AppVersion::new(known, needed_by));
         self
