@@ -1,5 +1,8 @@
 # What `.ci/run` and `.ci/long` have in common. A stage is a function: that of `full-disk` is `stage_full_disk`.
+# Each script also defines `ledger_name STAGE`, which prints the stage's name in the ledger, or nothing if it has no line there.
 # shellcheck shell=bash
+
+. .ci/ledger.sh
 
 # The compiler's setting from .cargo/config.toml, also for the packages that some stages build outside this repository.
 MALLOC_CONF=${MALLOC_CONF:-$(sed -n 's/^MALLOC_CONF = "\(.*\)"$/\1/p' .cargo/config.toml)}
@@ -29,13 +32,27 @@ took() {
 # Runs one stage in a subshell, whose children are all that it has started. Records their processor time, and the wall time.
 timed_stage() (
     start=$SECONDS
+    running_stage=$1
+    recorded_as=$(ledger_name "$1")
+    commit=
+    [ -z "$recorded_as" ] || commit=$(clean_commit) || true
     "stage_${1//-/_}"
     # Not in a pipeline: there, `times` would report on a new subshell.
     times >"$records/$1.times"
     processor=$(tr , . <"$records/$1.times" | awk -F '[ms ]+' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { print int(sum) }')
     echo "$processor 0 $((SECONDS - start)) $1" >>"$records/stages"
     echo "== $1: $(took "$processor") of processor time, $(took $((SECONDS - start))) of wall time"
+    if [ -n "$recorded_as" ] && [ -e "$records/$1.incomplete" ]; then
+        echo "== $recorded_as is not recorded in $ledger, because $(head -1 "$records/$1.incomplete")"
+    elif [ -n "$recorded_as" ]; then
+        record_pass "$recorded_as" "$commit"
+    fi
 )
+
+# Keeps the running stage out of the ledger, because $1.
+mark_incomplete() {
+    echo "$1" >>"$records/$running_stage.incomplete"
+}
 
 # Runs the stages with these names, and prints the time of each.
 stages() {
@@ -59,6 +76,7 @@ left_out() {
     fi
     echo "left out: $1, because $2"
     echo "$1" >>"$records/left-out"
+    mark_incomplete "$1 was left out"
 }
 
 # Prints the $3 slowest entries of the record $1, under the heading $2. Its lines have user, system and wall seconds, and a name.
