@@ -10,7 +10,7 @@ use std::path::Path;
 use openraft_node::{Combination, Comparison, Recovery, RecoveryError, StateOpener, Survivor};
 use serde_json::json;
 
-use self::advice::{Command, advice};
+use self::advice::{Command, Recommendation, advice, recommend};
 use crate::doctor::text::{damage, entry, list, other_groups, unexamined};
 use crate::exit::Failure;
 use crate::options::RecoverOptions;
@@ -84,6 +84,7 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
         survivors.push(open(dir, options, opener).await?);
     }
     let compared = Comparison::of(&survivors);
+    let recommendation = recommend(&survivors, &compared);
     let (mut said, mut running) = (Vec::new(), false);
     for (at, (survivor, choice)) in survivors.iter().zip(&compared.choices).enumerate() {
         let answering = survivor.answering().await;
@@ -102,11 +103,12 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
         } = survivor;
         let holds_most =
             compared.incomparable.is_none() && choice.obstacle.is_none() && choice.losses.is_empty();
+        let is_recommended = matches!(recommendation, Recommendation::Directory(best) if best == at);
         let fill_from: Vec<_> = choice.fill_from.iter().map(|source| source.display().to_string()).collect();
         let found = json!({
             "dir": dir.display().to_string(), "id": id, "cluster": cluster, "last_log_id": last_log_id, "committed": committed,
             "snapshot": snapshot, "members": members, "unfinished": unfinished, "answering": answering,
-            "holds_most": holds_most, "recommended": compared.best == Some(at), "cluster_id": examination.cluster_id,
+            "holds_most": holds_most, "recommended": is_recommended, "cluster_id": examination.cluster_id,
             "damage": examination.damage, "groups": examination.groups, "obstacle": choice.obstacle, "fill_from": fill_from,
             "changes": choice.changes, "losses": choice.losses, "cautions": choice.cautions,
             "lost_slots": choice.lost_slots, "missing_slots": choice.missing_slots,
@@ -115,7 +117,7 @@ async fn look(program: &str, options: &RecoverOptions, opener: Option<&StateOpen
     }
     if !options.output.json {
         let command = Command { program, own_snapshots: options.own_snapshots == Some(true) };
-        said.extend(advice(&command, &survivors, &compared, running).into_bytes());
+        said.extend(advice(&command, &survivors, &compared, recommendation, running).into_bytes());
     }
     say(said)
 }

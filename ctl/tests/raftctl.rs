@@ -2,6 +2,8 @@
 #![allow(clippy::disallowed_methods)]
 // Real processes keep real time.
 
+mod recover_advice;
+
 use std::path::Path;
 use std::process::Output;
 use std::sync::Arc;

@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use openraft_node::{Choice, Combination, Comparison, Survivor};
+use openraft_node::{Choice, Combination, Comparison, RecoveryError, Survivor};
 
 use super::{PAGE, for_a_shell};
 use crate::doctor::text::{groups, list};
+
+const NO_DIRECTORY_IS_COMPLETE: &str = "No directory is recommended: each lacks something that another has.";
 
 /// `command` is how the operator calls `recover`. `running` is whether a member of the old cluster answers.
 pub(super) fn advice(
     command: &Command<'_>,
     survivors: &[Survivor],
     compared: &Comparison,
+    recommendation: Recommendation,
     running: bool,
 ) -> String {
     let mut text = String::from("Nothing was changed.\n");
@@ -24,10 +27,64 @@ pub(super) fn advice(
     if survivors.len() > 1 && compared.groups.len() > 1 {
         text += &who_holds_most(compared);
     }
-    let Some(best) = compared.best else {
-        return text + &without_best(command, survivors, compared, running);
-    };
-    let (survivor, choice) = (&survivors[best], &compared.choices[best]);
+    text + &match recommendation {
+        Recommendation::Directory(best) => one_directory(command, survivors, compared, best, running),
+        Recommendation::Combine(combination) => combine(command, &compared.choices, &combination, running),
+        Recommendation::AskApplication => ask_application(&compared.choices),
+        Recommendation::Choose { not_combined } => choose(command, &compared.choices, not_combined, running),
+    }
+}
+
+/// The way to recover that loses the least.
+pub(super) enum Recommendation {
+    /// The directory with this index has all application data.
+    Directory(usize),
+    Combine(Box<Combination>),
+    /// A better way may exist, which this program cannot see because it cannot read the states on disk.
+    AskApplication,
+    /// Each directory loses something, and they cannot be combined.
+    Choose {
+        not_combined: Option<RecoveryError>,
+    },
+}
+
+/// Never recommends a way that loses something while one without a loss may exist.
+pub(super) fn recommend(survivors: &[Survivor], compared: &Comparison) -> Recommendation {
+    if let Some(best) = compared.best
+        && compared.choices[best].losses.is_empty()
+    {
+        return Recommendation::Directory(best);
+    }
+    // With one group, a combination is the recovery of one directory.
+    let combination = (compared.groups.len() > 1).then(|| Combination::of(survivors));
+    let has_unread_states = survivors.len() > 1 && survivors.iter().any(has_unread_state);
+    match (combination, compared.best) {
+        (Some(Ok(combination)), _) if combination.losses.is_empty() => {
+            Recommendation::Combine(Box::new(combination))
+        }
+        _ if has_unread_states => Recommendation::AskApplication,
+        (_, Some(best)) => Recommendation::Directory(best),
+        (Some(Ok(combination)), None) => Recommendation::Combine(Box::new(combination)),
+        (Some(Err(error)), None) => Recommendation::Choose { not_combined: Some(error) },
+        (None, None) => Recommendation::Choose { not_combined: None },
+    }
+}
+
+fn has_unread_state(survivor: &Survivor) -> bool {
+    let mut states = survivor.examination.groups.iter().filter_map(|group| group.state.as_ref());
+    states.any(|state| !state.examined)
+}
+
+fn one_directory(
+    command: &Command<'_>,
+    survivors: &[Survivor],
+    compared: &Comparison,
+    best: usize,
+    running: bool,
+) -> String {
+    let survivor = &survivors[best];
+    let choice = &compared.choices[best];
+    let mut text = String::new();
     let dir = shell_word(&choice.dir);
     if !choice.losses.is_empty() {
         let _ = writeln!(
@@ -54,6 +111,10 @@ pub(super) fn advice(
     }
     if compared.groups.len() > 1 {
         text += "Groups not listed here existed only on other nodes, and a recovery loses them.\n";
+    }
+    if survivors.len() < survivor.members.len() {
+        text += "If any other directory survives, first run this again with all of them.\n\
+                 It may hold later writes, or whole groups that this one lacks.\n";
     }
     if survivor.examination.is_only_voter() {
         let _ = writeln!(
@@ -124,35 +185,53 @@ pub(super) fn combined(Combination { dir, groups: sources, losses, cautions, .. 
     )
 }
 
-fn without_best(
-    command: &Command<'_>,
-    survivors: &[Survivor],
-    compared: &Comparison,
-    running: bool,
-) -> String {
-    let choices = &compared.choices;
-    // With one group, a combination is the recovery of one directory.
-    match Combination::of(survivors).ok().filter(|_| compared.groups.len() > 1) {
-        Some(combination) if combination.losses.is_empty() => {
-            let dirs: Vec<String> = choices.iter().map(|choice| shell_word(&choice.dir)).collect();
-            let command = command.on(&dirs.join(" ")) + " --combine";
-            let text = "No directory is recommended: each lacks something that another has. Combine them.\n";
-            text.to_owned() + &combined(&combination) + &steps(&command, running)
-        }
-        Some(combination) => {
-            let instead = "Alternatively, with all directories and --combine:";
-            format!("{}{instead}\n{}", one_of(command, choices, running), combined(&combination))
-        }
-        None => one_of(command, choices, running),
+fn combine(command: &Command<'_>, choices: &[Choice], combination: &Combination, running: bool) -> String {
+    let mut text = format!("{NO_DIRECTORY_IS_COMPLETE} Combine them.\n");
+    if !combination.losses.is_empty() {
+        text += &each_alone(choices);
+        text += "If you combine them:\n";
     }
+    let command = command.on(&all_directories(choices)) + " --combine";
+    text + &combined(combination) + &steps(&command, running)
 }
 
-fn one_of(command: &Command<'_>, choices: &[Choice], running: bool) -> String {
-    let possible = choices.iter().any(|choice| choice.obstacle.is_none());
-    let mut text = String::new();
-    if possible {
-        text += "No directory is recommended: each lacks something that another has.\n";
+fn ask_application(choices: &[Choice]) -> String {
+    format!(
+        "{NO_DIRECTORY_IS_COMPLETE}\n\
+         {}Do not recover a single directory yet. A recovery with --combine may lose less,\n\
+         but only the application's own binary can read and copy its state on disk. Run:\n  \
+         APPLICATION recover {}\n\
+         {PAGE} explains the procedure.\n",
+        each_alone(choices),
+        all_directories(choices)
+    )
+}
+
+fn choose(
+    command: &Command<'_>,
+    choices: &[Choice],
+    not_combined: Option<RecoveryError>,
+    running: bool,
+) -> String {
+    let possible: Vec<&Choice> = choices.iter().filter(|choice| choice.obstacle.is_none()).collect();
+    if possible.is_empty() {
+        return each_alone(choices)
+            + "Keep these directories. Pass those of other nodes too, or restore a backup.\n";
     }
+    let mut text = format!("{NO_DIRECTORY_IS_COMPLETE}\n{}", each_alone(choices));
+    if let Some(error) = not_combined {
+        let _ = writeln!(text, "Note: {error}.");
+    }
+    let mut commands = String::from("Run one of these commands:");
+    for choice in possible {
+        let _ = write!(commands, "\n       {}", command.of(choice));
+    }
+    text + &steps(&commands, running)
+}
+
+/// What the recovery of each single directory would lose.
+fn each_alone(choices: &[Choice]) -> String {
+    let mut text = String::new();
     for choice in choices {
         let dir = shell_word(&choice.dir);
         let _ = match &choice.obstacle {
@@ -160,10 +239,12 @@ fn one_of(command: &Command<'_>, choices: &[Choice], running: bool) -> String {
             None => write!(text, "If you recover {dir}{}:\n{}", fill_from(choice), consequences(choice)),
         };
     }
-    if !possible {
-        return text + "Keep these directories. Pass those of other nodes too, or restore a backup.\n";
-    }
-    text + &steps(&command.on("DIR"), running)
+    text
+}
+
+fn all_directories(choices: &[Choice]) -> String {
+    let dirs: Vec<String> = choices.iter().map(|choice| shell_word(&choice.dir)).collect();
+    dirs.join(" ")
 }
 
 fn consequences(choice: &Choice) -> String {
