@@ -14,12 +14,15 @@ pub const LEAST_TERM_AFTER_CUT: u64 = 1_735_689_600_000_000;
 /// Prometheus are exact.
 const LATEST_CLOCK: u64 = 3 << 51;
 
-/// A gap in the log indexes of a group, where a restore or a recovery has begun a new history. What the old history had
-/// after [`last_kept`](Self::last_kept) is lost.
+/// A gap in the log indexes of a group, where a restore or a recovery has begun a new history. Whatever the old history had
+/// after [`last_kept`](Self::last_kept) may be lost.
+///
+/// A recovery also keeps the survivor's later entries. They were not known to be committed, so the old cluster may have
+/// committed other entries at their indexes. They therefore count as part of the gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryCut {
-    /// The index of the last entry that was kept. 0 if the group has begun empty.
+    /// The index of the last entry that is certainly the same in both histories. 0 if the group has begun empty.
     pub last_kept: u64,
     /// The index at which the new history begins. It is greater than all earlier ones, lost or kept, unless the clock
     /// of the machine that has made the cut was behind.
@@ -32,9 +35,17 @@ impl HistoryCut {
         Self { last_kept, resumed_at }
     }
 
-    /// Whether an entry with this index can only be one of those that are lost.
+    /// Whether this index is in the gap, so that the entry which the old history had there may be lost.
     pub fn has_lost(&self, index: u64) -> bool {
         self.last_kept < index && index < self.resumed_at
+    }
+
+    /// The number that the new history reserves for the survivor's entry at `index`, which must not be before
+    /// [`last_kept`](Self::last_kept). Unlike the index, it cannot be mistaken for a position in the old history. New entries
+    /// follow the highest of these numbers.
+    pub fn renumber(&self, index: u64) -> u64 {
+        debug_assert!(index >= self.last_kept, "entry {index} is before the gap: {self}");
+        self.resumed_at + index.saturating_sub(self.last_kept)
     }
 }
 

@@ -1,6 +1,8 @@
 //! What a recovery does with the log of a replica that does not run. Stores and groups of this library share it.
 
-use openraft_engine::{ClusterVersion, LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, Vote};
+use openraft_engine::{
+    ClusterVersion, LeaderId, LogId, LogIdOptionExt, LogIds, Member, Membership, NodeId, Replica, Vote,
+};
 
 use crate::system::unix_micros;
 use crate::{
@@ -41,8 +43,8 @@ pub fn last_membership<C: RaftTypeConfig>(
         .unwrap_or_default()
 }
 
-/// Ends `log` with a membership of `me` alone, which has a new store id. All entries before it count as committed
-/// from then on. Its term comes from the wall clock, see [`HistoryCut`](crate::HistoryCut). This may be repeated.
+/// Ends `log` with a membership of `me` alone, which has a new store id. The next start commits all entries
+/// before it. Its term comes from the wall clock, see [`HistoryCut`](crate::HistoryCut). This may be repeated.
 /// With `requires_token`, the membership requires the token even if the last one in `log` does not.
 ///
 /// # Errors
@@ -72,7 +74,21 @@ pub async fn leave_others<C: RaftTypeConfig>(
         flushed(|io| log.purge(covered, io)).await?;
     }
     let known = state.vote.vote.term.max(last.map_or(0, |last| last.leader_id.term));
-    append_alone(log, (known, last.next_index()), me, node, &old).await
+    let log_id = next_term_at(last.next_index(), known, me);
+    // Otherwise the old hint stays, and tells the first start which entries the old cluster may not have committed.
+    if replaced.is_some() || is_all_committed(&state) {
+        log.save_committed(log_id);
+    }
+    append_alone(log, log_id, me, node, &old).await
+}
+
+/// Whether the log itself proves that its last entry is committed.
+fn is_all_committed<C: RaftTypeConfig>(state: &LogState<C>) -> bool {
+    let Some(last) = state.last_log_id else { return true };
+    // The hint is beyond the end if the recovery has truncated a corrupt log.
+    let is_covered_by_hint =
+        state.committed.is_some_and(|hint| hint.leader_id == last.leader_id && hint.index >= last.index);
+    is_covered_by_hint || state.purged == Some(last)
 }
 
 /// Begins the empty `log` of a group that may have had an earlier history, with a membership of `me` alone. Its term
@@ -87,17 +103,14 @@ pub async fn begin_after_cut<C: RaftTypeConfig>(
     version: ClusterVersion,
 ) -> Result<(), StorageError> {
     let settings = Membership::new_initial([(me.node_id, me.store_id, node.clone())]).with_version(version);
-    append_alone(log, (0, 0), me, node, &settings).await
+    let log_id = next_term_at(0, 0, me);
+    // The hint counts only once the log holds its entry, and is durable with it.
+    log.save_committed(log_id);
+    append_alone(log, log_id, me, node, &settings).await
 }
 
-/// Appends a committed membership of `me` alone at `index`, in a term above `known`.
-async fn append_alone<C: RaftTypeConfig>(
-    log: &dyn RaftLogStorage<C>,
-    (known, index): (u64, u64),
-    me: ReplicaOf<C>,
-    node: C::Node,
-    settings: &MembershipOf<C>,
-) -> Result<(), StorageError> {
+/// The id of an entry at `index` that `me` writes in a term above `known`.
+fn next_term_at<NID: NodeId>(index: u64, known: u64, me: Replica<NID>) -> LogId<NID> {
     let now = unix_micros();
     if now <= known.max(cut::LEAST_TERM_AFTER_CUT) {
         tracing::warn!(
@@ -108,16 +121,25 @@ async fn append_alone<C: RaftTypeConfig>(
         );
     }
     let term = cut::term_after(known, now);
-    let log_id = LogId { leader_id: LeaderId { term, node_id: me.node_id }, index };
+    LogId { leader_id: LeaderId { term, node_id: me.node_id }, index }
+}
+
+/// Appends a membership of `me` alone.
+async fn append_alone<C: RaftTypeConfig>(
+    log: &dyn RaftLogStorage<C>,
+    log_id: LogIdOf<C>,
+    me: ReplicaOf<C>,
+    node: C::Node,
+    settings: &MembershipOf<C>,
+) -> Result<(), StorageError> {
     let member = Member { store_id: me.store_id, admitted: log_id, node, promote: false };
     let alone = [me.node_id];
     let membership = Membership::try_new(vec![alone.into()], [(me.node_id, member)].into(), alone.into())
         .expect("one node that votes is a membership")
         .with_settings_of(settings);
     let entry = Entry::new(log_id, EntryPayload::Membership(Box::new(membership)));
-    // The hint counts only once the log holds its entry, and is durable with it.
-    log.save_committed(log_id);
-    let voted = flushed(|io| log.save_vote(Vote::new_committed(term, me.node_id).into(), io));
+    let vote = Vote::new_committed(log_id.leader_id.term, me.node_id);
+    let voted = flushed(|io| log.save_vote(vote.into(), io));
     let appended = flushed(|io| log.append(EntryRange::from_entries(vec![entry]), io));
     voted.await?;
     appended.await

@@ -302,6 +302,14 @@ pub trait RaftStateMachine<C: RaftTypeConfig>: Send + 'static {
         false
     }
 
+    /// Announces the cut that [`pass_cut`](Self::pass_cut) will pass, before the rest of the log is applied. The entries in
+    /// its gap must have their usual results, because they may have been acknowledged. But a state machine that hands log
+    /// indexes to watchers can note their events, and [renumber](HistoryCut::renumber) them in `pass_cut`. A start that is
+    /// repeated announces the same cut. The default does nothing.
+    fn expect_cut(&mut self, cut: HistoryCut) {
+        let _ = cut;
+    }
+
     /// Moves the state over a gap in the log indexes. The core calls this in the first start after a restore or a
     /// recovery, on the only member, when the whole log is applied. When this returns, the state is durable as the
     /// current snapshot, with the description `meta`, and its last applied entry is that of `meta`. After a crash

@@ -25,7 +25,8 @@ const PLAN_CHECKED_EVERY: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes<E> {
-    /// The command's [version](crate::tables::Writer::version). Pass it to [`Node::follow`] to resume after these events.
+    /// Pass it to [`Node::follow`] to resume after these events. It is the command's [version](crate::tables::Writer::version),
+    /// except for the last commands [before a recovery](Feed).
     pub position: u64,
     /// There is at least one.
     pub events: Vec<E>,

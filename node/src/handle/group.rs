@@ -155,8 +155,9 @@ impl<A: Protocol> Group<A> {
     ///
     /// # Errors
     /// Fails if the node is shutting down or finds no leader within the read timeout; send the watcher to
-    /// another node in that case. Returns [`ReadError::HistoryCut`] if the entry at `index` was lost in a
-    /// restore or a recovery.
+    /// another node in that case. Returns [`ReadError::HistoryCut`] if a restore or a recovery may have lost
+    /// the entry at `index`. Start over from 0 then, rather than from a version stored in the state, which may
+    /// be in the same gap.
     ///
     /// # Cancellation
     /// The future may be dropped at any time.

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use openraft_adapters::system::scaled;
 use openraft_adapters::system::thread::SlowMutex;
 use openraft_client::{Keys, Protocol, SlotSet};
+use openraft_engine::LogId;
 use openraft_tables::{Error, Observer, Sizes, View, Writer};
 
 use super::TableApp;
@@ -134,8 +135,15 @@ impl<A: TableApp> Store<A> {
     where
         B: Protocol<Command = A::Command, Reply = A::Reply>,
     {
-        let execute = |tables: &mut Writer, log_id, command: &_, Scope { slots, version }| {
-            tables.command(version, slots, |tables| self.app.apply(tables, log_id, command)).transpose()
+        let expected_cut = batch.expected_cut();
+        let execute = |tables: &mut Writer, log_id: LogId<u64>, command: &_, Scope { slots, version }| {
+            let reply = tables.command(version, slots, |tables| {
+                if expected_cut.is_some_and(|cut| cut.has_lost(log_id.index)) {
+                    tables.mark_events(log_id.index);
+                }
+                self.app.apply(tables, log_id, command)
+            });
+            reply.transpose()
         };
         // At a cut this is the only member, so it needs no log entry to agree with the others on a hash.
         let needs_hash = batch.history_cut().is_some() && Self::needs_rehash(&self.tables.view());
@@ -143,6 +151,7 @@ impl<A: TableApp> Store<A> {
             if let Some(cut) = batch.history_cut() {
                 // The target of its copy may have writes that the cut has lost.
                 tables.end_journal()?;
+                tables.renumber_events(|index| cut.has_lost(index).then(|| cut.renumber(index)))?;
                 self.app.pass_cut(tables, cut)?;
             }
             if needs_hash {

@@ -198,11 +198,7 @@ impl<A: DiskApp<Answer: Debug>> DiskSuite<A> {
         let stored = database.view()?.records()?;
         let stored = stored
             .ok_or(BrokenPromise("synced records are missing from a copy of the directory".to_owned()))?;
-        Ok(Trial {
-            ledger: Ledger { sessions: stored.sessions()?, position: stored.position },
-            database: database.into(),
-            dir,
-        })
+        Ok(Trial { ledger: Ledger::of(&stored)?, database: database.into(), dir })
     }
 
     fn see(&self, database: &(dyn Database + 'static)) -> Checked<Seen> {

@@ -4,6 +4,9 @@
 //! A log has no gaps. So the only member applies all that it has, and makes a snapshot of it with the later index. To
 //! the engine that is an installed snapshot, for which it purges the log. Every other member begins with that snapshot,
 //! whatever release it runs. No clock is read here: a start that is repeated comes to the same index.
+//!
+//! The cut begins after the last entry that the survivor knew to be committed, because the old cluster may have committed
+//! other entries in place of its later ones. Those are applied too, and the snapshot's index leaves a new number for each.
 
 use std::panic::AssertUnwindSafe;
 
@@ -12,7 +15,7 @@ use openraft_adapters::{
     Fatal, HistoryCut, RaftLogStorage, RaftStateMachine, RaftTypeConfig, ReplicaOf, SnapshotMetaOf,
     StorageError, StoredMembershipOf, panic_text,
 };
-use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, RestartState, SavedVote, Vote};
+use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt, LogIds, RestartState, SavedVote, Vote};
 
 use crate::StartError;
 
@@ -32,6 +35,9 @@ pub(super) async fn pass<C: RaftTypeConfig>(
     max_apply_bytes: u64,
 ) -> Result<(), StartError<C>> {
     let Some((last, membership)) = founding::<C>(me, found) else { return Ok(()) };
+    let last_kept = last_certain_index::<C>(found, last, membership.membership.version());
+    // The recovery has made this replica the only member, so its whole log is committed.
+    found.committed_hint = Some(last);
     if !machine.passes_cuts() || log.is_set_back() {
         return Ok(());
     }
@@ -43,11 +49,12 @@ pub(super) async fn pass<C: RaftTypeConfig>(
     if membership.membership.version() > ClusterVersion::NEWEST {
         return Err(StartError::NewerVersion { cluster: membership.membership.version() });
     }
-    let cut = HistoryCut::new(last.index.saturating_sub(1), last.leader_id.term.max(last.index + 1));
-    let resumed = LogId { index: cut.resumed_at, ..last };
+    let cut = HistoryCut::new(last_kept, last.leader_id.term.max(last.index + 1));
+    let resumed = LogId { index: cut.renumber(last.index.saturating_sub(1)), ..last };
     let meta =
         SnapshotMetaOf::<C> { last_log_id: Some(resumed), membership, snapshot_id: resumed.to_string() };
     let passing = async {
+        machine.expect_cut(cut);
         apply(found.applied.next_index(), last.index + 1, log, machine, max_apply_bytes).await?;
         machine.pass_cut(cut, &meta).await.map_err(|error| StorageError::new(PASSING, &error))
     };
@@ -56,6 +63,25 @@ pub(super) async fn pass<C: RaftTypeConfig>(
     tracing::info!(id = %me.node_id, group, "{cut}");
     (found.applied, found.snapshot) = (Some(resumed), Some(meta));
     Ok(())
+}
+
+/// The last entry before `founding` that the old cluster is known to have committed.
+///
+/// Only the log is consulted. The state may already have applied later entries, in a start that was interrupted.
+fn last_certain_index<C: RaftTypeConfig>(
+    found: &Found<C>,
+    founding: LogId<C::NodeId>,
+    version: ClusterVersion,
+) -> u64 {
+    let last_old_index = founding.index.saturating_sub(1);
+    // Such a cluster cannot record the cut. Consumers that were not told would see renumbered events a second time.
+    if version < ClusterVersion::SESSIONS {
+        return last_old_index;
+    }
+    let log = LogIds::new(found.purged, found.leader_starts.clone(), found.last_log_id);
+    let hint = found.committed_hint.filter(|hint| log.holds(hint));
+    let committed = hint.max(found.purged).index().unwrap_or(0);
+    committed.min(last_old_index)
 }
 
 /// The last entry, if a restore or a recovery has written it for this replica and nothing has happened since. Only such

@@ -1,6 +1,6 @@
 //! `Feed`: the events that commands have emitted, in order.
 //!
-//! The key of an event is its command's version and its number in that command. No command has version 0, so the key `(0, 0)`
+//! The key of an event is its position and its number in that position. No event has position 0, so the key `(0, 0)`
 //! holds the [`Head`]. These are stored formats.
 
 use std::marker::PhantomData;
@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::table::{decode, decode_key, encode};
-use super::{Slotted, TypedTable, key};
+use super::{Slotted, TypedTable, key, renumbering};
 use crate::error::Error;
 use crate::table::Table;
 use crate::view::View;
@@ -21,8 +21,11 @@ const KEY_BYTES: u64 = 12;
 
 /// A change feed: `apply` [emits](Self::emit) events of type `E`, and any node streams them with `Node::follow`.
 ///
-/// A *position* in the feed is the [version](Writer::version) of a command. A feed keeps its newest 16 MiB of events, unless you
-/// [set a limit](Self::set_limit). Events are encoded like the values of a [`TypedTable`].
+/// A *position* in the feed is the [version](Writer::version) of a command. The exception is a command that a recovery kept
+/// without knowing that it was committed: its events move to a higher position, which no consumer of the old cluster can have.
+///
+/// A feed keeps its newest 16 MiB of events, unless you [set a limit](Self::set_limit). Events are encoded like the values of a
+/// [`TypedTable`].
 #[doc(alias("watch", "events", "changelog"))]
 pub struct Feed<'a, E> {
     pub(super) table: Table<'a>,
@@ -116,10 +119,41 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
         return Ok(());
     }
     let number = if head.last == position { head.last_count } else { 0 };
+    if number == 0 {
+        renumbering::note_events(tables, table, position)?;
+    }
     tables.put(table, key::encode::<(u64, u32)>(&(position, number)), event);
     (head.last, head.last_count) = (position, number + 1);
     head.bytes += KEY_BYTES + event.len() as u64;
     head.trim_and_store(tables, table)
+}
+
+/// Moves the position `from`, with those of its events that are left, up to `to`. Does nothing if that would change the order of
+/// the feed, as when its slot has left this group and come back with later events.
+pub(super) fn move_events(tables: &mut Writer, table: Table<'_>, from: u64, to: u64) -> Result<(), Error> {
+    let before = View::clone(tables);
+    let next_event = events_after(&before, table, from).next().transpose()?;
+    if to <= from || next_event.is_some_and(|(position, _)| position <= to) {
+        return Ok(());
+    }
+    let first_key = key::encode::<(u64, u32)>(&(from, 0));
+    let last_key = key::encode::<(u64, u32)>(&(from, u32::MAX));
+    for row in before.range(table, first_key..=last_key) {
+        let (old_key, event) = row?;
+        let (_, number) = decode_key::<(u64, u32)>(table, &old_key)?;
+        tables.delete(table, old_key);
+        tables.put(table, key::encode::<(u64, u32)>(&(to, number)), event);
+    }
+    let mut head = Head::read(tables, table)?;
+    if head.last == from {
+        head.last = to;
+    } else if head.trimmed == from {
+        head.trimmed = to;
+    } else {
+        // This includes a feed whose slot has left, which must not get a head again.
+        return Ok(());
+    }
+    Head::row(table).put(tables, (0, 0), &head)
 }
 
 /// The events after `position`, each with its own.

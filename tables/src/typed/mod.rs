@@ -2,11 +2,12 @@
 //!
 //! - `key`: the encoding of keys, and ranges of them. `table`: rows with a key type and a value type.
 //! - `deadlines`: keys that expire. `ticker` is the leader's side of that.
-//! - `feed`: the events that commands have emitted.
+//! - `feed`: the events that commands have emitted. `renumbering` moves the last ones after a recovery.
 
 mod deadlines;
 mod feed;
 mod key;
+mod renumbering;
 mod table;
 mod ticker;
 
@@ -16,6 +17,7 @@ use std::marker::PhantomData;
 pub use deadlines::{Clock, Deadlines, Tick};
 pub use feed::{Feed, FeedPage};
 pub use key::{AsKey, TableKey, TypedRange};
+pub(crate) use renumbering::NotedCommand;
 pub use table::TypedTable;
 pub use ticker::{Next, Ticker};
 

@@ -263,3 +263,62 @@ fn deadlines_that_apply_ignores_do_not_starve_the_others_or_fill_the_log() {
     }
     assert!(expired == [(1, 7)] && ticks < 6, "{expired:?}, after {ticks} ticks");
 }
+
+/// Emits `events` in a command that is marked with its version as the log index.
+fn emit_marked(replica: &mut Replica, events: &[&str]) {
+    replica.run(|tables| {
+        tables.mark_events(tables.version());
+        events.iter().try_for_each(|event| EVENTS.emit(tables, &(*event).to_owned()))
+    });
+}
+
+fn renumber(replica: &Replica, shift: u64) {
+    replica.0.write(|tables| tables.renumber_events(|index| Some(index + shift))).unwrap();
+}
+
+#[test]
+fn marked_events_are_written_like_others_and_move_only_once() {
+    let mut marked = Replica::new();
+    let mut plain = Replica::new();
+    marked.emit(&["a"]);
+    plain.emit(&["a"]);
+    for events in [&["b", "c"][..], &["d"]] {
+        emit_marked(&mut marked, events);
+        plain.emit(events);
+    }
+    assert_eq!(marked.0.view().hash_of_writes(), plain.0.view().hash_of_writes());
+    assert_eq!(EVENTS.position(&marked.0.view()).unwrap(), 3);
+
+    // The first command's new position is the second one's old position.
+    renumber(&marked, 1);
+    renumber(&marked, 100);
+
+    assert_eq!(marked.page(0, u64::MAX), Ok(vec![(1, 1), (3, 2), (4, 1)]));
+    assert_eq!(EVENTS.position(&marked.0.view()).unwrap(), 4);
+}
+
+#[test]
+fn a_trimmed_position_is_renumbered_too() {
+    let mut replica = Replica::new();
+    replica.run(|tables| EVENTS.set_limit(tables, 1));
+    emit_marked(&mut replica, &["a"]);
+    emit_marked(&mut replica, &["b"]);
+
+    renumber(&replica, 100);
+
+    assert_eq!(replica.page(2, u64::MAX), Err(102));
+    assert_eq!(replica.page(102, u64::MAX), Ok(vec![(103, 1)]));
+    assert!(!replica.0.view().feed_has(EVENTS.address(), 2).unwrap());
+}
+
+#[test]
+fn marked_events_do_not_overtake_later_ones() {
+    let mut replica = Replica::new();
+    emit_marked(&mut replica, &["a"]);
+    replica.emit(&["b", "c"]);
+    emit_marked(&mut replica, &["d"]);
+
+    renumber(&replica, 100);
+
+    assert_eq!(replica.page(0, u64::MAX), Ok(vec![(1, 1), (2, 2), (103, 1)]));
+}

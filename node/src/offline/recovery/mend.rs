@@ -114,6 +114,10 @@ async fn take(store: &Store, group: u64, taken: &Taken, sources: &[Survivor]) ->
         }
         next = indexes.end;
     }
+    // Without the hint, the history cut would begin at the snapshot. It becomes durable with the next write to this log.
+    if let Some(committed) = sources[*source].examination.group(group).and_then(|found| found.committed) {
+        store.log(group).save_committed(committed);
+    }
     check_whole(store, group, kept.last).await
 }
 

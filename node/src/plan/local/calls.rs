@@ -343,9 +343,10 @@ async fn survey_here(
     let (table, cuts, metrics) =
         (planning.tables.table(group), planning.tables.cuts(group), replica.raft.metrics());
     let row = table.get(HOLDINGS).cloned();
-    let applied = row.as_ref().map_or(0, |row| row.generation).max(confirmed.index);
+    let written_at = row.as_ref().map_or(0, |row| row.generation);
+    let applied = written_at.max(confirmed.index);
     let clock = rows::read(&table, HOLDINGS).map(|holdings: Holdings| holdings.clock).unwrap_or_default();
-    let (version, gaps) = clock.version_over(&cuts, applied);
+    let (version, gaps) = clock.version_over(written_at, &cuts, applied);
     Ok(Survey {
         row,
         cut: last_cut(&cuts),

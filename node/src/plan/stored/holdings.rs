@@ -104,13 +104,15 @@ impl Clock {
     }
 
     /// The version of the entry at `index`, and the versions that each of the later `cuts` has passed over. The indexes that a cut
-    /// leaves out do not count. Otherwise each would add the time since 1970.
-    pub(crate) fn version_over(self, cuts: &[HistoryCut], index: u64) -> (u64, Vec<Gap>) {
+    /// leaves out do not count. Otherwise each would add the time since 1970. The entry at `written_at` stored this clock.
+    pub(crate) fn version_over(self, written_at: u64, cuts: &[HistoryCut], index: u64) -> (u64, Vec<Gap>) {
         let (mut clock, mut gaps) = (self, Vec::new());
         for cut in cuts.iter().filter(|cut| cut.resumed_at > self.at) {
             let kept = clock.version(cut.last_kept);
             clock = Self { floor: kept.max(cut.resumed_at), at: cut.resumed_at };
-            gaps.push(Gap { kept, resumed: clock.floor });
+            // An entry in the gap may have advanced the clock. All that is known then is that no version is below its index.
+            let certainly_kept = if written_at > cut.last_kept { cut.last_kept } else { kept };
+            gaps.push(Gap { kept: certainly_kept, resumed: clock.floor });
         }
         (clock.version(index), gaps)
     }

@@ -70,9 +70,12 @@ fn a_layout_without_moves_keeps_its_form_and_one_with_them_is_read_back() {
 #[test]
 fn versions_rise_over_a_cut_without_counting_its_gap() {
     let cuts = [HistoryCut::new(5, 20), HistoryCut::new(110, 1_000)];
-    assert_eq!(Clock { floor: 5_000, at: 100 }.version_over(&cuts, 1_003).0, 5_013);
-    let passed = Clock { floor: 200, at: 100 }.version_over(&cuts, 1_003);
+    assert_eq!(Clock { floor: 5_000, at: 100 }.version_over(101, &cuts, 1_003).0, 5_013);
+    let passed = Clock { floor: 200, at: 100 }.version_over(101, &cuts, 1_003);
     assert_eq!(passed, (1_003, vec![Gap { kept: 210, resumed: 1_000 }]));
+    // Before an uncommitted entry advanced the clock, the entries after 110 may have had any version from 111 on.
+    let advanced = Clock { floor: 200, at: 100 }.version_over(115, &cuts, 1_003);
+    assert_eq!(advanced, (1_003, vec![Gap { kept: 110, resumed: 1_000 }]));
 }
 
 fn reconciled(layout: &Layout, group: u64, survey: &Survey) -> (Holdings, RowChange) {

@@ -8,7 +8,7 @@ use openraft_engine::{LogId, StoredMembership};
 
 use super::app::DiskApp;
 use super::error::StateError;
-use super::records::{Meta, Position, Record};
+use super::records::{Meta, Position, Record, Stored};
 use super::rehash;
 use crate::base::types::NodeTypes;
 use crate::plan::stored::holdings::{Gate, NEEDS_TABLES, RowChange, Scope, admit};
@@ -39,6 +39,14 @@ pub(crate) type Results<A> = Vec<SessionResult<NodeTypes<A>>>;
 pub(crate) struct Ledger<A: Protocol> {
     pub(crate) position: Position,
     pub(crate) sessions: ClientSessions<NodeTypes<A>>,
+    /// The cut that follows the entries which are being applied, in the first start after a recovery. It is not stored.
+    pub(super) expected_cut: Option<HistoryCut>,
+}
+
+impl<A: Protocol> Ledger<A> {
+    pub(crate) fn of(stored: &Stored) -> Result<Self, StateError> {
+        Ok(Self { position: stored.position.clone(), sessions: stored.sessions()?, expected_cut: None })
+    }
 }
 
 impl<A: Protocol> fmt::Debug for Batch<'_, A> {
@@ -61,6 +69,14 @@ impl<A: Protocol> Batch<'_, A> {
         match self.content {
             Content::Records(_, cut) => cut,
             Content::Entries { .. } => None,
+        }
+    }
+
+    /// The cut that will follow these commands, in the first start after a recovery.
+    pub(crate) fn expected_cut(&self) -> Option<HistoryCut> {
+        match &self.content {
+            Content::Entries { ledger, .. } => ledger.expected_cut,
+            Content::Records(..) => None,
         }
     }
 
@@ -100,7 +116,7 @@ impl<A: Protocol> Batch<'_, A> {
     ) -> Result<Vec<Record>, StateError> {
         let records = match self.content {
             Content::Records(records, _) => records,
-            Content::Entries { entries, ledger: Ledger { position, sessions }, results, probe } => {
+            Content::Entries { entries, ledger: Ledger { position, sessions, .. }, results, probe } => {
                 let stated = position.membership.log_id;
                 let mut gate = Gate::of(sessions.plan(), || sessions.cuts());
                 for entry in entries.iter() {

@@ -60,7 +60,7 @@ impl<A: DiskApp> Database for A {
         let stored = Database::view(self)?
             .records()?
             .ok_or_else(|| StateError::damaged("the library's records are missing"))?;
-        let mut ledger = batch::Ledger::<A> { sessions: stored.sessions()?, position: stored.position };
+        let mut ledger = batch::Ledger::<A>::of(&stored)?;
         let typed = EntryBatch::decode(entries.encoded().concat().into()).map_err(StateError::new)?;
         ledger.apply(self, &EntryRange::from_batch(typed)).map(drop)
     }

@@ -78,6 +78,7 @@ impl<A: DiskApp> StateKind<A> for OnDisk<A> {
             synced: None,
             syncing: Arc::default(),
             pauses: None,
+            expected_cut: None,
         })
     }
 }
@@ -103,6 +104,8 @@ pub(super) struct DiskMachine<A: DiskApp> {
     pub(super) syncing: Arc<()>,
     /// Set when the database has failed by itself for lack of room, until the next batch.
     pub(super) pauses: Option<Backoff>,
+    /// The cut that the first start after a recovery has announced. It outlasts a ledger that is reopened.
+    pub(super) expected_cut: Option<HistoryCut>,
 }
 
 impl<A: DiskApp> Drop for DiskMachine<A> {
@@ -197,6 +200,7 @@ impl<A: DiskApp> DiskMachine<A> {
         drop(opened);
         self.state.current()?;
         let mut ledger = self.ledger.take().expect("a state without a fault has its ledger");
+        ledger.expected_cut = self.expected_cut;
         let (weight, end) = (entries.weight(), entries.last_log_id().next_index());
         let is_limited = self.context.settings.limit.is_some();
         let applying = self.change("applying entries to", move |opened| {
@@ -239,10 +243,8 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Uses `opened` from now on. Returns whether another state was open.
     pub(super) async fn adopt(&mut self, opened: Opened, stored: &Stored) -> Result<bool, StorageError> {
-        let sessions = stored.sessions().map_err(|error| opened.site.failed("opening", error))?;
-        Ok(self
-            .put_in_service(Arc::new(opened), Ledger { position: stored.position.clone(), sessions })
-            .await)
+        let ledger = Ledger::of(stored).map_err(|error| opened.site.failed("opening", error))?;
+        Ok(self.put_in_service(Arc::new(opened), ledger).await)
     }
 
     /// The same for a state that is as far as `ledger` says.
@@ -378,6 +380,10 @@ impl<A: DiskApp> RaftStateMachine<NodeTypes<A>> for DiskMachine<A> {
 
     fn passes_cuts(&self) -> bool {
         self.context.settings.passes_cuts
+    }
+
+    fn expect_cut(&mut self, cut: HistoryCut) {
+        self.expected_cut = Some(cut);
     }
 
     async fn pass_cut(&mut self, cut: HistoryCut, meta: &Meta) -> Result<(), StorageError> {

@@ -303,12 +303,9 @@ impl<A: DiskApp> DiskMachine<A> {
     async fn open_again(&mut self) -> Result<(Arc<Opened>, Ledger<A>), Failure> {
         let (site, state, number) = (self.state.site()?, self.state.clone(), self.number);
         let opening = move || {
-            let opened = site.open_from_device(number).and_then(|(opened, stored)| {
-                Ok((
-                    Arc::new(opened),
-                    Ledger::<A> { sessions: stored.sessions()?, position: stored.position },
-                ))
-            });
+            let opened = site
+                .open_from_device(number)
+                .and_then(|(opened, stored)| Ok((Arc::new(opened), Ledger::<A>::of(&stored)?)));
             opened.map_err(|error| state.change_failed(&site, "opening", &error))
         };
         CHANGES.run(false, opening).await
@@ -316,6 +313,7 @@ impl<A: DiskApp> DiskMachine<A> {
 
     /// Applies the entries before the index `end` that `opened` lacks, and syncs it. Their callers have their replies.
     async fn replay(&mut self, opened: &Arc<Opened>, mut ledger: Ledger<A>, end: u64) -> Result<(), Failure> {
+        ledger.expected_cut = self.expected_cut;
         let ended = || opened.site.failed("opening", "the node has stopped");
         let log = self.context.store.upgrade().ok_or_else(ended)?.log(self.group).reader();
         while let next = ledger.position.applied.next_index()

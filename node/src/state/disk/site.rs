@@ -204,7 +204,7 @@ impl Part {
     /// Applies entries that directly follow this state, syncs it, and returns its new description.
     pub(super) fn apply<A: DiskApp>(&self, entries: &EntryRange<NodeTypes<A>>) -> Result<Meta, StateError> {
         let (database, stored) = self.open()?;
-        let mut ledger = Ledger::<A> { sessions: stored.sessions()?, position: stored.position };
+        let mut ledger = Ledger::<A>::of(&stored)?;
         ledger.apply(database.typed(), entries)?;
         database.sync().map(|()| ledger.position.meta())
     }

@@ -42,7 +42,7 @@ pub(crate) async fn key_on(cluster: &Cluster, id: u64, key: u8) -> Result<Option
 }
 
 pub(crate) async fn try_tool<T: Send + 'static>(
-    cluster: &Cluster,
+    cluster: &openraft_node::TestCluster<impl openraft_node::Protocol>,
     id: u64,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {

@@ -11,7 +11,7 @@ use openraft_node_simulation::{CHANGES, Change, Timing};
 use super::last_copies::place;
 use super::*;
 
-async fn start_with(nodes: u64, plan: Option<GroupPlan>) -> Cluster {
+pub(super) async fn start_with(nodes: u64, plan: Option<GroupPlan>) -> Cluster {
     let cluster = Cluster::start_on_disk(nodes, 1, Registers::open, move |_, builder| {
         plan.into_iter().fold(builder, |builder, plan| builder.plan(plan)).expiry(Set::tick).serve_clients()
     })
@@ -22,16 +22,16 @@ async fn start_with(nodes: u64, plan: Option<GroupPlan>) -> Cluster {
     cluster
 }
 
-fn timed(name: u64, ttl: Option<Duration>) -> Set {
+pub(super) fn timed(name: u64, ttl: Option<Duration>) -> Set {
     Set { timing: Some(Timing { ttl, feed_limit: None }), ..Set::of(&moving_key(), name) }
 }
 
-async fn write(cluster: &Cluster, id: u64, set: Set) -> u64 {
+pub(super) async fn write(cluster: &Cluster, id: u64, set: Set) -> u64 {
     cluster.on(id, async |node| node.write_once(set).await).await.unwrap().unwrap().version
 }
 
 /// The next `count` items of the feed on node `id`, or those that come within five minutes.
-async fn follow(
+pub(super) async fn follow(
     cluster: &Cluster,
     id: u64,
     after: u64,

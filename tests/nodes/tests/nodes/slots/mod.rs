@@ -11,6 +11,7 @@ mod rollbacks;
 mod routing;
 pub(crate) mod saved_rows;
 mod second_faults;
+mod uncommitted_entries;
 mod unusable_states;
 
 use std::fmt::Debug;
