@@ -64,8 +64,18 @@ pub(super) fn expire(tables: &mut Writer, tick: &Tick) -> Result<(), StateError>
 pub(super) struct Consumers {
     /// For each write with a TTL: when it was sent, and the TTL.
     deadlines: BTreeMap<u64, (Duration, Duration)>,
-    /// The last event that the consumer of each key has seen, with its position.
-    last: BTreeMap<String, (u64, Change)>,
+    /// How far the consumer of each key has read.
+    cursors: BTreeMap<String, Cursor>,
+}
+
+/// Where a consumer resumes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Cursor {
+    position: u64,
+    /// The event that begins that position. It is unknown where the consumer has started over.
+    event: Option<Change>,
+    /// The name and the version of the last write that it has seen.
+    write: Option<(u64, u64)>,
 }
 
 /// What the write `name` does with its key's deadline, in a run with feeds.
@@ -95,85 +105,125 @@ pub(super) fn start(scene: &Scene) -> Vec<Running> {
 
 /// Follows the feed of `key` on some node for a few events, and checks them. The inner error tells the consumer to start over.
 async fn read_on(scene: &Scene, key: &str) -> Result<Result<(), ReadError>, String> {
-    let (last, owned) = (scene.consumers().last.get(key).copied(), key.to_owned());
-    let (after, patience) = (last.map_or(0, |(position, _)| position), scene.millis(500, 8_000));
-    let follow = async move |node: openraft_node::Node<super::State>| {
-        let until = Env::tokio();
-        let changes =
-            node.follow(CHANGES.of(&owned), after).ready_chunks(1_000).take_until(until.sleep(patience));
-        Ok::<_, String>(Box::pin(changes).next().await.unwrap_or_default())
-    };
-    let (mut seen, mut end) = (Vec::new(), Ok(()));
-    for changes in ask(&scene.cluster, scene.any_member(), follow).await? {
-        match changes {
-            Ok(Changes { position, events, .. }) => {
-                seen.extend(events.into_iter().map(|event| (position, event)))
-            }
+    let mut cursor = cursor_of(scene, key);
+    let mut seen = Vec::new();
+    let mut end = Ok(());
+    for item in next_items(scene, key, cursor.position).await? {
+        match item {
+            Ok(changes) => seen.push(changes),
             Err(error) => end = Err(error),
         }
     }
-    if let Some(newest) = seen.last().copied() {
-        scene.require(check_expiries(scene, key, last, &seen));
+    if !seen.is_empty() {
         let writes = users::read(scene, Way::Node(scene.any_member()), key).await?.writes;
-        let due = writes.into_iter().filter(|(_, version)| (after + 1..=newest.0).contains(version));
-        let written = seen.iter().filter(|(_, event)| matches!(event, Change::Written(_))).copied();
-        if !due.clone().map(|(name, version)| (version, Change::Written(name))).eq(written) {
-            scene.fail(format!(
-                "after {after}, the feed of {key} has {seen:?}, but its writes are {:?}",
-                Vec::from_iter(due)
-            ));
+        for changes in &seen {
+            let checked = advance(scene, &mut cursor, changes, &writes);
+            scene.require(
+                checked.map_err(|what| format!("the feed of {key} {what}; its writes are {writes:?}")),
+            );
         }
-        scene.consumers().last.insert(key.to_owned(), newest);
+        scene.consumers().cursors.insert(key.to_owned(), cursor);
         scene.count(Event::FollowedFeed, 0);
     }
     match end {
-        Err(ReadError::HistoryCut(_) | ReadError::FellBehind { .. }) | Ok(()) => Ok(end),
+        Ok(()) | Err(ReadError::HistoryCut(_) | ReadError::FellBehind { .. }) => Ok(end),
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// An expiry directly follows its write, and is not early. Clocks run up to a tenth too fast.
-fn check_expiries(
+fn cursor_of(scene: &Scene, key: &str) -> Cursor {
+    scene.consumers().cursors.get(key).copied().unwrap_or_default()
+}
+
+/// The items that some node delivers at once, after it has waited a while for the first.
+async fn next_items(
     scene: &Scene,
     key: &str,
-    mut last: Option<(u64, Change)>,
-    seen: &[(u64, Change)],
-) -> Checked {
-    for &(position, event) in seen {
-        if last.is_some_and(|(before, _)| before >= position) {
-            return Err(format!("the feed of {key} has {event:?} at {position}, after {last:?}"));
-        }
-        if let Change::Expired(name) = event {
-            let deadline = scene.consumers().deadlines.get(&name).copied();
-            let is_due = deadline.is_some_and(|(sent, ttl)| (scene.now() - sent).mul_f64(1.11) >= ttl);
-            if !is_due || last.map(|(_, event)| event) != Some(Change::Written(name)) {
+    after: u64,
+) -> Result<Vec<Result<Changes<Change>, ReadError>>, String> {
+    let key = key.to_owned();
+    let patience = scene.millis(500, 8_000);
+    let follow = async move |node: openraft_node::Node<super::State>| {
+        let env = Env::tokio();
+        let chunks = node.follow(CHANGES.of(&key), after).ready_chunks(1_000).take_until(env.sleep(patience));
+        Ok::<_, String>(Box::pin(chunks).next().await.unwrap_or_default())
+    };
+    ask(&scene.cluster, scene.any_member(), follow).await
+}
+
+/// Checks that `changes` directly follow `cursor`, and moves it there. `writes` are the names and versions in the key's register.
+fn advance(scene: &Scene, cursor: &mut Cursor, changes: &Changes<Change>, writes: &[(u64, u64)]) -> Checked {
+    let position = changes.position;
+    if position <= cursor.position {
+        return Err(format!("has {changes:?} after {cursor:?}"));
+    }
+    let next_write = next_write(cursor, writes)?;
+    match changes.events[..] {
+        [Change::Written(name)] => {
+            let Some((_, version)) = next_write.filter(|(next, _)| *next == name) else {
+                return Err(format!("has the write {name} after {cursor:?}, instead of {next_write:?}"));
+            };
+            let is_renumbered = position > version && scene.record().precedes_a_recovery(name);
+            if position != version && !is_renumbered {
                 return Err(format!(
-                    "the write {name} to {key} expires at {:?}, after {last:?}: {deadline:?}",
-                    scene.now()
+                    "has the write {name} at {position}, instead of at its version {version}"
                 ));
             }
-            scene.count(Event::Expiry, 0);
+            cursor.write = Some((name, version));
         }
-        last = Some((position, event));
+        [Change::Expired(name)] => check_expiry(scene, cursor, name, position, next_write)?,
+        _ => return Err(format!("has {changes:?}, which no command emits")),
     }
+    cursor.position = position;
+    cursor.event = Some(changes.events[0]);
+    Ok(())
+}
+
+/// The write that a consumer at `cursor` must see next, if the register has one.
+fn next_write(cursor: &Cursor, writes: &[(u64, u64)]) -> Result<Option<(u64, u64)>, String> {
+    let Some(last) = cursor.write else { return Ok(writes.first().copied()) };
+    match writes.iter().position(|write| *write == last) {
+        Some(place) => Ok(writes.get(place + 1).copied()),
+        None => Err(format!("continues after {cursor:?}, although that write is lost")),
+    }
+}
+
+/// An expiry directly follows its write, and is not early. Clocks run up to a tenth too fast.
+fn check_expiry(
+    scene: &Scene,
+    cursor: &Cursor,
+    name: u64,
+    position: u64,
+    next_write: Option<(u64, u64)>,
+) -> Checked {
+    if cursor.event != Some(Change::Written(name)) {
+        return Err(format!("has the expiry of the write {name} after {cursor:?}"));
+    }
+    let skipped = next_write
+        .filter(|(next, version)| *version <= position && !scene.record().precedes_a_recovery(*next));
+    if let Some(skipped) = skipped {
+        return Err(format!("has an expiry at {position}, and not the write {skipped:?} before it"));
+    }
+    let deadline = scene.consumers().deadlines.get(&name).copied();
+    let is_due = deadline.is_some_and(|(sent, ttl)| (scene.now() - sent).mul_f64(1.11) >= ttl);
+    if !is_due {
+        return Err(format!("has the expiry of the write {name} at {:?}, despite {deadline:?}", scene.now()));
+    }
+    scene.count(Event::Expiry, 0);
     Ok(())
 }
 
 /// Each consumer resumes where it was, also after a cut, and sees the last write of its key and that write's expiry.
 pub(super) async fn check(scene: &Scene) {
     for key in followed_keys(scene) {
-        let writes = scene
-            .until("reading a register", || users::read(scene, Way::Node(scene.any_member()), &key))
-            .await
-            .writes;
-        let last = scene.consumers().last.get(&key).copied();
-        if let Some((position, Change::Written(name))) = last
-            && !writes.contains(&(name, position))
-        {
+        let read = || users::read(scene, Way::Node(scene.any_member()), &key);
+        let writes = scene.until("reading a register", read).await.writes;
+        let cursor = cursor_of(scene, &key);
+        if cursor.write.is_some_and(|write| !writes.contains(&write)) {
             let told = scene.until("resuming a feed", || read_on(scene, &key)).await;
             if !matches!(told, Err(ReadError::HistoryCut(_))) {
                 scene.fail(format!(
-                    "a consumer has seen the lost write {name} to {key} at {position}, and gets {told:?}"
+                    "the consumer of {key} has seen a lost write, {cursor:?}, and gets {told:?}"
                 ));
             }
         }
@@ -181,19 +231,24 @@ pub(super) async fn check(scene: &Scene) {
             true => Change::Expired(*name),
             false => Change::Written(*name),
         });
-        let is_at_the_end = async || {
-            if let Err(error) = read_on(scene, &key).await? {
-                if !scene.census().has_ended || !matches!(error, ReadError::HistoryCut(_)) {
-                    scene.fail(format!("the feed of {key} ends: {error}"));
-                }
-                scene.consumers().last.remove(&key);
-                scene.count(Event::CutFeed, 0);
-            }
-            let last = scene.consumers().last.get(&key).map(|(_, event)| *event);
-            (last == end)
-                .then_some(())
-                .ok_or_else(|| format!("the feed of {key} ends with {last:?}, and not with {end:?}"))
-        };
+        let is_at_the_end = || read_towards(scene, &key, cursor.position, end);
         scene.require(scene.within(90 * SECOND, "following a feed to its end", is_at_the_end).await);
     }
+}
+
+/// Reads on, and succeeds once the consumer of `key` has seen `end`. Only its `old_position` may be in a history cut.
+async fn read_towards(scene: &Scene, key: &str, old_position: u64, end: Option<Change>) -> Checked {
+    if let Err(error) = read_on(scene, key).await? {
+        let may_be_cut = scene.census().has_ended && cursor_of(scene, key).position == old_position;
+        if !may_be_cut || !matches!(error, ReadError::HistoryCut(_)) {
+            scene.fail(format!("the feed of {key} ends: {error}"));
+        }
+        scene.consumers().cursors.remove(key);
+        scene.count(Event::CutFeed, 0);
+    }
+    let last = cursor_of(scene, key).event;
+    if last != end {
+        return Err(format!("the feed of {key} ends with {last:?}, and not with {end:?}"));
+    }
+    Ok(())
 }

@@ -10,7 +10,7 @@ use openraft_node::{
 };
 
 use super::operator::{stop_resize, until_at_rest, until_moving, voters};
-use super::survivors::{Held, held_by, note_shadowed, set_aside};
+use super::survivors::{Held, held_by, set_aside};
 use super::{Register, Scene, State, faults, hand_made, returning, users, verdict};
 use crate::aims::Moment;
 use crate::ask::ask;
@@ -57,7 +57,6 @@ pub(super) async fn lose_and_recover(scene: &Scene, running: Vec<Running>) {
     heal_lines(scene);
     sleep(5 * SECOND).await;
     let held = held_by(scene, &scene.members()).await;
-    scene.members().into_iter().for_each(|id| note_shadowed(scene, id));
     scene.census().has_ended = true;
 
     let writers = users::start(scene);
@@ -176,6 +175,7 @@ async fn recover(scene: &Scene, preview: &[LostGroup], has_faults: bool) {
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     };
     scene.until("recovering the groups", is_done).await;
+    scene.record().note_recovery();
     scene.lasts(During::Recovery, SECOND);
 }
 

@@ -108,9 +108,9 @@ pub(super) async fn restore_during_a_resize(scene: &Scene, running: Vec<Running>
 pub(super) async fn recover(scene: &Scene, survivors: &BTreeSet<u64>) -> Preview {
     stop_all(scene);
     scene.tell(format_args!("the cluster is recovered from the nodes {survivors:?}"));
+    scene.record().note_recovery();
     let (cluster, workshop) = (&scene.cluster, scene.cluster.world().machine());
     for id in survivors {
-        survivors::note_shadowed(scene, *id);
         cluster.machine(*id).disk().copy(directory()).inspect(|copy| workshop.disk().put(&place(*id), copy));
     }
     let recovering = async {

@@ -63,8 +63,8 @@ pub(super) struct Record {
     seen: BTreeMap<String, Option<u64>>,
     /// For some keys, the version of an acknowledged write that a cut has lost.
     pub(super) lost: BTreeMap<String, u64>,
-    /// Writes whose index a survivor has given to an entry that was never committed. Their watchers are not told of a loss.
-    pub(super) shadowed: BTreeSet<u64>,
+    /// The writes with lower names began before the last recovery.
+    first_after_recovery: u64,
     pub(super) acknowledged: BTreeSet<u64>,
     instant: u64,
 }
@@ -214,6 +214,16 @@ impl Record {
         }
     }
 
+    /// Call this once a recovery has chosen the logs that it keeps.
+    pub(super) fn note_recovery(&mut self) {
+        self.first_after_recovery = self.history.len() as u64;
+    }
+
+    /// Whether a recovery may have kept the write `name` without knowing that it was committed.
+    pub(super) fn precedes_a_recovery(&self, name: u64) -> bool {
+        name < self.first_after_recovery
+    }
+
     /// A recovery commits the whole log of a deposed leader, including attempts whose retries its successor has refused. A refused
     /// write that was `executed` before the cut remains a violation.
     pub(super) fn reopen_refusals(&mut self, executed: &BTreeSet<u64>) {
@@ -249,7 +259,7 @@ impl Record {
             write.fate = Fate::Never;
             let is_replaced = register.writes.iter().any(|(kept, _)| *kept == name);
             let reply = if is_replaced { write.reply.take() } else { write.reply };
-            if let Some(Done { version, .. }) = reply.filter(|_| !self.shadowed.contains(&name)) {
+            if let Some(Done { version, .. }) = reply {
                 self.lost.entry(key.to_owned()).or_insert(version);
             }
         }

@@ -97,18 +97,6 @@ pub(super) async fn held_by(scene: &Scene, ids: &BTreeSet<u64>) -> Vec<Held> {
     held
 }
 
-/// Records the writes at whose index `node` has an entry of an earlier leader. A recovery keeps that entry.
-pub(super) fn note_shadowed(scene: &Scene, node: u64) {
-    let logs = scene.reader.replicas(scene.cluster.machine(node).disk(), directory()).unwrap_or_default();
-    let census = scene.census();
-    let shadowed = census.executions.values().flat_map(BTreeMap::values).filter(|write| {
-        let mut ends =
-            logs.iter().filter(|((group, _), _)| *group == write.group).filter_map(|(_, log)| log.last());
-        ends.any(|last| last.index >= write.log_id.index && last.leader_id < write.log_id.leader_id)
-    });
-    scene.record().shadowed.extend(shadowed.map(|write| write.name));
-}
-
 /// The names of the writes in the members' set-aside files, as a power failure would leave those.
 pub(super) fn set_aside(scene: &Scene) -> BTreeSet<u64> {
     let mut names = BTreeSet::new();
