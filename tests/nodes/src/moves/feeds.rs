@@ -1,4 +1,4 @@
-//! Deadlines and change feeds. Each write emits an event and renews or cancels its key's deadline, and consumers follow the busiest keys.
+//! Deadlines and change feeds. Each write emits events and renews or cancels its key's deadline, and consumers follow the busiest keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +28,8 @@ pub enum Change {
     Written(u64),
     /// Its deadline has passed before the next write.
     Expired(u64),
+    /// One of the further events of a write, which are numbered from 0.
+    Detail(u16),
 }
 
 /// What a write does besides setting its register.
@@ -37,6 +39,8 @@ pub struct Timing {
     pub ttl: Option<Duration>,
     /// The new limit of the key's feed, in bytes.
     pub feed_limit: Option<u64>,
+    /// How many [`Change::Detail`]s follow its first event.
+    pub details: u16,
 }
 
 impl Timing {
@@ -51,8 +55,15 @@ impl Timing {
         previous.map_or(Ok(()), |previous| DEADLINES.of(key).cancel(tables, previous))?;
         self.ttl.map_or(Ok(()), |ttl| DEADLINES.of(key).set(tables, name, ttl))?;
         self.feed_limit.map_or(Ok(()), |bytes| CHANGES.of(key).set_limit(tables, bytes))?;
-        Ok(CHANGES.of(key).emit(tables, &Change::Written(name))?)
+        for event in events_of(name, self.details) {
+            CHANGES.of(key).emit(tables, &event)?;
+        }
+        Ok(())
     }
+}
+
+fn events_of(name: u64, details: u16) -> impl Iterator<Item = Change> {
+    std::iter::once(Change::Written(name)).chain((0..details).map(Change::Detail))
 }
 
 pub(super) fn expire(tables: &mut Writer, tick: &Tick) -> Result<(), StateError> {
@@ -62,10 +73,29 @@ pub(super) fn expire(tables: &mut Writer, tick: &Tick) -> Result<(), StateError>
 
 #[derive(Default)]
 pub(super) struct Consumers {
-    /// For each write with a TTL: when it was sent, and the TTL.
-    deadlines: BTreeMap<u64, (Duration, Duration)>,
+    /// It is drawn with the first write.
+    shape: Option<Shape>,
+    /// For each write: when it was sent, and what it does.
+    writes: BTreeMap<u64, (Duration, Timing)>,
     /// How far the consumer of each key has read.
     cursors: BTreeMap<String, Cursor>,
+}
+
+/// How the writes of one run use their feeds.
+#[derive(Clone, Copy, Debug)]
+struct Shape {
+    /// For the followed keys. A few dozen writes with the highest value fill a page.
+    max_details: u64,
+    /// The highest limit that writes set, if they set any. The lowest leaves only one write's events.
+    max_limit_bytes: Option<u64>,
+}
+
+impl Shape {
+    fn draw(scene: &Scene) -> Self {
+        let max_details = [0, 3, 150][scene.below(3) as usize];
+        let max_limit_bytes = [None, Some(100), Some(3_000)][scene.below(3) as usize];
+        Self { max_details, max_limit_bytes }
+    }
 }
 
 /// Where a consumer resumes.
@@ -74,15 +104,36 @@ struct Cursor {
     position: u64,
     /// The event that begins that position. It is unknown where the consumer has started over.
     event: Option<Change>,
-    /// The name and the version of the last write that it has seen.
+    /// The name and the version of the last write that it has seen since it last started over.
     write: Option<(u64, u64)>,
 }
 
-/// What the write `name` does with its key's deadline, in a run with feeds.
-pub(super) fn draw_timing(scene: &Scene, name: u64) -> Option<Timing> {
-    let ttl = scene.moves().has_feeds.then(|| scene.chance.one_in(2).then(|| scene.millis(0, 6_000)))?;
-    scene.consumers().deadlines.extend(ttl.map(|ttl| (name, (scene.now(), ttl))));
-    Some(Timing { ttl, feed_limit: None })
+/// What the write `name` does with the deadline and the feed of `key`, in a run with feeds.
+pub(super) fn draw_timing(scene: &Scene, key: &str, name: u64) -> Option<Timing> {
+    if !scene.moves().has_feeds {
+        return None;
+    }
+    let shape = *scene.consumers().shape.get_or_insert_with(|| Shape::draw(scene));
+    let mut timing = Timing::default();
+    if scene.chance.one_in(2) {
+        timing.ttl = Some(scene.millis(0, 6_000));
+    }
+    if let Some(max_bytes) = shape.max_limit_bytes
+        && scene.chance.one_in(4)
+    {
+        timing.feed_limit = Some(scene.below(max_bytes));
+    }
+    if followed_keys(scene).iter().any(|followed| followed == key) {
+        timing.details = scene.below(shape.max_details + 1) as u16;
+    }
+    scene.consumers().writes.insert(name, (scene.now(), timing));
+    Some(timing)
+}
+
+/// When the write `name` was sent, and what it does.
+fn timing_of(scene: &Scene, name: u64) -> Result<(Duration, Timing), String> {
+    let sent = scene.consumers().writes.get(&name).copied();
+    sent.ok_or_else(|| format!("has an event of the write {name}, which nobody has sent"))
 }
 
 fn followed_keys(scene: &Scene) -> Vec<String> {
@@ -93,9 +144,12 @@ pub(super) fn start(scene: &Scene) -> Vec<Running> {
     let consume = async |scene: Scene, key: String| {
         loop {
             match read_on(&scene, &key).await {
+                // The consumer sometimes pauses, so that it falls behind or gets full pages.
+                Ok(Ok(())) if scene.chance.one_in(8) => sleep(scene.millis(2_000, 20_000)).await,
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => scene
-                    .fail(format!("the feed of {key} ends although nothing was lost or trimmed: {error}")),
+                Ok(Err(error)) => {
+                    scene.fail(format!("the feed of {key} ends although nothing was lost: {error}"))
+                }
                 Err(_) => sleep(SECOND / 2).await,
             }
         }
@@ -103,7 +157,7 @@ pub(super) fn start(scene: &Scene) -> Vec<Running> {
     followed_keys(scene).into_iter().map(|key| scene.begin(consume(scene.clone(), key))).collect()
 }
 
-/// Follows the feed of `key` on some node for a few events, and checks them. The inner error tells the consumer to start over.
+/// Follows the feed of `key` on some node for a few events, and checks them. The inner error is a history cut.
 async fn read_on(scene: &Scene, key: &str) -> Result<Result<(), ReadError>, String> {
     let mut cursor = cursor_of(scene, key);
     let mut seen = Vec::new();
@@ -126,9 +180,25 @@ async fn read_on(scene: &Scene, key: &str) -> Result<Result<(), ReadError>, Stri
         scene.count(Event::FollowedFeed, 0);
     }
     match end {
-        Ok(()) | Err(ReadError::HistoryCut(_) | ReadError::FellBehind { .. }) => Ok(end),
+        Ok(()) | Err(ReadError::HistoryCut(_)) => Ok(end),
+        Err(ReadError::FellBehind { trimmed }) => {
+            skip_trimmed(scene, key, cursor, trimmed);
+            Ok(Ok(()))
+        }
         Err(error) => Err(error.to_string()),
     }
+}
+
+/// The consumer continues with the oldest event that is left. That must be necessary.
+fn skip_trimmed(scene: &Scene, key: &str, cursor: Cursor, trimmed: u64) {
+    let has_limits = scene.consumers().shape.is_some_and(|shape| shape.max_limit_bytes.is_some());
+    if !has_limits || trimmed <= cursor.position {
+        scene.fail(format!(
+            "the feed of {key} is trimmed up to {trimmed} without cause, or before {cursor:?}"
+        ));
+    }
+    scene.tell(format_args!("the consumer of {key} falls behind, and skips to {trimmed}"));
+    scene.consumers().cursors.insert(key.to_owned(), Cursor { position: trimmed, ..Cursor::default() });
 }
 
 fn cursor_of(scene: &Scene, key: &str) -> Cursor {
@@ -157,9 +227,13 @@ fn advance(scene: &Scene, cursor: &mut Cursor, changes: &Changes<Change>, writes
     if position <= cursor.position {
         return Err(format!("has {changes:?} after {cursor:?}"));
     }
-    let next_write = next_write(cursor, writes)?;
+    let next_write = next_write(scene, cursor, changes, writes)?;
     match changes.events[..] {
-        [Change::Written(name)] => {
+        [Change::Written(name), ..] => {
+            let (_, timing) = timing_of(scene, name)?;
+            if !changes.events.iter().copied().eq(events_of(name, timing.details)) {
+                return Err(format!("has {changes:?} for a write with {timing:?}"));
+            }
             let Some((_, version)) = next_write.filter(|(next, _)| *next == name) else {
                 return Err(format!("has the write {name} after {cursor:?}, instead of {next_write:?}"));
             };
@@ -180,8 +254,21 @@ fn advance(scene: &Scene, cursor: &mut Cursor, changes: &Changes<Change>, writes
 }
 
 /// The write that a consumer at `cursor` must see next, if the register has one.
-fn next_write(cursor: &Cursor, writes: &[(u64, u64)]) -> Result<Option<(u64, u64)>, String> {
-    let Some(last) = cursor.write else { return Ok(writes.first().copied()) };
+fn next_write(
+    scene: &Scene,
+    cursor: &Cursor,
+    changes: &Changes<Change>,
+    writes: &[(u64, u64)],
+) -> Result<Option<(u64, u64)>, String> {
+    let Some(last) = cursor.write else {
+        // The consumer has only a position. The version of a renumbered write does not show on which side of that it is.
+        let is_renumbered =
+            |name| changes.events[0] == Change::Written(name) && scene.record().precedes_a_recovery(name);
+        return Ok(writes
+            .iter()
+            .copied()
+            .find(|(name, version)| *version > cursor.position || is_renumbered(*name)));
+    };
     match writes.iter().position(|write| *write == last) {
         Some(place) => Ok(writes.get(place + 1).copied()),
         None => Err(format!("continues after {cursor:?}, although that write is lost")),
@@ -196,7 +283,8 @@ fn check_expiry(
     position: u64,
     next_write: Option<(u64, u64)>,
 ) -> Checked {
-    if cursor.event != Some(Change::Written(name)) {
+    let has_skipped_the_write = cursor.event.is_none() && cursor.position > 0;
+    if cursor.event != Some(Change::Written(name)) && !has_skipped_the_write {
         return Err(format!("has the expiry of the write {name} after {cursor:?}"));
     }
     let skipped = next_write
@@ -204,10 +292,13 @@ fn check_expiry(
     if let Some(skipped) = skipped {
         return Err(format!("has an expiry at {position}, and not the write {skipped:?} before it"));
     }
-    let deadline = scene.consumers().deadlines.get(&name).copied();
-    let is_due = deadline.is_some_and(|(sent, ttl)| (scene.now() - sent).mul_f64(1.11) >= ttl);
+    let (sent, timing) = timing_of(scene, name)?;
+    let is_due = timing.ttl.is_some_and(|ttl| (scene.now() - sent).mul_f64(1.11) >= ttl);
     if !is_due {
-        return Err(format!("has the expiry of the write {name} at {:?}, despite {deadline:?}", scene.now()));
+        return Err(format!(
+            "has the expiry of the write {name} at {:?}, sent at {sent:?} with {timing:?}",
+            scene.now()
+        ));
     }
     scene.count(Event::Expiry, 0);
     Ok(())
@@ -227,9 +318,9 @@ pub(super) async fn check(scene: &Scene) {
                 ));
             }
         }
-        let end = writes.last().map(|(name, _)| match scene.consumers().deadlines.contains_key(name) {
-            true => Change::Expired(*name),
-            false => Change::Written(*name),
+        let end = writes.last().map(|(name, _)| match timing_of(scene, *name) {
+            Ok((_, Timing { ttl: Some(_), .. })) => Change::Expired(*name),
+            _ => Change::Written(*name),
         });
         let is_at_the_end = || read_towards(scene, &key, cursor.position, end);
         scene.require(scene.within(90 * SECOND, "following a feed to its end", is_at_the_end).await);

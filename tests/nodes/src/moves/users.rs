@@ -215,7 +215,7 @@ async fn write_with(
         Some(scene.settings.workload),
     );
     let set = scene.record().begin_write(key, has_condition);
-    let set = Set { ballast, stray, workload, timing: feeds::draw_timing(scene, set.name), ..set };
+    let set = Set { ballast, stray, workload, timing: feeds::draw_timing(scene, key, set.name), ..set };
     let result = way.write(scene, key, set.clone()).boxed().await;
     scene.require(scene.record().end_write(&set, &result));
     match &result {

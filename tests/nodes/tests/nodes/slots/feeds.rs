@@ -23,7 +23,7 @@ pub(super) async fn start_with(nodes: u64, plan: Option<GroupPlan>) -> Cluster {
 }
 
 pub(super) fn timed(name: u64, ttl: Option<Duration>) -> Set {
-    Set { timing: Some(Timing { ttl, feed_limit: None }), ..Set::of(&moving_key(), name) }
+    Set { timing: Some(Timing { ttl, ..Timing::default() }), ..Set::of(&moving_key(), name) }
 }
 
 pub(super) async fn write(cluster: &Cluster, id: u64, set: Set) -> u64 {
@@ -114,7 +114,8 @@ async fn a_deadline_and_its_consumer_move_with_their_slot_and_a_renewal_postpone
 async fn a_consumer_is_told_that_it_fell_behind_or_is_ahead_or_that_a_restore_cut_its_history() {
     for plan in [None, Some(GroupPlan::new(2, 3))] {
         let cluster = start_with(3, plan).await;
-        let limited = Set { timing: Some(Timing { ttl: None, feed_limit: Some(30) }), ..timed(1, None) };
+        let limited =
+            Set { timing: Some(Timing { feed_limit: Some(30), ..Timing::default() }), ..timed(1, None) };
         let first = write(&cluster, 1, limited).await;
         let second = write(&cluster, 1, timed(2, None)).await;
         let kept = write(&cluster, 1, timed(3, Some(60 * SECOND))).await;
