@@ -6,7 +6,7 @@
 //! - `settings`: the sizes, configurations, features and faults that a seed switches on. `access`: its token or
 //!   certificates.
 //! - `ledger`: the application, and `database` its state on disk, in a `journal` or `tabled`.
-//!   `clients`: who writes to it and reads from it.
+//!   `clients`: who writes to it and reads from it, and may `cancel` a call.
 //!   `features`: a leader's job, a limit on the state, and versions of the application.
 //! - `scene`: what all parts share. `book`: what they know to be true. `ask`: how they call a node.
 //! - `faults`: what happens to processes, lines and disks, and passes. `supervisor` restarts nodes. `proxy` and
@@ -40,6 +40,7 @@ mod backups;
 mod blackout;
 mod blueprint;
 mod book;
+mod cancel;
 mod clients;
 mod damage;
 mod database;

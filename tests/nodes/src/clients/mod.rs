@@ -13,6 +13,7 @@ use openraft_simulation::history::{Op, Operation, Outcome};
 
 pub(crate) use self::reads::ask_deposed_leader;
 use crate::ask::ask_group;
+use crate::cancel::Cancellation;
 use crate::features;
 use crate::ledger::{Ballast, Ledger, POSITION, Write, Written};
 use crate::meetings::Event;
@@ -222,7 +223,10 @@ impl User {
         let (name, op) = (write.name, if expect.is_some() { Op::Cas } else { Op::Put });
         let at = self.call(op, group, key, Some(&write));
         let fate = match scene.below(4) {
-            0 | 1 if self.has_client(group) => Fate::of(&self.client(group).write(write).await),
+            0 | 1 if self.has_client(group) => {
+                let result = Cancellation::draw(&scene).run(self.client(group).write(write)).await;
+                result.map_or(Fate::Unknown, |result| Fate::of(&result))
+            }
             1 | 2 => self.send(group, None, write).await.map_or(Fate::Unknown, |result| Fate::of(&result)),
             _ => self.write_in_session(group, write).await,
         };
@@ -252,7 +256,8 @@ impl User {
         fate.note(&scene, group, name);
     }
 
-    /// Gives a write to some node, which may wait until it has applied it itself. `None` if that ends before it answers.
+    /// Gives a write to some node, which may wait until it has applied it itself. `None` if the node ends before it answers, or
+    /// the call is dropped.
     async fn send(
         &self,
         group: u64,
@@ -277,7 +282,9 @@ impl User {
             reads::check_position(&self.scene, group, written.position.index, position);
             written
         };
-        Some(self.scene.cluster.on(id, work).await.ok()?.map(check))
+        let cancellation = Cancellation::draw(&self.scene);
+        let answered = self.scene.cluster.on(id, move |node| cancellation.run(work(node))).await;
+        Some(answered.ok()?.ok()?.map(check))
     }
 
     /// Repeats a write on other nodes while its outcome is unknown.

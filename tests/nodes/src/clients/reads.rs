@@ -7,6 +7,7 @@ use openraft_simulation::history::{Op, Outcome};
 
 use super::User;
 use crate::ask::ask_group;
+use crate::cancel::Cancellation;
 use crate::database;
 use crate::ledger::{Ledger, POSITION};
 use crate::meetings::Event;
@@ -28,10 +29,15 @@ impl User {
 
     /// Asks a client, or the replica on node `id`.
     async fn ask(&self, id: u64, group: u64, key: u8) -> Option<Option<u64>> {
-        match self.has_client(group) && self.scene.chance.one_in(2) {
-            true => self.client(group).read(key, consistency(&self.scene)).await.ok(),
-            false => ask_replica(&self.scene, (id, group), key, consistency(&self.scene)).await,
-        }
+        let cancellation = Cancellation::draw(&self.scene);
+        let how = consistency(&self.scene);
+        let answered = if self.has_client(group) && self.scene.chance.one_in(2) {
+            cancellation.run(self.client(group).read(key, how)).await.ok()?
+        } else {
+            let read = async move |replica: Group<Ledger>| cancellation.run(replica.read(key, how)).await;
+            ask_group(&self.scene.cluster, (id, group), read).await.ok()?
+        };
+        answered.ok()
     }
 
     async fn read_key(&mut self, id: u64, group: u64, key: u8) {

@@ -7,13 +7,14 @@ use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
 use openraft_adapters::simulation::sleep;
 use openraft_node::api::Effect;
-use openraft_node::{Client, Consistency, Listing, Page, WriteError, slot_of};
+use openraft_node::{Client, Consistency, Group, Listing, Node, Page, WriteError, slot_of};
 
 use super::json::JsonClient;
 use super::record::Failed;
 use super::registers::{LISTED, WithoutKeys, numbers};
 use super::{Checked, Done, HAND_MADE, Register, Scene, Set, State, Stray, feeds, hand_made};
 use crate::ask::{ask, ask_group};
+use crate::cancel::Cancellation;
 use crate::meetings::Event;
 use crate::scene::{Running, SECOND};
 
@@ -123,26 +124,39 @@ impl Way<'_> {
         if hand_made::has(key) { Self::Replica(id, HAND_MADE) } else { Self::Node(id) }
     }
 
-    async fn write(self, scene: &Scene, key: &str, set: Set) -> Result<Done, Failed> {
+    async fn write(
+        self,
+        scene: &Scene,
+        key: &str,
+        set: Set,
+        cancellation: Cancellation,
+    ) -> Result<Done, Failed> {
+        let has_session = set.name.is_multiple_of(2);
         let answered = match self {
-            Self::Client(client) => Ok(client.write(set).boxed().await),
-            Self::Named(client) => Ok(client.key(key).write(set).boxed().await),
-            Self::Group(client, group) => Ok(client.group(group).write(set).boxed().await),
-            Self::Json(client, id) => return client.post(scene, id, &route(scene, "write", key), set).await,
-            Self::Node(id) if set.name.is_multiple_of(2) => {
-                ask(&scene.cluster, id, async |node| Ok::<_, String>(node.write_once(set).await)).await
+            Self::Client(client) => cancellation.run(client.write(set).boxed()).await.map_err(String::from),
+            Self::Named(client) => {
+                cancellation.run(client.key(key).write(set).boxed()).await.map_err(String::from)
+            }
+            Self::Group(client, group) => {
+                cancellation.run(client.group(group).write(set).boxed()).await.map_err(String::from)
+            }
+            Self::Json(client, id) => {
+                let posted = cancellation.run(client.post(scene, id, &route(scene, "write", key), set)).await;
+                return posted.map_err(|cancelled| Failed::unknown(cancelled.into()))?;
             }
             Self::Node(id) => {
-                ask(&scene.cluster, id, async |node| Ok::<_, String>(node.write(set).await)).await
+                let write = async move |node: Node<State>| match has_session {
+                    true => cancellation.run(node.write_once(set)).await,
+                    false => cancellation.run(node.write(set)).await,
+                };
+                ask(&scene.cluster, id, write).await
             }
             Self::Replica(id, group) => {
-                ask_group(&scene.cluster, (id, group), async |replica| {
-                    Ok::<_, String>(match set.name.is_multiple_of(2) {
-                        true => replica.write_once(set).await,
-                        false => replica.write(set).await,
-                    })
-                })
-                .await
+                let write = async move |replica: Group<State>| match has_session {
+                    true => cancellation.run(replica.write_once(set)).await,
+                    false => cancellation.run(replica.write(set)).await,
+                };
+                ask_group(&scene.cluster, (id, group), write).await
             }
         };
         if let Ok(Err(WriteError::Moved { .. })) = answered {
@@ -155,24 +169,37 @@ impl Way<'_> {
 
     /// Reads without checking the answer.
     pub(super) async fn read(self, scene: &Scene, key: &str) -> Result<Register, String> {
+        self.read_until(scene, key, Cancellation::NEVER).await
+    }
+
+    async fn read_until(
+        self,
+        scene: &Scene,
+        key: &str,
+        cancellation: Cancellation,
+    ) -> Result<Register, String> {
         let by_lease = scene.settings.config.lease_reads && scene.chance.one_in(2);
-        let (query, how) =
-            (Some(key.to_owned()), if by_lease { Consistency::Lease } else { Consistency::Linearizable });
+        let how = if by_lease { Consistency::Lease } else { Consistency::Linearizable };
+        let query = Some(key.to_owned());
         let answered = match self {
-            Self::Client(client) => client.read(query, how).boxed().await,
-            Self::Named(client) => client.key(key).read(query, how).boxed().await,
-            Self::Group(client, group) => client.group(group).read(query, how).boxed().await,
+            Self::Client(client) => cancellation.run(client.read(query, how).boxed()).await?,
+            Self::Named(client) => cancellation.run(client.key(key).read(query, how).boxed()).await?,
+            Self::Group(client, group) => {
+                cancellation.run(client.group(group).read(query, how).boxed()).await?
+            }
             Self::Json(client, id) => {
-                return Ok(client.post(scene, id, &route(scene, "read", key), query).await?);
+                return Ok(cancellation
+                    .run(client.post(scene, id, &route(scene, "read", key), query))
+                    .await??);
             }
             Self::Node(id) => {
-                return ask(&scene.cluster, id, async move |node| node.read(query, how).await).await;
+                let read = async move |node: Node<State>| cancellation.run(node.read(query, how)).await;
+                ask(&scene.cluster, id, read).await?
             }
             Self::Replica(id, group) => {
-                return ask_group(&scene.cluster, (id, group), async move |replica| {
-                    replica.read(query, how).await
-                })
-                .await;
+                let read =
+                    async move |replica: Group<State>| cancellation.run(replica.read(query, how)).await;
+                ask_group(&scene.cluster, (id, group), read).await?
             }
         };
         answered.map_err(|error| error.to_string())
@@ -197,7 +224,7 @@ fn route(scene: &Scene, call: &str, key: &str) -> String {
 
 /// Writes without a condition, and notes the outcome. Succeeds if the write is acknowledged.
 pub(super) async fn write(scene: &Scene, way: Way<'_>, key: &str) -> Checked {
-    write_with(scene, way, key, false, None).await
+    write_with(scene, way, key, false, None, Cancellation::NEVER).await
 }
 
 async fn write_with(
@@ -206,6 +233,7 @@ async fn write_with(
     key: &str,
     has_condition: bool,
     stray: Option<Stray>,
+    cancellation: Cancellation,
 ) -> Checked {
     let is_heavy = scene.chance.one_in(10 * scene.settings.heavy_one_in);
     let is_large = scene.moves().has_large_slots && planned_keys()[..LARGE_KEYS].iter().any(|it| it == key);
@@ -216,7 +244,7 @@ async fn write_with(
     );
     let set = scene.record().begin_write(key, has_condition);
     let set = Set { ballast, stray, workload, timing: feeds::draw_timing(scene, key, set.name), ..set };
-    let result = way.write(scene, key, set.clone()).boxed().await;
+    let result = way.write(scene, key, set.clone(), cancellation).boxed().await;
     scene.require(scene.record().end_write(&set, &result));
     match &result {
         Ok(_) => scene.count(Event::Acknowledgement, 0),
@@ -228,8 +256,17 @@ async fn write_with(
 
 /// Reads, and checks the answer against the record.
 pub(super) async fn read(scene: &Scene, way: Way<'_>, key: &str) -> Result<Register, String> {
+    read_with(scene, way, key, Cancellation::NEVER).await
+}
+
+async fn read_with(
+    scene: &Scene,
+    way: Way<'_>,
+    key: &str,
+    cancellation: Cancellation,
+) -> Result<Register, String> {
     let begun = scene.record().instant();
-    let register = way.read(scene, key).boxed().await?;
+    let register = way.read_until(scene, key, cancellation).boxed().await?;
     let mut record = scene.record();
     record.note_read(begun, key, register.value);
     scene.require(record.check(key, &register, begun));
@@ -304,10 +341,13 @@ async fn work(scene: Scene) {
                 }
                 _ => user.any_way(scene.any_member()),
             };
+            let cancellation = Cancellation::draw(&scene);
             if scene.chance.one_in(3) {
-                read(&scene, way, key).await.ok();
+                read_with(&scene, way, key, cancellation).await.ok();
             } else {
-                write_with(&scene, way, key, scene.chance.one_in(3), stray(&scene, key)).await.ok();
+                write_with(&scene, way, key, scene.chance.one_in(3), stray(&scene, key), cancellation)
+                    .await
+                    .ok();
             }
         }
     }
