@@ -11,6 +11,9 @@ use openraft_tests::planted::origin::Commit;
 use openraft_tests::planted::report::{Results, cell};
 use openraft_tests::planted::scratch::Scratch;
 use openraft_tests::planted::twins::{Woven, weave};
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
 
 /// Plants known defects one at a time and prints which checks notice them.
 #[derive(Parser)]
@@ -30,6 +33,12 @@ struct Arguments {
     /// Only the seeds of whole nodes, with all defects that these must find.
     #[arg(long, conflicts_with = "checks")]
     seeds: bool,
+    /// Only this many of the selected defects, drawn at random.
+    #[arg(long)]
+    sample: Option<usize>,
+    /// Decides which defects are in the sample.
+    #[arg(long, requires = "sample", default_value_t = 0)]
+    sample_seed: u64,
     /// Skips the remaining checks of a defect once one has noticed it.
     #[arg(long)]
     first: bool,
@@ -100,6 +109,10 @@ fn plant(root: &Path, arguments: &Arguments) -> Result<usize, String> {
     // Without a choice of checks, a defect in code that none of them runs must show as a survivor.
     let has_choice = arguments.seeds || !arguments.checks.is_empty();
     wanted.retain(|defect| !has_choice || checks.iter().any(|check| check.concerns(defect)));
+    if let Some(size) = arguments.sample {
+        wanted.shuffle(&mut SmallRng::seed_from_u64(arguments.sample_seed));
+        wanted.truncate(size);
+    }
     checks.retain(|check| wanted.iter().any(|defect| check.concerns(defect)));
     if arguments.list {
         list(&kinds);
