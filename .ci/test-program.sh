@@ -5,9 +5,6 @@ set -euo pipefail
 file=$1
 shift
 
-# `.ci/quick` names the packages that its files concern.
-[[ -z ${ONLY_PACKAGES-} || " $ONLY_PACKAGES " == *" ${CARGO_PKG_NAME-} "* ]] || exit 0
-
 name=${1##*/}
 TIMEFORMAT="%0U %0S %0R ${CARGO_PKG_NAME-}/${name%-*}"
 { time "$@" 2>&3 3>&-; } 3>&2 2>>"$file"
