@@ -44,7 +44,7 @@ expect_ledger "a stage of the default run is not" "long/passing $first" ordinary
 expect_ledger "a stage that fails is not" "long/passing $first" failing
 expect_ledger "a stage that was shortened is not" "long/passing $first" shortened
 expect_ledger "a stage that was left out is not, but the next one is" "long/other $first long/passing $first" impossible other
-expect_ledger "a stage during which the commit changes is not" "long/other $first long/passing $first" committing
+expect_ledger "a stage during which the commit changes is not, nor a later one" "long/other $first long/passing $first" committing passing
 second=$(git rev-parse --short=10 HEAD)
 expect_ledger "a stage during which a file appears is not" "long/other $first long/passing $first" editing
 expect_ledger "a stage in a tree with an untracked file is not" "long/other $first long/passing $first" passing

@@ -7,7 +7,7 @@ ledger=.ci/last-passed
 # Prints the commit that is checked out. Fails if any file except the ledger differs from it.
 clean_commit() {
     local changes
-    changes=$(git status --porcelain --untracked-files=normal -- . ":!$ledger") || return
+    changes=$(git --no-optional-locks status --porcelain --untracked-files=normal -- . ":!$ledger") || return
     [ -z "$changes" ] && git rev-parse --short=10 HEAD
 }
 
@@ -22,14 +22,23 @@ write_to_ledger() {
     ) 9<.ci
 }
 
-# Records the stage $1, which has just passed, if the tree is still at the clean commit $2 at which it began.
-# $2 is empty if the tree was not clean then.
+# Every stage of this run is credited to this commit, because a stage may use what an earlier one has built. It is empty if the
+# tree is not clean.
+ledger_commit=$(clean_commit 2>/dev/null) || true
+
+# Call this after every stage. Once the tree has differed from `ledger_commit`, no later stage of the run is recorded.
+# shellcheck disable=SC2154 # stages.sh sets `records`.
+watch_the_tree() {
+    [ -n "$ledger_commit" ] && [ "$(clean_commit)" = "$ledger_commit" ] || touch "$records/tree-differs"
+}
+
+# Records the stage $1, which has just passed.
 record_pass() {
-    if [ -n "$2" ] && [ "$(clean_commit)" = "$2" ]; then
-        write_to_ledger "$1" "$2"
-        echo "== $1 is recorded in $ledger"
+    if [ -e "$records/tree-differs" ]; then
+        echo "== $1 is not recorded in $ledger, because the tree had uncommitted changes or changed during the run"
     else
-        echo "== $1 is not recorded in $ledger, because the tree had uncommitted changes or changed meanwhile"
+        write_to_ledger "$1" "$ledger_commit"
+        echo "== $1 is recorded in $ledger"
     fi
 }
 

@@ -34,18 +34,17 @@ timed_stage() (
     start=$SECONDS
     running_stage=$1
     recorded_as=$(ledger_name "$1")
-    commit=
-    [ -z "$recorded_as" ] || commit=$(clean_commit) || true
     "stage_${1//-/_}"
     # Not in a pipeline: there, `times` would report on a new subshell.
     times >"$records/$1.times"
     processor=$(tr , . <"$records/$1.times" | awk -F '[ms ]+' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { print int(sum) }')
     echo "$processor 0 $((SECONDS - start)) $1" >>"$records/stages"
     echo "== $1: $(took "$processor") of processor time, $(took $((SECONDS - start))) of wall time"
+    watch_the_tree
     if [ -n "$recorded_as" ] && [ -e "$records/$1.incomplete" ]; then
         echo "== $recorded_as is not recorded in $ledger, because $(head -1 "$records/$1.incomplete")"
     elif [ -n "$recorded_as" ]; then
-        record_pass "$recorded_as" "$commit"
+        record_pass "$recorded_as"
     fi
 )
 
