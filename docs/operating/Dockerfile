@@ -1,5 +1,5 @@
 # An image of raft-kv. In the root of the repository:
-#   docker build -f docs/operating/Dockerfile -t registry.example/raft-kv:0.4.0 .
+#   docker build -f docs/operating/Dockerfile -t registry.example/raft-kv:0.5.0 .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .

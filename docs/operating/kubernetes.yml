@@ -79,7 +79,7 @@ spec:
                   app: raft-kv
       containers:
         - name: raft-kv
-          image: registry.example/raft-kv:0.4.0
+          image: registry.example/raft-kv:0.5.0
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           resources:
             requests: { cpu: 500m, memory: 512Mi }
@@ -172,7 +172,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: registry.example/raft-kv:0.4.0
+              image: registry.example/raft-kv:0.5.0
               securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
               resources:
                 requests: { cpu: 100m, memory: 64Mi }

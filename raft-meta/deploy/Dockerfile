@@ -1,5 +1,5 @@
 # The raft-meta image. Build it from the repository root:
-#   docker build -f raft-meta/deploy/Dockerfile -t registry.example/raft-meta:0.4.0 .
+#   docker build -f raft-meta/deploy/Dockerfile -t registry.example/raft-meta:0.5.0 .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .

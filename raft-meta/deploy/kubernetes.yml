@@ -82,7 +82,7 @@ spec:
                   app: raft-meta
       containers:
         - name: raft-meta
-          image: registry.example/raft-meta:0.4.0
+          image: registry.example/raft-meta:0.5.0
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
           resources:
             requests: { cpu: 500m, memory: 512Mi }
@@ -179,7 +179,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: registry.example/raft-meta:0.4.0
+              image: registry.example/raft-meta:0.5.0
               securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
               resources:
                 requests: { cpu: 100m, memory: 64Mi }
