@@ -6,10 +6,12 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-declare -A commits=([0.2.0]=deae7ef [0.3.0]=c51daad2 [0.4.0]=436b47de)
-releases=(0.2.0 0.3.0 0.4.0)
+declare -A commits=([0.2.0]=deae7ef [0.3.0]=c51daad2 [0.4.0]=436b47de [0.5.0]=8b7edf21)
+releases=(0.2.0 0.3.0 0.4.0 0.5.0)
 lists=$PWD/tests/api
-packages=(engine adapters replication core multi log-store storage-sled tables network-http client node logs)
+packages=(engine adapters replication core multi log-store storage-sled tables network-http client node grpc logs)
+# The first release of each package that 0.2.0 did not have.
+declare -A first_release=([tables]=0.4.0 [grpc]=0.5.0)
 
 # Rustdoc's JSON is not stable. The variable that allows it makes cargo compile some dependencies again, so they have a
 # directory of their own.
@@ -31,8 +33,7 @@ each_package() {
     local name
     document "${packages[@]/#/--package=openraft-}"
     for name in "${packages[@]//-/_}"; do
-        # The tables came with release 0.4.0.
-        since=$([ "$name" != tables ] || echo 0.4.0) each_release "$1" "$name"
+        since=${first_release[$name]-} each_release "$1" "$name"
     done
     # This package hides modules from its documentation which the releases have promised.
     more_flags=--document-hidden-items document --package=openraft-ctl
@@ -106,7 +107,11 @@ planted)
     ;;
 write)
     releases=("${2:?api: name the release, one of: ${releases[*]}}")
-    [[ $2 > 0.3.0 ]] || read -ra packages <<<"${packages[*]/tables/}"
+    for name in "${!first_release[@]}"; do
+        if [[ $2 < ${first_release[$name]} ]]; then
+            read -ra packages <<<"${packages[*]/$name/}"
+        fi
+    done
     git archive "${commits[$2]:?api: there is no release $2}" | tar -xmC "$copy"
     cd "$copy"
     each_package write
