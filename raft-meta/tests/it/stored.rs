@@ -1,4 +1,4 @@
-//! What is on disk: the library's conformance suite, and the files of release 0.4.0 and earlier.
+//! What is on disk: the library's conformance suite, and the files of release 0.5.0 and earlier.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -104,7 +104,7 @@ fn damage_in_the_former_file_is_not_migrated() {
 // The worker thread keeps serving the open connections while `stop` blocks. Otherwise each shutdown takes seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_directory_and_a_backup_of_each_release_open_whole() {
-    for archive in ["436b47de.tar.gz", "c51daad2.tar.gz", "b08577b8.tar.gz"] {
+    for archive in ["8b7edf21.tar.gz", "436b47de.tar.gz", "c51daad2.tar.gz", "b08577b8.tar.gz"] {
         keys_and_leases_are_whole(archive).await;
     }
 }
@@ -133,7 +133,9 @@ async fn keys_and_leases_are_whole(archive: &str) {
 /// `tests/golden/make-users.sh` says what they have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_directory_and_a_snapshot_of_each_release_with_users_open_whole() {
-    for archive in ["436b47de-users.tar.gz", "c51daad2-users.tar.gz", "158459a6-users.tar.gz"] {
+    for archive in
+        ["8b7edf21-users.tar.gz", "436b47de-users.tar.gz", "c51daad2-users.tar.gz", "158459a6-users.tar.gz"]
+    {
         users_are_whole(archive).await;
     }
 }

@@ -350,7 +350,7 @@ fn a_plan_is_begun_once_and_moved_only_from_where_it_stands() {
 /// `tests/golden/make.sh` says what they have.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_with_a_plan_and_a_backup_of_its_groups_open_for_ever() {
-    for archive in ["436b47de.tar.gz", "c51daad2.tar.gz", "70022294.tar.gz"] {
+    for archive in ["8b7edf21.tar.gz", "436b47de.tar.gz", "c51daad2.tar.gz", "70022294.tar.gz"] {
         opens_whole(archive).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Directories and backups of release 0.4.0 and earlier open in every later release. `tests/golden/make.sh` says what they
+//! Directories and backups of release 0.5.0 and earlier open in every later release. `tests/golden/make.sh` says what they
 //! have.
 
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ const ADDRESS: &str = "127.0.0.1:17393";
 
 #[tokio::test]
 async fn a_state_on_disk_and_its_backup_open_whole() {
-    for archive in ["436b47de.tar.gz", "c51daad2.tar.gz", "111d759d.tar.gz"] {
+    for archive in ["8b7edf21.tar.gz", "436b47de.tar.gz", "c51daad2.tar.gz", "111d759d.tar.gz"] {
         opens_whole(archive).await;
     }
 }

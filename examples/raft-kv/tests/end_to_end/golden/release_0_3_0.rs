@@ -1,4 +1,4 @@
-//! Data from releases 0.3.0 and 0.4.0 opens whole. `tests/golden/data-0.3.0/README.md` describes both archives.
+//! Data from releases 0.3.0 to 0.5.0 opens whole. `tests/golden/data-0.3.0/README.md` describes the archives.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -14,10 +14,11 @@ const CLUSTER: [(u64, &str); 3] = [(1, "127.0.0.1:11391"), (2, "127.0.0.1:11392"
 const LAST_WRITE: (&str, &str, u64) = ("after", "the backup", 12);
 
 /// Each archive, and the id of its cluster.
-fn archives() -> [(&'static str, String); 2] {
+fn archives() -> [(&'static str, String); 3] {
     [
         ("data-0.3.0/data.tar.gz", id_of_the_list()),
         ("data-0.4.0.tar.gz", "db05ede4892461ec471933316a0ebaba".into()),
+        ("data-0.5.0.tar.gz", "b63943a589b9c550197333316a0ebaba".into()),
     ]
 }
 
