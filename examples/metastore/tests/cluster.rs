@@ -1,6 +1,8 @@
 //! Real processes, reached through gRPC.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod golden;
+
 #[allow(unreachable_pub, reason = "generated code")]
 mod proto {
     tonic::include_proto!("metastore");
