@@ -1,5 +1,7 @@
 //! Directories and a backup from the middle of a resize open whole. `make.sh` describes their state.
 
+mod copying;
+
 use std::path::Path;
 use std::process::Command as Program;
 use std::time::Duration;
@@ -21,7 +23,7 @@ const MOVING: std::ops::Range<u16> = 0..2_730;
 type Objects = Vec<(String, String, Object)>;
 
 /// Returns a directory with the archive's files, and the objects that the release itself listed.
-fn unpack(archive: &str) -> (NodeProcesses, Objects) {
+fn unpack_with_objects(archive: &str) -> (NodeProcesses, Objects) {
     let nodes = NodeProcesses::default();
     unpack_into(nodes.dir(), env!("CARGO_MANIFEST_DIR"), archive);
     let parse = |line: &str| {
@@ -32,6 +34,11 @@ fn unpack(archive: &str) -> (NodeProcesses, Objects) {
     };
     let objects: Objects =
         std::fs::read_to_string(nodes.dir().join("objects")).unwrap().lines().map(parse).collect();
+    (nodes, objects)
+}
+
+fn unpack(archive: &str) -> (NodeProcesses, Objects) {
+    let (nodes, objects) = unpack_with_objects(archive);
     assert_eq!(objects.len(), 20);
     assert!(objects.iter().any(|(bucket, ..)| is_moving(bucket)));
     (nodes, objects)
@@ -81,7 +88,13 @@ async fn assert_served(client: &Client<Names>, objects: &Objects) {
         let found = client.read(get, Consistency::Linearizable).await;
         assert_eq!(found, Ok(Answer::Object(Some(object.clone()))), "{bucket} {name}");
     }
-    let (mut found, mut next) = (Objects::new(), Some(Listing::of(TABLE)));
+    assert_listed(client, objects).await;
+}
+
+/// Checks that a listing across all groups has exactly these objects.
+async fn assert_listed(client: &Client<Names>, objects: &Objects) {
+    let mut found = Objects::new();
+    let mut next = Some(Listing::of(TABLE));
     while let Some(listing) = next {
         let page = client.list(&listing).await.unwrap();
         found.extend(page.rows.into_iter().map(|row| listed(row).unwrap()));
