@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A cluster of release 0.4.0 begins a resize. Its nodes are killed and upgraded one at a time, and the cluster version is raised
-# before the resize ends. A client of 0.4.0 creates objects all the time.
+# A cluster of release 0.4.0 or later begins a resize. Its nodes are killed and upgraded one at a time, and the cluster version is
+# raised, if there is a newer one, before the resize ends. A client of the earlier release creates objects all the time.
 #   resize-upgrade.sh OLD_OBJECT_NAMES OBJECT_NAMES
 set -euo pipefail
 old=$1 new=$2 raftctl=$2 groups=128
@@ -57,7 +57,7 @@ pids[load]=$!
 within 120 has_acknowledged 300
 
 within 60 curl --fail-with-body -sS -X POST "http://$(at 1)/node/v1/plan/resize?groups=$groups"
-keeps_moving "release 0.4.0 has begun the resize"
+keeps_moving "the earlier release has begun the resize"
 for id in 1 2 3; do
     stop KILL $id
     serve "$new" $id
@@ -65,7 +65,7 @@ for id in 1 2 3; do
     keeps_moving "node $id is upgraded"
 done
 within 120 "$new" raise-version
-keeps_moving "the cluster version is raised"
+keeps_moving "the cluster has the newest version"
 within 900 is_resized
 
 touch "$dir/end"

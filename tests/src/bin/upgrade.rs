@@ -22,7 +22,7 @@ struct Arguments {
     story: Story,
     /// The release to begin with: the path of the story's program, or a revision of this repository, which is
     /// built.
-    #[arg(long, default_value = "436b47de")]
+    #[arg(long, default_value = "8b7edf21")]
     from: String,
     /// The release to go to, in the same form, or `next-release`: this workspace with a made-up message,
     /// entry and file format, which must not be used before the version of the cluster allows it. Without it,
