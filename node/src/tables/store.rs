@@ -151,7 +151,9 @@ impl<A: TableApp> Store<A> {
             if let Some(cut) = batch.history_cut() {
                 // The target of its copy may have writes that the cut has lost.
                 tables.end_journal()?;
-                tables.renumber_events(|index| cut.has_lost(index).then(|| cut.renumber(index)))?;
+                let arriving = holdings_in(tables)?.map(|holdings| holdings.arriving()).unwrap_or_default();
+                tables
+                    .renumber_events(&arriving, |index| cut.has_lost(index).then(|| cut.renumber(index)))?;
                 self.app.pass_cut(tables, cut)?;
             }
             if needs_hash {

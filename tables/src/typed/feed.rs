@@ -128,14 +128,20 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
     head.trim_and_store(tables, table)
 }
 
-/// Moves the position `from`, with those of its events that are left, up to `to`. Does nothing if that would change the order of
-/// the feed, as when its slot has left this group and come back with later events.
-pub(super) fn move_events(tables: &mut Writer, table: Table<'_>, from: u64, to: u64) -> Result<(), Error> {
-    let before = View::clone(tables);
-    let next_event = events_after(&before, table, from).next().transpose()?;
-    if to <= from || next_event.is_some_and(|(position, _)| position <= to) {
-        return Ok(());
-    }
+/// The position that follows `position` in the feed.
+pub(super) fn position_after(tables: &View, table: Table<'_>, position: u64) -> Result<Option<u64>, Error> {
+    let next_event = events_after(tables, table, position).next().transpose()?;
+    Ok(next_event.map(|(position, _)| position))
+}
+
+/// Moves the position `from` to `to`, with the events that `before` has there. No event may lie between the two.
+pub(super) fn move_events(
+    tables: &mut Writer,
+    before: &View,
+    table: Table<'_>,
+    from: u64,
+    to: u64,
+) -> Result<(), Error> {
     let first_key = key::encode::<(u64, u32)>(&(from, 0));
     let last_key = key::encode::<(u64, u32)>(&(from, u32::MAX));
     for row in before.range(table, first_key..=last_key) {

@@ -6,6 +6,9 @@
 //! command sees, and the events move once the whole log is applied. The notes are as durable as the commands, so a crash in
 //! between changes nothing.
 
+use std::collections::BTreeMap;
+
+use openraft_adapters::slots::SlotSet;
 use serde::{Deserialize, Serialize};
 
 use super::{TypedTable, feed};
@@ -20,9 +23,14 @@ const NOTES: TypedTable<(u64, u32), Note> = TypedTable::over(Table::local("event
 /// Says that a feed has events at a position.
 #[derive(Serialize, Deserialize)]
 struct Note {
+    feed: FeedAddress,
+    position: u64,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct FeedAddress {
     name: String,
     routing_key: Option<Vec<u8>>,
-    position: u64,
 }
 
 /// The running command, if its events are to be renumbered.
@@ -37,9 +45,9 @@ pub(super) fn note_events(tables: &mut Writer, feed: Table<'_>, position: u64) -
     let Some(command) = &mut tables.noted_command else { return Ok(()) };
     let key = (command.index, command.notes);
     command.notes += 1;
-    let note =
-        Note { name: feed.name.1.to_owned(), routing_key: feed.routing_key().map(<[u8]>::to_vec), position };
-    NOTES.put(tables, key, &note)
+    let feed =
+        FeedAddress { name: feed.name.1.to_owned(), routing_key: feed.routing_key().map(<[u8]>::to_vec) };
+    NOTES.put(tables, key, &Note { feed, position })
 }
 
 #[doc(hidden)]
@@ -51,21 +59,54 @@ impl Writer {
     }
 
     /// Moves the marked events of each log index to the position that `new_position` returns for it, and removes all marks.
-    /// Events never move back or overtake others: they stay where they are instead.
+    ///
+    /// Events never move back or overtake others: they stay where they are instead. Later events without a mark exist if a slot
+    /// has left this group and come back. For the same reason, the feeds of slots that are still `arriving` do not change.
     ///
     /// # Errors
     /// If a read fails.
-    pub fn renumber_events(&mut self, new_position: impl Fn(u64) -> Option<u64>) -> Result<(), Error> {
+    pub fn renumber_events(
+        &mut self,
+        arriving: &SlotSet,
+        new_position: impl Fn(u64) -> Option<u64>,
+    ) -> Result<(), Error> {
+        // All scans use this view. In the writer, each would have to skip the deletions of all earlier moves.
         let before = View::clone(self);
+        let mut last_moves = BTreeMap::<FeedAddress, Move>::new();
         // The newest events move first, and so get out of the way of the older ones.
         for row in NOTES.range(&before, ..).rev() {
             let ((index, number), note) = row?;
-            if let Some(position) = new_position(index) {
-                let feed = Table::named(&note.name, note.routing_key.as_deref());
-                feed::move_events(self, feed, note.position, position)?;
-            }
             NOTES.delete(self, (index, number));
+            let feed = Table::named(&note.feed.name, note.feed.routing_key.as_deref());
+            let Some(to) = new_position(index) else { continue };
+            if feed.slot().is_some_and(|slot| arriving.contains(slot)) {
+                continue;
+            }
+            let wanted = Move { from: note.position, to };
+            let next_position = feed::position_after(&before, feed, wanted.from)?;
+            if wanted.keeps_the_order(next_position, last_moves.get(&note.feed)) {
+                feed::move_events(self, &before, feed, wanted.from, wanted.to)?;
+                last_moves.insert(note.feed, wanted);
+            }
         }
         Ok(())
+    }
+}
+
+/// The old and the new position of one command's events in one feed.
+#[derive(Clone, Copy)]
+struct Move {
+    from: u64,
+    to: u64,
+}
+
+impl Move {
+    /// `next_position` followed these events before anything moved, and `last_move` is the latest move in their feed.
+    fn keeps_the_order(self, next_position: Option<u64>, last_move: Option<&Self>) -> bool {
+        let next_position_now = match last_move {
+            Some(last_move) if next_position == Some(last_move.from) => Some(last_move.to),
+            _ => next_position,
+        };
+        self.from < self.to && next_position_now.is_none_or(|next| self.to < next)
     }
 }

@@ -273,7 +273,10 @@ fn emit_marked(replica: &mut Replica, events: &[&str]) {
 }
 
 fn renumber(replica: &Replica, shift: u64) {
-    replica.0.write(|tables| tables.renumber_events(|index| Some(index + shift))).unwrap();
+    replica
+        .0
+        .write(|tables| tables.renumber_events(&SlotSet::default(), |index| Some(index + shift)))
+        .unwrap();
 }
 
 #[test]
@@ -321,4 +324,47 @@ fn marked_events_do_not_overtake_later_ones() {
     renumber(&replica, 100);
 
     assert_eq!(replica.page(0, u64::MAX), Ok(vec![(1, 1), (2, 2), (103, 1)]));
+}
+
+#[test]
+fn the_events_of_a_slot_that_is_still_arriving_keep_their_positions() {
+    const FEEDS: Slotted<Feed<()>> = Slotted::new("feeds");
+    let mut replica = Replica::new();
+    replica.run(|tables| {
+        tables.mark_events(tables.version());
+        FEEDS.of("arriving").emit(tables, &())?;
+        FEEDS.of("served").emit(tables, &())
+    });
+    let slot = slot_of(b"arriving");
+
+    replica
+        .0
+        .write(|tables| tables.renumber_events(&(slot..=slot).into(), |index| Some(index + 100)))
+        .unwrap();
+
+    let positions = ["arriving", "served"].map(|key| FEEDS.of(key).position(&replica.0.view()).unwrap());
+    assert_eq!(positions, [1, 101]);
+}
+
+/// If each move scanned the earlier ones, this would take minutes.
+#[test]
+fn thousands_of_marked_events_all_move() {
+    const COMMANDS: u64 = 10_000;
+    let replica = Replica::new();
+    let emit_all = |tables: &mut Writer| {
+        for version in 1..=COMMANDS {
+            let emit = |tables: &mut Writer| {
+                tables.mark_events(version);
+                EVENTS.emit(tables, &String::new())
+            };
+            tables.command(version, None, emit).expect("it has no slots")?;
+        }
+        Ok::<_, Error>(())
+    };
+    replica.0.write(emit_all).unwrap();
+
+    renumber(&replica, COMMANDS);
+
+    let expected = (COMMANDS + 1..=2 * COMMANDS).map(|position| (position, 1)).collect();
+    assert_eq!(replica.page(0, u64::MAX), Ok(expected));
 }
