@@ -27,6 +27,13 @@ pub(super) fn advice(
     if survivors.len() > 1 && compared.groups.len() > 1 {
         text += &who_holds_most(compared);
     }
+    if survivors
+        .iter()
+        .any(|survivor| survivors.len() < survivor.members.len() && !survivor.needs_no_recovery())
+    {
+        text += "If any other directory survives, first run this again with all of them.\n\
+                 It may hold later writes, or whole groups that are missing here.\n";
+    }
     text + &match recommendation {
         Recommendation::Directory(best) => one_directory(command, survivors, compared, best, running),
         Recommendation::Combine(combination) => combine(command, &compared.choices, &combination, running),
@@ -112,10 +119,6 @@ fn one_directory(
     if compared.groups.len() > 1 {
         text += "Groups not listed here existed only on other nodes, and a recovery loses them.\n";
     }
-    if survivors.len() < survivor.members.len() {
-        text += "If any other directory survives, first run this again with all of them.\n\
-                 It may hold later writes, or whole groups that this one lacks.\n";
-    }
     if survivor.examination.is_only_voter() {
         let _ = writeln!(
             text,
@@ -198,7 +201,7 @@ fn combine(command: &Command<'_>, choices: &[Choice], combination: &Combination,
 fn ask_application(choices: &[Choice]) -> String {
     format!(
         "{NO_DIRECTORY_IS_COMPLETE}\n\
-         {}Do not recover a single directory yet. A recovery with --combine may lose less,\n\
+         {}Do not recover a single directory yet. --combine or --fill-from may lose less,\n\
          but only the application's own binary can read and copy its state on disk. Run:\n  \
          APPLICATION recover {}\n\
          {PAGE} explains the procedure.\n",
