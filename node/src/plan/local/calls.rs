@@ -37,7 +37,7 @@ use crate::routing::{self, Known, Route};
 const MOST_ROWS: u32 = 10_000;
 
 impl Call {
-    pub(super) fn encoded(&self) -> Encoded {
+    pub(crate) fn encoded(&self) -> Encoded {
         Encoded {
             bytes: codec::encode_value(self).into(),
             // An edit fails if it arrives twice. The caller of a write in a session must learn of each attempt that is in doubt.

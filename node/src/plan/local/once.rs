@@ -20,9 +20,21 @@ use crate::routing::{Directory, Route};
 
 /// Returns the encoded reply.
 pub(crate) async fn write(node: &Replica, slot: u16, command: Bytes) -> Result<Vec<u8>, WriteError> {
-    let not_written = |reason: &str| WriteError::NotWritten { reason: reason.to_owned() };
-    let plan =
-        &**Planning::on(&node.host).ok_or_else(|| not_written("this node cannot follow a group plan"))?;
+    let plan = Planning::on(&node.host).ok_or_else(|| not_written("this node cannot follow a group plan"))?;
+    write_along(node, &**plan, slot, command).await
+}
+
+fn not_written(reason: &str) -> WriteError {
+    WriteError::NotWritten { reason: reason.to_owned() }
+}
+
+/// Like [`write()`], but finds the group and its replicas in `plan`.
+pub(crate) async fn write_along(
+    node: &Replica,
+    plan: &dyn Directory,
+    slot: u16,
+    command: Bytes,
+) -> Result<Vec<u8>, WriteError> {
     let (env, limit) = (&node.host.env, deadline::time_for(node.host.config.write_timeout_ms));
     let (end, mut attempts) = (env.now() + limit, Attempts::new(limit));
     loop {
@@ -49,7 +61,7 @@ pub(crate) async fn write(node: &Replica, slot: u16, command: Bytes) -> Result<V
 
 struct Destination<'a> {
     node: &'a Replica,
-    plan: &'a Planning,
+    plan: &'a dyn Directory,
     route: Route,
     end: Timestamp,
 }
