@@ -41,9 +41,9 @@ type FailedNodes = Arc<Mutex<BTreeSet<u64>>>;
 /// Where a group can be had.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Source {
-    group_id: ClusterId,
+    pub(super) group_id: ClusterId,
     /// Ids and addresses, the best first.
-    nodes: Vec<(u64, String)>,
+    pub(super) nodes: Vec<(u64, String)>,
 }
 
 impl Inventory {
@@ -108,6 +108,39 @@ impl Inventory {
             ids.into_iter().map(|id| (id, self.members.get(&id).map(|it| it.1.clone()).unwrap_or_default()));
         let source = Source { group_id: group.id?, nodes: nodes.collect() };
         (!source.nodes.is_empty() && (is_stale || group.leader().is_some())).then_some(source)
+    }
+}
+
+/// Decides which groups a backup must contain, from one inventory after another. It has no I/O and no clock.
+pub(super) struct SourceSearch {
+    consistency: Consistency,
+    needs_majority: bool,
+    /// A group that an earlier inventory has found counts too: its nodes may have fallen silent.
+    has_seen_own_groups: bool,
+}
+
+impl SourceSearch {
+    /// `supports_groups` is false for a node that can have only group 0.
+    pub(super) fn new(consistency: Consistency, supports_groups: bool) -> Self {
+        let needs_majority = consistency != Consistency::Stale && supports_groups;
+        Self { consistency, needs_majority, has_seen_own_groups: false }
+    }
+
+    /// Returns the source of each group, or why a backup cannot start now. `may_have_own_groups` says whether group 0
+    /// records that a member has groups outside the plan.
+    pub(super) fn decide(
+        &mut self,
+        inventory: &Inventory,
+        may_have_own_groups: bool,
+    ) -> Result<BTreeMap<u64, Source>, BackupError> {
+        self.has_seen_own_groups |= inventory.has_own_groups();
+        let sources = inventory
+            .sources(self.consistency, self.has_seen_own_groups || may_have_own_groups)
+            .map_err(|reason| BackupError::HasGroups { reason })?;
+        if self.needs_majority {
+            inventory.check_majority().map_err(|reason| ReadError::Unavailable { reason })?;
+        }
+        Ok(sources)
     }
 }
 
@@ -179,17 +212,13 @@ async fn find_sources(
     node: &Replica,
     consistency: Consistency,
 ) -> Result<BTreeMap<u64, Source>, BackupError> {
-    let needs_majority = consistency != Consistency::Stale && node.host.groups().is_some();
-    let (end, mut has_own_groups) = (node.host.env.now() + MISSING_FOR, false);
+    let mut search = SourceSearch::new(consistency, node.host.groups().is_some());
+    let end = node.host.env.now() + MISSING_FOR;
     loop {
         let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
-        // A group that an earlier inventory has found counts too: its nodes may have fallen silent.
-        has_own_groups |= inventory.has_own_groups();
-        let sources = inventory.sources(consistency, has_own_groups || may_have_own_groups(node));
-        let error = match (sources, inventory.check_majority()) {
-            (Err(reason), _) => BackupError::HasGroups { reason },
-            (Ok(_), Err(reason)) if needs_majority => BackupError::Read(ReadError::Unavailable { reason }),
-            (Ok(sources), _) => return Ok(sources),
+        let error = match search.decide(&inventory, may_have_own_groups(node)) {
+            Ok(sources) => return Ok(sources),
+            Err(error) => error,
         };
         if node.host.env.now() >= end {
             return Err(error);
