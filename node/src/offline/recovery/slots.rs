@@ -441,6 +441,10 @@ impl<'a> SlotInventory<'a> {
                     copies.0.iter().map(|(at, slots)| moved_on.before(*at, slots)).collect();
                 if self.may_add_writes(kept.get(group), theirs.found, theirs.last) {
                     lost.push(epochs.before(epoch + 1, &served));
+                } else if kept.get(group).is_some_and(|later| later.last > theirs.last) {
+                    // The kept replica has all these writes, but may have passed their slots on. A copy from the same epoch is
+                    // then the frozen one that the slots came from, which lacks the writes.
+                    lost.push(moved_on.before(epoch + 1, &(&served - &held[group].copies.slots())));
                 }
                 Some((*group, lost.iter().flat_map(SlotSet::ranges).collect::<SlotSet>()))
             };

@@ -305,3 +305,13 @@ fn the_refusal_to_copy_an_older_state_names_the_slots_and_the_alternatives() {
         assert!(refusal.contains(part), "{refusal}");
     }
 }
+
+#[test]
+fn the_writes_of_a_target_are_newer_than_frozen_rows_even_if_a_later_replica_has_passed_them_on() {
+    let written = || target().receive(1).write();
+    let dirs = [node("a", 9, [written().give(2), source().freeze(1)]), node("b", 5, [written()])];
+    let (compared, combination) = both(&dirs);
+    assert_eq!(compared.choices[0].lost_slots, MOVED.into());
+    assert_eq!(combination.groups[&1], PathBuf::from("b"));
+    assert!(combination.lost_slots.is_empty(), "{combination:#?}");
+}
