@@ -58,6 +58,15 @@ impl<'a> Replica<'a> {
             let left = Copies::in_table(replay.table()).unwrap_or_default().slots();
             deleted.0.extend(before.0.iter().map(|(at, slots)| (*at, slots - &left)));
         }
+        // That replay gets no further than a corrupt edit, but the repaired log does.
+        if let Some(stuck) = Held::in_table(replay.table())
+            && let Some(repaired) = self.table().and_then(Copies::in_table)
+        {
+            let left = repaired.slots();
+            deleted.0.extend(stuck.copies.0.iter().map(|(at, slots)| (*at, slots - &left)));
+            // Served slots are frozen in a later epoch before they are deleted.
+            deleted.0.push((stuck.epoch + 1, &stuck.served - &left));
+        }
         deleted
     }
 

@@ -315,3 +315,17 @@ fn the_writes_of_a_target_are_newer_than_frozen_rows_even_if_a_later_replica_has
     assert_eq!(combination.groups[&1], PathBuf::from("b"));
     assert!(combination.lost_slots.is_empty(), "{combination:#?}");
 }
+
+#[test]
+fn rows_that_a_repaired_entry_deletes_are_not_reported_as_missing() {
+    // The state has applied the write. Entries 3 and 4, which freeze and delete the slots, are corrupt.
+    let mut corrupt = source().compact();
+    let intact = corrupt.clone().give(1);
+    corrupt.0.last_log_id = intact.0.last_log_id;
+    corrupt.0.state = Some(StateExamination { examined: true, is_used: true, ..Default::default() });
+    let dirs = [node("a", 9, [target(), source().give(1)]), node("b", 5, [corrupt.damaged(3..5)])];
+    let (_, combination) = both(&dirs);
+    assert_eq!(combination.lost_slots, MOVED.into());
+    assert!(combination.missing_slots.is_empty(), "{combination:#?}");
+    assert!(combination.cautions.concat().contains("b has of slots 1000-1999 are written to"));
+}
