@@ -65,6 +65,8 @@ mod sessions;
 mod slots;
 mod suspects;
 mod targets;
+#[cfg(test)]
+mod tests;
 mod token;
 mod values;
 

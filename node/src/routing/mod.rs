@@ -8,6 +8,8 @@
 
 pub(crate) mod calls;
 pub(crate) mod replicas;
+#[cfg(test)]
+mod tests;
 
 use openraft_engine::ClusterId;
 

@@ -8,6 +8,7 @@
 //! - [`wait`]: waiting for a condition, with a limit that only a failing test reaches.
 //! - [`certificates`]: a CA, and the files that it signs. [`files`]: copies of directories.
 //! - [`settings`]: defaults, compared with their page.
+//! - [`seeds`]: runs a model test for each seed. [`writes`]: a model of the groups that a client or a node writes to.
 //! - [`log_store_conformance!`]: the conformance suite, for a log store in a directory.
 
 // Real processes and sockets need the real clock.
@@ -25,5 +26,7 @@ pub mod http;
 pub mod nodes;
 pub mod ports;
 pub mod process;
+pub mod seeds;
 pub mod settings;
 pub mod wait;
+pub mod writes;
