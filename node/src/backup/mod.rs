@@ -3,4 +3,6 @@
 
 pub(crate) mod gather;
 mod take;
+#[cfg(test)]
+mod tests;
 mod yielding;
