@@ -25,7 +25,7 @@ pub(crate) mod local;
 pub(crate) mod orders;
 pub(crate) mod stored;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use futures::FutureExt;
 

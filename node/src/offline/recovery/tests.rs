@@ -1,5 +1,6 @@
 //! Plans and comparisons, for directories that are only described.
 
+mod model;
 mod slots;
 
 use std::collections::BTreeMap;

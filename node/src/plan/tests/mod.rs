@@ -2,6 +2,10 @@
 
 mod balancing;
 mod converging;
+#[cfg(feature = "sled")]
+pub(crate) mod history;
+#[cfg(feature = "sled")]
+mod recovery_model;
 mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
