@@ -40,5 +40,7 @@ pub(crate) mod slots;
 mod start;
 mod state;
 mod syncing;
+#[cfg(test)]
+mod tests;
 mod unapplied;
 pub(crate) mod verdict;
