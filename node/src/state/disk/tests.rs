@@ -1,9 +1,11 @@
 //! A model test of reopening an on-disk state after failed writes.
 //!
-//! The real state machine runs on tables, with the real store, on a simulated disk. The test plays the core: it appends and
-//! applies entries, takes checkpoints, purges the log and installs snapshots. Before a step, it may arm a fault. After
-//! every step and every restart, the state must have exactly the rows and sessions of its last applied entry, and must
-//! reach every checkpoint and snapshot that it has acknowledged.
+//! The real state machine runs with the real store on a simulated disk, either on tables or on the database in `journal`.
+//! The test plays the core: it appends and applies entries, takes checkpoints, purges the log and installs snapshots.
+//! Before a step, it may arm a fault. After every step and every restart, the state must have exactly the rows and
+//! sessions of its last applied entry, and must reach every checkpoint and snapshot that it has acknowledged.
+
+mod journal;
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -30,7 +32,8 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::app::Opening;
+use self::journal::Journal;
+use super::app::{DiskApp, Opening};
 use super::database::StateOpener;
 use super::error::StateError;
 use super::machine::OnDisk;
@@ -51,8 +54,6 @@ const SNAPSHOT_EVERY: u64 = 15;
 /// A replica gets no step with less than this left of the history.
 const RESERVE: u64 = 4 * SNAPSHOT_EVERY;
 
-type App = Store<Digests>;
-type Types = NodeTypes<App>;
 type Rows = BTreeMap<u8, Vec<u8>>;
 
 /// Fills the row `key` with `length` bytes, or deletes it if that is 0.
@@ -67,7 +68,7 @@ fn next_digest(previous: Option<&[u8]>, index: u64) -> u64 {
     previous.wrapping_mul(31).wrapping_add(index)
 }
 
-/// Where the application fails next. Tables write to the disk in the background, but other databases fail in these places.
+/// Where a batch fails next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AppFault {
     NoSpaceBeforeCommit,
@@ -83,9 +84,9 @@ struct Digests {
 }
 
 impl Digests {
-    fn open(&self, opening: &Opening) -> Result<App, StateError> {
+    fn open<D: Database>(&self, opening: &Opening) -> Result<D, StateError> {
         *self.reporter.lock() = Some(opening.reporter());
-        Store::of(self.clone(), opening)
+        D::open(self.clone(), opening)
     }
 
     /// Reports a lack of space as a thread of the database would.
@@ -96,8 +97,12 @@ impl Digests {
         }
     }
 
-    fn strikes(&self, fault: AppFault) -> bool {
-        self.fault.lock().take_if(|armed| *armed == fault).is_some()
+    fn fail_if_armed(&self, fault: AppFault) -> Result<(), StateError> {
+        match self.fault.lock().take_if(|armed| *armed == fault) {
+            None => Ok(()),
+            Some(AppFault::ErrorBeforeCommit) => Err(StateError::new("the test says so")),
+            Some(_) => Err(StateError::no_room("the test says so")),
+        }
     }
 }
 
@@ -117,12 +122,8 @@ impl TableApp for Digests {
     ) -> Result<u64, StateError> {
         let digest = next_digest(tables.get(ROWS, [DIGEST])?.as_deref(), log_id.index);
         tables.put(ROWS, [DIGEST], digest.to_le_bytes());
-        if self.strikes(AppFault::NoSpaceBeforeCommit) {
-            return Err(StateError::no_room("the test says so"));
-        }
-        if self.strikes(AppFault::ErrorBeforeCommit) {
-            return Err(StateError::new("the test says so"));
-        }
+        self.fail_if_armed(AppFault::NoSpaceBeforeCommit)?;
+        self.fail_if_armed(AppFault::ErrorBeforeCommit)?;
         match command.length {
             0 => tables.delete(ROWS, [command.key]),
             length => tables.put(ROWS, [command.key], vec![digest as u8; length]),
@@ -131,11 +132,7 @@ impl TableApp for Digests {
     }
 
     fn published(&self, _: &View) -> Result<(), StateError> {
-        if self.strikes(AppFault::NoSpaceAfterCommit) {
-            Err(StateError::no_room("the test says so"))
-        } else {
-            Ok(())
-        }
+        self.fail_if_armed(AppFault::NoSpaceAfterCommit)
     }
 
     fn query(tables: &View, (): ()) -> Result<Rows, StateError> {
@@ -148,13 +145,28 @@ impl TableApp for Digests {
     }
 }
 
+/// A database that runs the commands of [`Digests`].
+trait Database: DiskApp<Command = (Command, Bytes), Reply = u64, Query = (), Answer = Rows> {
+    const NAME: &str;
+
+    fn open(app: Digests, opening: &Opening) -> Result<Self, StateError>;
+}
+
+impl Database for Store<Digests> {
+    const NAME: &str = "tables";
+
+    fn open(app: Digests, opening: &Opening) -> Result<Self, StateError> {
+        Self::of(app, opening)
+    }
+}
+
 fn log_id(index: u64) -> LogId<u64> {
     LogId::new(1 + index / 40, 1, index)
 }
 
 /// The committed entries, and what they must do. All seeds share one, because its snapshots take time to make.
-struct History {
-    entries: EntryRange<Types>,
+struct History<D: Database> {
+    entries: EntryRange<NodeTypes<D>>,
     /// The rows after so many entries.
     rows: Vec<Rows>,
     /// The reply to each write. A retry has that of its first attempt.
@@ -163,7 +175,7 @@ struct History {
     snapshots: BTreeMap<u64, (Meta, Bytes)>,
 }
 
-impl History {
+impl<D: Database> History<D> {
     fn generate() -> Self {
         let mut rng = SmallRng::seed_from_u64(0);
         let membership = Membership::new_initial([(1, StoreId(1), BasicNode::new("node:1"))]);
@@ -205,27 +217,28 @@ impl History {
         }
     }
 
-    fn range(&self, first: u64, end: u64) -> EntryRange<Types> {
+    fn range(&self, first: u64, end: u64) -> EntryRange<NodeTypes<D>> {
         self.entries.slice(first..end)
     }
 }
 
 /// One run of a replica's program. Async code borrows it mutably, because a state machine is not `Sync`.
-struct Replica {
-    machine: Box<dyn RaftStateMachine<Types>>,
+struct Replica<D: Database> {
+    machine: Box<dyn RaftStateMachine<NodeTypes<D>>>,
     durable: Arc<dyn DurableState>,
-    state: SharedState<App>,
-    log: Arc<dyn RaftLogStorage<Types>>,
-    store: Arc<SledStore<Types>>,
+    state: SharedState<D>,
+    log: Arc<dyn RaftLogStorage<NodeTypes<D>>>,
+    store: Arc<SledStore<NodeTypes<D>>>,
     env: Env,
 }
 
-impl Replica {
+impl<D: Database> Replica<D> {
     /// Opens the store. The state machine is not started yet.
     async fn open(app: Digests) -> Self {
         let env = simulated().expect("the test runs in a simulated program").env();
-        let opening =
-            spawn_blocking(|| SledStore::<Types>::open(Path::new(DIRECTORY), SledOptions::new(1, "model")));
+        let opening = spawn_blocking(|| {
+            SledStore::<NodeTypes<D>>::open(Path::new(DIRECTORY), SledOptions::new(1, "model"))
+        });
         let store = opening.await.unwrap().unwrap();
         let budget = Budget::new(Limits { is_on_disk: true, ..Limits::default() }, 1 << 20, 16);
         budget.attach(Arc::new(Arc::downgrade(&store)));
@@ -238,7 +251,7 @@ impl Replica {
             departures: Arc::default(),
             store: Arc::downgrade(&store),
         });
-        let kind = OnDisk::<App>(StateOpener::new(move |opening| app.open(opening)), PhantomData);
+        let kind = OnDisk::<D>(StateOpener::new(move |opening| app.open::<D>(opening)), PhantomData);
         let state = kind.new_state();
         let machine = kind.machine(&context, 0, state.clone(), Arc::new(store.snapshots(0)));
         Self { durable: machine.durable_state().unwrap(), machine, state, log: store.log(0), store, env }
@@ -277,8 +290,8 @@ fn new_world(seed: u64) -> World {
 }
 
 /// Lets a leader without faults apply the history, and adds its snapshots.
-async fn add_snapshots(mut history: History) -> History {
-    let mut leader = Replica::open(Digests::default()).await;
+async fn add_snapshots<D: Database>(mut history: History<D>) -> History<D> {
+    let mut leader = Replica::<D>::open(Digests::default()).await;
     leader.machine.last_applied().await.unwrap();
     leader.durable.allow_waiting(true);
     for end in (SNAPSHOT_EVERY..=ENTRIES).step_by(SNAPSHOT_EVERY as usize) {
@@ -299,7 +312,7 @@ async fn add_snapshots(mut history: History) -> History {
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn prepare_history() -> History {
+async fn prepare_history<D: Database>() -> History<D> {
     let world = new_world(0);
     let machine = world.machine();
     let history = machine.start().run(add_snapshots(History::generate())).await;
@@ -334,7 +347,7 @@ impl Fault {
         use DiskCallKind::*;
         let kinds: &[DiskCallKind] = match step {
             Step::Apply => &[Write, Sync],
-            Step::Checkpoint => &[Write, Sync, Sync, Create, Rename],
+            Step::Checkpoint => &[Write, Sync, Sync, Sync, Sync, Create, Rename],
             Step::Start | Step::Install => &[Write, Sync, Sync, Create, Rename, Remove],
         };
         let kind = *kinds.choose(rng).unwrap();
@@ -387,8 +400,8 @@ enum Rollback {
 }
 
 /// Plays the core during one run of the replica.
-struct Driver {
-    history: Arc<History>,
+struct Driver<D: Database> {
+    history: Arc<History<D>>,
     memory: Arc<Mutex<Memory>>,
     disk: Disk,
     app: Digests,
@@ -396,6 +409,8 @@ struct Driver {
     situations: Situations,
     /// The chance that a step has a fault.
     fault_rate: f64,
+    /// Whether the log stays whole, so that it can make up for any older state.
+    keeps_log: bool,
     /// Whether the disk has lacked space during this step.
     lacks_space: bool,
 }
@@ -403,9 +418,9 @@ struct Driver {
 /// The replica has stopped after a fault, as the core would stop it.
 struct Stopped;
 
-impl Driver {
+impl<D: Database> Driver<D> {
     async fn run(mut self) -> Result<(), Stopped> {
-        let mut replica = Replica::open(self.app.clone()).await;
+        let mut replica = Replica::<D>::open(self.app.clone()).await;
         let rollback = self.memory.lock().rollback.take();
         match rollback {
             Some(rollback) => self.start_after_rollback(&mut replica, rollback).await?,
@@ -419,6 +434,9 @@ impl Driver {
                 *[Step::Apply, Step::Apply, Step::Apply, Step::Checkpoint, Step::Checkpoint, Step::Install]
                     .choose(&mut self.rng)
                     .unwrap();
+            if step == Step::Install && self.keeps_log {
+                continue;
+            }
             self.arm(step, &replica.env);
             match step {
                 Step::Apply => self.apply(&mut replica).await?,
@@ -465,7 +483,7 @@ impl Driver {
     fn aim(&mut self, step: Step, strike: Strike, kind: DiskCallKind) {
         let most_calls = match (step, kind) {
             (Step::Start | Step::Install, DiskCallKind::Write | DiskCallKind::Sync) => 20,
-            (_, DiskCallKind::Write | DiskCallKind::Sync) => 4,
+            (_, DiskCallKind::Write | DiskCallKind::Sync) => *[1, 4].choose(&mut self.rng).unwrap(),
             _ => 2,
         };
         let mut calls_left = self.rng.random_range(1..=most_calls);
@@ -483,13 +501,16 @@ impl Driver {
             situations.reach(format!("{strike:?} during {step:?}"));
             if strike == Strike::Failure {
                 situations.reach(format!("Failure of {kind:?}"));
+                if kind == DiskCallKind::Sync && step == Step::Checkpoint && is_of_state(call.path) {
+                    situations.reach(format!("a sync of {} fails", D::NAME));
+                }
             }
             Some(strike)
         });
     }
 
     /// Ends the faults. A state that has run out of space must then recover without a restart.
-    async fn disarm(&mut self, replica: &mut Replica) -> Result<(), Stopped> {
+    async fn disarm(&mut self, replica: &mut Replica<D>) -> Result<(), Stopped> {
         if self.lacks_space {
             replica.env.sleep(Duration::from_secs(4)).await;
         } else if self.rng.random() {
@@ -506,7 +527,7 @@ impl Driver {
     }
 
     /// Decides whether the replica may continue after `error`.
-    fn tolerate(&self, replica: &Replica, error: &dyn std::fmt::Display) -> Result<(), Stopped> {
+    fn tolerate(&self, replica: &Replica<D>, error: &dyn std::fmt::Display) -> Result<(), Stopped> {
         let fault = replica.durable.fault();
         assert!(!matches!(fault, Some(StateFault::Lost(_))), "a failed write has lost the state: {fault:?}");
         if self.memory.lock().may_stop {
@@ -517,7 +538,7 @@ impl Driver {
         Ok(())
     }
 
-    async fn start(&mut self, replica: &mut Replica) -> Result<(), Stopped> {
+    async fn start(&mut self, replica: &mut Replica<D>) -> Result<(), Stopped> {
         let is_ahead_of_checkpoint = place().lacks_checkpoint();
         self.arm(Step::Start, &replica.env);
         let applied = loop {
@@ -562,7 +583,7 @@ impl Driver {
     /// The state may be used if the log has everything that it lacks. Otherwise it must say that it is lost.
     async fn start_after_rollback(
         &mut self,
-        replica: &mut Replica,
+        replica: &mut Replica<D>,
         rollback: Rollback,
     ) -> Result<(), Stopped> {
         let count = match rollback {
@@ -593,7 +614,7 @@ impl Driver {
         self.check_rows(replica).await
     }
 
-    async fn apply(&mut self, replica: &mut Replica) -> Result<(), Stopped> {
+    async fn apply(&mut self, replica: &mut Replica<D>) -> Result<(), Stopped> {
         let first = replica.applied_count();
         let log_end = replica.log_end().await;
         let end = first + self.rng.random_range(1..8);
@@ -614,7 +635,7 @@ impl Driver {
         assert_eq!(replica.applied_count(), end);
         if let Some(fault) = app_fault.filter(|_| self.app.fault.lock().is_none()) {
             assert_ne!(fault, AppFault::ErrorBeforeCommit, "the error was swallowed");
-            self.situations.reach(format!("a batch succeeds after {fault:?}"));
+            self.situations.reach(format!("{fault:?} in {}", D::NAME));
             if first > self.memory.lock().durable_count {
                 self.situations.reach("a state with unsynced entries is reopened");
             }
@@ -627,7 +648,7 @@ impl Driver {
         memory.offered_count = memory.offered_count.max(count);
     }
 
-    async fn checkpoint(&mut self, replica: &mut Replica) -> Result<(), Stopped> {
+    async fn checkpoint(&mut self, replica: &mut Replica<D>) -> Result<(), Stopped> {
         if replica.applied_count() == 0 && !replica.durable.needs_checkpoint() {
             return Ok(());
         }
@@ -645,7 +666,7 @@ impl Driver {
         };
         assert!(count == replica.applied_count() || (self.lacks_space && count < replica.applied_count()));
         self.acknowledge(count);
-        if count > 0 && self.rng.random() {
+        if count > 0 && !self.keeps_log && self.rng.random() {
             replica.purge(count - 1).await;
         }
         Ok(())
@@ -657,7 +678,7 @@ impl Driver {
         memory.durable_count = memory.durable_count.max(count);
     }
 
-    async fn install(&mut self, replica: &mut Replica) -> Result<(), Stopped> {
+    async fn install(&mut self, replica: &mut Replica<D>) -> Result<(), Stopped> {
         let history = self.history.clone();
         let beyond = replica.log_end().await.max(self.memory.lock().offered_count);
         let (&index, (meta, content)) = history.snapshots.range(beyond..).next().unwrap();
@@ -674,7 +695,7 @@ impl Driver {
         Ok(())
     }
 
-    async fn check_rows(&self, replica: &mut Replica) -> Result<(), Stopped> {
+    async fn check_rows(&self, replica: &mut Replica<D>) -> Result<(), Stopped> {
         let count = replica.applied_count();
         match replica.state.clone().query(()).await {
             Ok(rows) => {
@@ -697,7 +718,7 @@ fn roll_back(rng: &mut SmallRng, machine: &Machine, memory: &mut Memory) {
 }
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn run(history: &Arc<History>, seed: u64, situations: &Situations) {
+async fn run<D: Database>(history: &Arc<History<D>>, seed: u64, situations: &Situations) {
     const RUNS: u32 = 7;
     let mut rng = SmallRng::seed_from_u64(seed);
     let world = new_world(seed);
@@ -712,6 +733,7 @@ async fn run(history: &Arc<History>, seed: u64, situations: &Situations) {
             rng: SmallRng::seed_from_u64(rng.random()),
             situations: situations.clone(),
             fault_rate: if number == RUNS { 0.0 } else { 0.45 },
+            keeps_log: seed % 5 == 2,
             lacks_space: false,
         };
         let running = machine.start().run(driver.run());
@@ -752,8 +774,12 @@ fn a_state_reopens_with_exactly_the_rows_of_its_last_entry_after_every_kind_of_f
         "PowerFailure during Install",
         "Kill during Checkpoint",
         "Kill during Install",
-        "a batch succeeds after NoSpaceBeforeCommit",
-        "a batch succeeds after NoSpaceAfterCommit",
+        "NoSpaceBeforeCommit in tables",
+        "NoSpaceBeforeCommit in a journal",
+        "NoSpaceAfterCommit in tables",
+        "NoSpaceAfterCommit in a journal",
+        "a sync of a journal fails",
+        "a sync of tables fails",
         "a state with unsynced entries is reopened",
         "a background flush runs out of space before Apply",
         "a background flush runs out of space before Checkpoint",
@@ -765,6 +791,10 @@ fn a_state_reopens_with_exactly_the_rows_of_its_last_entry_after_every_kind_of_f
         "a lost state is replaced by a snapshot",
         "a state behind its checkpoint catches up from the log",
     ];
-    let history = Arc::new(prepare_history());
-    for_each_seed(0..20, &required, |seed, situations| run(&history, seed, situations));
+    let on_tables = Arc::new(prepare_history::<Store<Digests>>());
+    let on_journal = Arc::new(prepare_history::<Journal>());
+    // A journal takes less time, so it gets more of the seeds.
+    for_each_seed(0..48, &required, |seed, situations| {
+        if seed % 4 == 0 { run(&on_tables, seed, situations) } else { run(&on_journal, seed, situations) }
+    });
 }
