@@ -73,7 +73,7 @@ fn next_digest(previous: Option<&[u8]>, index: u64) -> u64 {
 enum AppFault {
     NoSpaceBeforeCommit,
     NoSpaceAfterCommit,
-    ErrorBeforeCommit,
+    OtherError,
 }
 
 #[derive(Clone, Default)]
@@ -100,7 +100,7 @@ impl Digests {
     fn fail_if_armed(&self, fault: AppFault) -> Result<(), StateError> {
         match self.fault.lock().take_if(|armed| *armed == fault) {
             None => Ok(()),
-            Some(AppFault::ErrorBeforeCommit) => Err(StateError::new("the test says so")),
+            Some(AppFault::OtherError) => Err(StateError::new("the test says so")),
             Some(_) => Err(StateError::no_room("the test says so")),
         }
     }
@@ -123,7 +123,7 @@ impl TableApp for Digests {
         let digest = next_digest(tables.get(ROWS, [DIGEST])?.as_deref(), log_id.index);
         tables.put(ROWS, [DIGEST], digest.to_le_bytes());
         self.fail_if_armed(AppFault::NoSpaceBeforeCommit)?;
-        self.fail_if_armed(AppFault::ErrorBeforeCommit)?;
+        self.fail_if_armed(AppFault::OtherError)?;
         match command.length {
             0 => tables.delete(ROWS, [command.key]),
             length => tables.put(ROWS, [command.key], vec![digest as u8; length]),
@@ -360,7 +360,7 @@ impl Fault {
             10 => Self::BackgroundFlush,
             11..13 => Self::App(AppFault::NoSpaceBeforeCommit),
             13..16 => Self::App(AppFault::NoSpaceAfterCommit),
-            _ => Self::App(AppFault::ErrorBeforeCommit),
+            _ => Self::App(AppFault::OtherError),
         }
     }
 }
@@ -466,7 +466,7 @@ impl<D: Database> Driver<D> {
         }
         match fault {
             Fault::Disk(..) => {}
-            Fault::App(AppFault::ErrorBeforeCommit) => self.memory.lock().may_stop = true,
+            Fault::App(AppFault::OtherError) => self.memory.lock().may_stop = true,
             Fault::App(_) | Fault::BackgroundFlush => self.lacks_space = true,
             Fault::Quota | Fault::Full => {
                 self.lacks_space = true;
@@ -501,7 +501,8 @@ impl<D: Database> Driver<D> {
             situations.reach(format!("{strike:?} during {step:?}"));
             if strike == Strike::Failure {
                 situations.reach(format!("Failure of {kind:?}"));
-                if kind == DiskCallKind::Sync && step == Step::Checkpoint && is_of_state(call.path) {
+                let is_in_service = matches!(step, Step::Apply | Step::Checkpoint);
+                if kind == DiskCallKind::Sync && is_in_service && is_of_state(call.path) {
                     situations.reach(format!("a sync of {} fails", D::NAME));
                 }
             }
@@ -634,7 +635,7 @@ impl<D: Database> Driver<D> {
         assert_eq!(replies, Vec::from_iter(self.history.replies.range(first..end).map(|(_, reply)| *reply)));
         assert_eq!(replica.applied_count(), end);
         if let Some(fault) = app_fault.filter(|_| self.app.fault.lock().is_none()) {
-            assert_ne!(fault, AppFault::ErrorBeforeCommit, "the error was swallowed");
+            assert_ne!(fault, AppFault::OtherError, "the error was swallowed");
             self.situations.reach(format!("{fault:?} in {}", D::NAME));
             if first > self.memory.lock().durable_count {
                 self.situations.reach("a state with unsynced entries is reopened");

@@ -108,7 +108,7 @@ impl Journal {
         command: Command,
     ) -> Result<u64, StateError> {
         self.app.fail_if_armed(AppFault::NoSpaceBeforeCommit)?;
-        self.app.fail_if_armed(AppFault::ErrorBeforeCommit)?;
+        self.app.fail_if_armed(AppFault::OtherError)?;
         let previous = rows.get(&DIGEST).cloned().or_else(|| self.content.lock().rows.get(&DIGEST).cloned());
         let digest = next_digest(previous.as_deref(), index);
         rows.insert(DIGEST, digest.to_le_bytes().to_vec().into());
