@@ -57,7 +57,7 @@ pub(crate) struct Attempt<'a> {
 /// No replica has answered for the group.
 pub(crate) struct Unanswered<E> {
     /// What the tries may have done.
-    #[cfg_attr(not(feature = "routes"), expect(dead_code))]
+    #[cfg_attr(not(any(feature = "routes", test)), expect(dead_code))]
     pub(crate) sent: Sent,
     /// In order. Empty if there was no replica, or no time.
     pub(crate) errors: Vec<E>,
