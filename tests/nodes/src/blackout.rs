@@ -17,6 +17,7 @@ use crate::faults::{heal_lines, victim};
 use crate::ledger::{Ballast, Write};
 use crate::meetings::Event;
 use crate::planned::checks::forget_holders;
+use crate::planned::placement;
 use crate::scene::Scene;
 use crate::spoil::{Files, Harm, Target};
 use crate::verdict::serves;
@@ -48,35 +49,55 @@ impl Known {
 /// The nodes that have a replica, by group.
 type Holders = BTreeMap<u64, BTreeSet<u64>>;
 
-/// Where the groups are before a blackout. A plan may move them after it.
 fn holders(scene: &Scene) -> Holders {
-    let holders = scene.groups().into_iter().map(|group| (group, scene.holders(group))).collect();
+    scene.groups().into_iter().map(|group| (group, scene.holders(group))).collect()
+}
+
+/// A plan may move the groups after a blackout.
+fn release_groups(scene: &Scene) {
     if scene.settings.planned.is_some() {
         forget_holders(scene);
         scene.book().has_void_replicas = true;
     }
-    holders
 }
 
-/// Each replica loses another entry. The cluster must be in order, and the clients quiet.
-pub(crate) async fn with_known_entries(scene: &Scene) {
-    let mark = |group, id| format!("the entry of the group {group} that node {id} loses;");
+/// A text that only one entry of `group` has.
+fn mark(group: u64, id: u64, round: u32) -> String {
+    let again = "+".repeat(round as usize);
+    format!("the entry of the group {group} that node {id} loses{again};")
+}
+
+/// Writes a marked entry for each replica of some groups, and returns those replicas.
+async fn write_marks(scene: &Scene, round: u32) -> Holders {
     let mut holders = holders(scene);
     holders.retain(|group, _| *group == 0 || scene.groups().len() < 8 || scene.chance.one_in(8));
     for (&group, ids) in &holders {
         for id in ids {
             // A log loses all entries that it has stored together. So this one has none in common with the last.
             write_everywhere(scene, group, ids, "").await;
-            write_everywhere(scene, group, ids, &mark(group, *id).repeat(2)).await;
+            write_everywhere(scene, group, ids, &mark(group, *id, round).repeat(2)).await;
         }
     }
+    holders
+}
+
+/// Each replica loses another entry. The cluster must be in order, and the clients quiet.
+pub(crate) async fn with_known_entries(scene: &Scene) {
+    // A new replica may have received the marks of an earlier round in one batch, so each round has its own.
+    let mut rounds = 0;
+    let next_round = || {
+        rounds += 1;
+        write_marks(scene, rounds - 1)
+    };
+    let holders = placement::between_swaps(scene, next_round).await;
+    release_groups(scene);
     let (late, mut stopped) = (victim(scene), BTreeMap::new());
     for id in scene.members() {
         stopped.insert(id, Stopped::by(scene, id, Stop::IdlePowerFailure).await);
     }
     for (&group, ids) in &holders {
         for &id in ids.iter().filter(|id| !stopped[id].is_torn) {
-            if Target::of(scene, id).spoil_entry(&mark(group, id)) {
+            if Target::of(scene, id).spoil_entry(&mark(group, id, rounds - 1)) {
                 scene.tell(format_args!("node {id} has a damaged entry of the group {group}"));
                 scene.book().damaged.insert(id);
             }
@@ -113,6 +134,7 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     // The logs get different lengths.
     let behind = victim(scene);
     sleep(scene.millis(0, 5_000)).await;
+    placement::until_swapped(scene).await;
     scene.tell(format_args!("node {behind} is cut off"));
     scene.cluster.partition(&[behind]);
     sleep(scene.millis(0, longest_ms)).await;
@@ -125,6 +147,9 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     }
     scene.book().is_quiet = true;
     let holders = holders(scene);
+    // During a swap, nobody knows which replicas are a majority.
+    let flips = if placement::is_swapping(scene) { 0 } else { FLIPS };
+    release_groups(scene);
     heal_lines(scene);
     // If only one node is harmed, the sound nodes are more often a majority, which must serve whatever `doctor` says.
     let only = scene.pick(scene.members()).filter(|_| scene.chance.one_in(3));
@@ -132,7 +157,7 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     for (&id, node) in &stopped {
         let mut found = node.examine().await;
         // Most bits are in entries that no start reads any more.
-        for _ in 0..if node.is_torn || only.is_some_and(|only| only != id) { 0 } else { FLIPS } {
+        for _ in 0..if node.is_torn || only.is_some_and(|only| only != id) { 0 } else { flips } {
             scene.book().damaged.insert(id);
             Target::of(scene, id).spoil(Files::SegmentsAlike, &[Harm::Bit]);
             found = node.examine().await;

@@ -12,6 +12,7 @@ use crate::absence::Absence;
 use crate::excuses::Excuses;
 use crate::ledger::{Ledger, Position, Written};
 use crate::meetings::{During, Meetings};
+use crate::planned::placement::Placement;
 
 #[derive(Default)]
 pub(crate) struct Book {
@@ -61,6 +62,8 @@ pub(crate) struct Book {
     pub(crate) started: BTreeSet<u64>,
     /// The groups were created by hand, and the plan has not adopted them yet.
     pub(crate) awaits_adoption: bool,
+    /// Where the planned groups have come to rest, if the balancer may still swap their replicas.
+    pub(crate) placement: Option<Placement>,
     /// An earlier copy of each node's directory.
     pub(crate) copies: BTreeMap<u64, Image>,
     /// The group 0, and the groups that clients may use.

@@ -15,6 +15,7 @@ use crate::clients::KEYS;
 use crate::doctor::{Stop, Stopped};
 use crate::ledger::{Ballast, Ledger, POSITION, Write, Written};
 use crate::meetings::Event;
+use crate::planned::placement::current_holder;
 use crate::scene::{Builder, Scene, WeakScene};
 
 /// The versions of the application that the old program knows, and the new one.
@@ -148,7 +149,9 @@ pub(crate) async fn check(scene: &Scene) {
     for group in scene.groups().into_iter().take(4) {
         let id = scene.any_present(group);
         if version > 0 {
-            let write = || scene.send(id, group, Write { version, ..scene.new_write() });
+            let write = || {
+                scene.send(current_holder(scene, id, group), group, Write { version, ..scene.new_write() })
+            };
             scene.until(format!("writing a new command to the group {group}"), write).await;
         }
         if scene.settings.features.has_limit {
@@ -160,12 +163,16 @@ pub(crate) async fn check(scene: &Scene) {
 async fn check_limit(scene: &Scene, id: u64, group: u64) {
     const UNUSED_KEY: u8 = KEYS as u8;
     let write = |key, bytes| Write { key, ballast: Ballast("x".repeat(bytes)), ..scene.new_write() };
-    scene.until("filling a state", || scene.send(id, group, write(UNUSED_KEY, STATE_LIMIT as usize))).await;
+    scene
+        .until("filling a state", || {
+            scene.send(current_holder(scene, id, group), group, write(UNUSED_KEY, STATE_LIMIT as usize))
+        })
+        .await;
     let is_refused = async || {
         // Its condition never holds, so it would change no key that clients read.
         let more = Write { expect: Some(Some(0)), ..write(0, 300) };
         let add = async move |node: openraft_node::Node<Ledger>| Some(node.group(group)?.write(more).await);
-        match scene.cluster.on(id, add).await {
+        match scene.cluster.on(current_holder(scene, id, group), add).await {
             Ok(Some(Ok(_))) => {
                 scene.fail(format!("the state of the group {group} is full, and takes a write"))
             }
@@ -175,5 +182,9 @@ async fn check_limit(scene: &Scene, id: u64, group: u64) {
         Ok(())
     };
     scene.until("adding to a full state", is_refused).await;
-    scene.until("emptying a state", || scene.send(id, group, write(UNUSED_KEY, 0))).await;
+    scene
+        .until("emptying a state", || {
+            scene.send(current_holder(scene, id, group), group, write(UNUSED_KEY, 0))
+        })
+        .await;
 }

@@ -278,7 +278,11 @@ async fn without_replica(scene: &Scene, group: u64, id: u64) {
         found.map_or(Ok(()), |info| Err(format!("{info:?}")))
     };
     let what = format!("node {id} removes its replica of the group {group}");
-    scene.until(what, || ask(&scene.cluster, id, look)).await;
+    let is_gone_or_wanted = async || {
+        // The balancer may have moved the group here meanwhile.
+        if scene.holders(group).contains(&id) { Ok(()) } else { ask(&scene.cluster, id, look).await }
+    };
+    scene.until(what, is_gone_or_wanted).await;
 }
 
 /// Waits until node `id` has only the replicas that it should have, and perhaps a twin.

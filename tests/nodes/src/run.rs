@@ -251,6 +251,8 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         let losing = planned::loss::lose_two_nodes(scene, std::mem::take(&mut of_one_history));
         in_time(scene, "the recovery of groups", losing).await;
     }
+    let balances = scene.settings.planned.is_some_and(|planned| planned.balances);
+    let _follower = balances.then(|| scene.begin(planned::placement::follow(scene.clone())));
     if has_plan {
         in_time(scene, "the plan", planned::checks::come_to_rest(scene)).await;
     }

@@ -19,6 +19,7 @@ use crate::book::Group;
 use crate::faults::heal_lines;
 use crate::ledger::{Ledger, Write};
 use crate::meetings::Event;
+use crate::planned::placement;
 use crate::proxy::Borrowed;
 use crate::scene::{SECOND, Scene, directory};
 use crate::{backups, fencing, recovery};
@@ -63,6 +64,7 @@ struct Notes {
 pub(crate) async fn replace_cluster(scene: &Scene) -> Result<(), String> {
     let (heir, machine) = (scene.any_present(0), Borrowed(scene.cluster.world().machine()));
     let group = scene.pick(scene.groups_of(heir).into_iter().skip(1)).unwrap_or(0);
+    let heir = placement::pin(scene, heir, group).await;
     let story = Story { scene, heir, group, clients: machine.0.address(), notes: Mutex::default() };
     let program = machine.0.start();
     let connect = |key: u8| {

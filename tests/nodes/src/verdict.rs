@@ -6,15 +6,20 @@ use openraft_simulation::history;
 use crate::ask::{ask, confirmed_state};
 use crate::groups::{settle, without_strays};
 use crate::ledger::Ledger;
+use crate::planned::placement::current_holder;
 use crate::scene::{SECOND, Scene};
 
 /// Waits until a replica serves, and checks its state.
 pub(crate) async fn serves(scene: &Scene, id: u64, group: u64) {
-    scene.until(format!("writing to the group {group}"), || scene.write(id, group)).await;
+    scene
+        .until(format!("writing to the group {group}"), || {
+            scene.write(current_holder(scene, id, group), group)
+        })
+        .await;
     let due = scene.acknowledged(group);
-    let read = || confirmed_state(&scene.cluster, id, group);
+    let read = || confirmed_state(&scene.cluster, current_holder(scene, id, group), group);
     let state = scene.until(format!("reading the group {group}"), read).await;
-    scene.check(format_args!("node {id}"), group, &state, &due);
+    scene.check(format_args!("node {}", current_holder(scene, id, group)), group, &state, &due);
 }
 
 /// The same for every sound replica that is not away.

@@ -11,6 +11,7 @@ use crate::application::Application;
 use crate::ask::peek;
 use crate::clients::ask_deposed_leader;
 use crate::meetings::{During, Event};
+use crate::planned::placement;
 use crate::scene::{Metrics, SECOND, Scene};
 
 /// What was last seen of a replica.
@@ -35,6 +36,7 @@ pub(crate) async fn watch<A: Application>(scene: Scene<A>) {
         if let Some(panic) = scene.cluster.world().take_panics().first() {
             scene.fail(format!("a task has panicked: {panic}"));
         }
+        placement::update_holders(&scene);
         scene.members().into_iter().for_each(|id| check_ends(&scene, id));
         for (id, group) in scene
             .members()

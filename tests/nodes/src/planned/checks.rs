@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft_adapters::simulation::sleep;
 use openraft_node::{LogId, PlanStatus, ServerState};
 
+use super::placement::Placement;
 use super::{Planned, replicas, until_plan};
 use crate::application::Application;
 use crate::meetings::Event;
@@ -120,10 +121,13 @@ pub(crate) fn note_holders<A: Application>(scene: &Scene<A>) {
 
 /// From now on, the plan may move the groups again.
 pub(crate) fn forget_holders<A: Application>(scene: &Scene<A>) {
-    scene.book().groups.values_mut().skip(1).for_each(|known| known.holders.clear());
+    let mut book = scene.book();
+    book.placement = None;
+    book.groups.values_mut().skip(1).for_each(|known| known.holders.clear());
 }
 
-/// Waits until the plan has nothing left to do, and notes where the groups must be from now on.
+/// Waits until the plan has nothing left to do, and notes where the groups must be from now on. Only the balancer
+/// may change that.
 pub(crate) async fn come_to_rest<A: Application>(scene: &Scene<A>) {
     let nodes = scene.members();
     // A node that was dead may lose its vote just as it comes back.
@@ -131,6 +135,9 @@ pub(crate) async fn come_to_rest<A: Application>(scene: &Scene<A>) {
     let voters = until_voters(scene, &nodes, &BTreeSet::new()).await;
     let mut book = scene.book();
     book.groups.entry(0).or_default().holders = voters;
+    if scene.settings.planned.is_some_and(|planned| planned.balances) {
+        book.placement = Some(Placement::of(scene, &plan));
+    }
     for group in plan.groups {
         book.groups.entry(group.group).or_default().holders = group.voters.into_iter().collect();
     }

@@ -1,8 +1,10 @@
 //! Runs in which the library's plan places the groups. The operator only adds, drains, loses and replaces nodes
 //! (`tasks`), and `checks` says what the plan must do meanwhile. In the end, groups may lose their majority (`loss`).
+//! `placement` follows the balancer for the checks that remember where the groups are.
 
 pub(crate) mod checks;
 pub(crate) mod loss;
+pub(crate) mod placement;
 mod returning;
 pub(crate) mod tasks;
 

@@ -8,6 +8,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{GroupError, Node, NodeState, PlanStatus, Removal, WriteError};
 
 use super::checks::{until_final, until_voters};
+use super::placement::{Placement, Unexplained};
 use super::{FirstTask, confirmed_plan, replicas, until_plan};
 use crate::absence::Absence;
 use crate::application::Application;
@@ -221,7 +222,8 @@ async fn die<A: Application>(scene: &Scene<A>, first: u64) {
     }
 }
 
-/// Two nodes are cut off, or one only from the leader, for longer than a dead node may be silent. No data may move.
+/// Two nodes are cut off, or one only from the leader, for longer than a dead node may be silent. Only the balancer
+/// may move data.
 async fn partition<A: Application>(scene: &Scene<A>) {
     let before = calm_down(scene).await;
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
@@ -235,21 +237,36 @@ async fn partition<A: Application>(scene: &Scene<A>) {
         scene.tell(format_args!("the line between the nodes {one} and {other} is cut for long"));
         scene.lines().cut(scene.cluster.address(one).ip(), scene.cluster.address(other).ip());
     }
-    sleep(2 * scene.settings.planned.expect("the run has a plan").repair_after + 12 * SECOND).await;
-    let wanted = |plan: &PlanStatus| plan.groups.iter().map(|group| group.wanted.clone()).collect::<Vec<_>>();
-    heal_lines(scene);
-    // The nodes come back one by one.
-    sleep(AFTERMATH).await;
-    let after = scene.until("reading the plan", || confirmed_plan(scene)).await;
-    if wanted(&after) != wanted(&before) {
-        scene.fail(format!(
-            "a partition has moved replicas from {:?} to {:?}",
-            wanted(&before),
-            wanted(&after)
-        ));
+    let healing = async {
+        sleep(2 * scene.settings.planned.expect("the run has a plan").repair_after + 12 * SECOND).await;
+        heal_lines(scene);
+        // The nodes come back one by one.
+        sleep(AFTERMATH).await;
+        scene.until("reading the plan", || confirmed_plan(scene)).await;
+    };
+    let mut placement = Placement::of(scene, &before);
+    let change = tokio::select! {
+        biased;
+        () = healing => None,
+        change = first_unexplained_change(scene, &mut placement) => Some(change),
+    };
+    if let Some(change) = change.or_else(|| placement.catch_up(scene).err()) {
+        scene.fail(format!("because of a partition, {change}"));
     }
     scene.count(Event::LongPartition, 0);
     let_faults_begin(scene);
+}
+
+async fn first_unexplained_change<A: Application>(
+    scene: &Scene<A>,
+    placement: &mut Placement,
+) -> Unexplained {
+    loop {
+        sleep(SECOND / 5).await;
+        if let Err(change) = placement.catch_up(scene) {
+            return change;
+        }
+    }
 }
 
 /// The node goes on running. No group may drop it before it has a successor.
