@@ -58,7 +58,7 @@ pub(crate) fn cut_off(scene: &Scene, id: u64, others: BTreeSet<u64>) {
     begin(scene, id, Absence::CutOff(others.into_iter().filter(|other| *other != id).collect()));
 }
 
-fn begin(scene: &Scene, id: u64, absence: Absence) {
+pub(crate) fn begin(scene: &Scene, id: u64, absence: Absence) {
     scene.book().away = Some((id, absence.clone()));
     match absence {
         Absence::Down => scene.cluster.crash(id),

@@ -32,44 +32,67 @@ pub(crate) fn copy_directories(scene: &Scene) {
     }
 }
 
-pub(crate) async fn and_mend<A: Application>(scene: &Scene<A>) {
-    spoil_and_mend(scene, false).await;
+/// What happens to the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    LostDisk,
+    OlderDirectory,
+    /// The same, but the states stay. Only directed seeds have this.
+    OlderLog,
+    WhileRunning,
+    Rot,
+    Vote,
+    LastRound,
+    WhileStopped,
+    States,
 }
 
-/// Like [`and_mend`], but the damage is always to the states.
-pub(crate) async fn of_states_and_mend(scene: &Scene) {
-    spoil_and_mend(scene, true).await;
+impl Kind {
+    fn draw<A: Application>(scene: &Scene<A>, chosen: Option<Self>) -> Self {
+        let rots = scene.settings.has_old_disks && !scene.chance.one_in(4);
+        // With a plan, a lost disk is a task of its own, and nobody knows which replicas must have everything.
+        let way = if scene.settings.planned.is_some() { 3 + scene.below(15) } else { scene.below(18) };
+        chosen.unwrap_or_else(|| match way {
+            3.. if rots => Self::Rot,
+            3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
+                Self::States
+            }
+            0 => Self::LostDisk,
+            1 | 2 => Self::OlderDirectory,
+            3..6 => Self::WhileRunning,
+            6..9 => Self::Rot,
+            9..11 => Self::Vote,
+            11..13 => Self::LastRound,
+            _ => Self::WhileStopped,
+        })
+    }
 }
 
-async fn spoil_and_mend<A: Application>(scene: &Scene<A>, only_states: bool) {
+/// Does damage of the `chosen` kind, or of any.
+pub(crate) async fn and_mend<A: Application>(scene: &Scene<A>, chosen: Option<Kind>) {
     let id = victim(scene);
     let store_id = async |node: Node<A>| Ok::<_, String>(node.status().store_id);
     let store =
         scene.until(format!("asking node {id} for its store"), || ask(&scene.cluster, id, store_id)).await;
     scene.tell(format_args!("the disk of node {id} will be damaged"));
     scene.book().damaged.insert(id);
-    let rots = scene.settings.has_old_disks && !scene.chance.one_in(4);
-    // With a plan, a lost disk is a task of its own, and nobody knows which replicas must have everything.
-    let way = if scene.settings.planned.is_some() { 3 + scene.below(15) } else { scene.below(18) };
-    match way {
-        _ if only_states => spoil_states(scene, id).await,
-        3.. if rots => rot(scene, id).await,
-        3.. if !matches!(scene.settings.states, States::InMemory) && scene.chance.one_in(2) => {
-            spoil_states(scene, id).await
-        }
-        0 => lose_disk(unplanned(scene), id).await,
-        1 | 2 => put_back_directory(unplanned(scene), id).await,
-        3..6 => spoil_running(scene, id),
-        6..9 => rot(scene, id).await,
-        9..11 => spoil_vote(scene, id).await,
-        11..13 => lose_last_round(scene, id).await,
-        _ => spoil_stopped(scene, id).await,
+    let kind = Kind::draw(scene, chosen);
+    match kind {
+        Kind::LostDisk => lose_disk(unplanned(scene), id).await,
+        Kind::OlderDirectory | Kind::OlderLog => put_back_directory(unplanned(scene), id, kind).await,
+        Kind::WhileRunning => spoil_running(scene, id),
+        Kind::Rot => rot(scene, id).await,
+        Kind::Vote => spoil_vote(scene, id).await,
+        Kind::LastRound => lose_last_round(scene, id).await,
+        Kind::WhileStopped => spoil_stopped(scene, id).await,
+        Kind::States => spoil_states(scene, id).await,
     }
     sleep(scene.millis(1_000, 8_000)).await;
     check_that_it_remembers(scene, id).await;
     // A leader may have told it just now that it was set back.
     let takes_part = |group| scene.metrics(id, group).is_none_or(|metrics| metrics.misfit.is_none());
-    let is_lost = (way <= 2 && !only_states) || !scene.groups().into_iter().all(takes_part);
+    let is_lost = matches!(kind, Kind::LostDisk | Kind::OlderDirectory | Kind::OlderLog)
+        || !scene.groups().into_iter().all(takes_part);
     if is_lost || !damage_in(&Stopped::somehow(scene, id).await.examine().await).is_empty() {
         match scene.settings.planned {
             Some(_) => changing(scene, planned::tasks::replace_store(scene, id, &store)).await,
@@ -247,10 +270,14 @@ async fn spoil_stopped<A: Application>(scene: &Scene<A>, id: u64) {
 
 /// Puts an older copy of the whole directory back. No store can notice that by itself, so the node may vote
 /// with what it has forgotten. The cluster can bear that only if all other replicas have everything.
-async fn put_back_directory(scene: &Scene, id: u64) {
+async fn put_back_directory(scene: &Scene, id: u64, kind: Kind) {
     let Some(copy) = scene.book().copies.get(&id).cloned() else { return wipe(scene, id) };
     if !scene.chance.one_in(3) {
         acknowledge_a_write(scene, id).await;
+    }
+    if kind == Kind::OlderLog {
+        // This makes the write durable in the state.
+        tools::take_snapshot(scene.clone(), id, 0).await;
     }
     let stopped = Stopped::somehow(scene, id).await;
     for group in scene.groups() {
@@ -266,7 +293,13 @@ async fn put_back_directory(scene: &Scene, id: u64) {
     }
     scene.tell(format_args!("node {id} gets an older copy of its directory"));
     scene.book().older = Some(id);
-    Target::of(scene, id).put_back(&copy);
+    let target = Target::of(scene, id);
+    let states_dir = directory().join("app-states");
+    let kept_states = if kind == Kind::OlderLog { target.disk.copy(&states_dir) } else { None };
+    target.put_back(&copy);
+    if let Some(states) = kept_states {
+        target.disk.put(&states_dir, &states);
+    }
     drop(stopped);
     let runs = async || scene.metrics(id, 0).map(drop).ok_or_else(String::new);
     scene.within(10 * SECOND, format!("starting node {id}"), runs).await.ok();

@@ -9,6 +9,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::{App, Consistency, Node};
 
 use crate::ask::{ask, confirmed_state};
+use crate::branches::Branch;
 use crate::ledger::{FLAWS, Ledger, spoil_next_write};
 use crate::meetings::Event;
 use crate::planned::checks::{come_to_rest, forget_holders};
@@ -40,7 +41,7 @@ pub(crate) async fn spoil_a_state(scene: &Scene) {
             scene.tell(format_args!("the state of the group {group} on node {id} is fenced"));
             scene.count(Event::Fence, *group);
             check_refusal(scene, id, *group).await;
-            if scene.chance.one_in(2) {
+            if scene.takes(Branch::RestartFencedNode, 2) {
                 sleep(scene.millis(0, 1_000)).await;
                 lose_power(scene, id).await;
             }

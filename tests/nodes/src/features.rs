@@ -28,7 +28,7 @@ const STATE_LIMIT: u64 = 20_000;
 /// Which of them a seed has switched on.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Features {
-    has_job: bool,
+    pub(crate) has_job: bool,
     pub(crate) has_limit: bool,
     /// The founders begin with the old program, and get the new one at their next start.
     pub(crate) has_versions: bool,

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use crate::ask::{ask, confirmed_state};
 use crate::backups;
 use crate::book::Group;
+use crate::branches::Branch;
 use crate::ledger::{Ledger, Write};
 use crate::meetings::Event;
 use crate::scene::{Cluster, SECOND, Scene, directory};
@@ -26,7 +27,7 @@ pub(crate) const OTHER_ID: u64 = 9;
 const NODES: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Origin {
+pub(crate) enum Origin {
     Bootstrap,
     Import,
     Restore,
@@ -35,6 +36,10 @@ enum Origin {
 /// The run's own cluster is not used, and should be switched off.
 pub(crate) async fn lose_directory(scene: &Scene) -> Result<(), String> {
     let origin = [Origin::Bootstrap, Origin::Import, Origin::Restore][scene.below(3) as usize];
+    lose_directory_after(scene, origin).await
+}
+
+pub(crate) async fn lose_directory_after(scene: &Scene, origin: Origin) -> Result<(), String> {
     scene.tell(format_args!("another cluster grows from one node, after a {origin:?}"));
     let cluster = scene.other_cluster(FIRST);
     let first_write = begin(scene, &cluster, origin).await?;
@@ -150,12 +155,16 @@ async fn use_key(scene: &Scene, client: &Client<Ledger>, key: u8, acknowledged: 
 
 async fn lose_and_replace(scene: &Scene, cluster: &Cluster, origin: Origin) -> Result<(), String> {
     sleep(scene.millis(0, 2_000)).await;
-    let is_cut_off = scene.chance.one_in(2);
-    let pause = if scene.chance.one_in(3) { scene.millis(0, 3_000) } else { scene.millis(3_000, 5_000) };
+    let is_cut_off = scene.takes(Branch::CutOffFirstNode, 2);
+    let pause = if scene.takes(Branch::QuickFirstNode, 3) {
+        scene.millis(0, 3_000)
+    } else {
+        scene.millis(3_000, 5_000)
+    };
     scene.tell(format_args!("its first node loses its directory for {pause:?}; it is cut off: {is_cut_off}"));
     cluster.crash(FIRST);
     cluster.machine(FIRST).disk().remove(directory());
-    let is_renamed = origin != Origin::Bootstrap && !scene.chance.one_in(3);
+    let is_renamed = origin != Origin::Bootstrap && !scene.takes(Branch::KeepFirstId, 3);
     scene.book().renamed = is_renamed.then(|| cluster.address(FIRST).to_string());
     let remedy = if is_renamed { "member remove 1" } else { "member replace 1" };
     sleep(pause).await;
@@ -210,7 +219,7 @@ async fn lose_and_replace(scene: &Scene, cluster: &Cluster, origin: Origin) -> R
         );
         return remove_and_join(scene, cluster).await;
     }
-    if scene.chance.one_in(2) {
+    if scene.takes(Branch::StrangerAtRejoin, 2) {
         replace_beside_stranger(scene, cluster).await?;
     }
     scene.until("replacing the first node", || replace(cluster, &[ReplacedNode::TakesPart])).await;

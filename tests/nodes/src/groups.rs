@@ -120,7 +120,7 @@ pub(crate) async fn create(scene: &Scene, count: u64, replicas: usize) -> Vec<u6
     join_all((0..count).map(|_| create_on(scene, &holders))).await
 }
 
-async fn create_on(scene: &Scene, holders: &BTreeSet<u64>) -> u64 {
+pub(crate) async fn create_on(scene: &Scene, holders: &BTreeSet<u64>) -> u64 {
     let first = scene.pick(holders.clone()).expect("there are replicas");
     let group = {
         let mut book = scene.book();
@@ -210,7 +210,7 @@ pub(crate) async fn bypass_leader(scene: &Scene, group: u64) {
 
 /// How a replica goes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+pub(crate) enum Way {
     /// Its node discards it, and then another removes it.
     Discard,
     Remove,
@@ -218,7 +218,7 @@ enum Way {
 }
 
 /// Takes the replica of `group` from node `from`, in this `way` or else in any.
-async fn take_away(scene: &Scene, group: u64, from: u64, way: Option<Way>) {
+pub(crate) async fn take_away(scene: &Scene, group: u64, from: u64, way: Option<Way>) {
     scene.book().groups.entry(group).or_default().holders.remove(&from);
     scene.count(Event::Leave, group);
     // A replica that is discarded counts as a voter until it is removed. So two others are needed.
@@ -309,7 +309,7 @@ pub(crate) async fn destroy(scene: &Scene, group: u64) {
     absence::perhaps_during(scene, doomed[0], 6, destroying).await;
 }
 
-async fn destroy_one(scene: &Scene, group: u64) {
+pub(crate) async fn destroy_one(scene: &Scene, group: u64) {
     scene.tell(format_args!("the group {group} is destroyed"));
     scene.count(Event::Destruction, group);
     let holders = scene.present(group);

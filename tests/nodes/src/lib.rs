@@ -24,7 +24,8 @@
 //! - Two stories follow an ending in order. `succession`: clients live through a restore or a recovery, and the old
 //!   nodes come back. `first_node`: the first node of a cluster that has grown loses its directory.
 //! - `meetings`: counts which features and faults have met.
-//! - `fallbacks`: counts which of the library's fallback paths were taken.
+//! - `fallbacks`: counts which of the library's fallback paths were taken. `coverage`: what each `mode` must reach.
+//! - `directed`: short runs that reach it with any seed. They decide the `branches` that other runs draw.
 //! - `windows`: faults that follow a held snapshot, purge or flush. `quota`: writes that fail although the disk reports free space.
 //! - `application`: what the scene needs from an application. `blueprint`: how its nodes are built. `workload`: what it does
 //!   with its tables.
@@ -40,11 +41,14 @@ mod backups;
 mod blackout;
 mod blueprint;
 mod book;
+mod branches;
 mod cancel;
 mod clients;
+mod coverage;
 mod damage;
 mod database;
 mod differing;
+mod directed;
 mod diverging;
 mod doctor;
 mod doubt;
@@ -60,6 +64,7 @@ mod journal;
 mod ledger;
 mod machines;
 mod meetings;
+mod mode;
 mod moves;
 mod operator;
 mod planned;
@@ -85,11 +90,14 @@ mod watch;
 mod windows;
 mod workload;
 
+pub use coverage::Requirement;
 pub use database::{open_journal, opener};
+pub use directed::Directed;
 pub use excuses::Excuses;
 pub use fallbacks::Fallbacks;
 pub use ledger::{FLAWS, Ledger, Write, Written, spoil_next_write};
 pub use meetings::Meetings;
+pub use mode::Mode;
 pub use moves::{
     Bulk, CHANGES, Change, Done, Register, Registers, Set, Stray, Timing, run_with_moves, run_with_scarcity,
 };

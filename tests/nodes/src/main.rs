@@ -5,12 +5,9 @@ use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::Parser;
-use openraft_node_simulation::{
-    Excuses, Fallbacks, Meetings, run, run_on_disk, run_on_tables, run_on_tables_with_plan, run_with_moves,
-    run_with_plan, run_with_scarcity,
-};
+use openraft_node_simulation::{Directed, Excuses, Fallbacks, Meetings, Mode, Outcome, Requirement};
 use openraft_simulation::sim::seeds::{self, Sums};
-use openraft_simulation::sim::{Chosen, Options, ranges, shrink_by};
+use openraft_simulation::sim::{Chosen, Failure, Options, ranges, shrink_by};
 
 /// Simulates whole nodes, from client to sector, with faults of disks, lines and processes, and an operator.
 #[derive(Parser)]
@@ -36,13 +33,21 @@ struct Arguments {
     /// Like --moves, on small disks that clients fill, and with few file descriptors.
     #[arg(long, conflicts_with_all = ["on_disk", "plan", "tables", "moves"])]
     scarce: bool,
+    /// Runs the directed seeds whose names contain one of these texts, or all of them. Each runs once with each of --seeds,
+    /// on one thread.
+    #[arg(long, num_args = 0.., value_name = "TEXT")]
+    #[arg(conflicts_with_all = ["on_disk", "plan", "tables", "moves", "scarce", "only", "shrink", "steps"])]
+    directed: Option<Vec<String>>,
+    /// Prints what each directed seed must reach and what is left to the random seeds, and runs nothing.
+    #[arg(long, exclusive = true)]
+    requirements: bool,
     /// How many seeds run at once. The results do not depend on it.
     #[arg(long, default_value_t = 2)]
     threads: usize,
     /// Carries out only these faults and orders: numbers and ranges, as `3,7-9`, or `none`.
     #[arg(long, value_parser = seeds::parse_chosen)]
     only: Option<Chosen>,
-    /// Prints what has met, and fails if a required pair or fallback path was not reached. It turns RUST_LOG off.
+    /// Prints what has met, and fails if the seeds have missed a requirement of their mode.
     #[arg(long)]
     coverage: bool,
     /// How many of the last sentences of a failed run's story are shown.
@@ -59,75 +64,156 @@ struct Arguments {
     keep_going: bool,
 }
 
+impl Arguments {
+    fn mode(&self) -> Mode {
+        match self {
+            Self { scarce: true, .. } => Mode::Scarce,
+            Self { moves: true, .. } => Mode::Moves,
+            Self { tables: true, plan: true, .. } => Mode::TablesWithPlan,
+            Self { tables: true, .. } => Mode::Tables,
+            Self { plan: true, .. } => Mode::Plan,
+            Self { on_disk: true, .. } => Mode::OnDisk,
+            _ => Mode::Memory,
+        }
+    }
+
+    fn options(&self, seed: u64) -> Options {
+        Options { seed, steps: self.steps, faults: self.only.clone().unwrap_or_default(), shown: self.events }
+    }
+
+    /// Runs `seed` once or twice.
+    fn run_seed(
+        &self,
+        seed: u64,
+        run: impl Fn(&Options) -> Result<Outcome, Box<Failure>>,
+    ) -> Result<Outcome, Box<Failure>> {
+        let first = run(&self.options(seed))?;
+        if self.twice {
+            seeds::same(seed, first.report.clone(), run(&self.options(seed))?.report)?;
+        }
+        Ok(first)
+    }
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.requirements {
+        print_requirements();
+        return ExitCode::SUCCESS;
+    }
+    let has_passed = match &arguments.directed {
+        Some(texts) => run_directed(&arguments, texts),
+        None => run_random(&arguments),
+    };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Returns whether all seeds have passed.
+fn run_random(arguments: &Arguments) -> bool {
     let fallbacks = arguments.coverage.then(Fallbacks::record);
     if fallbacks.is_none() {
         openraft_logs::start("off");
     }
-    let faults = arguments.only.clone().unwrap_or_default();
-    let options =
-        |seed| Options { seed, steps: arguments.steps, faults: faults.clone(), shown: arguments.events };
-    let (run, kind): (fn(&Options) -> _, _) = match arguments {
-        Arguments { scarce: true, .. } => (run_with_scarcity, " --scarce"),
-        Arguments { moves: true, .. } => (run_with_moves, " --moves"),
-        Arguments { tables: true, plan: true, .. } => (run_on_tables_with_plan, " --tables --plan"),
-        Arguments { tables: true, .. } => (run_on_tables, " --tables"),
-        Arguments { plan: true, .. } => (run_with_plan, " --plan"),
-        Arguments { on_disk: true, .. } => (run_on_disk, " --on-disk"),
-        _ => (run, ""),
-    };
-    let run_seed = |seed| {
-        let first = run(&options(seed))?;
-        if arguments.twice {
-            seeds::same(seed, first.report.clone(), run(&options(seed))?.report)?;
-        }
-        Ok(first)
-    };
+    let mode = arguments.mode();
+    let run_seed = |seed| arguments.run_seed(seed, |options| mode.run(options));
     let (outcomes, failures) =
         seeds::run_all(arguments.seeds.clone(), arguments.threads, arguments.keep_going, &run_seed);
-    let mut meetings = Meetings::default();
-    outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
-    let mut lacking = match arguments {
-        Arguments { coverage: false, .. } => Vec::new(),
-        Arguments { scarce: true, .. } => meetings.lacking_with_scarcity(),
-        Arguments { moves: true, .. } => meetings.lacking_with_moves(),
-        Arguments { tables: true, .. } => meetings.lacking_on_tables(),
-        Arguments { plan: true, .. } => meetings.lacking_with_plan(),
-        _ => meetings.lacking(arguments.on_disk),
-    };
+    let mut lacking = Vec::new();
     if let Some(fallbacks) = fallbacks {
+        let mut meetings = Meetings::default();
+        outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
         print!("{meetings}{fallbacks}");
-        let mode = kind.replace(" --", "+");
-        lacking.extend(fallbacks.lacking(mode.strip_prefix('+').unwrap_or("memory")));
+        lacking = Requirement::all_of(mode);
+        lacking.retain(|requirement| !requirement.is_met(&meetings, &fallbacks));
     }
+    print_totals(&outcomes, failures.len());
+    lacking.iter().for_each(|requirement| eprintln!("never reached: {requirement}"));
+    let has_passed = failures.is_empty() && lacking.is_empty();
+    for failure in failures {
+        let options = arguments.options(failure.seed);
+        let (options, failure) = match arguments.shrink {
+            true => shrink_by(&options, failure, &|options| mode.run(options).err()),
+            false => (options, failure),
+        };
+        let mut flags = format!("--steps {}", options.steps);
+        if mode != Mode::Memory {
+            flags += &format!(" --{}", mode.name().replace('+', " --"));
+        }
+        if let Chosen::Only(made) = options.faults {
+            flags += &format!(" --only {}", ranges(&made));
+        }
+        print_failure(&failure, &flags);
+    }
+    has_passed
+}
+
+/// Returns whether all seeds have passed.
+fn run_directed(arguments: &Arguments, texts: &[String]) -> bool {
+    let mut chosen = Directed::all();
+    if let Some(text) = texts.iter().find(|text| !chosen.iter().any(|directed| is_named(directed, text))) {
+        eprintln!("no directed seed has {text:?} in its name; --requirements lists them");
+        return false;
+    }
+    chosen.retain(|directed| texts.is_empty() || texts.iter().any(|text| is_named(directed, text)));
+    let fallbacks = Fallbacks::record();
+    let mut outcomes = Vec::new();
+    let mut failures = 0;
+    'seeds: for seed in arguments.seeds.clone() {
+        for directed in &chosen {
+            match arguments.run_seed(seed, |options| directed.run(options, &fallbacks)) {
+                Ok(outcome) => {
+                    println!("{directed}: seed {seed} passed in {} steps", outcome.report.steps);
+                    if arguments.coverage {
+                        print!("{}{fallbacks}", outcome.meetings);
+                    }
+                    outcomes.push(outcome);
+                }
+                Err(failure) => {
+                    print_failure(&failure, &format!("--directed {directed}"));
+                    failures += 1;
+                    if !arguments.keep_going {
+                        break 'seeds;
+                    }
+                }
+            }
+        }
+    }
+    print_totals(&outcomes, failures);
+    failures == 0
+}
+
+fn is_named(directed: &Directed, text: &str) -> bool {
+    directed.to_string().contains(text)
+}
+
+fn print_requirements() {
+    for directed in Directed::all() {
+        for requirement in directed.requirements() {
+            println!("{directed}: {requirement}");
+        }
+    }
+    for mode in Mode::ALL {
+        for requirement in Requirement::left_to_chance(mode) {
+            println!("random seeds of {}: {requirement}", mode.name());
+        }
+    }
+}
+
+fn print_totals(outcomes: &[Outcome], failures: usize) {
     let mut excuses = Excuses::default();
     outcomes.iter().for_each(|outcome| excuses += &outcome.excuses);
     println!("{excuses}");
     let seconds: u64 = outcomes.iter().map(|outcome| outcome.time.as_secs()).sum();
-    println!(
-        "{} seconds={seconds}",
-        Sums::of(outcomes.iter().map(|outcome| &outcome.report)).line(failures.len())
+    println!("{} seconds={seconds}", Sums::of(outcomes.iter().map(|outcome| &outcome.report)).line(failures));
+}
+
+/// `flags` repeat the failure, together with its seed.
+fn print_failure(failure: &Failure, flags: &str) {
+    let Failure { seed, what, step, events, .. } = failure;
+    events.iter().for_each(|event| eprintln!("  {event}"));
+    eprintln!("BROKEN: seed {seed}: {what} (step {step})");
+    eprintln!(
+        "repeat it: cargo run --profile simulation -p openraft-node-simulation -- --seeds {seed}..{} {flags}",
+        seed + 1
     );
-    lacking.iter().for_each(|pair| eprintln!("never reached: {pair}"));
-    let has_passed = failures.is_empty() && lacking.is_empty();
-    for failure in failures {
-        let (options, failure) = match arguments.shrink {
-            true => shrink_by(&options(failure.seed), failure, &|options| run(options).err()),
-            false => (options(failure.seed), failure),
-        };
-        failure.events.iter().for_each(|event| eprintln!("  {event}"));
-        eprintln!("BROKEN: seed {}: {} (step {})", failure.seed, failure.what, failure.step);
-        let Options { seed, steps, faults, .. } = options;
-        let only = if let Chosen::Only(made) = faults {
-            format!(" --only {}", ranges(&made))
-        } else {
-            String::new()
-        };
-        eprintln!(
-            "repeat it: cargo run --profile simulation -p openraft-node-simulation -- --seeds {seed}..{} --steps {steps}{kind}{only}",
-            seed + 1
-        );
-    }
-    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::AddAssign;
 
 use crate::aims::Moment;
+use crate::mode::Mode;
 
 /// Something that happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -222,7 +223,7 @@ pub(crate) enum During {
     Replicas(usize),
 }
 
-/// What the seeds of `.ci/run` must reach.
+/// What the seeds with states in memory must reach.
 const REQUIRED: &[(Event, During)] = &[
     (Event::Acknowledgement, During::Damage),
     (Event::Acknowledgement, During::FullDisk),
@@ -446,6 +447,17 @@ const REQUIRED_WITH_SCARCITY: &[(Event, During)] = &[
     (Event::WritesAfterAdvice, During::HandMade),
 ];
 
+pub(crate) fn required(mode: Mode) -> &'static [(Event, During)] {
+    match mode {
+        Mode::Memory => REQUIRED,
+        Mode::OnDisk => REQUIRED_ON_DISK,
+        Mode::Plan => REQUIRED_WITH_PLAN,
+        Mode::Tables | Mode::TablesWithPlan => REQUIRED_ON_TABLES,
+        Mode::Moves => REQUIRED_WITH_MOVES,
+        Mode::Scarce => REQUIRED_WITH_SCARCITY,
+    }
+}
+
 /// How often each event has happened during each condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Meetings(BTreeMap<(Event, During), u64>);
@@ -455,34 +467,8 @@ impl Meetings {
         during.into_iter().for_each(|during| *self.0.entry((event, during)).or_default() += 1);
     }
 
-    /// The required pairs that have not met, in words.
-    pub fn lacking(&self, on_disk: bool) -> Vec<String> {
-        self.lacking_of(if on_disk { REQUIRED_ON_DISK } else { REQUIRED })
-    }
-
-    /// The same for runs with a plan.
-    pub fn lacking_with_plan(&self) -> Vec<String> {
-        self.lacking_of(REQUIRED_WITH_PLAN)
-    }
-
-    /// The same for runs with tables.
-    pub fn lacking_on_tables(&self) -> Vec<String> {
-        self.lacking_of(REQUIRED_ON_TABLES)
-    }
-
-    /// The same for runs with moves.
-    pub fn lacking_with_moves(&self) -> Vec<String> {
-        self.lacking_of(REQUIRED_WITH_MOVES)
-    }
-
-    /// The same for runs with scarce resources.
-    pub fn lacking_with_scarcity(&self) -> Vec<String> {
-        self.lacking_of(REQUIRED_WITH_SCARCITY)
-    }
-
-    fn lacking_of(&self, required: &[(Event, During)]) -> Vec<String> {
-        let lacking = required.iter().filter(|pair| !self.0.contains_key(pair));
-        lacking.map(|(event, during)| format!("{event:?} during {during:?}")).collect()
+    pub(crate) fn has(&self, event: Event, during: During) -> bool {
+        self.0.contains_key(&(event, during))
     }
 }
 

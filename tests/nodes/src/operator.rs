@@ -88,8 +88,8 @@ pub(crate) async fn carry_out(scene: &Scene, number: u64, task: Task) {
     damage::copy_directories(scene);
     scene.tell(format_args!("{number}: {task:?}"));
     let work = match (task, scene.pick(scene.groups().into_iter().skip(1))) {
-        (Task::Damage, _) => damage::and_mend(scene).boxed(),
-        (Task::DamageStates, _) => damage::of_states_and_mend(scene).boxed(),
+        (Task::Damage, _) => damage::and_mend(scene, None).boxed(),
+        (Task::DamageStates, _) => damage::and_mend(scene, Some(damage::Kind::States)).boxed(),
         (Task::Examine, _) => doctor::examine_sound_node(scene).boxed(),
         (Task::LoseNode, _) => service::lose_a_node(scene).boxed(),
         (Task::ReplaceMachine, _) => changing(scene, machines::replace_machine(scene)).boxed(),
@@ -129,9 +129,10 @@ pub(crate) async fn last_task(scene: &Scene) {
 
 /// Now and then, one or two disks are slow for the whole `task`.
 pub(crate) async fn perhaps_on_slow_disks<A: Application>(scene: &Scene<A>, task: impl Future<Output = ()>) {
-    if !scene.chance.one_in(5) {
-        return task.await;
-    }
+    if scene.chance.one_in(5) { on_slow_disks(scene, task).await } else { task.await }
+}
+
+pub(crate) async fn on_slow_disks<A: Application>(scene: &Scene<A>, task: impl Future<Output = ()>) {
     let slow: BTreeSet<u64> = [victim(scene), victim(scene)].into();
     let set = |syncs| slow.iter().for_each(|id| scene.cluster.machine(*id).disk().slow_down_syncs(syncs));
     let syncs = scene.millis(30, 200);

@@ -29,7 +29,7 @@ fn of_log(path: &Path, _grows: bool) -> bool {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Scope {
+pub(crate) enum Scope {
     States,
     AllButSled,
     Log,
@@ -40,7 +40,17 @@ pub(crate) async fn impose<A: Application>(scene: &Scene<A>, number: u64, id: u6
         States::InMemory => &[Scope::AllButSled, Scope::Log],
         _ => &[Scope::States, Scope::States, Scope::AllButSled, Scope::Log],
     };
-    let (machine, scope) = (scene.cluster.machine(id), *scene.pick(scopes).expect("there are scopes"));
+    impose_on(scene, number, id, duration, *scene.pick(scopes).expect("there are scopes")).await;
+}
+
+pub(crate) async fn impose_on<A: Application>(
+    scene: &Scene<A>,
+    number: u64,
+    id: u64,
+    duration: Duration,
+    scope: Scope,
+) {
+    let machine = scene.cluster.machine(id);
     let disk = machine.disk();
     scene.tell(format_args!("{number}: node {id} is over its quota for {duration:?}, in {scope:?}"));
     note_full(scene, id, duration);

@@ -173,8 +173,42 @@ pub(crate) async fn in_time<A: Application>(scene: &Scene<A>, what: &str, work: 
 }
 
 /// Like [`in_time`]. An error of `story` fails the run too.
-async fn tell_story<A: Application>(scene: &Scene<A>, what: &str, story: BoxFuture<'_, Result<(), String>>) {
+pub(crate) async fn tell_story<A: Application>(
+    scene: &Scene<A>,
+    what: &str,
+    story: BoxFuture<'_, Result<(), String>>,
+) {
     in_time(scene, what, story.map(|done| done.unwrap_or_else(|cause| scene.fail(cause)))).await;
+}
+
+/// Waits until the cluster has formed, and creates the groups that no plan creates.
+pub(crate) async fn found(scene: &Scene) {
+    faults::heal_lines(scene);
+    if scene.settings.planned.is_some_and(|planned| !planned.adopts) {
+        // The faults begin while the groups are created.
+        scene.book().groups.extend((1..=scene.settings.groups).map(|group| (group, Default::default())));
+        let has_formed =
+            async |id| crate::ask::ask(&scene.cluster, id, async |node| node.ready().await).await;
+        for id in scene.members() {
+            scene.until("forming the cluster", || has_formed(id)).await;
+        }
+        return;
+    }
+    groups::settle(scene, 0).await;
+    for _ in 0..scene.settings.groups {
+        groups::create(scene, 1, scene.settings.planned.map_or(3, |planned| planned.replicas)).await;
+    }
+    scene.book().awaits_adoption = scene.settings.planned.is_some();
+}
+
+/// The checks of a cluster whose faults have ended.
+pub(crate) async fn get_into_order(scene: &Scene) {
+    if scene.settings.planned.is_some() {
+        in_time(scene, "the plan", planned::checks::come_to_rest(scene)).await;
+    }
+    in_time(scene, "serving", verdict::all_serve(scene)).await;
+    in_time(scene, "the last restarts", service::until_settled(scene)).await;
+    in_time(scene, "getting into order", verdict::all_in_order(scene)).await;
 }
 
 /// `made` gets the numbers of the steps of the plan that are carried out.
@@ -183,25 +217,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
         (scene.begin(supervisor::supervise(scene.clone())), scene.begin(watch::watch(scene.clone())));
     let has_plan = scene.settings.planned.is_some();
     let plan_watch = has_plan.then(|| scene.begin(planned::checks::watch(scene.clone())));
-    let founding = async {
-        faults::heal_lines(scene);
-        if scene.settings.planned.is_some_and(|planned| !planned.adopts) {
-            // The faults begin while the groups are created.
-            scene.book().groups.extend((1..=scene.settings.groups).map(|group| (group, Default::default())));
-            let has_formed =
-                async |id| crate::ask::ask(&scene.cluster, id, async |node| node.ready().await).await;
-            for id in scene.members() {
-                scene.until("forming the cluster", || has_formed(id)).await;
-            }
-            return;
-        }
-        groups::settle(scene, 0).await;
-        for _ in 0..scene.settings.groups {
-            groups::create(scene, 1, scene.settings.planned.map_or(3, |planned| planned.replicas)).await;
-        }
-        scene.book().awaits_adoption = has_plan;
-    };
-    in_time(scene, "the founding", founding).await;
+    in_time(scene, "the founding", found(scene)).await;
     let client = |id| scene.begin(clients::work(scene.clone(), id, options.seed));
     let clients: Vec<_> = (1..=scene.settings.clients).map(client).collect();
 
@@ -253,12 +269,7 @@ async fn play(scene: &Scene, options: &Options, mut plan: SmallRng, made: &mut B
     }
     let balances = scene.settings.planned.is_some_and(|planned| planned.balances);
     let _follower = balances.then(|| scene.begin(planned::placement::follow(scene.clone())));
-    if has_plan {
-        in_time(scene, "the plan", planned::checks::come_to_rest(scene)).await;
-    }
-    in_time(scene, "serving", verdict::all_serve(scene)).await;
-    in_time(scene, "the last restarts", service::until_settled(scene)).await;
-    in_time(scene, "getting into order", verdict::all_in_order(scene)).await;
+    get_into_order(scene).await;
     in_time(scene, "using the features", features::check(scene)).await;
     in_time(scene, "a backup and its restore", backups::without_faults(scene).boxed()).await;
     if scene.settings.ending == Ending::Blackout {

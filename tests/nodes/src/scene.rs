@@ -164,6 +164,11 @@ impl<A: Application> Scene<A> {
         (self as &dyn Any).downcast_ref()
     }
 
+    /// This scene, for code that the caller knows to be written for its application.
+    pub(crate) fn of_application<B: Application>(&self) -> &Scene<B> {
+        (self as &dyn Any).downcast_ref().expect("the run has this application")
+    }
+
     pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
         self.book.lock()
     }

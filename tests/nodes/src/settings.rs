@@ -12,6 +12,7 @@ use rand::seq::IndexedRandom;
 
 use crate::access::{Access, Credentials};
 use crate::aims::Moment;
+use crate::branches::Branch;
 use crate::faults::Fault;
 use crate::features::Features;
 use crate::moves::Moves;
@@ -137,6 +138,8 @@ pub(crate) struct Settings {
     pub(crate) steps: Vec<Step>,
     /// The same for the operator. A kind that is listed several times is drawn more often.
     pub(crate) tasks: Vec<Task>,
+    /// The branches that are not left to chance, and whether each is taken.
+    pub(crate) branches: &'static [(Branch, bool)],
 }
 
 impl Settings {
@@ -241,6 +244,7 @@ impl Settings {
             config,
             steps,
             tasks,
+            branches: &[],
         }
     }
 
@@ -298,6 +302,12 @@ impl Settings {
             },
             ..self
         }
+    }
+
+    /// # Panics
+    /// If the run has no plan.
+    pub(crate) fn planned_mut(&mut self) -> &mut Planned {
+        self.planned.as_mut().expect("the run has a plan")
     }
 
     pub(crate) fn moves(&self) -> Option<Moves> {

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use crate::ask::{ask, confirmed_state, peek};
 use crate::book::Group;
+use crate::branches::Branch;
 use crate::faults::heal_lines;
 use crate::ledger::{Ledger, Write};
 use crate::meetings::Event;
@@ -174,7 +175,7 @@ impl Story<'_> {
         let Self { scene, heir, .. } = *self;
         sleep(scene.millis(1_000, 2_000)).await;
         let before_backup = recovery::applied_on(scene, heir);
-        let backup = match scene.chance.one_in(2) {
+        let backup = match scene.takes(Branch::Restore, 2) {
             true => backups::take(scene, heir).await,
             false => None,
         };
@@ -269,7 +270,7 @@ impl Story<'_> {
         old.sort_by_key(|id| !scene.holders(group).contains(id));
         let (few, others) = old.split_at((scene.holders(0).len() - 1) / 2);
         self.cut_clients_from_heir();
-        if scene.chance.one_in(2) {
+        if scene.takes(Branch::OldClusterLives, 2) {
             self.let_old_cluster_live(&old).await?;
             others.iter().for_each(|id| scene.cluster.crash(*id));
         } else {

@@ -35,7 +35,13 @@ const FAULTS: [Fault; 8] = [
 ];
 
 pub(crate) async fn open<A: Application>(scene: Scene<A>, number: u64) {
-    let (id, moment) = (victim(&scene), *scene.pick(moments(&scene.settings)).expect("there are moments"));
+    let id = victim(&scene);
+    let moment = *scene.pick(moments(&scene.settings)).expect("there are moments");
+    open_at(scene, number, id, moment).await;
+}
+
+/// Makes node `id` reach `moment`, and holds it there.
+pub(crate) async fn open_at<A: Application>(scene: Scene<A>, number: u64, id: u64, moment: Moment) {
     let has_replica =
         |group: &u64| scene.replica(id, *group).is_some() && scene.book().twin != Some((*group, id));
     let group = scene.pick(scene.groups().into_iter().filter(has_replica)).unwrap_or(0);

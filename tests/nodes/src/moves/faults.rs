@@ -127,7 +127,7 @@ pub(super) async fn follow_moves(scene: Scene) {
     }
 }
 
-async fn keep_moving(scene: Scene) {
+pub(super) async fn keep_moving(scene: Scene) {
     loop {
         if progress(&scene).await.is_ok_and(|progress| progress.goal.is_none()) {
             resize(&scene).await.ok();
@@ -138,7 +138,7 @@ async fn keep_moving(scene: Scene) {
 
 /// Uses the keys of `moving` for `duration`. Some writes go straight to the source and the target, so they reach whichever
 /// serves the keys, even if the plan does not say so yet.
-async fn use_keys(scene: &Scene, moving: SlotMove, duration: Duration) {
+pub(super) async fn use_keys(scene: &Scene, moving: SlotMove, duration: Duration) {
     let mut keys = users::planned_keys();
     keys.retain(|key| (moving.first..=moving.last).contains(&slot_of(key.as_bytes())));
     let write_to = async |group| {
@@ -220,7 +220,7 @@ pub(super) async fn miss_moves(scene: &Scene) -> Option<()> {
     Some(())
 }
 
-async fn grow_on_full_disks(scene: &Scene, long: Duration) -> Option<()> {
+pub(super) async fn grow_on_full_disks(scene: &Scene, long: Duration) -> Option<()> {
     let (spared, groups) = (scene.any_present(0), scene.plan()?.slots.groups);
     let reserve = scene.cluster.look(spared, |node| node.status().disk).ok()??.needed_bytes;
     let others = &scene.members() - &[spared].into();

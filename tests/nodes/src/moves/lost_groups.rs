@@ -11,9 +11,11 @@ use openraft_node::{
 
 use super::operator::{stop_resize, until_at_rest, until_moving, voters};
 use super::survivors::{Held, held_by, set_aside};
+use super::users::User;
 use super::{Register, Scene, State, faults, hand_made, returning, users, verdict};
 use crate::aims::Moment;
 use crate::ask::ask;
+use crate::branches::Branch;
 use crate::faults::heal_lines;
 use crate::meetings::{During, Event};
 use crate::planned::checks::until_voters;
@@ -42,18 +44,35 @@ pub(super) async fn lose_and_recover(scene: &Scene, running: Vec<Running>) {
         let loses_target = scene.chance.one_in(2);
         (moving, choose(scene, moving, count, loses_target).await, loses_target)
     };
+    lose(scene, running, &lost);
+    if loses_target {
+        discard_everywhere(scene, moving.to).await;
+    }
+    remove_lost(scene, lost).await.recover(scene, &user).await;
+}
+
+/// Stops the `running` clients and checks, and switches the `lost` nodes off for good.
+pub(super) fn lose(scene: &Scene, running: Vec<Running>, lost: &[u64]) {
     scene.tell(format_args!("the nodes {lost:?} are lost"));
     drop(running);
     scene.record().cut(0);
     scene.record().reopen_refusals(&scene.census().executed());
     scene.book().has_void_replicas = true;
-    for id in &lost {
+    for id in lost {
         leave_out(scene, *id);
         switch_off(scene, *id);
     }
-    if loses_target {
-        discard_everywhere(scene, moving.to).await;
-    }
+}
+
+/// A cluster that has removed its lost nodes, and whose groups wait for their recovery.
+pub(super) struct Remains {
+    lost: Vec<u64>,
+    held: Vec<Held>,
+    writers: Vec<Running>,
+}
+
+/// Notes what the survivors have, lets clients write again, and removes the `lost` nodes.
+pub(super) async fn remove_lost(scene: &Scene, lost: Vec<u64>) -> Remains {
     heal_lines(scene);
     sleep(5 * SECOND).await;
     let held = held_by(scene, &scene.members()).await;
@@ -65,30 +84,39 @@ pub(super) async fn lose_and_recover(scene: &Scene, running: Vec<Running>) {
         how.despite_groups = true;
         remove(scene, how).await;
     }
-    let has_faults = !scene.chance.one_in(3);
-    let preview = preview(scene).await;
-    // The operator may overlook the advice to recover all groups in one command. Then lost slots start empty before their old
-    // rows are back, and those must be set aside.
-    let (with_leftovers, others): (Vec<_>, Vec<_>) =
-        preview.iter().cloned().partition(|lost| !lost.leftover_slots.is_empty());
-    let is_split = !with_leftovers.is_empty() && !others.is_empty() && scene.chance.one_in(2);
-    if is_split {
-        recover(scene, &others, false).await;
-        sleep(15 * SECOND).await;
-    }
-    recover(scene, if is_split { &with_leftovers } else { &preview }, has_faults).await;
-    users::read_all(scene).await;
-    drop(writers);
-    scene.calm_down();
-    service::until_settled(scene).await;
-    hand_made::spread(scene).await;
-    scene.until("stopping the resize", || stop_resize(scene)).await;
-    until_at_rest(scene).await;
+    Remains { lost, held, writers }
+}
 
-    let served = users::read_all(scene).await;
-    check_losses(scene, &preview, &held, &served, !has_faults && !is_split).await;
-    verdict::accept_losses(scene, &served);
-    returning::come_back(scene, &user, &lost, preview.iter().map(|lost| lost.group).collect()).await;
+impl Remains {
+    /// Recovers the groups, and checks what they have kept. `user` must have connected before the loss.
+    pub(super) async fn recover(self, scene: &Scene, user: &User) {
+        let Self { lost, held, writers } = self;
+        let has_faults = !scene.takes(Branch::CalmGroupRecovery, 3);
+        let preview = preview(scene).await;
+        // The operator may overlook the advice to recover all groups in one command. Then lost slots start empty before their old
+        // rows are back, and those must be set aside.
+        let (with_leftovers, others): (Vec<_>, Vec<_>) =
+            preview.iter().cloned().partition(|lost| !lost.leftover_slots.is_empty());
+        let is_split =
+            !with_leftovers.is_empty() && !others.is_empty() && scene.takes(Branch::LeftoversLast, 2);
+        if is_split {
+            recover(scene, &others, false).await;
+            sleep(15 * SECOND).await;
+        }
+        recover(scene, if is_split { &with_leftovers } else { &preview }, has_faults).await;
+        users::read_all(scene).await;
+        drop(writers);
+        scene.calm_down();
+        service::until_settled(scene).await;
+        hand_made::spread(scene).await;
+        scene.until("stopping the resize", || stop_resize(scene)).await;
+        until_at_rest(scene).await;
+
+        let served = users::read_all(scene).await;
+        check_losses(scene, &preview, &held, &served, !has_faults && !is_split).await;
+        verdict::accept_losses(scene, &served);
+        returning::come_back(scene, user, &lost, preview.iter().map(|lost| lost.group).collect()).await;
+    }
 }
 
 /// Returns `count` voters of one side of a move, at the moment at which they are to be lost.
@@ -134,7 +162,7 @@ async fn choose_in_a_window(scene: &Scene, moving: SlotMove, count: usize) -> (S
 }
 
 /// The operator gives up the remaining replicas of `group`, as if they were corrupt.
-async fn discard_everywhere(scene: &Scene, group: u64) {
+pub(super) async fn discard_everywhere(scene: &Scene, group: u64) {
     scene.tell(format_args!("all replicas of group {group} are discarded"));
     let discard = async move |node: Node<State>| node.raft_node().discard(Discard::of(group)).await;
     join_all(scene.members().into_iter().map(|id| ask(&scene.cluster, id, discard))).await;

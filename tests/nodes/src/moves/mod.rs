@@ -8,11 +8,12 @@
 //! - `copies`: which replicas have which rows. `survivors`: what a recovery must keep.
 //! - `new_cluster` and `lost_groups`: restores and recoveries. `returning`: replaced nodes come back.
 //! - `verdict`: the checks at the end.
-//! - `scarcity`: other runs of this application, on small disks.
+//! - `scarcity`: other runs of this application, on small disks. `directed`: its directed seeds.
 
 mod application;
 mod backups;
 mod copies;
+pub(crate) mod directed;
 mod faults;
 mod feeds;
 mod hand_made;
@@ -53,8 +54,8 @@ use crate::scene::{Running, UNTIL_FURTHER_NOTICE};
 use crate::schedule::Schedule;
 use crate::{planned, service, supervisor, watch, windows};
 
-type State = Store<Registers>;
-type Scene = crate::scene::Scene<State>;
+pub(crate) type State = Store<Registers>;
+pub(crate) type Scene = crate::scene::Scene<State>;
 
 /// An error is a violation, in a sentence.
 type Checked = Result<(), String>;

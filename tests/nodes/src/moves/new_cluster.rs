@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use openraft_adapters::simulation::sleep;
+use openraft_adapters::simulation::{Image, sleep};
 use openraft_node::{GroupRecovery, LostState, SlotSet, slot_of};
 
 use super::copies::Step;
 use super::operator::{progress, until_moving};
+use super::survivors::Held;
 use super::{Scene, backups, faults, hand_made, survivors, users, verdict};
 use crate::faults::heal_lines;
 use crate::meetings::{During, Event};
@@ -154,6 +155,26 @@ pub(super) async fn recover_during_a_move(scene: &Scene, running: Vec<Running>) 
         faults::leave_behind(scene, behind, moving).await;
     }
     faults::enter_a_move(scene).await;
+    recover_from(scene, running, current, Volumes { snapshots, held }).await;
+}
+
+/// Earlier snapshots of the volumes of some nodes, and what they hold.
+#[derive(Default)]
+pub(super) struct Volumes {
+    snapshots: Vec<(u64, Image)>,
+    held: Vec<Held>,
+}
+
+/// All nodes lose power now. The cluster is recovered from the disks of the `current` nodes, and from the saved `volumes`.
+pub(super) async fn recover_from(
+    scene: &Scene,
+    running: Vec<Running>,
+    current: BTreeSet<u64>,
+    volumes: Volumes,
+) {
+    let Volumes { snapshots, mut held } = volumes;
+    let members = scene.members();
+    let left = current.iter().copied().chain(snapshots.iter().map(|(id, _)| *id)).collect();
     // Reading a replica waits until it is no longer held. The move must not continue meanwhile.
     members.iter().for_each(|id| scene.cluster.partition(&[*id]));
     held.extend(survivors::held_by(scene, &current).await);

@@ -53,6 +53,11 @@ impl Moves {
         self.scarcity.is_some()
     }
 
+    /// How many files a node can have open.
+    pub(crate) fn open_file_limit(self) -> Option<usize> {
+        self.scarcity.map(Scarcity::descriptors_for_files)
+    }
+
     pub(crate) fn give_to_plan(self, plan: GroupPlan) -> GroupPlan {
         // The rate spreads the moves over the run, at about one per second.
         let plan =

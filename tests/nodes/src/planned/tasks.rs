@@ -24,7 +24,7 @@ use crate::service::{let_faults_begin, until_settled};
 use crate::{backups, damage};
 
 #[derive(Clone, Copy, Debug)]
-enum Task {
+pub(crate) enum Task {
     Drain,
     Death,
     LongPartition,
@@ -64,9 +64,13 @@ pub(crate) async fn carry_out<A: Application>(scene: &Scene<A>, number: u64) {
         Task::RemovalWithoutDrain => has_spare || replicas(scene) >= 3,
         Task::Drain | Task::NewNode => true,
     };
-    if !is_possible {
-        return;
+    if is_possible {
+        perform(scene, number, task, id).await;
     }
+}
+
+/// Node `id` is the victim, if the task needs one.
+pub(crate) async fn perform<A: Application>(scene: &Scene<A>, number: u64, task: Task, id: u64) {
     scene.tell(format_args!("{number}: {task:?}"));
     let work = match task {
         Task::Drain => drain(scene, id).boxed(),
@@ -74,7 +78,7 @@ pub(crate) async fn carry_out<A: Application>(scene: &Scene<A>, number: u64) {
         Task::LongPartition => partition(scene).boxed(),
         Task::RemovalWithoutDrain => remove_running(scene, id).boxed(),
         Task::NewNode => grow(scene).boxed(),
-        Task::DamagedDisk => damage_disk(scene).boxed(),
+        Task::DamagedDisk => damage_disk(scene, None).boxed(),
         Task::LostDisk => lose_disk(scene, id).boxed(),
     };
     changing(scene, work).await;
@@ -329,11 +333,11 @@ async fn lose_disk<A: Application>(scene: &Scene<A>, id: u64) {
     book.has_void_replicas = false;
 }
 
-async fn damage_disk<A: Application>(scene: &Scene<A>) {
+pub(crate) async fn damage_disk<A: Application>(scene: &Scene<A>, kind: Option<damage::Kind>) {
     until_voters(scene, &scene.members(), &BTreeSet::new()).await;
     until_whole(scene).await;
     scene.book().has_void_replicas = true;
-    damage::and_mend(scene).await;
+    damage::and_mend(scene, kind).await;
     until_whole(scene).await;
     scene.book().has_void_replicas = false;
 }

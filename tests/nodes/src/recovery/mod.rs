@@ -11,6 +11,7 @@ use openraft_node::Node;
 use self::command::{Advice, Sources, advice, carry_out, place};
 use crate::application::Application;
 use crate::ask::{ask, confirmed_state, peek};
+use crate::branches::Branch;
 use crate::diverging::{self, Diverged, Tail};
 use crate::excuses::Case;
 use crate::faults::leader;
@@ -46,11 +47,15 @@ async fn choose_survivors(scene: &Scene, diverged: Option<&Diverged>) -> (BTreeS
     match diverged {
         None => {
             let mut survivors: BTreeSet<_> =
-                scene.members().into_iter().filter(|_| scene.chance.one_in(2)).collect();
+                scene.members().into_iter().filter(|_| scene.takes(Branch::Survive, 2)).collect();
             let sound = scene.any_present(0);
             survivors.insert(sound);
-            let spoilt =
-                scene.pick(survivors.iter().copied().filter(|id| *id != sound && scene.chance.one_in(2)));
+            let spoilt = scene.pick(
+                survivors
+                    .iter()
+                    .copied()
+                    .filter(|id| *id != sound && scene.takes(Branch::CorruptSurvivor, 2)),
+            );
             (survivors, spoilt)
         }
         Some(diverged) if scene.chance.one_in(2) => {
@@ -67,7 +72,7 @@ async fn choose_survivors(scene: &Scene, diverged: Option<&Diverged>) -> (BTreeS
 
 /// Nothing but the `supervisor` may run.
 pub(crate) async fn recover(scene: &Scene, supervisor: Running) -> Result<(), String> {
-    let diverged = if scene.chance.one_in(2) { diverge(scene).await } else { None };
+    let diverged = if scene.takes(Branch::Diverge, 2) { diverge(scene).await } else { None };
     drop(supervisor);
     let (mut survivors, spoilt) = choose_survivors(scene, diverged.as_ref()).await;
     survivors.extend(&scene.book().damaged);
@@ -95,7 +100,7 @@ pub(crate) async fn recover(scene: &Scene, supervisor: Running) -> Result<(), St
             .copy(directory())
             .inspect(|copy| workshop.disk().put(&place(*id), copy));
     }
-    let combines = scene.groups().len() > 1 && scene.chance.one_in(2);
+    let combines = scene.groups().len() > 1 && scene.takes(Branch::Combine, 2);
     let Some(Advice { id, sources, loses_nothing, .. }) =
         advice(scene, &workshop, &survivors, combines).await?
     else {
@@ -140,14 +145,14 @@ pub(crate) async fn recover(scene: &Scene, supervisor: Running) -> Result<(), St
     scene.count(Event::Recovery, 0);
     (is_combined && loses_nothing).then(|| scene.count(Event::Combination, 0));
     let target = Target::in_cluster(scene, &recovered, id);
-    if scene.chance.one_in(2) && !recover_again(scene, &recovered, &workshop, &target).await? {
+    if scene.takes(Branch::RecoverAgain, 2) && !recover_again(scene, &recovered, &workshop, &target).await? {
         return Ok(());
     }
     for _ in 0..=scene.below(30) {
         scene.until("writing to the only node", || write_through(scene, &recovered, id)).await;
     }
     // The state stays whole.
-    if scene.chance.one_in(2) {
+    if scene.takes(Branch::CorruptAppliedEntry, 2) {
         spoil_applied_entry(scene, &recovered, &target).await?;
     }
     (0..scene.below(8)).for_each(|_| target.spoil(Files::Segments, &[Harm::Bit]));
@@ -191,7 +196,8 @@ async fn recover_again(
     target: &Target<'_>,
 ) -> Result<bool, String> {
     const MARK: &str = "a write that the only node loses;";
-    let (id, loses_entry) = (target.id, scene.chance.one_in(2));
+    let id = target.id;
+    let loses_entry = scene.takes(Branch::LoseEntry, 2);
     let read = || confirmed_state(recovered, id, 0);
     let mut safe = scene.until("reading the group 0", read).await.names;
     if loses_entry {

@@ -13,7 +13,7 @@ const ROWS: SlottedTable = Table::slotted(ROWS_TABLE);
 const TOMBSTONES: SlottedTable = Table::slotted("tombstones");
 
 /// The rows of a routing key are scattered over this many key prefixes.
-pub(super) const PREFIXES: u8 = 128;
+pub(in crate::moves) const PREFIXES: u8 = 128;
 
 /// A change to many rows of one routing key. Rows are numbered.
 #[derive(Clone, Debug, Serialize, Deserialize)]

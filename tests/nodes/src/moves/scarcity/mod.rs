@@ -26,11 +26,12 @@ use self::bulk::{PREFIXES, ROWS_TABLE, number_of};
 use self::settings::Scarcity;
 use super::users::{self, User};
 use super::{Scene, operator, verdict};
+use crate::doctor::{Stop, Stopped};
 use crate::meetings::Event;
 use crate::run::{Outcome, in_time, simulate};
-use crate::scene::{SECOND, directory};
+use crate::scene::{Running, SECOND, directory};
 use crate::schedule::Schedule;
-use crate::{service, supervisor};
+use crate::{planned, service, supervisor};
 
 const BUCKETS: usize = 48;
 const WRITERS: usize = 4;
@@ -53,14 +54,20 @@ impl Scene {
     }
 }
 
-async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BTreeSet<u64>) {
+/// Gives the members their small disks, and few file descriptors.
+pub(super) fn limit_machines(scene: &Scene) {
     let scarcity = scene.scarcity();
     for id in scene.members() {
-        let (machine, thirds) =
-            (scene.cluster.machine(id), if scarcity.small_node == Some(id) { 2 } else { 3 });
+        let machine = scene.cluster.machine(id);
+        let thirds = if scarcity.small_node == Some(id) { 2 } else { 3 };
         machine.disk().set_capacity(Some(scarcity.disk_bytes / 3 * thirds));
         machine.disk().limit_open_files(Some(scarcity.descriptors_for_files()));
     }
+}
+
+async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BTreeSet<u64>) {
+    let scarcity = scene.scarcity();
+    limit_machines(scene);
     let _supervisor = scene.begin(supervisor::supervise(scene.clone()));
     let _observer = scene.begin(operator::observe(scene.clone()));
     let _reporter = scene.begin(report_disks(scene.clone()));
@@ -87,6 +94,28 @@ async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BT
     in_time(scene, "the last restarts", service::until_settled(scene)).await;
     let _advice = scarcity.small_node.map(|id| scene.begin(enlarge_disk_when_advised(scene.clone(), id)));
     in_time(scene, "filling the disks", fill(scene, &mut buckets)).await;
+    free_and_check(scene, running, buckets).await;
+    super::close_record(scene);
+}
+
+/// The ending of a directed seed. The operator asks for more groups than fit, and a node fails while the disks are full.
+pub(super) async fn fill_and_free(scene: &Scene, running: Vec<Running>) {
+    let mut buckets: Vec<_> = (0..BUCKETS).map(Bucket::new).collect();
+    scene.book().is_quiet = true;
+    try_to_resize(scene, 100).await;
+    in_time(scene, "filling the disks", fill(scene, &mut buckets)).await;
+    try_to_resize(scene, 12).await;
+    in_time(scene, "filling the disks during a resize", fill(scene, &mut buckets)).await;
+    if planned::replicas(scene) >= 3 {
+        let _stopped = Stopped::by(scene, scene.any_member(), Stop::PowerFailure).await;
+        in_time(scene, "filling the disks without a node", fill(scene, &mut buckets)).await;
+    }
+    in_time(scene, "the last restarts", service::until_settled(scene)).await;
+    free_and_check(scene, running, buckets).await;
+}
+
+/// The disks must be full.
+async fn free_and_check(scene: &Scene, running: Vec<Running>, mut buckets: Vec<Bucket>) {
     scene.tell("the operator deletes three quarters of the rows");
     in_time(scene, "deleting", join(delete_most(scene, &mut buckets), back_up_slowly(scene)).map(drop)).await;
     if Env::tokio().timeout(RECOVERY, write_everywhere(scene)).await.is_err() {
@@ -94,7 +123,6 @@ async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BT
     }
     drop(running);
     in_time(scene, "the last checks", check(scene, &buckets).boxed()).await;
-    super::close_record(scene);
 }
 
 /// Shows what takes the space, for whoever reads a failure.
@@ -138,11 +166,15 @@ async fn keep_resizing(scene: &Scene) {
     loop {
         sleep(scene.millis(1_000, 12_000)).await;
         let groups = if scene.chance.one_in(5) { 100 } else { 1 + scene.below(20) as u16 };
-        match operator::resize_to(scene, groups).await {
-            Err(reason) if reason.contains("open files") => scene.count(Event::ResizeLacksFiles, 0),
-            Err(reason) if reason.contains("MiB to spare") => scene.count(Event::ResizeLacksSpace, 0),
-            _ => {}
-        }
+        try_to_resize(scene, groups).await;
+    }
+}
+
+async fn try_to_resize(scene: &Scene, groups: u16) {
+    match operator::resize_to(scene, groups).await {
+        Err(reason) if reason.contains("open files") => scene.count(Event::ResizeLacksFiles, 0),
+        Err(reason) if reason.contains("MiB to spare") => scene.count(Event::ResizeLacksSpace, 0),
+        _ => {}
     }
 }
 

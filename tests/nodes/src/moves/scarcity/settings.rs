@@ -18,9 +18,9 @@ const MIB: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::moves) struct Scarcity {
-    pub(super) disk_bytes: u64,
+    pub(in crate::moves) disk_bytes: u64,
     /// This node's disk is a third smaller, so a quorum accepts more than it can hold.
-    pub(super) small_node: Option<u64>,
+    pub(in crate::moves) small_node: Option<u64>,
     pub(super) open_files: u64,
     pub(super) key_bytes: usize,
     pub(super) value_bytes: usize,
@@ -43,12 +43,12 @@ impl Scarcity {
     }
 
     /// The replicas' share, and half of what a real node reserves for its store. Sockets are assumed to use the rest.
-    pub(super) fn descriptors_for_files(self) -> usize {
+    pub(in crate::moves) fn descriptors_for_files(self) -> usize {
         self.open_files as usize * 5 / 16 + 32
     }
 }
 
-pub(super) fn draw(seed: u64, rng: &mut SmallRng) -> Settings {
+pub(in crate::moves) fn draw(seed: u64, rng: &mut SmallRng) -> Settings {
     let mut settings = moves::settings::draw(seed, rng);
     let (nodes, replicas) = [(3, 3), (3, 3), (3, 1), (3, 3), (4, 3)][(seed % 5) as usize];
     let is_skewed = seed.is_multiple_of(3);

@@ -1,0 +1,76 @@
+//! Nodes run out of disk space or file descriptors.
+
+use futures::FutureExt;
+
+use super::resizes::{MOVE_SLOTS, with_replicas};
+use super::{moves_of, stage};
+use crate::access::{Access, Credentials};
+use crate::directed::acts::Act;
+use crate::directed::script::Goal::{Meet, Take};
+use crate::directed::script::{Ending, Script, Step};
+use crate::directed::strikes::Strike;
+use crate::meetings::{During, Event};
+use crate::mode::Mode::Scarce;
+use crate::moves::Scene;
+use crate::settings::Settings;
+
+pub(super) const SCRIPTS: &[Script] = &[
+    Script {
+        name: "descriptors",
+        modes: &[Scarce],
+        prepare: |settings| with_replicas(settings, 3),
+        steps: &[Step(
+            Act::Beside(
+                &Act::Strike(Strike::NoDescriptors),
+                &Act::Moves(|scene| grow_logs(scene).boxed_local()),
+            ),
+            &[Take("too many open files: log writes"), Take("too many open files: the store")],
+        )],
+        ..Script::PLAIN
+    },
+    Script {
+        name: "full-disks",
+        modes: &[Scarce],
+        prepare: with_a_token_and_a_hand_made_group,
+        steps: &[Step(MOVE_SLOTS, &[Meet(Event::MovedSlots, During::Anything)])],
+        ending: Ending::FullDisks,
+        goals_of_ending: &[
+            Meet(Event::RefusedData, During::Token),
+            Meet(Event::RefusedData, During::Outage),
+            Meet(Event::RefusedData, During::Resize),
+            Meet(Event::ResizeLacksSpace, During::Anything),
+            Meet(Event::WritesAfterAdvice, During::Replicas(3)),
+            Meet(Event::WritesAfterAdvice, During::HandMade),
+        ],
+        ..Script::PLAIN
+    },
+    Script {
+        name: "full-disks-with-one-replica",
+        modes: &[Scarce],
+        prepare: with_one_replica_and_tls,
+        ending: Ending::FullDisks,
+        goals_of_ending: &[
+            Meet(Event::RefusedData, During::Tls),
+            Meet(Event::WritesAfterAdvice, During::Replicas(1)),
+        ],
+        ..Script::PLAIN
+    },
+];
+
+fn with_a_token_and_a_hand_made_group(settings: &mut Settings) {
+    with_replicas(settings, 3);
+    settings.credentials = Credentials::new(Access::Token);
+    moves_of(settings).has_hand_made_group = true;
+}
+
+fn with_one_replica_and_tls(settings: &mut Settings) {
+    with_replicas(settings, 1);
+    settings.credentials = Credentials::new(Access::Tls);
+}
+
+/// Writes more than the open segments of a log can hold.
+async fn grow_logs(scene: &Scene) {
+    let bucket = stage::bucket_in(stage::LOWER_HALF);
+    stage::fill_bucket(scene, &bucket, 2 << 10).await;
+    stage::empty_bucket(scene, &bucket).await;
+}
