@@ -47,7 +47,7 @@ struct Arguments {
     /// Carries out only these faults and orders: numbers and ranges, as `3,7-9`, or `none`.
     #[arg(long, value_parser = seeds::parse_chosen)]
     only: Option<Chosen>,
-    /// Prints what has met, and fails if the seeds have missed a requirement of their mode.
+    /// Prints what has met, and fails if the seeds have missed a requirement for which there is no directed seed.
     #[arg(long)]
     coverage: bool,
     /// How many of the last sentences of a failed run's story are shown.
@@ -123,7 +123,7 @@ fn run_random(arguments: &Arguments) -> bool {
         let mut meetings = Meetings::default();
         outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
         print!("{meetings}{fallbacks}");
-        lacking = Requirement::all_of(mode);
+        lacking = Requirement::left_to_chance(mode);
         lacking.retain(|requirement| !requirement.is_met(&meetings, &fallbacks));
     }
     print_totals(&outcomes, failures.len());
