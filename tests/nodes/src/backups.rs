@@ -13,7 +13,7 @@ use openraft_node::{Backup, BackupError, Consistency, Node, Restore};
 use crate::aims::{Aim, Moment};
 use crate::application::Application;
 use crate::ask::{ask, confirmed_state};
-use crate::excuses::Case;
+use crate::excuses::{Case, Waiver};
 use crate::faults::heal_lines;
 use crate::fencing::{self, Highest};
 use crate::ledger::Ledger;
@@ -88,6 +88,8 @@ pub(crate) async fn beside_a_failed_node(scene: &Scene, id: u64) {
     if { scene.book().last_group } == 0 {
         must_succeed(scene, id, "a majority serves", false).await;
         scene.count(Event::BackupBesideFailure, 0);
+    } else {
+        scene.waive(Waiver::BackupNotDemanded);
     }
 }
 

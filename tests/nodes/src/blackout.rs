@@ -12,7 +12,7 @@ use openraft_node::{Examination, GroupExamination};
 
 use crate::ask::{confirmed_state, peek};
 use crate::doctor::{Stop, Stopped};
-use crate::excuses::Case;
+use crate::excuses::{Case, Waiver};
 use crate::faults::{heal_lines, victim};
 use crate::ledger::{Ballast, Write};
 use crate::meetings::Event;
@@ -148,7 +148,12 @@ pub(crate) async fn with_random_bits(scene: &Scene) {
     scene.book().is_quiet = true;
     let holders = holders(scene);
     // During a swap, nobody knows which replicas are a majority.
-    let flips = if placement::is_swapping(scene) { 0 } else { FLIPS };
+    let flips = if placement::is_swapping(scene) {
+        scene.waive(Waiver::BlackoutWithoutCorruption);
+        0
+    } else {
+        FLIPS
+    };
     release_groups(scene);
     heal_lines(scene);
     // If only one node is harmed, the sound nodes are more often a majority, which must serve whatever `doctor` says.
@@ -218,6 +223,7 @@ async fn must_serve(scene: &Scene, group: u64, ids: impl IntoIterator<Item = u64
         }
         return;
     }
+    scene.waive(Waiver::OneReplicaServes);
     let attempt = async || {
         let id = scene.pick(scene.members()).expect("a cluster has members");
         scene.write(id, group).await?;

@@ -11,6 +11,7 @@ use crate::absence::{self, Absence};
 use crate::application::Application;
 use crate::ask::{ask, peek};
 use crate::doctor::{Stop, Stopped, damage_in};
+use crate::excuses::Waiver;
 use crate::faults::{heal_lines, leader, victim};
 use crate::machines::{replace_store, wipe};
 use crate::meetings::Event;
@@ -94,6 +95,9 @@ pub(crate) async fn and_mend<A: Application>(scene: &Scene<A>, chosen: Option<Ki
     let is_lost = matches!(kind, Kind::LostDisk | Kind::OlderDirectory | Kind::OlderLog)
         || !scene.groups().into_iter().all(takes_part);
     if is_lost || !damage_in(&Stopped::somehow(scene, id).await.examine().await).is_empty() {
+        if !matches!(kind, Kind::LostDisk | Kind::OlderDirectory | Kind::OlderLog) {
+            scene.waive(Waiver::StoreReplaced);
+        }
         match scene.settings.planned {
             Some(_) => changing(scene, planned::tasks::replace_store(scene, id, &store)).await,
             None => changing(scene, replace_store(unplanned(scene), id, &store)).await,

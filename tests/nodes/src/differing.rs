@@ -10,6 +10,7 @@ use openraft_node::{App, Consistency, Node};
 
 use crate::ask::{ask, confirmed_state};
 use crate::branches::Branch;
+use crate::excuses::Waiver;
 use crate::ledger::{FLAWS, Ledger, spoil_next_write};
 use crate::meetings::Event;
 use crate::planned::checks::{come_to_rest, forget_holders};
@@ -36,10 +37,12 @@ pub(crate) async fn spoil_a_state(scene: &Scene) {
     };
     verdict::serves(scene, id, groups[scene.below(groups.len() as u64) as usize]).await;
     let end = scene.now() + 30 * SECOND;
+    let mut was_fenced = false;
     while scene.now() < end {
         if let Some(group) = groups.iter().find(|group| is_fenced(scene, id, **group)) {
             scene.tell(format_args!("the state of the group {group} on node {id} is fenced"));
             scene.count(Event::Fence, *group);
+            was_fenced = true;
             check_refusal(scene, id, *group).await;
             if scene.takes(Branch::RestartFencedNode, 2) {
                 sleep(scene.millis(0, 1_000)).await;
@@ -48,6 +51,9 @@ pub(crate) async fn spoil_a_state(scene: &Scene) {
             break;
         }
         sleep(SECOND / 50).await;
+    }
+    if !was_fenced {
+        scene.waive(Waiver::NoFence);
     }
     scene.book().is_quiet = true;
     for group in groups {

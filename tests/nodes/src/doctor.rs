@@ -6,6 +6,7 @@ use futures::FutureExt;
 use openraft_node::{Examination, GroupExamination, Node};
 
 use crate::application::Application;
+use crate::excuses::Waiver;
 use crate::faults::victim;
 
 use crate::meetings::Event;
@@ -94,8 +95,9 @@ impl<'a, A: Application> Stopped<'a, A> {
             // Otherwise a fault has hit the tool.
             if let Some(found) = found.filter(|_| machine.disk().counts().failures == counts.failures) {
                 // After a failed write, the page cache may have shown what the device lacks.
-                if fingerprint() != before && counts.failures == 0 {
-                    scene.fail(format!("an examination has changed the directory of node {id}"));
+                if fingerprint() != before {
+                    let what = format!("an examination has changed the directory of node {id}");
+                    scene.fail_or_waive(counts.failures > 0, Waiver::ExaminationChangedFiles, what);
                 }
                 break found.map_err(|error| error.to_string());
             }

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::absence::Absence;
 use crate::ask::{ask, confirmed_state};
+use crate::excuses::Waiver;
 use crate::faults::{heal_lines, leader};
 use crate::groups::{remove_member, without_strays};
 use crate::ledger::Ledger;
@@ -102,6 +103,7 @@ pub(crate) async fn give_up_order(scene: &Scene) {
         scene.count(Event::HeldUpOrder, 0);
         is_added().then(|| scene.fail("an order was begun after its caller had given up".to_owned()));
     } else if is_added() {
+        scene.waive(Waiver::AbandonedRequestRan);
         remove_member(scene, 0, NO_NODE).await;
     }
     service::let_faults_begin(scene);

@@ -1,15 +1,18 @@
-//! What a run lets pass, and why. Only what the simulation itself has done to a node or a group is an excuse: no word
-//! of a message, and no finding of `doctor`. Each excuse is counted, so that a check which hardly ever judges shows.
+//! What a run lets pass, and why. Everything here is counted, so that a check which hardly ever judges shows.
 //!
-//! A message or a finding may take an excuse away, though. These are the excuses:
+//! A [`Waiver`] is a place where a check is weaker than the product's promise, or where the workload spares the product. A new
+//! one needs a variant there.
+//!
+//! An *excuse* explains a failure by a fault. Only what the simulation itself has done to a node or a group counts: no word of a
+//! message, and no finding of `doctor`, although those may take an excuse away. These are the excuses:
 //!
 //! - A node may stop if, since it started, a disk call failed, or its disk was full and the cause is not a
 //!   state on disk. It may also stop if its disk was corrupted or the operator gives it a new store. A
-//!   replica may halt for the recovery of its group.
+//!   replica may halt for the recovery of its group, or if a merge has ever removed a group with its number.
 //! - A backup may fail if a node had a fault during it or in the 3 s before, if there is a duplicate group,
 //!   or if a group was destroyed meanwhile. A dead node is no excuse once the plan has rebuilt its
 //!   replicas, unless the groups were adopted. After a recovery, the only excuse is a planned group without
-//!   a write. A resize is an excuse too.
+//!   a write. A resize is an excuse too, and so is a fault that was aimed at a move.
 //! - A group may be down after a blackout if bits flipped at random and most of its replicas are down or
 //!   harmed. It must still serve if `doctor` finds each entry on a running majority.
 //! - `recover` may report a loss if a survivor is corrupt, if there is a duplicate group, or if several
@@ -51,9 +54,127 @@ impl Case {
     ];
 }
 
-/// How often each check was excused, and how often it was due.
+/// A check that is skipped or weakened, or a way in which the workload spares the product. Each is counted when it takes effect,
+/// unless it says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Waiver {
+    // Limits of the product that the manual states.
+    /// A write that its client saw refused appears after a recovery, which keeps entries that were never committed.
+    RefusedWriteRevived,
+    /// A recovery keeps an earlier attempt of a retried write, instead of the acknowledged one.
+    OtherAttemptKept,
+    /// A restore or a recovery has lost an acknowledged write that it was allowed to lose.
+    AllowedLoss,
+    /// A feed consumer gets `HistoryCut`, although the last write that it saw was kept.
+    CutWithoutLoss,
+    /// Lost slots do not return to a survivor that has their rows, because a fault or a second command has delayed that.
+    SlotsNotReturned,
+    /// A key is not tried on the replaced nodes, because their plan gives it to a group that the client may not know.
+    OldGroupNotAsked,
+    /// A node cannot know that its whole directory was rolled back, and so breaks a promise.
+    RolledBackDirectory,
+    /// The first node of a cluster does not wait at once, because the others' calls may have come late.
+    FirstNodeNotCalled,
+
+    // The workload spares the product, mostly because that does not throttle writers.
+    /// The clients stop so that the last resize can finish.
+    WritersStopped,
+    /// A write to a moving slot is not sent, so that its copy can catch up.
+    WriteToMoveWithheld,
+    /// A client pauses before a retry, so that a slow cluster can empty its queue.
+    RetryDelayed,
+    /// A blackout flips no bits, because the balancer is swapping replicas.
+    BlackoutWithoutCorruption,
+
+    // The operator steps in, or the check accepts a lesser result.
+    /// A corrupt store is replaced, because it has not repaired itself within a few seconds.
+    StoreReplaced,
+    /// `recover` finds nothing usable in the corrupt directory of an only node, or of survivors without writes.
+    NothingRecovered,
+    /// After corruption, `recover` announces a change, and an only node loses writes.
+    OnlyNodeLostWrites,
+    /// The recovery of a group stops after its survivor has lost power.
+    RecoveryStopped,
+    /// A lost group that had never served is started empty.
+    GroupStartedEmpty,
+    /// A group that the plan has removed counts as recovered.
+    RemovedGroupNotRecovered,
+    /// A failed replica is discarded by force after a recovery. It counts each attempt, also if no replica has failed.
+    ForcedDiscard,
+    /// A node joins a group again, because it lost its new replica after a disk failure.
+    JoinRepeated,
+    /// A request that the operator had given up took effect, and may have begun in time.
+    AbandonedRequestRan,
+    /// A backup fails in a run with moves. Only a backup that begins during a held move is judged.
+    BackupFailedAmidMoves,
+    /// No backup is demanded beside a failed node, because the cluster has groups outside the plan.
+    BackupNotDemanded,
+    /// A resize ends with more groups than requested, because the plan also splits by size.
+    ExtraGroups,
+    /// An expiry looks early by less than the clocks may drift. It is timed when a consumer sees it.
+    ExpiryWithinDrift,
+    /// A listing has a bulk row whose write or deletion once had an unknown outcome.
+    UncertainBulkRow,
+    /// A diverged replica is not fenced within 30 s.
+    NoFence,
+    /// The deadline of a phase starts again, because the simulation has interrupted a recovery.
+    DeadlineExtended,
+    /// An examination changes a directory whose disk has failed before.
+    ExaminationChangedFiles,
+
+    // Checks that judge less for a while.
+    /// Rows are deleted with one copy fewer, or slots move to a group with one voter fewer, while some node is lost or corrupt.
+    OneCopyFewer,
+    /// Copies count although their group has deleted them since, because a key has returned without a write in between.
+    StaleCopiesCounted,
+    /// A group loses voters while some member's disk is lost.
+    VotersLost,
+    /// A survivor's replica cannot be read, so the recovery owes less of it.
+    SurvivorUnread,
+    /// A survivor's writes are not served, and it did not own their key or its log may end with a move.
+    SurvivorMayNotOwn,
+    /// A lost write's watcher is not checked, because its group is outside the plan.
+    WatcherNotChecked,
+    /// After a blackout under a plan, one serving replica of a group is enough.
+    OneReplicaServes,
+    /// An entry's promise is not in the sample that is compared with the disk.
+    PromiseNotSampled,
+    /// A node stops for a second reason before its restart, and only the first is judged. Nodes that the operator holds or has
+    /// taken away are not judged at all.
+    SecondStop,
+    /// A replica has failed for lack of space. This and the next two count each poll that finds it so.
+    WaitsForSpace,
+    /// A node with a corrupt disk lacks a replica, a state or entries, or is quarantined, in any of its groups.
+    CorruptNodeNotJudged,
+    /// A state hash differs while there is a duplicate of any group.
+    MismatchBesideDuplicate,
+
+    // Checks that are off. Each counts once for every run in which it is.
+    /// Liveness is judged only while the ordinary clients pause. This holds in every run.
+    LivenessWithoutLoad,
+    /// With moves, nothing checks the synced state before a purge, equal states at one index, a deposed leader's read, readiness,
+    /// fencing tokens, or that a partition moves no replica. Stray writes begin only after the first move.
+    LedgerChecksOff,
+    /// Under a plan, deleted replicas, service beside a corrupt node and `doctor`'s verdict are checked only for group 0 until the
+    /// placement has settled, and always with moves.
+    HoldersUnknown,
+    /// With scarce resources, no resize has to finish, and owners, leftovers and listings of registers are not checked.
+    ScarceVerdict,
+    /// From a diverged replica on, fences, lost states and corruption are not judged on any node.
+    ChecksOffAfterDivergence,
+    /// From a recovery or a final restore on, nothing watches leaders, logs or voters, counts copies, checks linearizability, or
+    /// compares states with those of the old history.
+    ChecksOffAfterCut,
+    /// With tables, only a sample of reads compares the names of the writes with the model. Without, no corrupt backup is tried.
+    SampledStateChecks,
+}
+
+/// How often each check was excused and how often it was due, and how often each waiver took effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Excuses(BTreeMap<Case, Counts>);
+pub struct Excuses {
+    cases: BTreeMap<Case, Counts>,
+    waivers: BTreeMap<Waiver, u64>,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
@@ -63,9 +184,13 @@ struct Counts {
 
 impl AddAssign<&Self> for Excuses {
     fn add_assign(&mut self, other: &Self) {
-        for (case, Counts { excused, due }) in &other.0 {
-            let sum = self.0.entry(*case).or_default();
-            (sum.excused, sum.due) = (sum.excused + excused, sum.due + due);
+        for (case, counts) in &other.cases {
+            let sum = self.cases.entry(*case).or_default();
+            sum.excused += counts.excused;
+            sum.due += counts.due;
+        }
+        for (waiver, count) in &other.waivers {
+            *self.waivers.entry(*waiver).or_default() += count;
         }
     }
 }
@@ -73,17 +198,19 @@ impl AddAssign<&Self> for Excuses {
 impl Display for Excuses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let each = Case::ALL.map(|(case, name)| {
-            let Counts { excused, due } = self.0.get(&case).copied().unwrap_or_default();
+            let Counts { excused, due } = self.cases.get(&case).copied().unwrap_or_default();
             format!("{name} {excused} of {due}")
         });
-        write!(f, "excused: {}", each.join("; "))
+        let waivers: Vec<String> =
+            self.waivers.iter().map(|(waiver, count)| format!("{waiver:?} {count}")).collect();
+        write!(f, "excused: {}\nwaived: {}", each.join("; "), waivers.join("; "))
     }
 }
 
 impl<A: Application> Scene<A> {
     /// Counts a case that needs no excuse.
     pub(crate) fn judge(&self, case: Case) {
-        self.book().excuses.0.entry(case).or_default().due += 1;
+        self.book().excuses.cases.entry(case).or_default().due += 1;
     }
 
     /// Fails the run with `what`, unless there is a `cause` for it.
@@ -92,7 +219,43 @@ impl<A: Application> Scene<A> {
         self.tell(format_args!("{what}; excused, because {cause}"));
         // A start was counted when it was made.
         (case != Case::Life).then(|| self.judge(case));
-        self.book().excuses.0.entry(case).or_default().excused += 1;
+        self.book().excuses.cases.entry(case).or_default().excused += 1;
+    }
+
+    pub(crate) fn waive(&self, waiver: Waiver) {
+        self.waive_times(waiver, 1);
+    }
+
+    pub(crate) fn waive_times(&self, waiver: Waiver, times: usize) {
+        if times > 0 {
+            *self.book().excuses.waivers.entry(waiver).or_default() += times as u64;
+        }
+    }
+
+    /// Counts a waiver that switches checks off for the rest of this run.
+    pub(crate) fn waive_for_the_run(&self, waiver: Waiver) {
+        self.book().excuses.waivers.insert(waiver, 1);
+    }
+
+    /// Fails the run with `what`, unless `may_waive`.
+    pub(crate) fn fail_or_waive(&self, may_waive: bool, waiver: Waiver, what: String) {
+        if may_waive { self.waive(waiver) } else { self.fail(what) }
+    }
+
+    /// Counts the waivers that follow from the settings of this run.
+    pub(crate) fn waive_by_settings(&self) {
+        self.waive_for_the_run(Waiver::LivenessWithoutLoad);
+        if self.of_ledger().is_some() {
+            self.waive_for_the_run(Waiver::SampledStateChecks);
+        } else {
+            self.waive_for_the_run(Waiver::LedgerChecksOff);
+        }
+        if self.settings.planned.is_some() {
+            self.waive_for_the_run(Waiver::HoldersUnknown);
+        }
+        if self.settings.moves().is_some_and(|moves| moves.is_scarce()) {
+            self.waive_for_the_run(Waiver::ScarceVerdict);
+        }
     }
 
     /// Harm to node `id` is no excuse any more once its repair is durable.

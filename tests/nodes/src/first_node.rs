@@ -17,6 +17,7 @@ use crate::ask::{ask, confirmed_state};
 use crate::backups;
 use crate::book::Group;
 use crate::branches::Branch;
+use crate::excuses::Waiver;
 use crate::ledger::{Ledger, Write};
 use crate::meetings::Event;
 use crate::scene::{Cluster, SECOND, Scene, directory};
@@ -177,6 +178,9 @@ async fn lose_and_replace(scene: &Scene, cluster: &Cluster, origin: Origin) -> R
     start().await?;
     // During an election, or while packets are lost, the calls of the others may come too late.
     let is_called = !is_cut_off && pause > 3 * SECOND && scene.settings.conditions.lose_one_in == 0;
+    if !is_cut_off && !is_called && status().is_ok_and(|status| !waits(&status)) {
+        scene.waive(Waiver::FirstNodeNotCalled);
+    }
     if is_called && !waits(&status()?) {
         return Err(format!("the others call the first node, and it does not wait: {:?}", status()?));
     }

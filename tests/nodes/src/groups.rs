@@ -9,6 +9,7 @@ use openraft_node::multi::preferred_leader;
 use openraft_node::{BasicNode, Discard, GroupError, Node, ServerState};
 
 use crate::ask::{ask, ask_group};
+use crate::excuses::Waiver;
 use crate::faults::{heal_lines, leader};
 use crate::ledger::Ledger;
 use crate::meetings::Event;
@@ -84,6 +85,7 @@ async fn join_through(scene: &Scene, group: u64, id: u64, others: BTreeSet<u64>)
             scene.tell(format_args!(
                 "node {id} has left the group {group} after a failure of its disk, and joins again"
             ));
+            scene.waive(Waiver::JoinRepeated);
             attempt().await?;
         }
         check_settled(scene, group)

@@ -10,7 +10,7 @@ use openraft_node::{BasicNode, LogId};
 
 use crate::application::Application;
 use crate::durable::Found;
-use crate::excuses::Case;
+use crate::excuses::{Case, Waiver};
 use crate::scene::{Scene, directory};
 
 pub(crate) type Command = openraft_node::engine::Command<u64, BasicNode>;
@@ -161,18 +161,21 @@ impl<A: Application> Check<'_, A> {
         (store.machine, store.start, store.found, store.promises_of_entries) =
             (Some(machine), start, None, 0);
         let (promised, reach) = (store.vote, store.reach);
-        if engine.misfit().is_some() || !self.can_remember() {
+        if engine.misfit().is_some() {
             return;
         }
         let (vote, last) = (engine.vote(), engine.last_log_id().max(engine.snapshot()));
         let has_vote = vote >= promised;
         if !has_vote || last.next_index() < reach {
-            self.scene.fail(format!(
+            let what = format!(
                 "{replica} starts with the vote {vote} and a log up to {last:?}, and had promised {promised} and {reach} entries"
-            ));
+            );
+            self.scene.fail_or_waive(!self.can_remember(), Waiver::RolledBackDirectory, what);
         }
         // It will rely on what it has found.
-        if let Some(flushed) = engine.flushed() {
+        if self.can_remember()
+            && let Some(flushed) = engine.flushed()
+        {
             self.require_durable(Promise::Applies(flushed));
         }
     }
@@ -207,10 +210,10 @@ impl<A: Application> Check<'_, A> {
         match promise {
             Promise::Vote(Vote { term, node_id, .. }, _) => {
                 let first = *store.candidates.entry(term).or_insert(node_id);
-                if first != node_id && self.can_remember() {
-                    let replica = self.name();
-                    self.scene
-                        .fail(format!("{replica} votes for the nodes {first} and {node_id} in term {term}"));
+                if first != node_id {
+                    let what =
+                        format!("{} votes for the nodes {first} and {node_id} in term {term}", self.name());
+                    self.scene.fail_or_waive(!self.can_remember(), Waiver::RolledBackDirectory, what);
                 }
             }
             Promise::Follows(vote, upto) => {
@@ -236,7 +239,7 @@ impl<A: Application> Check<'_, A> {
             let count = store.promises_of_entries;
             let is_drawn = count <= ENTRIES_AFTER_A_START || count.is_multiple_of(ENTRIES_ONE_IN);
             if !is_drawn && !self.scene.settings.checks_all_promises {
-                return;
+                return self.scene.waive(Waiver::PromiseNotSampled);
             }
         }
         let read = self.read_directory();

@@ -16,6 +16,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::application::Application;
 use crate::excuses::Excuses;
+use crate::excuses::Waiver;
 use crate::meetings::Meetings;
 use crate::scene::{SECOND, Scene};
 use crate::schedule::Schedule;
@@ -125,6 +126,7 @@ async fn outcome_of<A: Application>(
         scene.settings.nodes, scene.settings.groups, scene.settings.credentials.access, scene.settings.steps
     ));
     tracing::info!("{:?}", scene.settings);
+    scene.waive_by_settings();
     let mut made = BTreeSet::new();
     let has_failed = async {
         while !scene.has_failed() {
@@ -169,6 +171,7 @@ pub(crate) async fn in_time<A: Application>(scene: &Scene<A>, what: &str, work: 
                 scene.obstacle.lock()
             ));
         }
+        scene.waive(Waiver::DeadlineExtended);
     }
 }
 

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use crate::ask::{ask, confirmed_state, peek};
 use crate::book::Group;
 use crate::branches::Branch;
+use crate::excuses::Waiver;
 use crate::faults::heal_lines;
 use crate::ledger::{Ledger, Write};
 use crate::meetings::Event;
@@ -150,6 +151,8 @@ impl Story<'_> {
                 ));
             }
             // A recovery may also keep entries that were never committed. So the kept ones do not count.
+            let revived = kept.difference(old).filter(|name| notes.refused.contains(name));
+            scene.waive_times(Waiver::RefusedWriteRevived, revived.count());
             if let Some(name) = old.union(&new).find(|name| notes.refused.contains(name)) {
                 return Err(format!(
                     "the write {name} was executed, and its client was told that it was not"

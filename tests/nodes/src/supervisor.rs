@@ -8,7 +8,7 @@ use openraft_node::GroupInfo;
 
 use crate::absence::Absence;
 use crate::application::Application;
-use crate::excuses::Case;
+use crate::excuses::{Case, Waiver};
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene};
 
@@ -50,6 +50,8 @@ struct Unit {
     halted: BTreeSet<u64>,
     /// When it is started, if it does not run or has met a failure of its disk.
     due: Option<Duration>,
+    /// Why it or one of its replicas was down at the last poll.
+    last_cause: Option<String>,
 }
 
 pub(crate) async fn supervise<A: Application>(scene: Scene<A>) {
@@ -104,14 +106,20 @@ fn tend<A: Application>(scene: &Scene<A>, id: u64, unit: &mut Unit) {
             let failed = listed.into_iter().filter(|info| info.role == "failed");
             // It must start by itself when there is room.
             let may_wait = was_full || scene.settings.moves().is_some_and(|moves| moves.is_scarce());
-            let failed = failed.filter(|info| !(may_wait && info.waiting_for.starts_with(WAITS_FOR_ROOM)));
-            let mut failed = failed.filter(|info| !excuse_halt(scene, id, unit, info));
+            let (waiting, failed): (Vec<_>, Vec<_>) =
+                failed.partition(|info| may_wait && info.waiting_for.starts_with(WAITS_FOR_ROOM));
+            scene.waive_times(Waiver::WaitsForSpace, waiting.len());
+            let mut failed = failed.into_iter().filter(|info| !excuse_halt(scene, id, unit, info));
             failed.next().map(|info| {
                 format!("the replica of the group {} has failed: {}", info.group, info.waiting_for)
             })
         }
         Err(down) => down.cause,
     };
+    if unit.due.is_some() && cause.is_some() && cause != unit.last_cause {
+        scene.waive(Waiver::SecondStop);
+    }
+    unit.last_cause.clone_from(&cause);
     if let Some(cause) = cause.as_ref().filter(|_| unit.due.is_none()) {
         let is_harmed = scene.is_harmed(id);
         let is_given_up = scene.book().given_up.contains(&id);

@@ -10,6 +10,7 @@ use openraft_node::{LogId, Misfit, Node, ServerState};
 use crate::application::Application;
 use crate::ask::peek;
 use crate::clients::ask_deposed_leader;
+use crate::excuses::Waiver;
 use crate::meetings::{During, Event};
 use crate::planned::placement;
 use crate::scene::{Metrics, SECOND, Scene};
@@ -103,9 +104,10 @@ fn check_ends<A: Application>(scene: &Scene<A>, id: u64) {
     // A node that shuts down lists no groups.
     let list = |node: &Node<A>| node.closing().now_or_never().is_none().then(|| node.groups().list());
     let Ok(Some(listed)) = scene.cluster.look(id, list) else { return };
-    for group in scene.groups_of(id).into_iter().skip(1).filter(|_| !scene.is_damaged(id)) {
+    for group in scene.groups_of(id).into_iter().skip(1) {
         if listed.iter().all(|info| info.group != group) {
-            scene.fail(format!("node {id} has deleted its replica of the group {group}"));
+            let what = format!("node {id} has deleted its replica of the group {group}");
+            scene.fail_or_waive(scene.is_damaged(id), Waiver::CorruptNodeNotJudged, what);
         }
     }
     for group in listed.iter().filter(|info| info.role == "destroyed").map(|info| info.group) {
@@ -119,8 +121,14 @@ fn check_ends<A: Application>(scene: &Scene<A>, id: u64) {
 fn check_reach<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>, seen: &mut Seen) {
     let (id, Some(replica)) = (metrics.id, scene.replica(metrics.id, group)) else { return };
     let can_know = scene.book().older != Some(id);
-    let before = seen.applied.filter(|(of, _)| *of == replica && can_know).map(|(_, index)| index);
+    let mut before = seen.applied.filter(|(of, _)| *of == replica).map(|(_, index)| index);
     let reach = metrics.last_log.max(metrics.snapshot).map(|last| last.index);
+    if !can_know {
+        if metrics.misfit.is_none() && reach < before {
+            scene.waive(Waiver::RolledBackDirectory);
+        }
+        before = None;
+    }
     if metrics.misfit.is_none() && reach < before {
         scene.fail(format!(
             "node {id} takes part in the group {group} with a log up to {reach:?}, and had applied {before:?}"
@@ -132,7 +140,7 @@ fn check_reach<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A
 /// Only damage may cost a replica its state on disk, and states never differ unless one is spoilt.
 fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>, seen: &mut Seen) {
     if scene.book().has_spoilt_state {
-        return;
+        return scene.waive_for_the_run(Waiver::ChecksOffAfterDivergence);
     }
     let id = metrics.id;
     let is_fenced = |node: &Node<A>| Some(node.group(group)?.raft().state_fence()?.is_raised());
@@ -145,13 +153,16 @@ fn check_loss<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>
             scene.fail(format!("node {id} has lost its state of the group {group} without a fault: {cause}"));
         }
         (Some(cause), false) => {
+            scene.waive(Waiver::CorruptNodeNotJudged);
             scene.tell(format_args!("node {id} has lost its state of the group {group}: {cause}"))
         }
         _ => {}
     }
     seen.has_lost_state = loss.is_some();
-    if let Some(mismatch) = metrics.state_hash_mismatch.as_ref().filter(|_| scene.book().twin.is_none()) {
-        scene.fail(format!("node {id} reports that its state of the group {group} differs: {mismatch:?}"));
+    if let Some(mismatch) = &metrics.state_hash_mismatch {
+        let has_duplicate = scene.book().twin.is_some();
+        let what = format!("node {id} reports that its state of the group {group} differs: {mismatch:?}");
+        scene.fail_or_waive(has_duplicate, Waiver::MismatchBesideDuplicate, what);
     }
 }
 
@@ -177,12 +188,15 @@ fn notice<A: Application>(scene: &Scene<A>, group: u64, metrics: &Metrics<A>, se
     let is_damaged = scene.is_damaged(id);
     // A store that was removed and added again meanwhile is another one.
     let misfit = metrics.misfit.filter(|misfit| *misfit != Misfit::OtherStore);
-    if misfit == Some(Misfit::Contradicted)
-        || (!is_damaged && (misfit.is_some() || metrics.damaged.is_some()))
-    {
+    if misfit.is_some() || metrics.damaged.is_some() {
         let found =
             misfit.map_or(format!("entry {:?} is damaged", metrics.damaged), |misfit| format!("{misfit:?}"));
-        scene.fail(format!("node {id} reports of the group {group} what no fault has caused: {found}"));
+        let what = format!("node {id} reports of the group {group} what no fault has caused: {found}");
+        scene.fail_or_waive(
+            is_damaged && misfit != Some(Misfit::Contradicted),
+            Waiver::CorruptNodeNotJudged,
+            what,
+        );
     }
     let Metrics::<A> { repaired_entries, snapshot, misfit, .. } = *metrics;
     *seen = Seen { repaired_entries, purged, snapshot, misfit, ..*seen };

@@ -8,6 +8,7 @@ use super::users::with_each_key;
 use super::{Checked, HAND_MADE, Register, Scene, State, hand_made};
 use crate::ask::{ask, ask_group};
 use crate::backups::restore;
+use crate::excuses::Waiver;
 use crate::meetings::Event;
 use crate::scene::{Cluster, SECOND};
 
@@ -30,7 +31,7 @@ async fn attempt(scene: &Scene) -> Result<Taken, String> {
     };
     scene.tell("the operator begins a backup");
     let begun = scene.record().instant();
-    let bytes: Vec<u8> = scene.ask(take).await?;
+    let bytes: Vec<u8> = scene.ask(take).await.inspect_err(|_| scene.waive(Waiver::BackupFailedAmidMoves))?;
     scene.tell(format_args!("the backup has {} bytes", bytes.len()));
     scene.count(Event::Backup, 0);
     Ok(Taken { begun, bytes })

@@ -88,12 +88,22 @@ pub(super) struct Census {
     pub(super) executions: BTreeMap<String, BTreeMap<usize, Execution>>,
     /// The key, group and count of each deletion that was checked. Other replicas repeat it later.
     pub(super) deletions: BTreeSet<(String, u64, usize)>,
+    /// The deletions that the observer has not seen yet.
+    pub(super) judged_deletions: Vec<JudgedDeletion>,
     /// How many copies the rule requires now.
     pub(super) needed: usize,
     /// A recovery has given keys a second history, so counts can no longer be compared.
     pub(super) has_ended: bool,
     pub(super) hold: Option<Hold>,
     pub(super) violation: Option<String>,
+}
+
+/// What the census knew when a group first deleted the rows of a key.
+#[derive(Debug)]
+pub(super) struct JudgedDeletion {
+    pub(super) copies: usize,
+    /// Another group had deleted the same rows before.
+    pub(super) may_count_stale_copies: bool,
 }
 
 impl Census {
@@ -126,7 +136,14 @@ impl Census {
         }
         for (key, &had) in before.iter().filter(|(key, had)| now.get(*key) < Some(had)) {
             let (copies, needed) = (self.copies_elsewhere(key, group, had), self.needed);
-            if self.deletions.insert((key.clone(), group, had)) && copies < needed {
+            if !self.deletions.insert((key.clone(), group, had)) {
+                continue;
+            }
+            let may_count_stale_copies = self.deletions.iter().any(|(other_key, other_group, count)| {
+                other_key == key && *other_group != group && *count >= had
+            });
+            self.judged_deletions.push(JudgedDeletion { copies, may_count_stale_copies });
+            if copies < needed {
                 self.violation.get_or_insert(format!(
                     "node {node} deletes {key} in group {group}, which leaves {copies} of {needed} copies"
                 ));

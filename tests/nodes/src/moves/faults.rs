@@ -15,6 +15,7 @@ use super::users::{self, User, Way};
 use super::{Scene, State, backups};
 use crate::application::Application;
 use crate::ask::ask;
+use crate::excuses::Waiver;
 use crate::faults::{heal_lines, leader, leader_among, note_full};
 use crate::meetings::{During, Event};
 use crate::replies::{addresses, disconnect};
@@ -120,8 +121,11 @@ pub(super) async fn follow_moves(scene: Scene) {
             let keys =
                 users::planned_keys().into_iter().filter(|key| slot_of(key.as_bytes()) == moving.first);
             writes = if followed.replace(moving) == Some(moving) { writes + 1 } else { 1 };
-            if let Some(key) = scene.pick(keys).filter(|_| writes <= WRITES_PER_MOVE) {
+            let Some(key) = scene.pick(keys) else { continue };
+            if writes <= WRITES_PER_MOVE {
                 users::write(&scene, Way::Node(scene.any_member()), &key).await.ok();
+            } else {
+                scene.waive(Waiver::WriteToMoveWithheld);
             }
         }
     }

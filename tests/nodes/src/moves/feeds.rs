@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::users::{self, HOT_KEYS, Way};
 use super::{Checked, Scene};
 use crate::ask::ask;
+use crate::excuses::Waiver;
 use crate::meetings::Event;
 use crate::scene::{Running, SECOND};
 
@@ -300,6 +301,9 @@ fn check_expiry(
             scene.now()
         ));
     }
+    if timing.ttl.is_some_and(|ttl| scene.now() - sent < ttl) {
+        scene.waive(Waiver::ExpiryWithinDrift);
+    }
     scene.count(Event::Expiry, 0);
     Ok(())
 }
@@ -310,7 +314,8 @@ pub(super) async fn check(scene: &Scene) {
         let read = || users::read(scene, Way::Node(scene.any_member()), &key);
         let writes = scene.until("reading a register", read).await.writes;
         let cursor = cursor_of(scene, &key);
-        if cursor.write.is_some_and(|write| !writes.contains(&write)) {
+        let has_seen_a_lost_write = cursor.write.is_some_and(|write| !writes.contains(&write));
+        if has_seen_a_lost_write {
             let told = scene.until("resuming a feed", || read_on(scene, &key)).await;
             if !matches!(told, Err(ReadError::HistoryCut(_))) {
                 scene.fail(format!(
@@ -322,17 +327,26 @@ pub(super) async fn check(scene: &Scene) {
             Ok((_, Timing { ttl: Some(_), .. })) => Change::Expired(*name),
             _ => Change::Written(*name),
         });
-        let is_at_the_end = || read_towards(scene, &key, cursor.position, end);
+        let is_at_the_end = || read_towards(scene, &key, cursor.position, has_seen_a_lost_write, end);
         scene.require(scene.within(90 * SECOND, "following a feed to its end", is_at_the_end).await);
     }
 }
 
 /// Reads on, and succeeds once the consumer of `key` has seen `end`. Only its `old_position` may be in a history cut.
-async fn read_towards(scene: &Scene, key: &str, old_position: u64, end: Option<Change>) -> Checked {
+async fn read_towards(
+    scene: &Scene,
+    key: &str,
+    old_position: u64,
+    has_seen_a_lost_write: bool,
+    end: Option<Change>,
+) -> Checked {
     if let Err(error) = read_on(scene, key).await? {
         let may_be_cut = scene.census().has_ended && cursor_of(scene, key).position == old_position;
         if !may_be_cut || !matches!(error, ReadError::HistoryCut(_)) {
             scene.fail(format!("the feed of {key} ends: {error}"));
+        }
+        if !has_seen_a_lost_write {
+            scene.waive(Waiver::CutWithoutLoss);
         }
         scene.consumers().cursors.remove(key);
         scene.count(Event::CutFeed, 0);

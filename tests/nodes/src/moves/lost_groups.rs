@@ -16,6 +16,7 @@ use super::{Register, Scene, State, faults, hand_made, returning, users, verdict
 use crate::aims::Moment;
 use crate::ask::ask;
 use crate::branches::Branch;
+use crate::excuses::Waiver;
 use crate::faults::heal_lines;
 use crate::meetings::{During, Event};
 use crate::planned::checks::until_voters;
@@ -199,7 +200,9 @@ async fn recover(scene: &Scene, preview: &[LostGroup], has_faults: bool) {
     let is_done = async || {
         let mut left = order(scene, &recovery).await;
         // The plan removes a recovered group that has no slots, and then refuses the retry.
-        left.retain(|lost| lost.state != LostState::HasMajority && scene.groups().contains(&lost.group));
+        left.retain(|lost| lost.state != LostState::HasMajority);
+        let removed = left.extract_if(.., |lost| !scene.groups().contains(&lost.group));
+        scene.waive_times(Waiver::RemovedGroupNotRecovered, removed.count());
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     };
     scene.until("recovering the groups", is_done).await;
@@ -236,13 +239,15 @@ async fn check_losses(
             preview.iter().find(|lost| lost.group == held.group && lost.survivors.contains_key(&held.node));
         let is_its_own = lost.is_some_and(|lost| held.is_in(&(&lost.slots - &lost.missing_slots)));
         // The owner waits only a few seconds for its slots to return, so a delay can prevent that.
-        let returns =
-            is_prompt && held.is_in(&missing) && lost.is_some_and(|lost| held.is_in(&lost.leftover_slots));
+        let can_return = held.is_in(&missing) && lost.is_some_and(|lost| held.is_in(&lost.leftover_slots));
         let names = held.unserved(served);
-        if held.is_owned && (is_its_own || returns) && !names.is_empty() {
-            scene.fail(format!(
+        if !held.is_owned && !names.is_empty() {
+            scene.waive(Waiver::SurvivorMayNotOwn);
+        } else if (is_its_own || can_return) && !names.is_empty() {
+            let what = format!(
                 "the writes {names:?} are not served, although the recovery could use them: {held:?}"
-            ));
+            );
+            scene.fail_or_waive(!is_its_own && !is_prompt, Waiver::SlotsNotReturned, what);
         }
         unserved.extend(names);
     }

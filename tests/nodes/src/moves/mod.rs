@@ -47,6 +47,7 @@ pub use self::scarcity::bulk::Bulk;
 pub use self::scarcity::run_with_scarcity;
 pub(crate) use self::settings::Moves;
 use self::settings::{Beginning, Ending};
+use crate::excuses::Waiver;
 use crate::faults::heal_lines;
 use crate::meetings::During;
 use crate::run::{Outcome, in_time, simulate};
@@ -86,8 +87,12 @@ async fn play(scene: &Scene, options: &Options, rng: SmallRng, made: &mut BTreeS
 
     let ending = match scene.moves().ending {
         Ending::Intact => async {
-            let clients =
-                sleep(CLIENTS_STOP_AFTER).map(|()| drop(running)).then(|()| std::future::pending::<()>());
+            let clients = async {
+                sleep(CLIENTS_STOP_AFTER).await;
+                scene.waive(Waiver::WritersStopped);
+                drop(running);
+                std::future::pending::<()>().await;
+            };
             futures::future::select(operator::resize_to_the_end(scene).boxed(), clients.boxed()).await;
         }
         .boxed(),

@@ -3,8 +3,10 @@
 use openraft_adapters::simulation::sleep;
 use openraft_node::{PlanStatus, Resize, SlotMove, WriteError};
 
+use super::copies::JudgedDeletion;
 use super::settings::Beginning;
 use super::{HAND_MADE, Scene, backups, users};
+use crate::excuses::Waiver;
 use crate::meetings::{During, Event};
 use crate::planned::replicas;
 use crate::scene::SECOND;
@@ -35,7 +37,9 @@ pub(super) async fn observe(scene: Scene) {
             scene.count(Event::CountedCopies, 0);
         }
         let needed = if census.has_ended { 0 } else { census.needed };
+        let judged_deletions = std::mem::take(&mut census.judged_deletions);
         drop(census);
+        count_waivers(&scene, &judged_deletions);
         let Some(plan) = scene.plan() else { continue };
         note_groups(&scene, &plan);
         if let Some(before) = before.filter(|before| before.slots != plan.slots) {
@@ -43,6 +47,17 @@ pub(super) async fn observe(scene: Scene) {
             check_new_owners(&scene, &before, &plan, needed);
         }
         before = Some(plan);
+    }
+}
+
+fn count_waivers(scene: &Scene, deletions: &[JudgedDeletion]) {
+    for deletion in deletions {
+        if deletion.copies < replicas(scene) {
+            scene.waive(Waiver::OneCopyFewer);
+        }
+        if deletion.may_count_stale_copies {
+            scene.waive(Waiver::StaleCopiesCounted);
+        }
     }
 }
 
@@ -67,6 +82,8 @@ fn check_new_owners(scene: &Scene, before: &PlanStatus, plan: &PlanStatus, neede
                 scene.fail(format!(
                     "slots {gained} have moved to group {group}, which has only the voters {voters:?}"
                 ));
+            } else if needed > 0 && voters.len() < replicas(scene) {
+                scene.waive(Waiver::OneCopyFewer);
             }
         }
     }
@@ -173,7 +190,12 @@ pub(super) async fn until_at_rest(scene: &Scene) -> Resize {
 pub(super) async fn resize_to_the_end(scene: &Scene) {
     let groups = scene.until("requesting a resize", || resize(scene)).await;
     let ended = until_at_rest(scene).await;
-    if ended.groups < groups || (ended.groups > groups && !scene.moves().splits) {
-        scene.fail(format!("a resize to {groups} groups ends with {ended:?}"));
+    if ended.groups != groups {
+        let may_have_split = ended.groups > groups && scene.moves().splits;
+        scene.fail_or_waive(
+            may_have_split,
+            Waiver::ExtraGroups,
+            format!("a resize to {groups} groups ends with {ended:?}"),
+        );
     }
 }

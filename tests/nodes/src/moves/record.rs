@@ -65,8 +65,19 @@ pub(super) struct Record {
     pub(super) lost: BTreeMap<String, u64>,
     /// The writes with lower names began before the last recovery.
     first_after_recovery: u64,
+    /// The refused writes that a recovery may revive.
+    reopened: BTreeSet<u64>,
     pub(super) acknowledged: BTreeSet<u64>,
     instant: u64,
+}
+
+/// How many writes of one key a restore or a recovery has treated in each way.
+pub(super) struct CutEffects {
+    pub(super) lost: usize,
+    /// Another attempt of the write was kept.
+    pub(super) replaced: usize,
+    /// The write had been refused.
+    pub(super) revived: usize,
 }
 
 fn text(name: Option<u64>) -> Option<String> {
@@ -230,6 +241,7 @@ impl Record {
         for (name, write) in self.writes.values_mut().flatten() {
             if write.fate == Fate::Never && !executed.contains(name) {
                 write.fate = Fate::Unknown;
+                self.reopened.insert(*name);
             }
         }
     }
@@ -253,17 +265,26 @@ impl Record {
     }
 
     /// Settles the fate of the writes that the cut has put at risk.
-    pub(super) fn continue_from(&mut self, key: &str, register: &Register) {
+    pub(super) fn continue_from(&mut self, key: &str, register: &Register) -> CutEffects {
+        let revived = register.writes.iter().filter(|(name, _)| self.reopened.contains(name)).count();
+        let mut effects = CutEffects { lost: 0, replaced: 0, revived };
         for name in self.losses(key, register) {
             let write = self.write(key, name);
             write.fate = Fate::Never;
             let is_replaced = register.writes.iter().any(|(kept, _)| *kept == name);
-            let reply = if is_replaced { write.reply.take() } else { write.reply };
+            let reply = if is_replaced {
+                effects.replaced += 1;
+                write.reply.take()
+            } else {
+                effects.lost += 1;
+                write.reply
+            };
             if let Some(Done { version, .. }) = reply {
                 self.lost.entry(key.to_owned()).or_insert(version);
             }
         }
         register.writes.iter().for_each(|(name, _)| self.write(key, *name).fate = Fate::Applied(0));
+        effects
     }
 
     /// The history must be linearizable up to the cut.

@@ -8,6 +8,7 @@ use openraft_node::{Listing, slot_of};
 use super::Scene;
 use super::registers::LISTED;
 use super::users::{self, User, Way};
+use crate::excuses::Waiver;
 use crate::faults::heal_lines;
 use crate::meetings::Event;
 use crate::replies::{addresses, disconnect};
@@ -44,7 +45,10 @@ pub(super) async fn come_back(scene: &Scene, user: &User, lost: &[u64], recovere
         (lost.iter().filter_map(|id| scene.plan_on(*id)).collect(), Vec::new());
     for (group, mut keys) in keys {
         // The client may never have used the group that their plan names instead.
-        keys.retain(|key| plans.iter().all(|plan| plan.slots.group_of(slot_of(key.as_bytes())) == group));
+        let elsewhere = keys.extract_if(.., |key| {
+            plans.iter().any(|plan| plan.slots.group_of(slot_of(key.as_bytes())) != group)
+        });
+        scene.waive_times(Waiver::OldGroupNotAsked, elsewhere.count());
         let (Some(key), Some(id)) = (scene.pick(keys), scene.pick(lost)) else { continue };
         calls.extend(user.remote_ways(*id).map(|way| ask_old_group(scene, way, key.clone())));
     }

@@ -9,6 +9,7 @@ use openraft_node::{Consistency, LogId, SlotSet, serde_json, slot_of};
 use super::registers::{WRITES_TABLE, numbers};
 use super::{HAND_MADE, Register, Scene};
 use crate::ask::ask_group;
+use crate::excuses::Waiver;
 use crate::scene::directory;
 
 /// What one surviving replica has of one key.
@@ -60,21 +61,25 @@ pub(super) async fn held_by(scene: &Scene, ids: &BTreeSet<u64>) -> Vec<Held> {
             let read = ask_group(&scene.cluster, (node, group), async |replica| {
                 replica.read(None, Consistency::Stale).await
             });
-            served.insert((node, group), read.await.map_or(Some(SlotSet::default()), |answer| answer.served));
+            let answer = read.await.inspect_err(|_| scene.waive(Waiver::SurvivorUnread));
+            served.insert((node, group), answer.map_or(Some(SlotSet::default()), |answer| answer.served));
         }
     }
     let (census, record, mut held) = (scene.census(), scene.record(), Vec::new());
+    let mut unread = 0;
     for &node in ids {
         let durable =
             scene.reader.replicas(scene.cluster.machine(node).disk(), directory()).unwrap_or_default();
         for (group, counts) in census.on(node) {
             let (Some(replica), Some(metrics)) = (scene.replica(node, group), scene.metrics(node, group))
             else {
+                unread += 1;
                 continue;
             };
             let (Some(log), Some(served)) =
                 (durable.get(&(group, replica.store_id)), served.get(&(node, group)))
             else {
+                unread += 1;
                 continue;
             };
             for (key, count) in counts {
@@ -94,6 +99,7 @@ pub(super) async fn held_by(scene: &Scene, ids: &BTreeSet<u64>) -> Vec<Held> {
             }
         }
     }
+    scene.waive_times(Waiver::SurvivorUnread, unread);
     held
 }
 

@@ -15,6 +15,7 @@ use super::registers::{LISTED, WithoutKeys, numbers};
 use super::{Checked, Done, HAND_MADE, Register, Scene, Set, State, Stray, feeds, hand_made};
 use crate::ask::{ask, ask_group};
 use crate::cancel::Cancellation;
+use crate::excuses::Waiver;
 use crate::meetings::Event;
 use crate::scene::{Running, SECOND};
 
@@ -282,6 +283,7 @@ pub(super) async fn set(scene: &Scene, key: &str) {
         let pause = if attempts > 6 { scene.millis(0, 20_000) } else { Duration::ZERO };
         async move {
             if !pause.is_zero() {
+                scene.waive(Waiver::RetryDelayed);
                 sleep(pause).await;
             }
             write(scene, Way::local(scene.any_member(), key), key).await

@@ -14,6 +14,7 @@ use super::registers::{LISTED, numbers};
 use super::users::{self, User};
 use super::{Checked, Register, Scene, State, backups, feeds, hand_made};
 use crate::ask::ask_group;
+use crate::excuses::Waiver;
 use crate::meetings::Event;
 use crate::planned::confirmed_plan;
 use crate::scene::SECOND;
@@ -38,7 +39,13 @@ pub(super) async fn until_healthy(scene: &Scene) {
 
 /// What is `served` after a cut must stay, and what it has lost must not come back.
 pub(super) fn accept_losses(scene: &Scene, served: &BTreeMap<String, Register>) {
-    served.iter().for_each(|(key, register)| scene.record().continue_from(key, register));
+    scene.waive_for_the_run(Waiver::ChecksOffAfterCut);
+    for (key, register) in served {
+        let effects = scene.record().continue_from(key, register);
+        scene.waive_times(Waiver::AllowedLoss, effects.lost);
+        scene.waive_times(Waiver::OtherAttemptKept, effects.replaced);
+        scene.waive_times(Waiver::RefusedWriteRevived, effects.revived);
+    }
     if !scene.record().lost.is_empty() {
         scene.count(Event::AllowedLoss, 0);
     }
@@ -164,7 +171,8 @@ pub(super) async fn check(scene: &Scene) {
     let now = check_owners(scene, user.client()).await;
     let mut lost = scene.record().lost.clone();
     // Versions survive a cut only in planned groups.
-    lost.retain(|key, _| !hand_made::has(key));
+    let hand_made_keys = lost.extract_if(.., |key, _| hand_made::has(key));
+    scene.waive_times(Waiver::WatcherNotChecked, hand_made_keys.count());
     for (key, version) in lost {
         scene.require(check_watcher(scene, user.client(), &key, version).await);
         let slot = slot_of(key.as_bytes());

@@ -13,6 +13,7 @@ use openraft_node::{LogId, PlanStatus, ServerState};
 use super::placement::Placement;
 use super::{Planned, replicas, until_plan};
 use crate::application::Application;
+use crate::excuses::Waiver;
 use crate::meetings::Event;
 use crate::moves::HAND_MADE;
 use crate::scene::{SECOND, Scene};
@@ -39,8 +40,10 @@ pub(crate) async fn watch<A: Application>(scene: Scene<A>) {
             if scene.settings.moves().is_some() && ids.insert(group, group_id.clone()) != Some(group_id) {
                 before.clear();
             }
-            if voters.len() < replicas(&scene).min(before.len()) && !scene.book().has_void_replicas {
-                scene.fail(format!("the group {group} has gone from the voters {before:?} to {voters:?}"));
+            if voters.len() < replicas(&scene).min(before.len()) {
+                let has_lost_disks = scene.book().has_void_replicas;
+                let what = format!("the group {group} has gone from the voters {before:?} to {voters:?}");
+                scene.fail_or_waive(has_lost_disks, Waiver::VotersLost, what);
             }
             if known.is_some() && !voters.is_subset(before) {
                 scene.count(Event::Join, group);

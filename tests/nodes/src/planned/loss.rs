@@ -19,6 +19,7 @@ use crate::application::Application;
 use crate::ask::{ask, confirmed_state};
 use crate::book::Group;
 use crate::diverging::{self, Tail};
+use crate::excuses::Waiver;
 use crate::faults::{heal_lines, leader};
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::machines::LAST_NODE;
@@ -75,6 +76,7 @@ pub(crate) async fn lose_two_nodes(scene: &Scene, users: Vec<Running>) {
 
 /// The plan moves a replaced replica aside only if it can copy all of it. Otherwise the manual names `discard --force`.
 async fn discard_damaged(scene: &Scene, (id, group): (u64, u64)) {
+    scene.waive(Waiver::ForcedDiscard);
     let discard = async move |node: Node<Ledger>| {
         if !node.groups().list().iter().any(|info| info.group == group && info.role == "failed") {
             return Ok(());
@@ -228,6 +230,7 @@ async fn until_recoverable(scene: &Scene, groups: &BTreeSet<u64>) -> Vec<LostGro
 
 /// From now on, `group` has another history, which must have the `kept` writes.
 fn begin_history(scene: &Scene, group: u64, kept: BTreeSet<u64>) {
+    scene.waive_for_the_run(Waiver::ChecksOffAfterCut);
     let mut known = Group::default();
     known.acknowledged = kept;
     scene.book().groups.insert(group, known);
@@ -258,6 +261,7 @@ async fn damage_after_order(scene: &Scene, (id, group): (u64, u64), kept: BTreeS
     };
     let LostGroup { state, detail, .. } = scene.until("waiting for the recovery of a group", has_ended).await;
     if state == LostState::Recoverable {
+        scene.waive(Waiver::RecoveryStopped);
         detail.contains("has stopped").then(|| scene.count(Event::StoppedRecovery, 0));
         return false;
     }
@@ -356,6 +360,7 @@ async fn recover(
         // The nodes may be lost before the others learn that a new group is open. It must still have the kept writes.
         for LostGroup { group, .. } in left.iter().filter(|lost| lost.state == LostState::NothingLeft) {
             if never_served.contains(group) {
+                scene.waive(Waiver::GroupStartedEmpty);
                 let mut empty = GroupRecovery::of([*group]);
                 (empty.accepts_loss, empty.may_be_empty) = (true, true);
                 order(scene, &empty).await;

@@ -13,7 +13,7 @@ use crate::application::Application;
 use crate::ask::{ask, confirmed_state, peek};
 use crate::branches::Branch;
 use crate::diverging::{self, Diverged, Tail};
-use crate::excuses::Case;
+use crate::excuses::{Case, Waiver};
 use crate::faults::leader;
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
@@ -109,6 +109,7 @@ pub(crate) async fn recover(scene: &Scene, supervisor: Running) -> Result<(), St
         return if has_state {
             Err("no directory can be recovered, although one is sound".to_owned())
         } else {
+            scene.waive(Waiver::NothingRecovered);
             Ok(())
         };
     };
@@ -213,6 +214,7 @@ async fn recover_again(
     }
     workshop.disk().put(&place(id), &target.disk.copy(directory()).ok_or("the directory is gone")?);
     let Some(Advice { changes_nothing, .. }) = advice(scene, workshop, &[id].into(), false).await? else {
+        scene.waive(Waiver::NothingRecovered);
         return Ok(false);
     };
     carry_out(scene, workshop, id, Sources::FillFrom(Vec::new()), recovered.address(id).to_string()).await?;
@@ -222,6 +224,9 @@ async fn recover_again(
     // If the damage was in nothing that counts, the cluster may go on as it is.
     if cluster_id() != old_id || !before.names.is_subset(&state.names) {
         scene.until("reading the tokens", || fencing::check(scene, recovered, (id, 0), &earlier)).await;
+    }
+    if !changes_nothing && !before.names.is_subset(&state.names) {
+        scene.waive(Waiver::OnlyNodeLostWrites);
     }
     // It must have said so if it loses something.
     check(scene, id, 0, &state, &if changes_nothing { before.names } else { safe })?;
@@ -289,6 +294,10 @@ pub(crate) fn check(
     state: &Ledger,
     due: &BTreeSet<u64>,
 ) -> Result<(), String> {
+    scene.waive_for_the_run(Waiver::ChecksOffAfterCut);
+    let revived =
+        scene.book().groups.get(&group).map_or(0, |known| known.refused.intersection(&state.names).count());
+    scene.waive_times(Waiver::RefusedWriteRevived, revived);
     let checked = crate::book::Group::default().check(state, due);
     scene.tell(format_args!("the group {group} has {} writes", state.names.len()));
     checked.map_err(|what| format!("in the group {group}, the recovered node {id} has {what}"))

@@ -7,6 +7,7 @@ use openraft_node::WriteError;
 use openraft_node::api::Effect;
 
 use super::bulk::{Bulk, prefix_of};
+use crate::excuses::Waiver;
 use crate::meetings::Event;
 use crate::moves::{Checked, Scene, Set};
 
@@ -112,7 +113,8 @@ impl Bucket {
         outcome
     }
 
-    pub(super) fn check(&self, listed: &BTreeSet<u32>) -> Checked {
+    pub(super) fn check(&self, scene: &Scene, listed: &BTreeSet<u32>) -> Checked {
+        scene.waive_times(Waiver::UncertainBulkRow, listed.intersection(&self.uncertain).count());
         if let Some(row) = self.stored.difference(listed).next() {
             return Err(format!("{} has lost row {row}", self.name));
         }

@@ -27,6 +27,7 @@ use self::settings::Scarcity;
 use super::users::{self, User};
 use super::{Scene, operator, verdict};
 use crate::doctor::{Stop, Stopped};
+use crate::excuses::Waiver;
 use crate::meetings::Event;
 use crate::run::{Outcome, in_time, simulate};
 use crate::scene::{Running, SECOND, directory};
@@ -195,7 +196,9 @@ async fn back_up_slowly(scene: &Scene) {
         let reading = pieces.try_for_each(|_| sleep(pause).map(Ok));
         Env::tokio().timeout(patience, reading).await.unwrap_or(Ok(())).map_err(|error| error.to_string())
     });
-    if reading.await.is_err_and(|reason| reason.contains("disk is nearly full")) {
+    let Err(reason) = reading.await else { return };
+    scene.waive(Waiver::BackupFailedAmidMoves);
+    if reason.contains("disk is nearly full") {
         scene.count(Event::CancelledBackup, 0);
     }
 }
@@ -257,7 +260,7 @@ async fn check(scene: &Scene, buckets: &[Bucket]) {
     let listed = verdict::list(scene, &User::new(scene, scene.members(), 10 * SECOND), ROWS_TABLE).await;
     for bucket in buckets {
         let own = listed.iter().filter(|row| row.routing_key == bucket.name.as_bytes());
-        scene.require(bucket.check(&own.map(|row| number_of(&row.key)).collect()));
+        scene.require(bucket.check(scene, &own.map(|row| number_of(&row.key)).collect()));
     }
     scene.require(scene.record().check_history());
 }
