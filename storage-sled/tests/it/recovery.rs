@@ -44,7 +44,6 @@ fn check_alone(state: &LogState<T>, store_id: StoreId, last: u64, above: u64) {
     assert_eq!(last_log_id.index, last);
     assert!(last_log_id.leader_id.term > above && last_log_id.leader_id.node_id == 1, "{last_log_id}");
     assert_eq!(state.vote.vote.leader_id(), last_log_id.leader_id, "the log stands under the vote");
-    assert_eq!(state.committed, state.last_log_id);
     let stated = state.memberships.last().unwrap();
     assert_eq!(stated.log_id, state.last_log_id);
     let nodes = stated.membership.nodes();
@@ -79,6 +78,23 @@ async fn a_surviving_directory_becomes_a_cluster_of_one_node_with_the_whole_log(
 }
 
 #[tokio::test]
+async fn the_old_commit_hint_stays_unless_it_proves_that_the_whole_log_is_committed() {
+    // The log ends with entry 29 of term 1. The last two hints are what a truncation leaves.
+    for (hint, stays) in [(id(1, 20), true), (id(1, 29), false), (id(1, 40), false), (id(2, 40), true)] {
+        let dir = tempfile::tempdir().unwrap();
+        member_of_three(dir.path()).await;
+        let store = SledStore::<T>::open_existing(dir.path()).unwrap();
+        store.log(0).save_committed(hint);
+        flushed(|io| store.log(0).save_vote(Vote::new(8, 3).into(), io)).await.unwrap();
+        store.found_new_cluster(BasicNode::new("new:1")).await.unwrap();
+        drop(store);
+
+        let state = open(dir.path()).log(0).log_state().await.unwrap();
+        assert_eq!(state.committed, if stays { Some(hint) } else { state.last_log_id }, "{hint}");
+    }
+}
+
+#[tokio::test]
 async fn a_snapshot_that_reaches_beyond_the_log_is_kept_and_the_log_goes_on_behind_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
@@ -93,6 +109,7 @@ async fn a_snapshot_that_reaches_beyond_the_log_is_kept_and_the_log_goes_on_behi
     drop(store);
     let state = open(dir.path()).log(0).log_state().await.unwrap();
     check_alone(&state, new.replica.store_id, 21, 1);
+    assert_eq!(state.committed, state.last_log_id);
 }
 
 #[tokio::test]
@@ -106,6 +123,7 @@ async fn a_longer_log_of_an_earlier_leader_gives_way_to_the_snapshot() {
     drop(store);
     let state = open(dir.path()).log(0).log_state().await.unwrap();
     check_alone(&state, new.replica.store_id, 21, 7);
+    assert_eq!(state.committed, state.last_log_id);
 }
 
 #[tokio::test]
