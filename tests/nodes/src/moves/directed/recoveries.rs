@@ -186,7 +186,9 @@ async fn recover_source_from_partial_copy(scene: &Scene, running: Vec<Running>) 
 /// All nodes lose power during a merge, and the only disk that is left has no replica of the target.
 async fn recover_without_group_1(scene: &Scene, running: Vec<Running>) {
     stage::arrange(scene, [4, 3, 5], [1, 2, 3]).await;
+    let survivor = 1 + scene.below(2);
+    stage::until_deleted(scene, survivor, 1).await;
     let step = scene.pick([Step::Freeze, Step::LastPiece, Step::Deletion]).expect("there are steps");
     stage::hold_resize(scene, 1, step).await;
-    recover_from(scene, running, [1 + scene.below(2)].into(), Volumes::default()).await;
+    recover_from(scene, running, [survivor].into(), Volumes::default()).await;
 }

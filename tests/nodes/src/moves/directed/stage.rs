@@ -16,7 +16,7 @@ use crate::moves::operator::{resize_to, until_at_rest, voters};
 use crate::moves::scarcity::bulk::PREFIXES;
 use crate::moves::{Bulk, Checked, Scene, Set, State, users};
 use crate::planned::until_plan;
-use crate::scene::{SECOND, UNTIL_FURTHER_NOTICE};
+use crate::scene::{SECOND, UNTIL_FURTHER_NOTICE, directory};
 use crate::settings::Settings;
 
 pub(super) const LOWER_HALF: RangeInclusive<u16> = 0..=SLOTS / 2 - 1;
@@ -109,6 +109,19 @@ pub(super) async fn hold_resize(scene: &Scene, groups: u16, step: Step) {
     }
     scene.tell(format_args!("the move is held after {step:?}"));
     scene.lasts(During::Move, HELD_FOR);
+}
+
+/// Waits until node `id` has deleted the replica of `group` that was moved away from it.
+pub(super) async fn until_deleted(scene: &Scene, id: u64, group: u64) {
+    let is_deleted = async || {
+        let replicas = scene.reader.replicas(scene.cluster.machine(id).disk(), directory())?;
+        // The record of a deleted replica stays, without a log.
+        if replicas.iter().any(|((stored_group, _), log)| *stored_group == group && log.last().is_some()) {
+            return Err(format!("node {id} still has group {group} on its disk"));
+        }
+        Ok(())
+    };
+    scene.until("waiting for a replica's deletion", is_deleted).await;
 }
 
 /// Node `id` loses power, and stays down until it is [started](start).
