@@ -139,7 +139,15 @@ impl Reader {
             let state = state.clone();
             self.read(image, async move { database::last_write(&state, upto) })
         });
-        cached.filter(|_| cached > durable)
+        // Tables show only their last write. If the cache has a later one and entry `upto` is not a write, they seem to be behind.
+        cached.filter(|_| cached > durable && self.durably_applied(disk, group) < Some(upto))
+    }
+
+    /// The last entry that the state on disk of `group` has after a power failure, according to its own records.
+    fn durably_applied(&self, disk: &Disk, group: u64) -> Option<u64> {
+        let found = self.examine(disk.durable_copy(directory()))?;
+        let replica = found.groups.into_iter().find(|replica| replica.group == group)?;
+        Some(replica.state?.applied?.index)
     }
 
     /// Runs `read` on a machine that has `image` as its node's directory.
