@@ -198,10 +198,9 @@ pub(super) struct SlotReport {
 }
 
 impl SlotReport {
-    /// Whether this saves some rows that `other` loses, and loses none that it keeps.
-    fn improves_on(&self, other: &Self) -> bool {
-        let (own, theirs) = ([&self.lost, &self.emptied], [&other.lost, &other.emptied]);
-        own != theirs && own.into_iter().zip(theirs).all(|(own, theirs)| (own - theirs).is_empty())
+    /// Whether every slot that this loses or empties fares the same in `other`.
+    fn loses_no_more_than(&self, other: &Self) -> bool {
+        (&self.lost - &other.lost).is_empty() && (&self.emptied - &other.emptied).is_empty()
     }
 
     /// The slots of which this keeps rows that `other` loses.
@@ -561,6 +560,13 @@ impl<'a> SlotInventory<'a> {
             .any(|(at, slots)| !(&new.before(*at, slots) - &old.before(*at, slots)).is_empty())
     }
 
+    /// Whether `with` has later rows of some of `slots` than `kept`. Reports do not show that either if the slot stays lost.
+    fn makes_rows_newer(&self, slots: &SlotSet, kept: &Replicas<'_>, with: &Replicas<'_>) -> bool {
+        let old = self.reached_epochs(kept);
+        let new = self.reached_epochs(with);
+        slots.ranges().flatten().map(usize::from).any(|slot| new.0[slot] > old.0[slot])
+    }
+
     /// For each slot, the latest epoch at which it had the rows that `kept` has.
     fn reached_epochs(&self, kept: &Replicas<'_>) -> Epochs {
         let held: BTreeMap<u64, Held> =
@@ -594,8 +600,11 @@ impl<'a> SlotInventory<'a> {
             let mut with = kept.clone();
             with.insert(older.found.group, older.clone());
             let better = self.report(target, &with);
-            let is_better =
-                better.improves_on(report) && !self.makes_rows_older(older.found.group, kept, &with);
+            let saves_rows =
+                !better.saved_from(report).is_empty() || self.makes_rows_newer(&report.lost, kept, &with);
+            let is_better = saves_rows
+                && better.loses_no_more_than(report)
+                && !self.makes_rows_older(older.found.group, kept, &with);
             is_better.then(|| (at, older.clone(), better))
         })
     }

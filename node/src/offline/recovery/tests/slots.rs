@@ -329,3 +329,18 @@ fn rows_that_a_repaired_entry_deletes_are_not_reported_as_missing() {
     assert!(combination.missing_slots.is_empty(), "{combination:#?}");
     assert!(combination.cautions.concat().contains("b has of slots 1000-1999 are written to"));
 }
+
+#[test]
+fn a_combination_takes_the_newest_rows_that_it_can_serve_even_if_their_slots_lose_writes_either_way() {
+    // The slots move from group 3 to group 2, to group 1, and on to a group that is lost. Groups 2 and 1 write to them.
+    let first_owner = Log::serving(3, MOVED.into()).write();
+    let second_owner = Log::serving(2, STAYING.into()).receive(1).write();
+    let third_owner = target().receive(2);
+    let dirs = [
+        node("a", 9, [third_owner.clone().write().give(3), second_owner.clone().give(2)]),
+        node("b", 7, [third_owner, second_owner.freeze(2)]),
+        node("c", 5, [first_owner]),
+    ];
+    let (_, combination) = both(&dirs);
+    assert_eq!(combination.groups[&2], PathBuf::from("b"), "{combination:#?}");
+}
