@@ -59,6 +59,8 @@ pub(crate) struct Planned {
     pub(crate) is_spare: bool,
     /// The ids that had no data when the plan gave them up.
     pub(crate) abandoned: Vec<ClusterId>,
+    /// The ids that the plan has given up, removed, or replaced by a recovery. No client uses their replicas any more.
+    pub(crate) obsolete: Vec<ClusterId>,
     /// It refuses its slots until it is reconciled with the plan.
     pub(crate) awaits_slots: bool,
 }
@@ -206,7 +208,7 @@ impl Inventory {
                 };
                 leaving.iter().any(is_needed) && !group.has_majority_by(witness, stays)
             };
-            loses_all || group.witnesses().any(loses_majority)
+            !self.is_obsolete(group) && (loses_all || group.witnesses().any(loses_majority))
         };
         let groups = self.groups();
         let unseen =
@@ -217,6 +219,14 @@ impl Inventory {
             .map(|group| group.number)
             .chain(unseen.map(|(group, _)| group))
             .collect()
+    }
+
+    /// Whether `group` is only what is left of one that the plan has ended. A quarantined node keeps such replicas, because
+    /// it learns nothing of the plan. A group that still has a majority may be newer than the plan, so it counts.
+    fn is_obsolete(&self, group: &FoundGroup<'_>) -> bool {
+        let Some(planned) = self.planned.get(&group.number) else { return false };
+        let has_ended = group.id.is_some_and(|id| planned.obsolete.contains(&id));
+        has_ended && !group.has_majority(|_| true)
     }
 
     /// The planned groups of which no node that answers has data.

@@ -301,3 +301,18 @@ fn an_isolated_node_or_a_failed_disk_makes_no_other_member_dispensable() {
     let failed = cluster(3, &[1, 2, 3]).changed(3, |node| node.shortages.failure = Some(String::new()));
     assert_eq!(failed.health().needed_by, [(1, vec![0]), (2, vec![0]), (3, vec![])].into());
 }
+
+#[test]
+fn the_last_replica_of_a_group_that_the_plan_has_ended_is_not_needed() {
+    let leftover = || cluster(3, &[1, 2, 3]).with(7, &[3, 4, 5]);
+    let ending = |mut inventory: Inventory, id| {
+        let planned = Planned { is_spare: true, obsolete: vec![ClusterId(id)], ..Planned::default() };
+        inventory.planned.insert(7, planned);
+        inventory
+    };
+    assert_eq!(leftover().needs(3), [7]);
+    assert!(ending(leftover(), 3).needs(3).is_empty());
+    assert_eq!(ending(leftover(), 9).needs(3), [7], "the plan has ended another group with this number");
+    let serving = cluster(3, &[1, 2, 3]).with(7, &[3]);
+    assert_eq!(ending(serving, 3).needs(3), [7], "it still has its majority");
+}

@@ -215,6 +215,11 @@ impl GroupRow {
         self.abandoned.iter().chain(&self.replaced).copied().chain(self.id())
     }
 
+    /// Only the earlier ones.
+    pub(crate) fn obsolete_ids(&self) -> Vec<ClusterId> {
+        self.ids().filter(|id| Some(*id) != self.id()).collect()
+    }
+
     pub(crate) fn is_complete(&self) -> bool {
         matches!(self.stage, Stage::Complete(_))
     }
