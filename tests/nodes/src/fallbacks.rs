@@ -13,6 +13,10 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use crate::mode::Mode;
 
+/// The threads of a program that was killed or lost power run to their end, and every call of theirs fails with one of these
+/// errors. No real node takes a path in that way.
+const ERRORS_AFTER_DEATH: [&str; 2] = ["the program has ended", "the power is off"];
+
 static TABLE: LazyLock<Vec<Fallback>> = LazyLock::new(|| {
     let rows =
         include_str!("fallbacks.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -108,11 +112,17 @@ impl<S: Subscriber> Layer<S> for Fallbacks {
             return;
         };
         let mut message = String::new();
+        let mut is_from_dead_program = false;
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            let text = format!("{value:?}");
+            is_from_dead_program |= ERRORS_AFTER_DEATH.iter().any(|error| text.contains(error));
             if field.name() == "message" {
-                message = format!("{value:?}");
+                message = text;
             }
         });
+        if is_from_dead_program {
+            return;
+        }
         let mut counts = self.0.lock();
         let matching = TABLE.iter().filter(|path| path.module == module && message.contains(path.words));
         match matching.max_by_key(|path| path.words.len()) {
