@@ -296,7 +296,9 @@ pub(crate) async fn cause<A: Application>(scene: &Scene<A>, number: u64, id: u64
             tools::take_snapshot(scene.clone(), id, group).await;
         }
         Moment::Migration if matches!(scene.settings.states, States::Moving(_)) => {
-            scene.cluster.shutdown(id).await
+            if matches!(&scene.settings.states, States::Moving(moved) if moved.lock().insert(id)) {
+                scene.cluster.shutdown(id).await
+            }
         }
         Moment::Conversion | Moment::ConversionEnd => {
             if matches!(&scene.settings.states, States::Converting(moved) if moved.lock().insert(id)) {
@@ -331,6 +333,12 @@ pub(crate) fn before_purge<A: Application>(scene: &Scene<A>, id: u64, group: u64
 
 /// Cuts node `id` off until the leader of `group` has purged entries that it lacks, if the configuration allows that.
 pub(crate) async fn leave_behind<A: Application>(scene: &Scene<A>, id: u64, group: u64) {
+    purge_without(scene, id, group).await;
+    heal_lines(scene);
+}
+
+/// Like [`leave_behind`], but node `id` stays cut off.
+pub(crate) async fn purge_without<A: Application>(scene: &Scene<A>, id: u64, group: u64) {
     let long = Duration::from_millis(scene.settings.config.purge_pin_absence_ms) + 2 * SECOND;
     scene.tell(format_args!("node {id} is cut off for {long:?}"));
     scene.lasts(During::Partition, long);
@@ -346,5 +354,4 @@ pub(crate) async fn leave_behind<A: Application>(scene: &Scene<A>, id: u64, grou
         tools::take_snapshot(scene.clone(), leader, group).await;
         sleep(SECOND / 2).await;
     }
-    heal_lines(scene);
 }

@@ -13,6 +13,8 @@ use openraft_node::{Backup, BackupError, Consistency, Node, Restore};
 use crate::aims::{Aim, Moment};
 use crate::application::Application;
 use crate::ask::{ask, confirmed_state};
+use crate::branches::Branch;
+use crate::disk_calls::fail_for_good;
 use crate::excuses::{Case, Waiver};
 use crate::faults::heal_lines;
 use crate::fencing::{self, Highest};
@@ -263,8 +265,13 @@ pub(crate) async fn restore<A: Application>(
     }
     let mut is_repeated = false;
     loop {
-        let aim = (!scene.chance.one_in(3))
-            .then(|| Aim::at(scene, std::slice::from_ref(&machine), Moment::Restore));
+        let breaks_disk = !is_repeated && scene.takes(Branch::BreakDiskInRestore, 8);
+        let mut aim = None;
+        if breaks_disk {
+            fail_for_good(machine.disk(), scene.below(60));
+        } else if !scene.chance.one_in(3) {
+            aim = Some(Aim::at(scene, std::slice::from_ref(&machine), Moment::Restore));
+        }
         let address = address.clone();
         let creator = A::creator(&scene.settings).filter(|_| scene.chance.one_in(2));
         let restore = async move {
@@ -277,13 +284,17 @@ pub(crate) async fn restore<A: Application>(
                 None => Backup::open(FILE).await?.restore(directory(), id, &address, None).await,
             }
         };
-        match machine.start().run(restore).await {
+        let result = machine.start().run(restore).await;
+        if breaks_disk {
+            machine.disk().heal();
+        }
+        match result {
             Some(Ok(())) => {
                 // What the tool has reported is durable.
                 machine.cut_power();
                 break;
             }
-            Some(Err(_)) if aim.is_some_and(|aim| aim.strike() == Some(Strike::Failure)) => {}
+            Some(Err(_)) if breaks_disk || aim.is_some_and(|aim| aim.strike() == Some(Strike::Failure)) => {}
             // The directory has a store. If that outlasts a power failure, the operator starts the node.
             Some(Err(BackupError::Directory { reason }))
                 if is_repeated && reason.contains("openraft-store") =>

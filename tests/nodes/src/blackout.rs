@@ -96,11 +96,17 @@ pub(crate) async fn with_known_entries(scene: &Scene) {
         stopped.insert(id, Stopped::by(scene, id, Stop::IdlePowerFailure).await);
     }
     for (&group, ids) in &holders {
+        let mut intact = ids.len();
         for &id in ids.iter().filter(|id| !stopped[id].is_torn) {
             if Target::of(scene, id).spoil_entry(&mark(group, id, rounds - 1)) {
                 scene.tell(format_args!("node {id} has a damaged entry of the group {group}"));
                 scene.book().damaged.insert(id);
+                intact -= 1;
             }
+        }
+        // A snapshot would make the corrupt entries needless.
+        if 2 * intact <= ids.len() && scene.settings.config.snapshot_every_entries.is_none() {
+            scene.count(Event::DamagedMajority, group);
         }
     }
     scene.count(Event::AimedBlackout, 0);
@@ -115,7 +121,7 @@ pub(crate) async fn with_known_entries(scene: &Scene) {
 }
 
 /// Writes `ballast`, and waits until all of `ids` have applied it.
-async fn write_everywhere(scene: &Scene, group: u64, ids: &BTreeSet<u64>, ballast: &str) {
+pub(crate) async fn write_everywhere(scene: &Scene, group: u64, ids: &BTreeSet<u64>, ballast: &str) {
     let (first, what) =
         (*ids.first().expect("a group has replicas"), format!("writing to all of the group {group}"));
     let write =

@@ -99,6 +99,8 @@ pub(crate) struct Group {
     /// The names of the writes that have certainly taken effect, and of those that certainly never will.
     pub(crate) acknowledged: BTreeSet<u64>,
     pub(crate) refused: BTreeSet<u64>,
+    /// The refused writes of the history before a recovery. They may appear, and are removed from here when they do.
+    pub(crate) refused_before_recovery: BTreeSet<u64>,
     /// The index of each acknowledged write whose reply is known.
     pub(crate) indexes: BTreeMap<u64, u64>,
     /// For each key of the clients, the index of the last of these that has set it.
@@ -147,6 +149,11 @@ impl Group {
             true => Ok(()),
             false => Err(format!("another state than was seen before at entry {index}")),
         }
+    }
+
+    /// Counts the refused writes that a recovery has revived in `state`, each of them once.
+    pub(crate) fn take_revived(&mut self, state: &Ledger) -> usize {
+        self.refused_before_recovery.extract_if(.., |name| state.names.contains(name)).count()
     }
 
     /// Checks that `state` has the writes in `due`, no write twice, and none that was refused.

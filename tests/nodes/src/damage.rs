@@ -46,6 +46,12 @@ pub(crate) enum Kind {
     LastRound,
     WhileStopped,
     States,
+    /// All states are unreadable. This and the next two are only in directed seeds.
+    AllStates,
+    /// So are their checkpoints, and the logs are purged.
+    StatesAndCheckpoints,
+    /// The database loses its last batch.
+    LastBatch,
 }
 
 impl Kind {
@@ -87,6 +93,9 @@ pub(crate) async fn and_mend<A: Application>(scene: &Scene<A>, chosen: Option<Ki
         Kind::LastRound => lose_last_round(scene, id).await,
         Kind::WhileStopped => spoil_stopped(scene, id).await,
         Kind::States => spoil_states(scene, id).await,
+        Kind::AllStates => spoil_all_states(scene, id).await,
+        Kind::StatesAndCheckpoints => spoil_states_and_checkpoints(scene, id).await,
+        Kind::LastBatch => spoil_last_batch(scene, id).await,
     }
     sleep(scene.millis(1_000, 8_000)).await;
     check_that_it_remembers(scene, id).await;
@@ -164,6 +173,31 @@ async fn spoil_states<A: Application>(scene: &Scene<A>, id: u64) {
             heal_lines(scene);
         }
     }
+}
+
+async fn spoil_all_states<A: Application>(scene: &Scene<A>, id: u64) {
+    let _stopped = Stopped::by(scene, id, Stop::Kill).await;
+    let target = Target::of(scene, id);
+    for group in scene.groups() {
+        target.spoil_state(group);
+    }
+}
+
+async fn spoil_states_and_checkpoints<A: Application>(scene: &Scene<A>, id: u64) {
+    for _ in 0..scene.settings.config.snapshot_keep_entries + 2 {
+        A::touch(scene, id, 0).await.ok();
+    }
+    tools::take_snapshot(scene.clone(), id, 0).await;
+    sleep(SECOND).await;
+    let _stopped = Stopped::by(scene, id, Stop::Kill).await;
+    let target = Target::of(scene, id);
+    target.spoil_state(0);
+    target.spoil_snapshots();
+}
+
+async fn spoil_last_batch<A: Application>(scene: &Scene<A>, id: u64) {
+    let _stopped = Stopped::by(scene, id, Stop::Kill).await;
+    Target::of(scene, id).spoil_last_batch();
 }
 
 /// Cuts another node off while node `id` applies more writes and checkpoints them. Returns that node.

@@ -11,7 +11,7 @@ use openraft_node::engine::MembershipChange;
 
 use crate::ask::ask_group;
 use crate::doctor::Stopped;
-use crate::faults::leader;
+use crate::faults::{heal_lines, leader};
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::meetings::Event;
 use crate::scene::{SECOND, Scene, directory};
@@ -53,7 +53,16 @@ impl Diverged {
     /// The old leader comes back, and loses power when it has installed a snapshot, before that replaces its log.
     pub(crate) async fn interrupt_replacement(&self, scene: &Scene) {
         let aim = aims::before_purge(scene, self.old, self.group);
-        aims::leave_behind(scene, self.old, self.group).await;
+        aims::purge_without(scene, self.old, self.group).await;
+        // Until they restart, the others have the purged entries in memory.
+        for id in scene.members() {
+            if id != self.old && scene.replica(id, self.group).is_some() {
+                take_snapshot(scene.clone(), id, self.group).await;
+                sleep(SECOND / 2).await;
+                scene.cluster.restart(id).await.ok();
+            }
+        }
+        heal_lines(scene);
         aim.wait().await;
         let left =
             scene.reader.replicas(scene.cluster.machine(self.old).disk(), directory()).unwrap_or_default();

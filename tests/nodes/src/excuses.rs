@@ -115,6 +115,8 @@ pub(crate) enum Waiver {
     ExpiryWithinDrift,
     /// A listing has a bulk row whose write or deletion once had an unknown outcome.
     UncertainBulkRow,
+    /// A node calls the cluster degraded at the end, because the clients have filled a state to its limit.
+    DegradedAtLimit,
     /// A diverged replica is not fenced within 30 s.
     NoFence,
     /// The deadline of a phase starts again, because the simulation has interrupted a recovery.

@@ -49,6 +49,7 @@ mod damage;
 mod database;
 mod differing;
 mod directed;
+mod disk_calls;
 mod diverging;
 mod doctor;
 mod doubt;

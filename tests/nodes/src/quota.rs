@@ -75,3 +75,13 @@ pub(crate) async fn impose_on<A: Application>(
     sleep(end.saturating_sub(scene.now())).await;
     disk.set_quota(None);
 }
+
+/// For `duration`, node `id` can write neither snapshots nor checkpoints.
+pub(crate) async fn impose_on_snapshots<A: Application>(scene: &Scene<A>, id: u64, duration: Duration) {
+    let disk = scene.cluster.machine(id).disk().clone();
+    scene.tell(format_args!("node {id} cannot write snapshots for {duration:?}"));
+    note_full(scene, id, duration);
+    disk.set_quota(Some(|path, _| path.iter().any(|name| name == "snapshots")));
+    sleep(duration).await;
+    disk.set_quota(None);
+}

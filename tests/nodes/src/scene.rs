@@ -23,8 +23,8 @@ use crate::application::Application;
 use crate::ask::ask_group;
 use crate::blueprint::{Admits, Blueprint};
 use crate::book::Book;
-
 use crate::durable::Reader;
+use crate::excuses::Waiver;
 use crate::faults::heal_all;
 use crate::ledger::{Ledger, Write, Written};
 use crate::meetings::{During, Event};
@@ -375,6 +375,8 @@ impl<A: Application> Scene<A> {
 impl Scene {
     /// Checks a state of `group`, of which `whose` says where it was found.
     pub(crate) fn check(&self, whose: impl Display, group: u64, state: &Ledger, due: &BTreeSet<u64>) {
+        let revived = self.book().groups.get_mut(&group).map_or(0, |known| known.take_revived(state));
+        self.waive_times(Waiver::RefusedWriteRevived, revived);
         let checked = self.book().groups.get_mut(&group).map(|group| group.check(state, due));
         if let Some(Err(what)) = checked {
             self.fail(format!("in the group {group}, {whose} has {what}"));

@@ -74,6 +74,12 @@ impl Files {
     }
 }
 
+/// A ballast for the entry after one that is to be corrupted. The log rewrites its last block from memory, which would
+/// repair an entry that is still in that block.
+pub(crate) fn padding() -> String {
+    "-".repeat(BLOCK_BYTES as usize)
+}
+
 /// The directory of a node.
 pub(crate) struct Target<'a, A: Application = Ledger> {
     pub(crate) scene: &'a Scene<A>,
@@ -128,6 +134,41 @@ impl<'a, A: Application> Target<'a, A> {
             self.disk.used_blocks(file).into_iter().for_each(|block| self.disk.spoil_block(file, block));
         }
         !files.is_empty()
+    }
+
+    /// Makes every block of all snapshots and checkpoints unreadable.
+    pub(crate) fn spoil_snapshots(&self) {
+        self.disk.write_back();
+        self.note_harm();
+        for (file, _) in self.disk.files(&directory().join("snapshots")) {
+            for block in self.disk.used_blocks(&file) {
+                self.disk.spoil_block(&file, block);
+            }
+        }
+    }
+
+    /// Changes a bit where a snapshot has `mark`. Returns whether one has.
+    pub(crate) fn spoil_snapshot_content(&self, mark: &str) -> bool {
+        self.disk.write_back();
+        self.note_harm();
+        let snapshots = self.disk.files(&directory().join("snapshots"));
+        snapshots.iter().any(|(file, _)| self.disk.flip_bit_in(file, mark.as_bytes()))
+    }
+
+    /// Deletes the file of the database, which has the node's identity and the records of its groups.
+    pub(crate) fn lose_database(&self) {
+        self.note_harm();
+        self.disk.remove(&directory().join("db"));
+        self.scene.tell(format_args!("node {} has lost its database", self.id));
+    }
+
+    /// Changes a bit in the last batch of the database, which then seems to end before that batch.
+    pub(crate) fn spoil_last_batch(&self) {
+        let file = directory().join("db");
+        let Some((_, block)) = self.disk.last_write(&file) else { return };
+        self.note_harm();
+        self.disk.flip_late_bit(&file, block, 8, self.scene.below(u64::MAX));
+        self.scene.tell(format_args!("node {}: the last batch of the database is corrupt", self.id));
     }
 
     /// A group of the running node, and the name of a write that is the last one of its key there.

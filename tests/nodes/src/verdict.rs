@@ -4,6 +4,7 @@ use openraft_node::{Node, Verdict};
 use openraft_simulation::history;
 
 use crate::ask::{ask, confirmed_state};
+use crate::excuses::Waiver;
 use crate::groups::{settle, without_strays};
 use crate::ledger::Ledger;
 use crate::planned::placement::current_holder;
@@ -56,9 +57,12 @@ pub(crate) async fn all_in_order(scene: &Scene) {
             let is_healthy = health.faults().iter().all(is_at_limit)
                 && health.too_few_replicas.is_empty()
                 && health.verdict == Some(expected);
-            if is_healthy { Ok(()) } else { Err(format!("{}: {:?}", health.summary, health.faults())) }
+            if is_healthy { Ok(expected) } else { Err(format!("{}: {:?}", health.summary, health.faults())) }
         };
-        scene.until("asking for the health", || ask(&scene.cluster, id, health)).await;
+        let status = scene.until("asking for the health", || ask(&scene.cluster, id, health)).await;
+        if status == Verdict::Degraded {
+            scene.waive(Waiver::DegradedAtLimit);
+        }
     }
 }
 

@@ -2,17 +2,19 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
 use openraft_node::multi::preferred_leader;
-use openraft_node::{GroupMove, PlannedGroup};
+use openraft_node::{Group, GroupMove, PlannedGroup, WriteError};
 
 use crate::absence::Absence;
-use crate::ask::ask;
+use crate::ask::{ask, ask_group};
 use crate::clients::KEYS;
 use crate::faults::{heal_lines, leader};
-use crate::ledger::{Ballast, Write};
+use crate::ledger::{Ballast, Ledger, Write};
+use crate::meetings::Event;
 use crate::operator::changing;
 use crate::planned::checks::{come_to_rest, forget_holders, until_final};
 use crate::planned::tasks::{self, Task};
@@ -81,6 +83,52 @@ pub(super) async fn write_through_clients(scene: &Scene) {
     let _ = Env::tokio().timeout(2 * SECOND, clients::keep_writing(scene, &nodes)).await;
 }
 
+/// Writes more than the open segments of a log can hold.
+pub(super) async fn grow_logs(scene: &Scene) {
+    for _ in 0..10 {
+        fill(scene, 0).await;
+    }
+}
+
+async fn fill(scene: &Scene, group: u64) {
+    let attempt = || {
+        let ballast = Ballast("x".repeat(HEAVY_BYTES));
+        scene.send(scene.any_present(group), group, Write { key: KEYS as u8, ballast, ..scene.new_write() })
+    };
+    scene.until(format!("filling group {group}"), attempt).await;
+}
+
+/// A caller gives up waiting for a write, and newer sessions displace its own. Its retry must not be applied.
+pub(super) async fn end_session_in_doubt(scene: &Scene) {
+    let id = scene.any_present(0);
+    let open = async |replica: Group<Ledger>| replica.open_session().await;
+    let open_session = || ask_group(&scene.cluster, (id, 0), open);
+    let mut session = scene.until("opening a session", open_session).await;
+    session.sequence += 1;
+    let write = scene.new_write();
+
+    let first = write.clone();
+    let give_up = async move |replica: Group<Ledger>| {
+        Env::tokio()
+            .timeout(Duration::from_micros(1), replica.write_in_session(session, first))
+            .await
+            .map(drop)
+    };
+    ask_group(&scene.cluster, (id, 0), give_up).await.ok();
+    sleep(SECOND).await;
+    for _ in 0..scene.settings.conditions.client_sessions.expect("the script limits the sessions") {
+        scene.until("opening another session", open_session).await;
+    }
+
+    let retry =
+        async move |replica: Group<Ledger>| Ok::<_, String>(replica.write_in_session(session, write).await);
+    match ask_group(&scene.cluster, (id, 0), retry).await {
+        Ok(Err(WriteError::SessionOver { .. })) => scene.count(Event::SessionEndsInDoubt, 0),
+        Ok(Ok(written)) => scene.fail(format!("a session that was displaced has still written {written:?}")),
+        Ok(Err(_)) | Err(_) => {}
+    }
+}
+
 pub(super) async fn move_replica(scene: &Scene) {
     changing(scene, groups::move_replica(scene, 1, None)).await;
 }
@@ -132,15 +180,7 @@ pub(super) async fn unbalance(scene: &Scene) {
     let first = rows.swap_remove(0);
     rows.sort_by_key(|row| Reverse(common_voters(&first, row)));
     for group in [first.group, rows[0].group] {
-        let attempt = || {
-            let ballast = Ballast("x".repeat(HEAVY_BYTES));
-            scene.send(
-                scene.any_present(group),
-                group,
-                Write { key: KEYS as u8, ballast, ..scene.new_write() },
-            )
-        };
-        scene.until(format!("filling group {group}"), attempt).await;
+        fill(scene, group).await;
     }
     let swap = async {
         while !placement::is_swapping(scene) {

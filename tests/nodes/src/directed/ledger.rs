@@ -120,6 +120,7 @@ async fn end(scene: &Scene, ending: Ending, supervisor: Running, mut running: Ve
             drop((supervisor, running));
             tell_story(scene, "replacing the cluster", succession::replace_cluster(scene).boxed()).await;
         }
+        Ending::Ledger(end) => in_time(scene, "the ending", end(scene)).await,
         Ending::Order | Ending::Recovery | Ending::LostGroups | Ending::FirstNode(_) => {}
         Ending::FullDisks | Ending::Moves(_) => unreachable!("this ending needs a mode with moves"),
     }

@@ -4,12 +4,13 @@
 //!   `moves::directed` the others.
 //! - `director`: carries out the steps of a script, and fails the run if it misses a goal.
 //! - `acts`: what a step can do. `strikes` has the faults, and `errands` the tasks, that only scripts use.
-//! - `ledger`: the beginning and the endings of a run without moves.
+//! - `ledger`: the beginning and the endings of a run without moves. `repairs` has the endings that only scripts use.
 
 pub(crate) mod acts;
 pub(crate) mod director;
 mod errands;
 mod ledger;
+mod repairs;
 pub(crate) mod script;
 mod scripts;
 pub(crate) mod strikes;

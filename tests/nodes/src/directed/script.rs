@@ -10,7 +10,7 @@ use crate::first_node::Origin;
 use crate::meetings::{During, Event};
 use crate::mode::Mode;
 use crate::moves;
-use crate::scene::Running;
+use crate::scene::{Running, Scene};
 use crate::settings::Settings;
 
 /// What a script is for. A goal counts in those of the script's modes that require it.
@@ -46,6 +46,8 @@ pub(crate) enum Ending {
     LostGroups,
     Succession,
     FirstNode(Origin),
+    /// In a run without moves. It begins when the cluster is healthy.
+    Ledger(fn(&Scene) -> LocalBoxFuture<'_, ()>),
     /// Clients fill the small disks, and the operator frees them.
     FullDisks,
     /// It gets the clients and the checks that assume one history, so that it can stop them.

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use openraft_adapters::Env;
-use openraft_adapters::simulation::{self, Disk, DiskCall, DiskCallKind, sleep};
+use openraft_adapters::simulation::{DiskCall, sleep};
 
 use super::acts::any_leader;
 use crate::aims::{Aim, Moment};
 use crate::application::Application;
 use crate::ask::ask_group;
 use crate::backups;
+use crate::disk_calls::{creates_snapshot_or_state, fail_once, fail_once_anywhere};
 use crate::doctor::{Stop, Stopped};
 use crate::faults::{heal_lines, leader, note_full, shrink_state, victim};
 use crate::meetings::{During, Event};
@@ -25,12 +26,20 @@ const SHORTAGE: Duration = Duration::from_secs(6);
 pub(crate) enum Strike {
     /// A node loses power while it receives a snapshot.
     PowerFailureInTransfer,
+    /// A node fails to store the snapshot that it receives.
+    FailedTransfer,
     /// A fault strikes a node while it installs a snapshot.
     InterruptedInstallation,
     /// A busy leader's disk stands still.
     StalledDisk,
-    /// A node is killed, and its first sync of the log fails when it starts again.
-    FailedSyncAtStart,
+    /// A node is killed. When it starts again, its disk fails at the first call that this selects.
+    FailedCallAtStart(fn(DiskCall<'_>) -> bool),
+    /// The first call that this selects on any node's disk fails.
+    FailedCallAnywhere(fn(DiskCall<'_>) -> bool),
+    /// A node loses power, and cannot write its states when it starts again.
+    StartOverQuota,
+    /// Nobody can open a new connection to a leader.
+    UnreachableLeader,
     /// A leader tries to hand over to a node that is cut off.
     SilentSuccessor,
     /// A busy leader cannot write these files.
@@ -56,6 +65,7 @@ impl Strike {
         scene.tell(format_args!("{number}: {self:?}; node {id} is a leader"));
         match self {
             Self::PowerFailureInTransfer => interrupt_transfer(scene).await,
+            Self::FailedTransfer => fail_to_store_snapshot(scene).await,
             Self::InterruptedInstallation => {
                 let id = need_snapshot(scene).await;
                 Aim::at(scene, &[scene.cluster.machine(id)], Moment::Installation).wait().await;
@@ -65,11 +75,14 @@ impl Strike {
                 disk.stall(2 * SHORTAGE);
                 keep_busy(scene, id, 2 * SHORTAGE).await;
             }
-            Self::FailedSyncAtStart => {
+            Self::FailedCallAtStart(is_selected) => {
                 scene.cluster.machine(id).kill();
-                fail_once(&disk, syncs_log);
+                fail_once(&disk, is_selected);
                 until_started(scene, id).await;
             }
+            Self::FailedCallAnywhere(is_selected) => fail_once_anywhere(scene, is_selected),
+            Self::StartOverQuota => start_over_quota(scene, number, id).await,
+            Self::UnreachableLeader => block_connections_to(scene, id).await,
             Self::SilentSuccessor => hand_over_to_silent_node(scene).await,
             Self::Quota(scope) => {
                 join(quota::impose_on(scene, number, id, SHORTAGE, scope), keep_busy(scene, id, SHORTAGE))
@@ -108,30 +121,29 @@ impl Strike {
 
 async fn resting_leader<A: Application>(scene: &Scene<A>) -> u64 {
     scene.let_rest().await;
-    // A call that was under way may have woken the group.
-    sleep(2 * SECOND).await;
+    // A call that was under way, or an expiry, may have woken the group.
+    sleep(10 * SECOND).await;
     leader(scene, 1).unwrap_or_else(|| victim(scene))
 }
 
-fn fail_once(disk: &Disk, is_selected: fn(DiskCall<'_>) -> bool) {
-    let mut strike = Some(simulation::Strike::Failure);
-    disk.aim(move |call| if is_selected(call) { strike.take() } else { None });
+async fn start_over_quota<A: Application>(scene: &Scene<A>, number: u64, id: u64) {
+    keep_busy(scene, id, SECOND).await;
+    scene.cluster.crash(id);
+    quota::impose_on(scene, number, id, 2 * SHORTAGE, Scope::States).await;
+}
+
+async fn block_connections_to<A: Application>(scene: &Scene<A>, id: u64) {
+    for other in scene.members() {
+        scene.lines().block_dials(scene.cluster.address(other).ip(), scene.cluster.address(id).ip());
+    }
+    sleep(2 * SHORTAGE).await;
+    heal_lines(scene);
 }
 
 async fn until_started<A: Application>(scene: &Scene<A>, id: u64) {
     while scene.program(id).is_none() {
         sleep(SECOND / 20).await;
     }
-}
-
-/// A new snapshot first removes any partial file with its name, which does not count.
-pub(super) fn removes_snapshot(call: DiskCall<'_>) -> bool {
-    let is_partial = call.path.extension().is_some_and(|extension| extension == "part");
-    call.kind == DiskCallKind::Remove && !is_partial && call.path.iter().any(|name| name == "snapshots")
-}
-
-pub(super) fn syncs_log(call: DiskCall<'_>) -> bool {
-    call.kind == DiskCallKind::Sync && call.path.extension().is_some_and(|extension| extension == "segment")
 }
 
 /// For `duration`, each replica on node `id` gets writes, takes snapshots and shrinks its state.
@@ -161,9 +173,16 @@ async fn keep_replica_busy<A: Application>(scene: &Scene<A>, id: u64, group: u64
     join(writing, saving).await;
 }
 
-/// Stops a node until the others have purged entries of group 0 that it lacks. Returns that node when it starts again.
+/// Leaves a node behind, and returns it when it starts again.
 async fn need_snapshot<A: Application>(scene: &Scene<A>) -> u64 {
     let id = victim(scene);
+    drop(leave_behind(scene, id).await);
+    until_started(scene, id).await;
+    id
+}
+
+/// Stops node `id`, and waits until the others have purged entries of group 0 that it lacks.
+pub(super) async fn leave_behind<A: Application>(scene: &Scene<A>, id: u64) -> Stopped<'_, A> {
     let stopped = Stopped::by(scene, id, Stop::PowerFailure).await;
     let others = &scene.members() - &[id].into();
     sleep(Duration::from_millis(scene.settings.config.purge_pin_absence_ms) + SECOND).await;
@@ -179,9 +198,7 @@ async fn need_snapshot<A: Application>(scene: &Scene<A>) -> u64 {
     for other in others {
         until_started(scene, other).await;
     }
-    drop(stopped);
-    until_started(scene, id).await;
-    id
+    stopped
 }
 
 async fn interrupt_transfer<A: Application>(scene: &Scene<A>) {
@@ -196,6 +213,16 @@ async fn interrupt_transfer<A: Application>(scene: &Scene<A>) {
     scene.tell(format_args!("node {id} loses power"));
     scene.count(Event::PowerFailure, 0);
     machine.cut_power();
+}
+
+async fn fail_to_store_snapshot<A: Application>(scene: &Scene<A>) {
+    let id = need_snapshot(scene).await;
+    // The start creates such files too, so no snapshot may arrive before it has ended.
+    scene.cluster.partition(&[id]);
+    sleep(SECOND).await;
+    fail_once(scene.cluster.machine(id).disk(), creates_snapshot_or_state);
+    heal_lines(scene);
+    sleep(SHORTAGE).await;
 }
 
 async fn hand_over_to_silent_node<A: Application>(scene: &Scene<A>) {

@@ -211,7 +211,7 @@ async fn recover(scene: &Scene, preview: &[LostGroup], has_faults: bool) {
 }
 
 async fn disturb(scene: Scene, id: u64, group: u64) {
-    let moment = if scene.chance.one_in(2) { Moment::Halt } else { Moment::AfterRecord };
+    let moment = if scene.takes(Branch::AimAtHalt, 2) { Moment::Halt } else { Moment::AfterRecord };
     windows::hold(&scene, 0, (id, group), moment).await;
     sleep(scene.millis(0, 3_000)).await;
     scene.cluster.machine(scene.any_member()).disk().cut_power_after(scene.below(40) as u32);

@@ -9,6 +9,7 @@ use super::copies::Step;
 use super::operator::{progress, until_moving};
 use super::survivors::Held;
 use super::{Scene, backups, faults, hand_made, survivors, users, verdict};
+use crate::branches::Branch;
 use crate::faults::heal_lines;
 use crate::meetings::{During, Event};
 use crate::planned::loss::order;
@@ -17,6 +18,7 @@ use crate::planned::tasks::until_whole;
 use crate::recovery::command::{Advice, advice, carry_out, place};
 use crate::recovery::move_in;
 use crate::scene::{Running, SECOND, directory};
+use crate::spoil::Target;
 
 /// The slots that the preview of a recovery has named.
 #[derive(Default)]
@@ -112,6 +114,9 @@ pub(super) async fn recover(scene: &Scene, survivors: &BTreeSet<u64>) -> Preview
     scene.record().note_recovery();
     let (cluster, workshop) = (&scene.cluster, scene.cluster.world().machine());
     for id in survivors {
+        if scene.is_directed_to(Branch::LoseDatabase) {
+            Target::of(scene, *id).lose_database();
+        }
         cluster.machine(*id).disk().copy(directory()).inspect(|copy| workshop.disk().put(&place(*id), copy));
     }
     let recovering = async {

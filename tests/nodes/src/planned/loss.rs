@@ -1,6 +1,6 @@
 //! Two nodes are lost at once, under load and perhaps while replicas move. The operator removes them, and recovers the
-//! groups that have no majority. Meanwhile the power fails, and survivors have slow disks or a damaged entry, which
-//! may come after the order. Then the lost nodes come back (`returning`).
+//! groups that have no majority. Meanwhile the power fails, and the `survivors` have faults of their own.
+//! Then the lost nodes come back (`returning`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,22 +12,22 @@ use openraft_node::{
 };
 
 use super::checks::until_voters;
+use super::survivors::{corrupt_snapshot, disturb_one_order, has_states_in_memory, mark, trouble_survivors};
 use super::tasks::{grow, leave_out, remove, switch_off};
 use super::{replicas, returning, until_plan};
 use crate::aims::{Aim, Moment};
 use crate::application::Application;
-use crate::ask::{ask, confirmed_state};
+use crate::ask::ask;
 use crate::book::Group;
+use crate::branches::Branch;
 use crate::diverging::{self, Tail};
 use crate::excuses::Waiver;
 use crate::faults::{heal_lines, leader};
 use crate::ledger::{Ballast, Ledger, Write};
 use crate::machines::LAST_NODE;
 use crate::meetings::Event;
-use crate::recovery::{applied_on, writes_on};
+use crate::recovery::writes_on;
 use crate::scene::{Running, SECOND, Scene};
-use crate::settings::States;
-use crate::spoil::Target;
 use crate::{fencing, windows};
 
 /// The other faults have ended. `users` end with the two nodes.
@@ -113,26 +113,17 @@ async fn diverge(scene: &Scene) -> Option<[u64; 2]> {
     Some([others.next()?, others.next()?])
 }
 
-fn has_states_in_memory(scene: &Scene) -> bool {
-    matches!(scene.settings.states, States::InMemory)
-}
-
-/// A text that only the last write of `group` has.
-fn mark(group: u64) -> String {
-    format!("the last write of the group {group};")
-}
-
 /// Tries a write to each group, through a node that will be `lost`. One of the others may miss it. Returns the
 /// names of these writes, by group.
 async fn write_last(scene: &Scene, lost: [u64; 2]) -> BTreeMap<u64, u64> {
     let behind = scene.pick(scene.members().into_iter().filter(|id| !lost.contains(id)));
     // An only survivor needs the write, so that it can lose it after the order.
-    let is_spared = if has_states_in_memory(scene) && replicas(scene) == 3 {
-        !scene.chance.one_in(6)
+    let misses_write = if has_states_in_memory(scene) && replicas(scene) == 3 {
+        scene.takes(Branch::MissLastWrite, 6)
     } else {
-        scene.chance.one_in(4)
+        scene.usually_takes(Branch::MissLastWrite, 4)
     };
-    if let Some(id) = behind.filter(|_| !is_spared) {
+    if misses_write && let Some(id) = behind {
         scene.tell(format_args!("node {id} is cut off"));
         scene.cluster.partition(&[id]);
     }
@@ -146,51 +137,22 @@ async fn write_last(scene: &Scene, lost: [u64; 2]) -> BTreeMap<u64, u64> {
     join_all(scene.groups().into_iter().skip(1).map(write)).await.into_iter().collect()
 }
 
-/// Changes a bit in the last write of `group` on node `id`, if its log has that. Returns whether it has.
-fn damage_last_write(scene: &Scene, id: u64, group: u64) -> bool {
-    Target::of(scene, id).spoil_entry(&mark(group))
-}
-
-/// Gives the survivors of one group slow disks, and the best one of another a damaged entry or state. Returns the node
-/// that has most of the first group, and the damaged one with its group.
-fn trouble_survivors(scene: &Scene, found: &[LostGroup]) -> (Option<u64>, Option<(u64, u64)>) {
-    let best = |lost: &LostGroup| lost.survivors.iter().max_by_key(|(_, last)| **last).map(|(id, _)| *id);
-    let differ = |lost: &&LostGroup| lost.survivors.values().min() != lost.survivors.values().max();
-    let pair = found.iter().filter(|lost| lost.survivors.len() > 1).max_by_key(differ);
-    if let Some(LostGroup { group, survivors, .. }) = pair {
-        scene.tell(format_args!("the survivors of the group {group} have slow disks"));
-        for id in survivors.keys() {
-            scene.cluster.machine(*id).disk().slow_down_syncs(scene.millis(100, 300));
-        }
-        scene.count(Event::SlowSurvivors, 0);
-    }
-    let restarts = pair.and_then(best);
-    let damaged = found.iter().find_map(|lost| {
-        let id = best(lost).filter(|id| Some(*id) != restarts && !scene.chance.one_in(4))?;
-        let has_whole_log = scene.metrics(id, lost.group).is_some_and(|it| it.purged.is_none());
-        if has_whole_log && !scene.chance.one_in(3) && Target::of(scene, id).spoil_state(lost.group) {
-            scene.tell(format_args!("on node {id}, the state of group {} is unreadable", lost.group));
-            return Some((id, lost.group));
-        }
-        let has_applied_all = scene.metrics(id, lost.group).is_some_and(|it| it.applied == it.last_log);
-        (has_applied_all && damage_last_write(scene, id, lost.group)).then(|| {
-            scene.tell(format_args!("on node {id}, the last write of the group {} is damaged", lost.group));
-            scene.count(Event::DamagedSurvivor, 0);
-            (id, lost.group)
-        })
-    });
-    (restarts, damaged)
-}
-
 pub(crate) async fn order<A: Application>(scene: &Scene<A>, order: &GroupRecovery) -> Vec<LostGroup> {
+    order_through(scene, || scene.any_present(0), order).await
+}
+
+/// Like [`order`]. Each attempt goes to the node that `choose_node` returns.
+pub(super) async fn order_through<A: Application>(
+    scene: &Scene<A>,
+    choose_node: impl Fn() -> u64,
+    order: &GroupRecovery,
+) -> Vec<LostGroup> {
     scene.book().recovered.extend(order.groups.iter().filter(|_| order.accepts_loss));
     let attempt = || {
         let mut order = order.clone();
         // A node that was replaced before may still be a member of a group.
         order.lost_nodes_are_off = true;
-        ask(&scene.cluster, scene.any_present(0), async move |node| {
-            node.raft_node().recover_groups(order).await
-        })
+        ask(&scene.cluster, choose_node(), async move |node| node.raft_node().recover_groups(order).await)
     };
     scene.until("ordering the recovery of groups", attempt).await
 }
@@ -229,64 +191,13 @@ async fn until_recoverable(scene: &Scene, groups: &BTreeSet<u64>) -> Vec<LostGro
 }
 
 /// From now on, `group` has another history, which must have the `kept` writes.
-fn begin_history(scene: &Scene, group: u64, kept: BTreeSet<u64>) {
+pub(super) fn begin_history(scene: &Scene, group: u64, kept: BTreeSet<u64>) {
     scene.waive_for_the_run(Waiver::ChecksOffAfterCut);
     let mut known = Group::default();
     known.acknowledged = kept;
+    let replaced = scene.book().groups.remove(&group).unwrap_or_default();
+    known.refused_before_recovery = &replaced.refused | &replaced.refused_before_recovery;
     scene.book().groups.insert(group, known);
-}
-
-/// The only survivor of `group`, node `id`, loses power after the order, and then its last write is damaged. The
-/// recovery must stop, unless it still has all the `kept` writes. Returns whether it has gone on.
-async fn damage_after_order(scene: &Scene, (id, group): (u64, u64), kept: BTreeSet<u64>) -> bool {
-    let mut recovery = GroupRecovery::of([group]);
-    recovery.accepts_loss = true;
-    // So it cannot finish the recovery before the order is answered.
-    let disk = scene.cluster.machine(id).disk().clone();
-    disk.slow_down_syncs(SECOND / 4);
-    let is_noted = async || match order(scene, &recovery).await.pop() {
-        Some(lost) if matches!(lost.state, LostState::UnderWay | LostState::HasMajority) => Ok(()),
-        other => Err(format!("{other:?}")),
-    };
-    scene.until("ordering the recovery of one group", is_noted).await;
-    scene.tell(format_args!("node {id} loses power after the order to recover the group {group}"));
-    scene.cluster.crash(id);
-    disk.heal();
-    if damage_last_write(scene, id, group) {
-        scene.tell(format_args!("on node {id}, the last write of the group {group} is damaged"));
-    }
-    let has_ended = async || match order(scene, &GroupRecovery::of([group])).await.pop() {
-        Some(lost) if matches!(lost.state, LostState::HasMajority | LostState::Recoverable) => Ok(lost),
-        other => Err(format!("{other:?}")),
-    };
-    let LostGroup { state, detail, .. } = scene.until("waiting for the recovery of a group", has_ended).await;
-    if state == LostState::Recoverable {
-        scene.waive(Waiver::RecoveryStopped);
-        detail.contains("has stopped").then(|| scene.count(Event::StoppedRecovery, 0));
-        return false;
-    }
-    begin_history(scene, group, kept.clone());
-    let read = || confirmed_state(&scene.cluster, scene.pick(scene.members()).unwrap_or(id), group);
-    let state = scene.until(format!("reading the group {group}"), read).await;
-    scene.check("the recovery, which has gone on with less than its order has named,", group, &state, &kept);
-    true
-}
-
-/// Does [`damage_after_order`] with one of the groups that were `found`, if one is fit for it. Returns the group if it is
-/// recovered then.
-async fn disturb_one_order(
-    scene: &Scene,
-    found: &[LostGroup],
-    last_writes: &BTreeMap<u64, u64>,
-) -> Option<u64> {
-    // A state on disk would keep the write.
-    let in_memory = found.iter().filter(|_| has_states_in_memory(scene));
-    let (id, group, kept) = in_memory.filter(|lost| lost.survivors.len() == 1).find_map(|lost| {
-        let (id, group) = (*lost.survivors.keys().next()?, lost.group);
-        let kept = applied_on(scene, id).remove(&group)?;
-        kept.contains(&last_writes[&group]).then_some((id, group, kept))
-    })?;
-    damage_after_order(scene, (id, group), kept).await.then_some(group)
 }
 
 /// Checks all the time that each group of which something was `found` is on some node's list. A node that leaves out a
@@ -331,6 +242,9 @@ async fn recover(
     recovery.accepts_loss = true;
     recovery.at_least =
         found.iter().filter_map(|lost| Some((lost.group, *lost.survivors.values().max()?))).collect();
+    if scene.is_directed_to(Branch::CorruptSnapshot) {
+        corrupt_snapshot(scene, &found[0]).await;
+    }
     let (restarts, damaged_replica) = trouble_survivors(scene, &found);
     let damaged = damaged_replica.map(|(id, _)| id);
     if let Some(id) = restarts {
@@ -339,9 +253,11 @@ async fn recover(
     }
     // A node with a damaged entry would lose the only copy of its effect.
     let survivors: BTreeSet<u64> = found.iter().flat_map(|lost| lost.survivors.keys().copied()).collect();
-    let targets = survivors.into_iter().filter(|id| Some(*id) != damaged && !scene.chance.one_in(3));
-    let moment = || if scene.chance.one_in(2) { Moment::Halt } else { Moment::AfterRecord };
-    let (held, struck): (Vec<u64>, Vec<u64>) = targets.partition(|_| scene.chance.one_in(3));
+    let targets = survivors
+        .into_iter()
+        .filter(|id| Some(*id) != damaged && scene.usually_takes(Branch::DisturbSurvivor, 3));
+    let moment = || if scene.takes(Branch::AimAtHalt, 2) { Moment::Halt } else { Moment::AfterRecord };
+    let (held, struck): (Vec<u64>, Vec<u64>) = targets.partition(|_| scene.takes(Branch::HoldSurvivor, 3));
     let aims: Vec<_> =
         struck.into_iter().map(|id| Aim::at(scene, &[scene.cluster.machine(id)], moment())).collect();
     for id in held {

@@ -6,6 +6,7 @@ pub(crate) mod checks;
 pub(crate) mod loss;
 pub(crate) mod placement;
 mod returning;
+mod survivors;
 pub(crate) mod tasks;
 
 use std::time::Duration;

@@ -8,6 +8,7 @@ use openraft_adapters::simulation::sleep;
 use openraft_node::Consistency;
 
 use super::until_plan;
+use crate::branches::Branch;
 use crate::clients::Connected;
 use crate::faults::heal_lines;
 use crate::ledger::POSITION;
@@ -37,7 +38,7 @@ pub(super) async fn come_back(scene: &Scene, client: &Connected, lost: [u64; 2],
     for group in recovered {
         write(scene, client, *group).await;
     }
-    let is_apart = !recovered.is_empty() && scene.chance.one_in(2);
+    let is_apart = !recovered.is_empty() && scene.takes(Branch::ComeBackApart, 2);
     if is_apart {
         scene.tell(format_args!("the nodes {lost:?} come back, and reach only each other and a client"));
         scene.cluster.partition(&lost);

@@ -58,7 +58,7 @@ async fn choose_survivors(scene: &Scene, diverged: Option<&Diverged>) -> (BTreeS
             );
             (survivors, spoilt)
         }
-        Some(diverged) if scene.chance.one_in(2) => {
+        Some(diverged) if scene.takes(Branch::InterruptReplacement, 2) => {
             diverged.interrupt_replacement(scene).await;
             ([diverged.old].into(), None)
         }
@@ -188,7 +188,7 @@ pub(crate) async fn recover_in_place(scene: &Scene, id: u64) -> Result<(), Strin
     move_in(scene, &workshop, cluster, id).await
 }
 
-/// The only node loses a block of its log, or an entry, and the operator recovers it once more. Returns `false` if
+/// The only node loses a block of its log, an entry or its database, and the operator recovers it once more. Returns `false` if
 /// `recover` says that too much is lost.
 async fn recover_again(
     scene: &Scene,
@@ -208,7 +208,9 @@ async fn recover_again(
     let cluster_id = || recovered.look(id, |node| node.status().cluster_id).ok();
     let (earlier, old_id) = (fencing::highest(scene, recovered), cluster_id());
     recovered.shutdown(id).await;
-    if !(loses_entry && target.spoil_entry(MARK)) {
+    if scene.is_directed_to(Branch::LoseDatabase) {
+        target.lose_database();
+    } else if !(loses_entry && target.spoil_entry(MARK)) {
         target.spoil(Files::Segments, &[Harm::LostBlock]);
         safe.clear();
     }

@@ -11,8 +11,12 @@ pub(super) const SCRIPTS: &[Script] = &[
     Script {
         name: "aimed-blackout",
         modes: &[Memory],
+        prepare: |settings| settings.config.snapshot_every_entries = None,
         ending: Ending::AimedBlackout,
-        goals_of_ending: &[Meet(Event::AimedBlackout, During::Groups)],
+        goals_of_ending: &[
+            Meet(Event::AimedBlackout, During::Groups),
+            Meet(Event::DamagedMajority, During::Anything),
+        ],
         ..Script::PLAIN
     },
     Script {
@@ -73,15 +77,20 @@ pub(super) const SCRIPTS: &[Script] = &[
         ..Script::PLAIN
     },
     Script {
-        name: "lost-groups",
-        modes: &[Plan],
-        prepare: |settings| settings.nodes = 5,
-        ending: Ending::LostGroups,
-        goals_of_ending: &[
-            Meet(Event::ReplacedReplica, During::Anything),
-            Take("recreated the group from this node's replica"),
-            Take("stopped the replica for group recovery"),
-        ],
+        name: "interrupted-replacement",
+        modes: &[Memory],
+        prepare: |settings| settings.config.purge_pin_bytes = 0,
+        branches: &[(Branch::Diverge, true), (Branch::InterruptReplacement, true)],
+        ending: Ending::Recovery,
+        goals_of_ending: &[Meet(Event::LogBesideSnapshot, During::Anything)],
+        ..Script::PLAIN
+    },
+    Script {
+        name: "lost-database",
+        modes: &[Memory, OnDisk, Plan, Tables],
+        branches: &[(Branch::Diverge, false), (Branch::RecoverAgain, true), (Branch::LoseDatabase, true)],
+        ending: Ending::Recovery,
+        goals_of_ending: &[Take("setting the lost database aside")],
         ..Script::PLAIN
     },
     Script {

@@ -2,21 +2,24 @@
 
 use futures::FutureExt;
 
-use super::with_token;
+use super::{with_token, without_repairs};
 use crate::aims::Moment;
+use crate::branches::Branch;
 use crate::directed::acts::Act;
 use crate::directed::errands;
 use crate::directed::script::Goal::{Meet, Take};
 use crate::directed::script::{Script, Step};
-use crate::directed::strikes::{Strike, removes_snapshot, syncs_log};
+use crate::directed::strikes::Strike;
+use crate::disk_calls::{removes_snapshot, syncs_log, syncs_state_of_a_group, writes_snapshot};
 use crate::faults::Fault;
 use crate::meetings::{During, Event};
 use crate::mode::Mode::{Memory, Moves, OnDisk, Plan, Tables, TablesWithPlan};
 use crate::quota::Scope;
-use crate::settings::Settings;
+use crate::settings::{Settings, States};
 use crate::tools::Tool;
 
-pub(super) const SCRIPTS: &[Script] = &[NETWORK, QUIESCENCE, REPLIES, DISKS, MOMENTS, BACKUPS];
+pub(super) const SCRIPTS: &[Script] =
+    &[NETWORK, QUIESCENCE, REPLIES, DISKS, LOG_FILES, MIGRATION, MOMENTS, BACKUPS];
 
 const NETWORK: Script = Script {
     name: "network",
@@ -36,6 +39,8 @@ const NETWORK: Script = Script {
                 Take("a peer cannot be reached"),
             ],
         ),
+        Step(Act::Fault(Fault::CutLine), &[Meet(Event::Watch, During::Partition)]),
+        Step(Act::Strike(Strike::UnreachableLeader), &[Take("dials::round | |")]),
         Step(Act::OnLeader(Fault::Pause), &[Meet(Event::Election, During::Pause)]),
         Step(Act::Strike(Strike::SilentSuccessor), &[Take("no response from the leadership transfer")]),
         Step(
@@ -62,7 +67,9 @@ fn with_token_and_many_clients(settings: &mut Settings) {
 
 const QUIESCENCE: Script = Script {
     name: "quiescence",
-    modes: &[Memory, OnDisk, Plan, Tables],
+    modes: &[Memory, OnDisk, Plan, Tables, Moves],
+    // A repair would wake the groups.
+    prepare: without_repairs,
     steps: &[
         Step(Act::Strike(Strike::RestartAtRest), &[Take("a node has restarted")]),
         Step(Act::Strike(Strike::OutageAtRest), &[Take("a node is not responding")]),
@@ -74,10 +81,16 @@ const REPLIES: Script = Script {
     name: "lost-replies",
     modes: &[Memory],
     prepare: with_few_sessions,
-    steps: &[Step(
-        Act::Fault(Fault::LostReplies),
-        &[Meet(Event::EndOfSessions, During::Anything), Meet(Event::LateCopy, During::Groups)],
-    )],
+    steps: &[
+        Step(
+            Act::Fault(Fault::LostReplies),
+            &[Meet(Event::EndOfSessions, During::Anything), Meet(Event::LateCopy, During::Groups)],
+        ),
+        Step(
+            Act::Ledger(|scene| errands::end_session_in_doubt(scene).boxed_local()),
+            &[Meet(Event::SessionEndsInDoubt, During::Anything)],
+        ),
+    ],
     ..Script::PLAIN
 };
 
@@ -119,7 +132,13 @@ const DISKS: Script = Script {
             ],
         ),
         Step(Act::Strike(Strike::Quota(Scope::AllButSled)), &[Take("cannot create a snapshot file")]),
-        Step(Act::Strike(Strike::FailedSyncAtStart), &[Take("the disk reported a failed write")]),
+        Step(Act::Strike(Strike::StartOverQuota), &[Take("the disk is full; startup is waiting")]),
+        Step(Act::Strike(Strike::FailedCallAtStart(syncs_log)), &[Take("the disk reported a failed write")]),
+        Step(
+            Act::Strike(Strike::FailedCall(syncs_state_of_a_group)),
+            &[Take("survey | a replica has failed")],
+        ),
+        Step(Act::Strike(Strike::FailedCall(writes_snapshot)), &[Take("could not build a snapshot")]),
         Step(
             Act::Strike(Strike::FailedCall(syncs_log)),
             &[
@@ -133,6 +152,34 @@ const DISKS: Script = Script {
     ],
     ..Script::PLAIN
 };
+
+const LOG_FILES: Script = Script {
+    name: "log-files",
+    modes: &[Memory],
+    steps: &[Step(
+        Act::Beside(
+            &Act::Strike(Strike::Quota(Scope::AllButSled)),
+            &Act::Ledger(|scene| errands::grow_logs(scene).boxed_local()),
+        ),
+        &[Take("cannot create the next log file yet")],
+    )],
+    ..Script::PLAIN
+};
+
+const MIGRATION: Script = Script {
+    name: "migration",
+    modes: &[OnDisk],
+    prepare: with_states_that_move_to_disk,
+    steps: &[Step(strike(Moment::Migration), &[Meet(Event::Struck(Moment::Migration), During::Anything)])],
+    ..Script::PLAIN
+};
+
+fn with_states_that_move_to_disk(settings: &mut Settings) {
+    settings.states = States::Moving(Default::default());
+    settings.config.state_hash_every = None;
+    // Some nodes move at their first start.
+    settings.nodes = 5;
+}
 
 const fn strike(moment: Moment) -> Act {
     Act::Fault(Fault::Aimed(moment))
@@ -151,6 +198,7 @@ const MOMENTS: Script = Script {
                 Take("sending a snapshot: the log no longer"),
             ],
         ),
+        Step(Act::Strike(Strike::FailedTransfer), &[Take("could not send a snapshot")]),
         Step(strike(Moment::Vote), &[Meet(Event::Struck(Moment::Vote), During::Anything)]),
         Step(
             strike(Moment::StartAfterKill),
@@ -183,6 +231,7 @@ const MOMENTS: Script = Script {
 const BACKUPS: Script = Script {
     name: "backups",
     modes: &[Memory, OnDisk, Plan, Tables, TablesWithPlan, Moves],
+    branches: &[(Branch::BreakDiskInRestore, true)],
     steps: &[
         Step(
             Act::Strike(Strike::InterruptedRestore),
@@ -192,8 +241,10 @@ const BACKUPS: Script = Script {
                 Meet(Event::InterruptedTool, During::Anything),
                 Meet(Event::Struck(Moment::Restore), During::Anything),
                 Take("a failed restore left files behind"),
+                Take("restoring the state on disk from the stored"),
             ],
         ),
+        Step(Act::Tool(Tool::BackupBesideCut), &[Meet(Event::BackupBesideCut, During::Anything)]),
         Step(
             Act::Ledger(|scene| errands::restore_and_grow(scene).boxed_local()),
             &[Meet(Event::GrownRestore, During::Groups)],

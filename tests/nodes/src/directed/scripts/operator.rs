@@ -9,6 +9,8 @@ use crate::directed::acts::Act;
 use crate::directed::errands;
 use crate::directed::script::Goal::{Meet, Take};
 use crate::directed::script::{Script, Step};
+use crate::directed::strikes::Strike;
+use crate::disk_calls::{creates_state_of_a_group, writes_database};
 use crate::faults::Fault;
 use crate::features::Features;
 use crate::meetings::{During, Event};
@@ -41,6 +43,14 @@ const MEMBERS: Script = Script {
             Act::Ledger(|scene| errands::back_up_beside_silent_node(scene).boxed_local()),
             &[Meet(Event::RefusedBackup, During::Groups)],
         ),
+        Step(
+            Act::Beside(&Act::Strike(Strike::FailedCallAnywhere(writes_database)), &MOVE_REPLICA),
+            &[Take("the store has failed and accepts")],
+        ),
+        Step(
+            Act::Beside(&Act::Strike(Strike::FailedCallAnywhere(creates_state_of_a_group)), &MOVE_REPLICA),
+            &[Take("replicas | a replica has failed")],
+        ),
     ],
     ..Script::PLAIN
 };
@@ -65,6 +75,7 @@ const GROUPS: Script = Script {
             Act::Beside(&MOVE_REPLICA, &Act::Fault(Fault::PowerFailure)),
             &[Meet(Event::PowerFailure, During::Change)],
         ),
+        Step(Act::Task(Task::BypassLeader), &[Meet(Event::BypassedLeader, During::Anything)]),
         Step(Act::OnSlowDisks(&MOVE_REPLICA), &[Meet(Event::Join, During::SlowDisks)]),
         Step(Act::Beside(&MOVE_REPLICA, &Act::Tool(Tool::Backup)), &[Meet(Event::Backup, During::Change)]),
         Step(

@@ -8,6 +8,8 @@ use crate::directed::acts::Act;
 use crate::directed::errands;
 use crate::directed::script::Goal::{Meet, Take};
 use crate::directed::script::{Script, Step};
+use crate::directed::strikes::Strike;
+use crate::disk_calls::writes_database;
 use crate::faults::Fault;
 use crate::meetings::{During, Event};
 use crate::mode::Mode::{Moves, Plan, TablesWithPlan};
@@ -61,7 +63,11 @@ const MACHINES: Script = Script {
         ),
         Step(
             Act::Planned(Task::LostDisk),
-            &[Meet(Event::Replacement, During::Anything), Take("removed a node from the cluster so that")],
+            &[
+                Meet(Event::Replacement, During::Anything),
+                Take("removed a node from the cluster so that"),
+                Take("a peer is rejecting this node's messages"),
+            ],
         ),
         Step(
             Act::Beside(&Act::Planned(Task::LostDisk), &Act::Fault(Fault::PowerFailure)),
@@ -71,7 +77,13 @@ const MACHINES: Script = Script {
             Act::Beside(&Act::Planned(Task::LostDisk), &Act::Tool(Tool::Backup)),
             &[Meet(Event::Backup, During::Change)],
         ),
-        Step(Act::Planned(Task::Drain), &[Meet(Event::Drain, During::Anything)]),
+        Step(
+            Act::Beside(
+                &Act::Strike(Strike::FailedCallAnywhere(writes_database)),
+                &Act::Planned(Task::Drain),
+            ),
+            &[Meet(Event::Drain, During::Anything), Take("the store has failed and accepts")],
+        ),
         Step(Act::Planned(Task::RemovalWithoutDrain), &[Meet(Event::RemovalWithoutDrain, During::Anything)]),
     ],
     ..Script::PLAIN
@@ -83,7 +95,7 @@ const ADOPTION: Script = Script {
     prepare: with_groups_made_by_hand,
     steps: &[Step(
         Act::Ledger(|scene| planned::adopt(scene).boxed_local()),
-        &[Meet(Event::Adoption, During::Anything)],
+        &[Meet(Event::Adoption, During::Anything), Take("own_groups")],
     )],
     ..Script::PLAIN
 };

@@ -6,9 +6,11 @@ use openraft_node::Discard;
 
 use super::moves_of;
 use super::stage::{self, LOWER_HALF, with_fixed_placement};
+use crate::aims::Moment;
 use crate::branches::Branch;
 use crate::directed::script::Goal::{Meet, Take};
 use crate::directed::script::{Ending, Script};
+use crate::disk_calls::{moves_aside, until_call_fails};
 use crate::meetings::{During, Event};
 use crate::mode::Mode::{Moves, Scarce};
 use crate::moves::copies::Step;
@@ -84,7 +86,33 @@ pub(super) const SCRIPTS: &[Script] = &[
         ending: Ending::Moves(|scene, running| recover_without_group_1(scene, running).boxed_local()),
         goals_of_ending: &[
             Meet(Event::Recovery, During::Anything),
+            Meet(Event::Acknowledgement, During::Recovery),
             Take("the rows of these slots did not survive"),
+        ],
+        ..ON_STAGE
+    },
+    Script {
+        name: "lost-database",
+        branches: &[(Branch::LoseDatabase, true)],
+        ending: Ending::Moves(|scene, running| recover_without_group_1(scene, running).boxed_local()),
+        goals_of_ending: &[Take("setting the lost database aside")],
+        ..ON_STAGE
+    },
+    Script {
+        name: "held-halt",
+        modes: &[Moves],
+        branches: &[(Branch::CalmGroupRecovery, false), (Branch::AimAtHalt, true)],
+        ending: Ending::Moves(|scene, running| lose_source_during_move(scene, running).boxed_local()),
+        goals_of_ending: &[Meet(Event::Held(Moment::Halt), During::Anything)],
+        ..ON_STAGE
+    },
+    Script {
+        name: "replaced-replica",
+        branches: IN_ONE_COMMAND,
+        ending: Ending::Moves(|scene, running| recover_beside_old_replica(scene, running).boxed_local()),
+        goals_of_ending: &[
+            Take("could not move a replaced replica aside"),
+            Take("moved the replica's data aside"),
         ],
         ..ON_STAGE
     },
@@ -158,6 +186,31 @@ async fn lose_target_after_deletion(scene: &Scene, running: Vec<Running>) {
     lose(scene, running, &LOST);
     stage::discard(scene, 3, Discard::of(1)).await;
     remove_lost(scene, LOST.into()).await.recover(scene, &user).await;
+}
+
+/// Node 3 is the only survivor of the source of a move.
+async fn lose_source_during_move(scene: &Scene, running: Vec<Running>) {
+    stage::arrange(scene, [1, 2, 3], [4, 3, 5]).await;
+    let user = returning::connect(scene).await;
+    let step = scene.pick([Step::Freeze, Step::LastPiece]).expect("there are steps");
+    stage::hold_resize(scene, 1, step).await;
+    lose(scene, running, &LOST);
+    remove_lost(scene, LOST.into()).await.recover(scene, &user).await;
+}
+
+/// Node 2 has missed that its replica moved to node 3, from which the group is recovered. It must keep the old replica
+/// until it has a copy, and its first attempt at that fails.
+async fn recover_beside_old_replica(scene: &Scene, running: Vec<Running>) {
+    stage::arrange(scene, [1, 2, 3], [4, 2, 5]).await;
+    let user = returning::connect(scene).await;
+    stage::stop(scene, 2);
+    stage::move_replica(scene, 2, 2, 3).await;
+
+    lose(scene, running, &LOST);
+    stage::start(scene, 2).await;
+    let remains = remove_lost(scene, LOST.into()).await;
+    let disk = scene.cluster.machine(2).disk().clone();
+    futures::join!(until_call_fails(&disk, moves_aside), remains.recover(scene, &user));
 }
 
 /// Node 3 stops with a part of an early copy. Later it is all that is left of group 2, which must hand those slots back.

@@ -11,11 +11,11 @@ use crate::damage::Kind;
 use crate::directed::acts::Act;
 use crate::directed::script::Goal::{Meet, Take};
 use crate::directed::script::{Ending, Script, Step};
-use crate::faults::Fault;
+use crate::faults::{Fault, leader};
 use crate::meetings::{During, Event};
 use crate::mode::Mode::Moves;
 use crate::moves::settings::Beginning;
-use crate::moves::{Scene, backups, faults, new_cluster, operator};
+use crate::moves::{Scene, backups, copies, faults, new_cluster, operator};
 use crate::planned::tasks::Task;
 use crate::scene::SECOND;
 use crate::settings::Settings;
@@ -40,6 +40,7 @@ pub(super) const SCRIPTS: &[Script] = &[
                     Meet(Event::CountedCopies, During::Anything),
                 ],
             ),
+            Step(Act::Moves(|scene| enter_a_move(scene).boxed_local()), &[Meet(Event::Expiry, During::Move)]),
             Step(
                 Act::Beside(
                     &Act::Moves(|scene| enter_a_move(scene).boxed_local()),
@@ -61,6 +62,10 @@ pub(super) const SCRIPTS: &[Script] = &[
             Step(
                 Act::Beside(&MOVE_SLOTS, &Act::Fault(Fault::CutLine)),
                 &[Meet(Event::MovedSlots, During::Partition)],
+            ),
+            Step(
+                Act::Moves(|scene| move_beside_paused_node(scene).boxed_local()),
+                &[Meet(Event::MovedSlots, During::Pause)],
             ),
             Step(
                 Act::Beside(&MOVE_SLOTS, &Act::Fault(Fault::Quota)),
@@ -182,6 +187,19 @@ fn with_five_replicas_after_a_restore(settings: &mut Settings) {
 
 async fn move_slots(scene: &Scene) {
     let _ = Env::tokio().timeout(6 * SECOND, faults::keep_moving(scene.clone())).await;
+}
+
+/// A node that leads no group is paused just before the plan names the target of a move.
+async fn move_beside_paused_node(scene: &Scene) {
+    operator::until_at_rest(scene).await;
+    let groups = scene.until("asking for the groups", || operator::progress(scene)).await.groups;
+    stage::hold_resize(scene, groups + 1, copies::Step::LastPiece).await;
+    let leaders: Vec<u64> = scene.groups().into_iter().filter_map(|group| leader(scene, group)).collect();
+    let follower = scene.pick(scene.members().into_iter().filter(|id| !leaders.contains(id)));
+    if let Some(program) = scene.program(follower.unwrap_or_else(|| scene.any_member())) {
+        program.pause();
+        sleep(stage::HELD_FOR + 2 * SECOND).await;
+    }
 }
 
 async fn merge_groups(scene: &Scene) {

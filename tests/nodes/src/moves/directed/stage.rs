@@ -20,6 +20,7 @@ use crate::scene::{SECOND, UNTIL_FURTHER_NOTICE, directory};
 use crate::settings::Settings;
 
 pub(super) const LOWER_HALF: RangeInclusive<u16> = 0..=SLOTS / 2 - 1;
+pub(super) const UPPER_HALF: RangeInclusive<u16> = SLOTS / 2..=SLOTS - 1;
 
 /// Longer than any timeout of the driver, so it has to look at both groups again afterwards.
 pub(super) const HELD_FOR: Duration = Duration::from_secs(4);
@@ -162,6 +163,11 @@ pub(super) fn bucket_in(slots: RangeInclusive<u16>) -> String {
 
 pub(super) async fn empty_bucket(scene: &Scene, bucket: &str) {
     change_bucket(scene, bucket, Bulk::Delete { prefixes: 0..PREFIXES, before: u32::MAX }).await;
+    compact_bucket(scene, bucket).await;
+}
+
+/// This write needs next to no disk space.
+pub(super) async fn compact_bucket(scene: &Scene, bucket: &str) {
     change_bucket(scene, bucket, Bulk::Compact).await;
 }
 

@@ -67,7 +67,6 @@ pub(super) fn limit_machines(scene: &Scene) {
 }
 
 async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BTreeSet<u64>) {
-    let scarcity = scene.scarcity();
     limit_machines(scene);
     let _supervisor = scene.begin(supervisor::supervise(scene.clone()));
     let _observer = scene.begin(operator::observe(scene.clone()));
@@ -93,7 +92,7 @@ async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BT
     scene.tell("the faults have ended; the clients fill the disks");
     scene.book().is_quiet = true;
     in_time(scene, "the last restarts", service::until_settled(scene)).await;
-    let _advice = scarcity.small_node.map(|id| scene.begin(enlarge_disk_when_advised(scene.clone(), id)));
+    let _advice = follow_advice_for_small_disk(scene);
     in_time(scene, "filling the disks", fill(scene, &mut buckets)).await;
     free_and_check(scene, running, buckets).await;
     super::close_record(scene);
@@ -103,6 +102,7 @@ async fn play(scene: &Scene, options: &Options, mut rng: SmallRng, made: &mut BT
 pub(super) async fn fill_and_free(scene: &Scene, running: Vec<Running>) {
     let mut buckets: Vec<_> = (0..BUCKETS).map(Bucket::new).collect();
     scene.book().is_quiet = true;
+    let _advice = follow_advice_for_small_disk(scene);
     try_to_resize(scene, 100).await;
     in_time(scene, "filling the disks", fill(scene, &mut buckets)).await;
     try_to_resize(scene, 12).await;
@@ -187,7 +187,7 @@ async fn keep_backing_up(scene: &Scene) {
 }
 
 /// Gives up after a while, because slots don't move during a backup.
-async fn back_up_slowly(scene: &Scene) {
+pub(super) async fn back_up_slowly(scene: &Scene) {
     let (pause, patience) = (scene.millis(50, 500), scene.millis(5_000, 20_000));
     scene.tell("the operator begins a slow backup");
     let reading = scene.ask(async move |node| {
@@ -201,6 +201,11 @@ async fn back_up_slowly(scene: &Scene) {
     if reason.contains("disk is nearly full") {
         scene.count(Event::CancelledBackup, 0);
     }
+}
+
+fn follow_advice_for_small_disk(scene: &Scene) -> Option<Running> {
+    let id = scene.scarcity().small_node?;
+    Some(scene.begin(enlarge_disk_when_advised(scene.clone(), id)))
 }
 
 async fn enlarge_disk_when_advised(scene: Scene, id: u64) {

@@ -29,6 +29,11 @@ pub(in crate::moves) struct Scarcity {
 }
 
 impl Scarcity {
+    /// Gives nearly all rows to one routing key. Their keys are long, so deleting them is expensive.
+    pub(in crate::moves) fn skewed(self) -> Self {
+        Self { is_skewed: true, key_bytes: 900, value_bytes: 20, ..self }
+    }
+
     pub(in crate::moves) fn give_to_node(self, builder: Builder<State>) -> Builder<State> {
         let cost = |set: &Set| {
             let deletion = set.bulk.as_ref().filter(|bulk| matches!(bulk, Bulk::Delete { .. }))?.clone();
@@ -51,17 +56,16 @@ impl Scarcity {
 pub(in crate::moves) fn draw(seed: u64, rng: &mut SmallRng) -> Settings {
     let mut settings = moves::settings::draw(seed, rng);
     let (nodes, replicas) = [(3, 3), (3, 3), (3, 1), (3, 3), (4, 3)][(seed % 5) as usize];
-    let is_skewed = seed.is_multiple_of(3);
-    let (key_bytes, value_bytes) =
-        if is_skewed { (900, 20) } else { [(16, 1_000), (250, 700), (16, 9_000)][rng.random_range(0..3)] };
+    let (key_bytes, value_bytes) = [(16, 1_000), (250, 700), (16, 9_000)][rng.random_range(0..3)];
     let scarcity = Scarcity {
         disk_bytes: rng.random_range(24..=40) * MIB,
         small_node: (seed % 5 == 3).then(|| rng.random_range(1..=nodes)),
         open_files: rng.random_range(48..=64),
         key_bytes,
         value_bytes,
-        is_skewed,
+        is_skewed: false,
     };
+    let scarcity = if seed.is_multiple_of(3) { scarcity.skewed() } else { scarcity };
     let planned = settings.planned.expect("a run with moves has a plan");
     let moves = planned.moves.map(|moves| Moves {
         has_feeds: false,
