@@ -1,6 +1,4 @@
-//! What each mode must reach, and whether a directed seed or the random seeds are responsible for it.
-//!
-//! `meetings.rs` and `fallbacks.txt` list the requirements. Whatever no directed seed of a mode names is left to its random seeds.
+//! What each mode must reach. `meetings.rs` and `fallbacks.txt` list the requirements, and each has a directed seed.
 
 use std::fmt;
 
@@ -29,14 +27,14 @@ impl Requirement {
     }
 
     /// Everything that `mode` requires.
-    pub fn all_of(mode: Mode) -> Vec<Self> {
+    pub(crate) fn all_of(mode: Mode) -> Vec<Self> {
         let situations =
             meetings::required(mode).iter().map(|(event, during)| Self::meeting(*event, *during));
         situations.chain(fallbacks::required(mode).map(Self::fallback)).collect()
     }
 
-    /// The requirements of `mode` that no directed seed reaches.
-    pub fn left_to_chance(mode: Mode) -> Vec<Self> {
+    /// The requirements of `mode` that no directed seed names. There must be none.
+    pub fn without_seed(mode: Mode) -> Vec<Self> {
         let mut left = Self::all_of(mode);
         for directed in Directed::all().into_iter().filter(|directed| directed.mode() == mode) {
             let reached = directed.requirements();
@@ -46,7 +44,7 @@ impl Requirement {
     }
 
     /// Whether the runs with these counts have reached it.
-    pub fn is_met(self, meetings: &Meetings, fallbacks: &Fallbacks) -> bool {
+    pub(crate) fn is_met(self, meetings: &Meetings, fallbacks: &Fallbacks) -> bool {
         match self.0 {
             Kind::Meeting(event, during) => meetings.has(event, during),
             Kind::Fallback(path) => fallbacks.has(path),

@@ -38,7 +38,7 @@ struct Arguments {
     #[arg(long, num_args = 0.., value_name = "TEXT")]
     #[arg(conflicts_with_all = ["on_disk", "plan", "tables", "moves", "scarce", "only", "shrink", "steps"])]
     directed: Option<Vec<String>>,
-    /// Prints what each directed seed must reach and what is left to the random seeds, and runs nothing.
+    /// Prints what each directed seed must reach, and runs nothing.
     #[arg(long, exclusive = true)]
     requirements: bool,
     /// How many seeds run at once. The results do not depend on it.
@@ -47,7 +47,7 @@ struct Arguments {
     /// Carries out only these faults and orders: numbers and ranges, as `3,7-9`, or `none`.
     #[arg(long, value_parser = seeds::parse_chosen)]
     only: Option<Chosen>,
-    /// Prints what has met, and fails if the seeds have missed a requirement for which there is no directed seed.
+    /// Prints which situations and fallback paths the seeds have reached.
     #[arg(long)]
     coverage: bool,
     /// How many of the last sentences of a failed run's story are shown.
@@ -118,17 +118,13 @@ fn run_random(arguments: &Arguments) -> bool {
     let run_seed = |seed| arguments.run_seed(seed, |options| mode.run(options));
     let (outcomes, failures) =
         seeds::run_all(arguments.seeds.clone(), arguments.threads, arguments.keep_going, &run_seed);
-    let mut lacking = Vec::new();
     if let Some(fallbacks) = fallbacks {
         let mut meetings = Meetings::default();
         outcomes.iter().for_each(|outcome| meetings += &outcome.meetings);
         print!("{meetings}{fallbacks}");
-        lacking = Requirement::left_to_chance(mode);
-        lacking.retain(|requirement| !requirement.is_met(&meetings, &fallbacks));
     }
     print_totals(&outcomes, failures.len());
-    lacking.iter().for_each(|requirement| eprintln!("never reached: {requirement}"));
-    let has_passed = failures.is_empty() && lacking.is_empty();
+    let has_passed = failures.is_empty();
     for failure in failures {
         let options = arguments.options(failure.seed);
         let (options, failure) = match arguments.shrink {
@@ -149,6 +145,12 @@ fn run_random(arguments: &Arguments) -> bool {
 
 /// Returns whether all seeds have passed.
 fn run_directed(arguments: &Arguments, texts: &[String]) -> bool {
+    for mode in Mode::ALL {
+        if let Some(requirement) = Requirement::without_seed(mode).first() {
+            eprintln!("mode {} requires {requirement}, but no directed seed names that", mode.name());
+            return false;
+        }
+    }
     let mut chosen = Directed::all();
     if let Some(text) = texts.iter().find(|text| !chosen.iter().any(|directed| is_named(directed, text))) {
         eprintln!("no directed seed has {text:?} in its name; --requirements lists them");
@@ -190,11 +192,6 @@ fn print_requirements() {
     for directed in Directed::all() {
         for requirement in directed.requirements() {
             println!("{directed}: {requirement}");
-        }
-    }
-    for mode in Mode::ALL {
-        for requirement in Requirement::left_to_chance(mode) {
-            println!("random seeds of {}: {requirement}", mode.name());
         }
     }
 }
