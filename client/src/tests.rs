@@ -1,6 +1,9 @@
 //! A model test of writes. A real [`Client`] talks HTTP/2 to scripted nodes, in memory and on virtual time.
 //! `openraft_test_support::writes` has the model of the groups, and the rules that it checks.
 
+mod requests;
+
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +84,10 @@ struct Nodes {
     is_unreliable: bool,
     /// The group id that the last write has named.
     last_group_id: Option<HeaderValue>,
+    /// Where the last request was sent.
+    last_uri: Uri,
+    /// The responses to the next reads, listings and waits.
+    read_responses: VecDeque<HttpResponse>,
 }
 
 impl Nodes {
@@ -89,6 +96,7 @@ impl Nodes {
         let generation =
             request.headers().get(CLUSTER_ID_HEADER).map(|id| id.to_str().unwrap().parse().unwrap());
         let group = parameter(request.uri(), "group").unwrap_or(0);
+        self.last_uri = request.uri().clone();
         let mut response = match request.uri().path().strip_prefix(APP_PATH) {
             // This is the health check after a slow attempt. If it hangs too, the client tries another node.
             None if self.rng.random() => return Err(Silence::Hang),
@@ -98,6 +106,9 @@ impl Nodes {
             Some(_) if self.is_unreliable && self.rng.random_ratio(1, 6) => failure(
                 *[Code::NotReady, Code::OutcomeUnknown, Code::Overloaded].choose(&mut self.rng).unwrap(),
             ),
+            Some("read" | "list" | "applied") => {
+                self.read_responses.pop_front().expect("the test expects it")
+            }
             Some("session") => self.open_session(group),
             Some(_) => self.slot_map(),
         };
@@ -233,8 +244,15 @@ impl Rig {
         let numbers: &[u64] = if setup.has_plan { &[1, 2, 3] } else { &[0] };
         let groups = Groups::new(numbers, &slots(), situations);
         let rng = SmallRng::seed_from_u64(seed);
-        let nodes =
-            Arc::new(Mutex::new(Nodes { setup, groups, rng, is_unreliable: false, last_group_id: None }));
+        let nodes = Arc::new(Mutex::new(Nodes {
+            setup,
+            groups,
+            rng,
+            is_unreliable: false,
+            last_group_id: None,
+            last_uri: Uri::default(),
+            read_responses: VecDeque::new(),
+        }));
         let network = Arc::new(Network(nodes.clone()));
         let mut client = Client::connect(addresses.iter().copied()).through(env_of_caller(), network);
         if setup.requires_sessions {
