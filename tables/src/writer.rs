@@ -16,7 +16,7 @@ use crate::slots::Limit;
 use crate::span::{Direction, End, KeyRange, Span};
 use crate::stream::ROW;
 use crate::table::{Name, Table};
-use crate::typed::NotedCommand;
+use crate::typed::MarkedCommand;
 use crate::view::{Layers, View};
 
 /// The tables during a batch. It is also a [`View`], which shows the writes so far.
@@ -31,7 +31,7 @@ pub struct Writer {
     recording: Option<Recording>,
     has_changes: bool,
     version: u64,
-    pub(crate) noted_command: Option<NotedCommand>,
+    pub(crate) marked_command: Option<MarkedCommand>,
 }
 
 enum Mode {
@@ -129,7 +129,7 @@ impl Writer {
         (self.version, self.view.2) = (version, slots.map(Limit::new));
         let done = work(self);
         self.version = 0;
-        self.noted_command = None;
+        self.marked_command = None;
         if let Some(recording) = self.recording.take() {
             recording.store(self);
         }
@@ -253,7 +253,7 @@ impl Writer {
             recording: None,
             has_changes: false,
             version: 0,
-            noted_command: None,
+            marked_command: None,
         })
     }
 

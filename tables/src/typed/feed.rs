@@ -120,7 +120,7 @@ fn append(tables: &mut Writer, table: Table<'_>, event: &[u8]) -> Result<(), Err
     }
     let number = if head.last == position { head.last_count } else { 0 };
     if number == 0 {
-        renumbering::note_events(tables, table, position)?;
+        renumbering::mark_feed(tables, table, position)?;
     }
     tables.put(table, key::encode::<(u64, u32)>(&(position, number)), event);
     (head.last, head.last_count) = (position, number + 1);

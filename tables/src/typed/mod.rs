@@ -17,7 +17,7 @@ use std::marker::PhantomData;
 pub use deadlines::{Clock, Deadlines, Tick};
 pub use feed::{Feed, FeedPage};
 pub use key::{AsKey, TableKey, TypedRange};
-pub(crate) use renumbering::NotedCommand;
+pub(crate) use renumbering::MarkedCommand;
 pub use table::TypedTable;
 pub use ticker::{Next, Ticker};
 

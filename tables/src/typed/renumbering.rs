@@ -2,8 +2,8 @@
 //!
 //! The old cluster may have given the same positions to other events, and a consumer of those must not be able to resume.
 //! But it may also have acknowledged these commands, so they must run exactly as they did there: a command can read a feed's
-//! position, and a move counts the bytes that commands write. Therefore they only leave notes, in a local table that no
-//! command sees, and the events move once the whole log is applied. The notes are as durable as the commands, so a crash in
+//! position, and a move counts the bytes that commands write. Therefore they only leave marks, in a local table that no
+//! command sees, and the events move once the whole log is applied. The marks are as durable as the commands, so a crash in
 //! between changes nothing.
 
 use std::collections::BTreeMap;
@@ -17,12 +17,12 @@ use crate::table::Table;
 use crate::view::View;
 use crate::writer::Writer;
 
-/// The key is a command's log index, and the number of the note within that command. This is a stored format.
-const NOTES: TypedTable<(u64, u32), Note> = TypedTable::over(Table::local("events to renumber"));
+/// The key is a command's log index, and the number of the mark within that command. This is a stored format.
+const MARKS: TypedTable<(u64, u32), Mark> = TypedTable::over(Table::local("events to renumber"));
 
 /// Says that a feed has events at a position.
 #[derive(Serialize, Deserialize)]
-struct Note {
+struct Mark {
     feed: FeedAddress,
     position: u64,
 }
@@ -35,19 +35,19 @@ struct FeedAddress {
 
 /// The running command, if its events are to be renumbered.
 #[derive(Clone, Copy)]
-pub(crate) struct NotedCommand {
+pub(crate) struct MarkedCommand {
     index: u64,
-    notes: u32,
+    marks: u32,
 }
 
 /// Call this before a command's first event in `feed`.
-pub(super) fn note_events(tables: &mut Writer, feed: Table<'_>, position: u64) -> Result<(), Error> {
-    let Some(command) = &mut tables.noted_command else { return Ok(()) };
-    let key = (command.index, command.notes);
-    command.notes += 1;
+pub(super) fn mark_feed(tables: &mut Writer, feed: Table<'_>, position: u64) -> Result<(), Error> {
+    let Some(command) = &mut tables.marked_command else { return Ok(()) };
+    let key = (command.index, command.marks);
+    command.marks += 1;
     let feed =
         FeedAddress { name: feed.name.1.to_owned(), routing_key: feed.routing_key().map(<[u8]>::to_vec) };
-    NOTES.put(tables, key, &Note { feed, position })
+    MARKS.put(tables, key, &Mark { feed, position })
 }
 
 #[doc(hidden)]
@@ -55,7 +55,7 @@ impl Writer {
     /// Marks the events of the running [command](Self::command), which has this log index, for
     /// [`renumber_events`](Self::renumber_events).
     pub fn mark_events(&mut self, index: u64) {
-        self.noted_command = Some(NotedCommand { index, notes: 0 });
+        self.marked_command = Some(MarkedCommand { index, marks: 0 });
     }
 
     /// Moves the marked events of each log index to the position that `new_position` returns for it, and removes all marks.
@@ -74,19 +74,19 @@ impl Writer {
         let before = View::clone(self);
         let mut last_moves = BTreeMap::<FeedAddress, Move>::new();
         // The newest events move first, and so get out of the way of the older ones.
-        for row in NOTES.range(&before, ..).rev() {
-            let ((index, number), note) = row?;
-            NOTES.delete(self, (index, number));
-            let feed = Table::named(&note.feed.name, note.feed.routing_key.as_deref());
+        for row in MARKS.range(&before, ..).rev() {
+            let ((index, number), mark) = row?;
+            MARKS.delete(self, (index, number));
+            let feed = Table::named(&mark.feed.name, mark.feed.routing_key.as_deref());
             let Some(to) = new_position(index) else { continue };
             if feed.slot().is_some_and(|slot| arriving.contains(slot)) {
                 continue;
             }
-            let wanted = Move { from: note.position, to };
+            let wanted = Move { from: mark.position, to };
             let next_position = feed::position_after(&before, feed, wanted.from)?;
-            if wanted.keeps_the_order(next_position, last_moves.get(&note.feed)) {
+            if wanted.keeps_the_order(next_position, last_moves.get(&mark.feed)) {
                 feed::move_events(self, &before, feed, wanted.from, wanted.to)?;
-                last_moves.insert(note.feed, wanted);
+                last_moves.insert(mark.feed, wanted);
             }
         }
         Ok(())
