@@ -38,7 +38,7 @@ echo '{"apiVersion": "v1", "kind": "Event", "metadata": {"name": "leased"}, "inv
 now k create -f "$dir/event"
 
 say "the leader is killed ten times"
-touch "$dir/repeated"
+touch "$dir"/{created,repeated}
 "${kubectl[@]}" get configmaps --watch --output-watch-events -o 'jsonpath={.type} {.object.metadata.name}{"\n"}' \
     >"$dir/watched" 2>"$dir/watch.log" &
 pids[watch]=$!
