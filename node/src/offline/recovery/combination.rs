@@ -189,7 +189,7 @@ impl Combination {
             }
         }
         let inventory = SlotInventory::of(&sources);
-        let most_advanced = inventory.report(own, &replicas);
+        let most_advanced = replicas.clone();
         let older = inventory.prefer_older(own, &mut replicas, 0);
         let report = inventory.report(own, &replicas);
         origins.extend(older.iter().map(|(group, at)| (*group, (*at, &inventory.plans[*at]))));
@@ -202,7 +202,7 @@ impl Combination {
                         "{reason}. Only older replicas such as this one keep the rows of slots {}. Alternatively, \
                          recover {} without --combine, or leave it out and lose those rows. Run `recover` without \
                          --new-cluster to see what each directory would lose",
-                        report.saved_from(&most_advanced),
+                        inventory.gained_slots(own, &most_advanced, &replicas),
                         sources[at].dir.display()
                     )),
                     error => error,

@@ -204,7 +204,7 @@ impl SlotReport {
     }
 
     /// The slots of which this keeps rows that `other` loses.
-    pub(super) fn saved_from(&self, other: &Self) -> SlotSet {
+    fn saved_from(&self, other: &Self) -> SlotSet {
         &(&other.lost - &self.lost) | &(&other.emptied - &self.emptied)
     }
 
@@ -370,13 +370,18 @@ impl<'a> SlotInventory<'a> {
         }
     }
 
-    /// The copies from which the new cluster chooses, if it has these groups.
-    fn kept_epochs(kept: &Replicas<'_>, held: &BTreeMap<u64, Held>) -> Epochs {
-        // Under a plan from before the first move, a group that does not check keys yet keeps its first slots.
+    /// The slots that stay in their first group, whatever later copies the other groups have. Under a plan from before the
+    /// first move, that holds for all slots of a group that does not check keys yet.
+    fn fixed_slots(kept: &Replicas<'_>, held: &BTreeMap<u64, Held>) -> SlotSet {
         let plan = kept.get(&GROUP).and_then(Replica::table);
         let knows_no_move = plan.is_some_and(|plan| first_slots(plan).is_none_or(|(_, epoch)| epoch == 0));
         let unchecked = held.values().filter(|held| knows_no_move && !held.checks_keys);
-        let fixed: SlotSet = unchecked.flat_map(|held| held.served.ranges()).collect();
+        unchecked.flat_map(|held| held.served.ranges()).collect()
+    }
+
+    /// The copies from which the new cluster chooses, if it has these groups.
+    fn kept_epochs(kept: &Replicas<'_>, held: &BTreeMap<u64, Held>) -> Epochs {
+        let fixed = Self::fixed_slots(kept, held);
         let mut epochs = Epochs(vec![None; SLOTS.into()]);
         epochs.add(&Copies(vec![(0, fixed.clone())]), &SlotSet::default());
         held.values().for_each(|held| _ = epochs.add(&held.copies, &fixed));
@@ -441,12 +446,16 @@ impl<'a> SlotInventory<'a> {
         }
         let epochs = Self::kept_epochs(kept, &held);
         let moved_on = self.with_later_moves(kept, epochs.clone());
+        let fixed = Self::fixed_slots(kept, &held);
         let owners: Vec<Holdings> = kept.values().filter_map(Replica::holdings).collect();
         for (dir, replicas) in self.dirs.iter().zip(&self.replicas) {
             let lost_of = |(group, theirs): (&u64, &Replica<'_>)| {
                 let Held { epoch, served, copies, .. } = self.held(*group, theirs.table())?;
                 let mut lost: Vec<_> =
                     copies.0.iter().map(|(at, slots)| moved_on.before(*at, slots)).collect();
+                // Even a kept replica loses the slots that it has received from a group that keeps its first slots.
+                let own_first_slots = self.first_slots.get(group).cloned().unwrap_or_default();
+                lost.push(&(&copies.slots() & &fixed) - &own_first_slots);
                 if self.may_add_writes(kept.get(group), theirs.found, theirs.last) {
                     lost.push(epochs.before(epoch + 1, &served));
                 } else if kept.get(group).is_some_and(|later| later.last > theirs.last) {
@@ -546,6 +555,18 @@ impl<'a> SlotInventory<'a> {
         chosen
     }
 
+    /// The slots that fare better with the replicas `with` than with `kept`.
+    pub(super) fn gained_slots(
+        &self,
+        target: &Examination,
+        kept: &Replicas<'_>,
+        with: &Replicas<'_>,
+    ) -> SlotSet {
+        let before = self.report(target, kept);
+        let saved = self.report(target, with).saved_from(&before);
+        &saved | &self.with_newer_rows(&before.lost, kept, with)
+    }
+
     /// Whether some copy in the replica of `group` in `kept` has only older rows in `with`. Reports do not show that for a
     /// slot that is lost either way.
     fn makes_rows_older(&self, group: u64, kept: &Replicas<'_>, with: &Replicas<'_>) -> bool {
@@ -560,11 +581,12 @@ impl<'a> SlotInventory<'a> {
             .any(|(at, slots)| !(&new.before(*at, slots) - &old.before(*at, slots)).is_empty())
     }
 
-    /// Whether `with` has later rows of some of `slots` than `kept`. Reports do not show that either if the slot stays lost.
-    fn makes_rows_newer(&self, slots: &SlotSet, kept: &Replicas<'_>, with: &Replicas<'_>) -> bool {
+    /// Those of `slots` of which `with` has later rows than `kept`. Reports do not show that either if the slot stays lost.
+    fn with_newer_rows(&self, slots: &SlotSet, kept: &Replicas<'_>, with: &Replicas<'_>) -> SlotSet {
         let old = self.reached_epochs(kept);
         let new = self.reached_epochs(with);
-        slots.ranges().flatten().map(usize::from).any(|slot| new.0[slot] > old.0[slot])
+        let is_newer = |slot: &u16| new.0[usize::from(*slot)] > old.0[usize::from(*slot)];
+        slots.ranges().flatten().filter(is_newer).map(|slot| slot..=slot).collect()
     }
 
     /// For each slot, the latest epoch at which it had the rows that `kept` has.
@@ -596,16 +618,22 @@ impl<'a> SlotInventory<'a> {
         let mut candidates: Vec<_> = all.filter(|(at, older)| *at >= first && may_help(older)).collect();
         // The latest comes first, and of equal ones that which is already in place.
         candidates.sort_by_key(|(at, older)| (older.last, self.dirs[*at].dir == target.dir));
-        candidates.into_iter().rev().find_map(|(at, older)| {
+        // One step can rule out another, so those that save a slot come before those that only give it newer rows.
+        let mut with_newer_rows = None;
+        for (at, older) in candidates.into_iter().rev() {
             let mut with = kept.clone();
             with.insert(older.found.group, older.clone());
             let better = self.report(target, &with);
-            let saves_rows =
-                !better.saved_from(report).is_empty() || self.makes_rows_newer(&report.lost, kept, &with);
-            let is_better = saves_rows
-                && better.loses_no_more_than(report)
-                && !self.makes_rows_older(older.found.group, kept, &with);
-            is_better.then(|| (at, older.clone(), better))
-        })
+            if !better.loses_no_more_than(report) || self.makes_rows_older(older.found.group, kept, &with) {
+                continue;
+            }
+            if !better.saved_from(report).is_empty() {
+                return Some((at, older.clone(), better));
+            }
+            if with_newer_rows.is_none() && !self.with_newer_rows(&report.lost, kept, &with).is_empty() {
+                with_newer_rows = Some((at, older.clone(), better));
+            }
+        }
+        with_newer_rows
     }
 }

@@ -10,6 +10,7 @@ use crate::offline::examination::group::StateExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::slots::plans_that_keep_rows;
 use crate::plan::stored::holdings::{HOLDINGS, Holdings, Transit};
+use crate::plan::stored::layout::Layout;
 
 type Slots = RangeInclusive<u16>;
 
@@ -48,11 +49,23 @@ impl Log {
         self
     }
 
-    fn freeze(self, epoch: u64) -> Self {
-        let moved = SlotSet::from(MOVED);
-        self.edit(|it| {
-            (it.epoch, it.served, it.transit) = (epoch, &it.served - &moved, Transit::Leaving(moved))
+    fn hand_over(self, epoch: u64, slots: SlotSet) -> Self {
+        self.edit(|holdings| {
+            holdings.epoch = epoch;
+            holdings.served = &holdings.served - &slots;
+            holdings.transit = Transit::Leaving(slots);
         })
+    }
+
+    fn take_over(self, epoch: u64, slots: SlotSet) -> Self {
+        self.edit(|holdings| {
+            holdings.epoch = epoch;
+            holdings.served = &holdings.served | &slots;
+        })
+    }
+
+    fn freeze(self, epoch: u64) -> Self {
+        self.hand_over(epoch, MOVED.into())
     }
 
     fn give(self, epoch: u64) -> Self {
@@ -60,7 +73,7 @@ impl Log {
     }
 
     fn receive(self, epoch: u64) -> Self {
-        self.edit(|it| (it.epoch, it.served) = (epoch, &it.served | &MOVED.into()))
+        self.take_over(epoch, MOVED.into())
     }
 
     /// A snapshot replaces all its entries.
@@ -336,11 +349,59 @@ fn a_combination_takes_the_newest_rows_that_it_can_serve_even_if_their_slots_los
     let first_owner = Log::serving(3, MOVED.into()).write();
     let second_owner = Log::serving(2, STAYING.into()).receive(1).write();
     let third_owner = target().receive(2);
-    let dirs = [
+    let mut dirs = [
         node("a", 9, [third_owner.clone().write().give(3), second_owner.clone().give(2)]),
         node("b", 7, [third_owner, second_owner.freeze(2)]),
         node("c", 5, [first_owner]),
     ];
     let (_, combination) = both(&dirs);
     assert_eq!(combination.groups[&2], PathBuf::from("b"), "{combination:#?}");
+
+    dirs[1].groups[2].state = Some(Default::default());
+    let refusal = Combination::of_examined(&Vec::from_iter(&dirs)).unwrap_err().to_string();
+    assert!(refusal.contains("slots 1000-1999"), "{refusal}");
+}
+
+#[test]
+fn newer_rows_of_a_lost_slot_do_not_cost_a_slot_that_could_be_saved() {
+    let extra = SlotSet::from(2000..=2999);
+    let second = Log::serving(2, SlotSet::default()).receive(1).write();
+    let third_owner = Log::serving(1, (3000..=16_383).into()).write().receive(2);
+    let fourth = Log::serving(4, LOW.into()).write();
+    // LOW goes to a lost group. `extra` comes from that group, and moves on to group 2.
+    let later_fourth = fourth.clone().hand_over(4, LOW.into()).edit(|it| it.transit = Transit::None);
+    let later_fourth = later_fourth.take_over(5, extra.clone()).hand_over(6, extra.clone());
+    let later_second = second.clone().give(2).take_over(6, extra);
+    let dirs = [
+        node("a", 9, [third_owner.clone().write().give(3), later_second, later_fourth]),
+        node("b", 7, [third_owner, second.freeze(2), fourth]),
+        node("c", 5, [Log::serving(3, MOVED.into()).write()]),
+    ];
+    assert_eq!(both(&dirs).1.lost_slots, MOVED.into());
+}
+
+#[test]
+fn an_older_source_without_key_checks_does_not_silently_take_back_written_slots() {
+    let layout =
+        Layout { slots: SlotMap::even(2), replicas: 3, begun_by: None, is_adopted: false, moves: None };
+    let layout = layout.with_moves(|_| ());
+    let first_slots = layout.slots.owners();
+    // Group 2 gives these to group 1, which writes to them. Then it gives others to a group that is lost.
+    let written = SlotSet::from(9000..=9099);
+    let stranded = SlotSet::from(9100..=9199);
+    let unchecked = Log(log(2, 0).named("2"), PlanTable::default(), Holdings::default()).write();
+    let mut later = unchecked.clone().take_over(0, first_slots[&2].clone());
+    for (epoch, slots) in [(1, written.clone()), (2, stranded)] {
+        later = later.hand_over(epoch, slots).edit(|it| it.transit = Transit::None);
+    }
+    let receiver = Log::serving(1, first_slots[&1].clone()).take_over(1, written).write();
+    let mut dirs = [node("a", 9, [receiver, later]), node("b", 5, [unchecked])];
+    // No surviving plan knows of a move.
+    let mut plan = PlanTable::default();
+    plan.apply(3, &PlanEdit::encode(&[layout.edit(&plan)]));
+    for dir in &mut dirs {
+        dir.groups[0].history.base = Some(Replay::at(Some(id(1, 3)), plan.clone()));
+    }
+    let (_, combination) = both(&dirs);
+    assert_eq!(combination.groups[&2], PathBuf::from("a"), "{combination:#?}");
 }
