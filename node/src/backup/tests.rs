@@ -133,7 +133,7 @@ impl Group {
             Kind::Planned => Some(Planned { id: Some(self.id), ..Planned::default() }),
             Kind::Spare | Kind::AheadOfPlan => Some(Planned { is_spare: true, ..Planned::default() }),
             Kind::Abandoned => {
-                Some(Planned { is_spare: true, abandoned: vec![self.id], ..Planned::default() })
+                Some(Planned { is_spare: true, obsolete: vec![self.id], ..Planned::default() })
             }
             Kind::Unfinished => Some(Planned::default()),
             Kind::Replaced | Kind::Own | Kind::Destroyed => None,

@@ -57,8 +57,6 @@ pub(crate) struct Planned {
     pub(crate) is_settled: bool,
     /// It has no slots, and is being created or removed. Nothing is missing without it.
     pub(crate) is_spare: bool,
-    /// The ids that had no data when the plan gave them up.
-    pub(crate) abandoned: Vec<ClusterId>,
     /// The ids that the plan has given up, removed, or replaced by a recovery. No client uses their replicas any more.
     pub(crate) obsolete: Vec<ClusterId>,
     /// It refuses its slots until it is reconciled with the plan.
@@ -208,25 +206,42 @@ impl Inventory {
                 };
                 leaving.iter().any(is_needed) && !group.has_majority_by(witness, stays)
             };
-            !self.is_obsolete(group) && (loses_all || group.witnesses().any(loses_majority))
+            loses_all || group.witnesses().any(loses_majority)
         };
         let groups = self.groups();
+        let living = self.living_groups();
         let unseen =
-            self.unseen(&groups).filter(|(_, holders)| holders.iter().any(|id| leaving.contains(id)));
+            self.unseen(&living).filter(|(_, holders)| holders.iter().any(|id| leaving.contains(id)));
         groups
             .iter()
-            .filter(|group| endangered(group))
+            .filter(|group| endangered(group) && !self.is_leftover(group, &living, stays))
             .map(|group| group.number)
             .chain(unseen.map(|(group, _)| group))
             .collect()
     }
 
-    /// Whether `group` is only what is left of one that the plan has ended. A quarantined node keeps such replicas, because
-    /// it learns nothing of the plan. A group that still has a majority may be newer than the plan, so it counts.
-    fn is_obsolete(&self, group: &FoundGroup<'_>) -> bool {
+    /// Whether the plan has ended `group`. Quarantined nodes keep replicas of such groups, because they learn nothing of the
+    /// plan. A group that still has a majority may be newer than the plan, so it counts as running.
+    pub(crate) fn has_ended(&self, group: &FoundGroup<'_>) -> bool {
         let Some(planned) = self.planned.get(&group.number) else { return false };
-        let has_ended = group.id.is_some_and(|id| planned.obsolete.contains(&id));
-        has_ended && !group.has_majority(|_| true)
+        let is_obsolete = group.id.is_some_and(|id| planned.obsolete.contains(&id));
+        is_obsolete && !group.has_majority(|_| true)
+    }
+
+    /// Whether `group` has ended and nobody can need it. If its successor among the `living` groups had no majority on the
+    /// nodes that `stays` accepts, a recovery could go back to it.
+    fn is_leftover(
+        &self,
+        group: &FoundGroup<'_>,
+        living: &[FoundGroup<'_>],
+        stays: impl Fn(u64) -> bool,
+    ) -> bool {
+        if !self.has_ended(group) {
+            return false;
+        }
+        let successor = living.iter().find(|successor| successor.number == group.number);
+        self.planned[&group.number].is_spare
+            || successor.is_some_and(|successor| successor.has_majority(stays))
     }
 
     /// The planned groups of which no node that answers has data.
@@ -254,7 +269,7 @@ impl Inventory {
     /// The planned groups that may have data. A plan that lags may take one for spare that is open by now.
     pub(crate) fn needed_groups(&self) -> BTreeSet<u64> {
         let is_in_use = |group: &FoundGroup<'_>| {
-            let is_current = |planned: &Planned| group.id.is_some_and(|id| !planned.abandoned.contains(&id));
+            let is_current = |planned: &Planned| group.id.is_some_and(|id| !planned.obsolete.contains(&id));
             self.planned.get(&group.number).is_some_and(is_current)
                 && group.replicas.values().any(|held| held.is_planned)
         };

@@ -316,3 +316,33 @@ fn the_last_replica_of_a_group_that_the_plan_has_ended_is_not_needed() {
     let serving = cluster(3, &[1, 2, 3]).with(7, &[3]);
     assert_eq!(ending(serving, 3).needs(3), [7], "it still has its majority");
 }
+
+#[test]
+fn a_replaced_replica_is_needed_unless_its_successor_keeps_a_majority() {
+    let recovered = |answering: &[u64], voters: &[u64]| {
+        let mut inventory = cluster(5, answering).with(7, &[3, 8, 9]).with(7, voters).planning(7, voters);
+        inventory.planned.get_mut(&7).unwrap().obsolete = vec![ClusterId(3)];
+        inventory
+    };
+    assert!(recovered(&[1, 2, 3, 4], &[4]).needs(3).is_empty());
+    assert_eq!(recovered(&[1, 2, 3], &[4]).needs(3), [7]);
+    assert_eq!(recovered(&[1, 2, 3, 4], &[4, 5]).needs(3), [7]);
+}
+
+#[test]
+fn a_replaced_replica_does_not_pass_for_a_copy_of_its_successor() {
+    // Node 4 has lost its replica of the successor, or cannot say whose it is.
+    let mut inventory = cluster(5, &[1, 2, 3]).with(7, &[3, 8, 9]).planning(7, &[4]);
+    inventory.planned.get_mut(&7).unwrap().obsolete = vec![ClusterId(3)];
+    assert_eq!(inventory.needs(4), [7]);
+}
+
+#[test]
+fn a_backup_does_not_need_a_replica_from_before_a_recovery_of_a_group_that_is_gone() {
+    let mut inventory =
+        cluster(3, &[1, 2, 3]).with(7, &[3, 8, 9]).changed(3, |node| node.groups[0].is_planned = true);
+    inventory
+        .planned
+        .insert(7, Planned { is_spare: true, obsolete: vec![ClusterId(3)], ..Planned::default() });
+    assert_eq!(inventory.needed_groups(), BTreeSet::new());
+}

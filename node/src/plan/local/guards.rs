@@ -162,15 +162,14 @@ impl Placement for Planning {
                 replicas,
                 is_settled: view.is_settled(&row),
                 is_spare: false,
-                abandoned: Vec::new(),
                 obsolete: row.obsolete_ids(),
                 awaits_slots: view.awaits_slots(group, cluster) && has_slots(group),
             })
         };
-        let unfinished = |group| {
-            let row = view.group(group).unwrap_or_default();
-            let obsolete = row.obsolete_ids();
-            Planned { is_spare: !has_slots(group), abandoned: row.abandoned, obsolete, ..Planned::default() }
+        let unfinished = |group| Planned {
+            is_spare: !has_slots(group),
+            obsolete: view.group(group).unwrap_or_default().obsolete_ids(),
+            ..Planned::default()
         };
         let groups = view.layout.groups().chain(view.former_groups());
         groups.map(|group| (group, planned(group).unwrap_or_else(|| unfinished(group)))).collect()

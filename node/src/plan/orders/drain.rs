@@ -97,6 +97,7 @@ fn progress(view: &View, node: u64, state: NodeState, answers: bool) -> Drain {
 /// Fails with the reason if the drain of `node` could not end.
 fn check(view: &View, inventory: &Inventory, node: u64) -> Result<(), String> {
     let own = inventory.groups().into_iter().filter(|group| !view.layout.groups().contains(&group.number));
+    let own = own.filter(|group| !inventory.has_ended(group));
     let own = own
         .filter(|group| group.has_member(node) || group.replicas.get(&node).is_some_and(|it| it.has_data()));
     let own: BTreeSet<u64> = own.map(|group| group.number).collect();

@@ -3,11 +3,11 @@
 use futures::FutureExt;
 use openraft_adapters::Env;
 use openraft_adapters::simulation::sleep;
-use openraft_node::Discard;
+use openraft_node::{Discard, Node};
 
 use super::moves_of;
 use super::stage::{self, LOWER_HALF, UPPER_HALF, with_fixed_placement};
-use crate::ask::ask_group;
+use crate::ask::{ask, ask_group};
 use crate::branches::Branch;
 use crate::directed::script::Goal::{Meet, Take};
 use crate::directed::script::{Ending, Goal, Script};
@@ -17,7 +17,7 @@ use crate::meetings::{During, Event};
 use crate::mode::Mode::{Moves, Scarce};
 use crate::moves::lost_groups::{Remains, lose, remove_lost};
 use crate::moves::users::User;
-use crate::moves::{Bulk, Scene, Set, returning, verdict};
+use crate::moves::{Bulk, Scene, Set, State, returning, verdict};
 use crate::planned::tasks::replace_store;
 use crate::planned::until_plan;
 use crate::scene::{Running, SECOND};
@@ -97,7 +97,7 @@ fn with_quick_removal_of_groups(settings: &mut Settings) {
 }
 
 /// Node 3 misses the removal of group 2, and comes back quarantined. So it never learns that its replica is obsolete, and
-/// that replica must not stand in the way of its replacement.
+/// that replica must stand in the way of neither its replacement nor the drain of another node.
 async fn replace_after_missed_merge(scene: &Scene, _running: Vec<Running>) {
     stage::arrange(scene, [1, 2, 4], [4, CORRUPT, 5]).await;
     let old_store = scene.cluster.look(CORRUPT, |node| node.status().store_id).expect("the node runs");
@@ -110,6 +110,11 @@ async fn replace_after_missed_merge(scene: &Scene, _running: Vec<Running>) {
     sleep(5 * SECOND).await;
     drop(stopped);
     stage::start(scene, CORRUPT).await;
+    // The obsolete replica lists node 5 as a member.
+    let drain = async |node: Node<State>| node.raft_node().drain(5).await;
+    scene.until("beginning a drain", || ask(&scene.cluster, 1, drain)).await;
+    let cancel = async |node: Node<State>| node.raft_node().cancel_drain(5).await;
+    scene.until("cancelling the drain", || ask(&scene.cluster, 1, cancel)).await;
     replace_store(scene, CORRUPT, &old_store).await;
     until_repaired(scene).await;
 }
