@@ -212,9 +212,11 @@ impl Inventory {
         let living = self.living_groups();
         let unseen =
             self.unseen(&living).filter(|(_, holders)| holders.iter().any(|id| leaving.contains(id)));
+        // If a group is lost, the replicas of ended ones may have the last copies of its rows.
+        let needs_ended = !self.keeps_all_planned(&living, stays);
         groups
             .iter()
-            .filter(|group| endangered(group) && !self.is_leftover(group, &living, stays))
+            .filter(|group| endangered(group) && (needs_ended || !self.has_ended(group)))
             .map(|group| group.number)
             .chain(unseen.map(|(group, _)| group))
             .collect()
@@ -228,20 +230,11 @@ impl Inventory {
         is_obsolete && !group.has_majority(|_| true)
     }
 
-    /// Whether `group` has ended and nobody can need it. If its successor among the `living` groups had no majority on the
-    /// nodes that `stays` accepts, a recovery could go back to it.
-    fn is_leftover(
-        &self,
-        group: &FoundGroup<'_>,
-        living: &[FoundGroup<'_>],
-        stays: impl Fn(u64) -> bool,
-    ) -> bool {
-        if !self.has_ended(group) {
-            return false;
-        }
-        let successor = living.iter().find(|successor| successor.number == group.number);
-        self.planned[&group.number].is_spare
-            || successor.is_some_and(|successor| successor.has_majority(stays))
+    /// Whether every planned group that has slots is among the `living` ones, with a majority on the nodes that `stays` accepts.
+    fn keeps_all_planned(&self, living: &[FoundGroup<'_>], stays: impl Fn(u64) -> bool) -> bool {
+        let serving = living.iter().filter(|group| group.has_majority(&stays));
+        let serving: BTreeSet<u64> = serving.map(|group| group.number).collect();
+        self.planned.iter().all(|(number, planned)| planned.is_spare || serving.contains(number))
     }
 
     /// The planned groups of which no node that answers has data.

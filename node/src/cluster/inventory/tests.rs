@@ -346,3 +346,12 @@ fn a_backup_does_not_need_a_replica_from_before_a_recovery_of_a_group_that_is_go
         .insert(7, Planned { is_spare: true, obsolete: vec![ClusterId(3)], ..Planned::default() });
     assert_eq!(inventory.needed_groups(), BTreeSet::new());
 }
+
+#[test]
+fn a_replica_of_a_merged_group_is_needed_while_its_slots_may_be_in_a_lost_group() {
+    let mut inventory = cluster(6, &[1, 2, 3]).with(7, &[3, 8, 9]).planning(1, &[4, 5, 6]);
+    inventory
+        .planned
+        .insert(7, Planned { is_spare: true, obsolete: vec![ClusterId(3)], ..Planned::default() });
+    assert_eq!(inventory.needs(3), [7]);
+}
