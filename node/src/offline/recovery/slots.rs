@@ -18,7 +18,7 @@ use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::Replay;
-use crate::plan::stored::copies::{Copies, first_slots, planned_slots};
+use crate::plan::stored::copies::{Copies, first_slots, first_slots_of_any_plan, planned_slots};
 use crate::plan::stored::holdings::{HOLDINGS, Holdings};
 
 /// A replica as a recovery would leave it.
@@ -116,6 +116,24 @@ fn at_end(log: &GroupExamination) -> Replay {
     let next = replay.next;
     log.history.changes(next..u64::MAX).for_each(|change| replay.apply(change));
     replay
+}
+
+/// The slots that the readable entries of `log` begin to serve, each time with their epoch.
+fn arrivals(log: &GroupExamination) -> Vec<(u64, SlotSet)> {
+    let mut replay = log.history.base.clone().unwrap_or_else(Replay::empty);
+    let mut served = Held::in_table(replay.table()).map(|held| held.served).unwrap_or_default();
+    let mut arrivals = Vec::new();
+    for change in log.history.changes(replay.next..u64::MAX) {
+        replay.apply(change);
+        let Some(held) = Held::in_table(replay.table()) else { continue };
+        let arrived = &held.served - &served;
+        // A group's first slots do not come from another.
+        if held.epoch > 0 && !arrived.is_empty() {
+            arrivals.push((held.epoch, arrived));
+        }
+        served = held.served;
+    }
+    arrivals
 }
 
 /// The plans for those groups of `own` that would lose rows if a snapshot of `sources` continued their logs. That can
@@ -276,7 +294,12 @@ impl<'a> SlotInventory<'a> {
             replicas.iter().filter_map(|own| first_slots(own.get(&GROUP)?.table()?)).collect();
         let held = replicas.iter().flat_map(Replicas::values).filter_map(|it| Held::in_table(it.table()?));
         let epoch = held.map(|held| held.epoch).chain(layouts.iter().map(|(_, epoch)| *epoch)).max();
-        let first_slots = layouts.into_iter().next().map(|(slots, _)| slots).unwrap_or_default();
+        let mut first_slots = layouts.into_iter().next().map(|(slots, _)| slots);
+        if first_slots.is_none() && epoch.is_some() {
+            // Some group checks keys, so the new cluster will too.
+            first_slots = replicas.iter().find_map(|own| first_slots_of_any_plan(own.get(&GROUP)?.table()?));
+        }
+        let first_slots = first_slots.unwrap_or_default();
         let mut inventory =
             Self { dirs, plans, replicas, first_slots, epoch, handed_over: SlotSet::default() };
         inventory.handed_over = inventory.find_handed_over();
@@ -326,6 +349,12 @@ impl<'a> SlotInventory<'a> {
         // Slots that arrive in entries that cannot be kept.
         for (group, end) in &ends {
             gone.push(&served.before(end.epoch, &end.served) - last_served.get(group).unwrap_or(&none));
+        }
+        // Slots that have arrived in a log, and may have left it again.
+        for log in self.dirs.iter().flat_map(|dir| &dir.groups) {
+            for (epoch, slots) in arrivals(log) {
+                gone.push(served.before(epoch, &slots));
+            }
         }
         gone.iter().flat_map(SlotSet::ranges).collect()
     }
@@ -429,12 +458,17 @@ impl<'a> SlotInventory<'a> {
         if self.epoch.is_none() {
             return report;
         }
-        let held_by =
-            |(group, replica): (&u64, &Replica<'_>)| Some((*group, self.held(*group, replica.table())?));
-        let unread = self.replicas.iter().flatten().filter(|it| held_by(*it).is_none());
-        report.unread.extend(unread.map(|(group, _)| *group));
-        let held: BTreeMap<_, _> = kept.iter().filter_map(held_by).collect();
+        for replicas in &self.replicas {
+            let known = self.held_by(replicas);
+            report.unread.extend(replicas.keys().filter(|group| !known.contains_key(*group)));
+        }
+        let held = self.held_by(kept);
         report.unread.extend(kept.keys().filter(|group| !held.contains_key(*group)));
+        // Only the plan says whether a group without key checks keeps slots that have moved.
+        let has_unchecked = held.iter().any(|(group, held)| *group != GROUP && !held.checks_keys);
+        if has_unchecked && self.have_slots_moved() && kept.get(&GROUP).and_then(Replica::table).is_none() {
+            report.unread.insert(GROUP);
+        }
         if !report.unread.is_empty() {
             report.cautions.push(format!(
                 "the slots of {} cannot be read, so slots that are not named here may lose rows too",
@@ -581,6 +615,14 @@ impl<'a> SlotInventory<'a> {
             .any(|(at, slots)| !(&new.before(*at, slots) - &old.before(*at, slots)).is_empty())
     }
 
+    /// Whether `with` leaves slots in their first group that `kept` serves from another one.
+    fn takes_slots_back(&self, kept: &Replicas<'_>, with: &Replicas<'_>) -> bool {
+        let held_before = self.held_by(kept);
+        let held_after = self.held_by(with);
+        let newly_fixed = &Self::fixed_slots(with, &held_after) - &Self::fixed_slots(kept, &held_before);
+        held_after.values().any(|held| held.checks_keys && !(&held.copies.slots() & &newly_fixed).is_empty())
+    }
+
     /// Those of `slots` of which `with` has later rows than `kept`. Reports do not show that either if the slot stays lost.
     fn with_newer_rows(&self, slots: &SlotSet, kept: &Replicas<'_>, with: &Replicas<'_>) -> SlotSet {
         let old = self.reached_epochs(kept);
@@ -591,9 +633,15 @@ impl<'a> SlotInventory<'a> {
 
     /// For each slot, the latest epoch at which it had the rows that `kept` has.
     fn reached_epochs(&self, kept: &Replicas<'_>) -> Epochs {
-        let held: BTreeMap<u64, Held> =
-            kept.iter().filter_map(|(group, it)| Some((*group, self.held(*group, it.table())?))).collect();
-        self.with_later_moves(kept, Self::kept_epochs(kept, &held))
+        self.with_later_moves(kept, Self::kept_epochs(kept, &self.held_by(kept)))
+    }
+
+    /// The slots of those `replicas` whose tables are known.
+    fn held_by(&self, replicas: &Replicas<'_>) -> BTreeMap<u64, Held> {
+        replicas
+            .iter()
+            .filter_map(|(group, replica)| Some((*group, self.held(*group, replica.table())?)))
+            .collect()
     }
 
     fn next_older(
@@ -624,7 +672,10 @@ impl<'a> SlotInventory<'a> {
             let mut with = kept.clone();
             with.insert(older.found.group, older.clone());
             let better = self.report(target, &with);
-            if !better.loses_no_more_than(report) || self.makes_rows_older(older.found.group, kept, &with) {
+            let loses_more = !better.loses_no_more_than(report)
+                || self.makes_rows_older(older.found.group, kept, &with)
+                || self.takes_slots_back(kept, &with);
+            if loses_more {
                 continue;
             }
             if !better.saved_from(report).is_empty() {

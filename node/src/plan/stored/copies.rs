@@ -79,7 +79,14 @@ pub(crate) fn first_slots(table: &PlanTable) -> Option<(std::collections::BTreeM
     Some((openraft_client::SlotMap::even(layout.first_groups()).owners(), layout.epoch()))
 }
 
-/// The plan's epoch and the slots that it assigns to each group, under the same condition.
+/// The same slots, from a plan that may be older than the key checks.
+#[cfg(feature = "sled")]
+pub(crate) fn first_slots_of_any_plan(table: &PlanTable) -> Option<std::collections::BTreeMap<u64, SlotSet>> {
+    let layout = super::layout::Layout::of(table)?;
+    Some(openraft_client::SlotMap::even(layout.first_groups()).owners())
+}
+
+/// The plan's epoch and the slots that it assigns to each group. `None` unless the cluster checks keys.
 #[cfg(feature = "sled")]
 pub(crate) fn planned_slots(table: &PlanTable) -> Option<(u64, std::collections::BTreeMap<u64, SlotSet>)> {
     let layout = super::layout::Layout::of(table).filter(|layout| layout.moves.is_some())?;

@@ -1,5 +1,7 @@
 //! Directories that have seen different parts of a move. Group 1 starts with the `LOW` slots, and group 2 with the rest.
 
+mod unchecked;
+
 use std::ops::RangeInclusive;
 
 use openraft_adapters::{Entry, EntryPayload, PlanEdit, PlanTable, codec};
@@ -10,7 +12,6 @@ use crate::offline::examination::group::StateExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::slots::plans_that_keep_rows;
 use crate::plan::stored::holdings::{HOLDINGS, Holdings, Transit};
-use crate::plan::stored::layout::Layout;
 
 type Slots = RangeInclusive<u16>;
 
@@ -64,12 +65,17 @@ impl Log {
         })
     }
 
+    /// Hands `slots` over, and deletes their rows.
+    fn pass_on(self, epoch: u64, slots: SlotSet) -> Self {
+        self.hand_over(epoch, slots).edit(|holdings| holdings.transit = Transit::None)
+    }
+
     fn freeze(self, epoch: u64) -> Self {
         self.hand_over(epoch, MOVED.into())
     }
 
     fn give(self, epoch: u64) -> Self {
-        self.freeze(epoch).edit(|it| it.transit = Transit::None)
+        self.pass_on(epoch, MOVED.into())
     }
 
     fn receive(self, epoch: u64) -> Self {
@@ -369,7 +375,7 @@ fn newer_rows_of_a_lost_slot_do_not_cost_a_slot_that_could_be_saved() {
     let third_owner = Log::serving(1, (3000..=16_383).into()).write().receive(2);
     let fourth = Log::serving(4, LOW.into()).write();
     // LOW goes to a lost group. `extra` comes from that group, and moves on to group 2.
-    let later_fourth = fourth.clone().hand_over(4, LOW.into()).edit(|it| it.transit = Transit::None);
+    let later_fourth = fourth.clone().pass_on(4, LOW.into());
     let later_fourth = later_fourth.take_over(5, extra.clone()).hand_over(6, extra.clone());
     let later_second = second.clone().give(2).take_over(6, extra);
     let dirs = [
@@ -381,27 +387,7 @@ fn newer_rows_of_a_lost_slot_do_not_cost_a_slot_that_could_be_saved() {
 }
 
 #[test]
-fn an_older_source_without_key_checks_does_not_silently_take_back_written_slots() {
-    let layout =
-        Layout { slots: SlotMap::even(2), replicas: 3, begun_by: None, is_adopted: false, moves: None };
-    let layout = layout.with_moves(|_| ());
-    let first_slots = layout.slots.owners();
-    // Group 2 gives these to group 1, which writes to them. Then it gives others to a group that is lost.
-    let written = SlotSet::from(9000..=9099);
-    let stranded = SlotSet::from(9100..=9199);
-    let unchecked = Log(log(2, 0).named("2"), PlanTable::default(), Holdings::default()).write();
-    let mut later = unchecked.clone().take_over(0, first_slots[&2].clone());
-    for (epoch, slots) in [(1, written.clone()), (2, stranded)] {
-        later = later.hand_over(epoch, slots).edit(|it| it.transit = Transit::None);
-    }
-    let receiver = Log::serving(1, first_slots[&1].clone()).take_over(1, written).write();
-    let mut dirs = [node("a", 9, [receiver, later]), node("b", 5, [unchecked])];
-    // No surviving plan knows of a move.
-    let mut plan = PlanTable::default();
-    plan.apply(3, &PlanEdit::encode(&[layout.edit(&plan)]));
-    for dir in &mut dirs {
-        dir.groups[0].history.base = Some(Replay::at(Some(id(1, 3)), plan.clone()));
-    }
-    let (_, combination) = both(&dirs);
-    assert_eq!(combination.groups[&2], PathBuf::from("a"), "{combination:#?}");
+fn slots_that_passed_through_a_kept_group_into_a_lost_one_are_named() {
+    let passed_on = target().receive(1).write().give(2);
+    assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, source()])]), [true, true]);
 }
