@@ -77,6 +77,14 @@ class Cluster:
         environment = {**os.environ, "OBJECTS_ENDPOINTS": endpoints}
         return subprocess.run([self.program, *words], env=environment, capture_output=True, text=True, timeout=2 * PATIENCE_SECONDS)
 
+    def until_command_succeeds(self, *words: str) -> None:
+        try:
+            until(" ".join(words), lambda: self.command(*words).returncode == 0)
+        except SystemExit:
+            last = self.command(*words)
+            print(f"with {self.least_free_mib()} MiB free, the command says: {last.stdout}{last.stderr}")
+            raise
+
     def write(self, command: object) -> str:
         """Returns `done`, or the error's code."""
         connection = http.client.HTTPConnection("127.0.0.1", random.choice(list(self.ports.values())), timeout=30)
@@ -162,8 +170,8 @@ def one_round(cluster: Cluster, objects: Objects, number: int) -> None:
         list(writers.map(objects.delete, random.sample(sorted(objects.stored), len(objects.stored) * 9 // 10)))
         backup.result()
     took = until("a put after the deletions", lambda: objects.put() == "done")
-    until(f"a resize to {groups} groups", lambda: cluster.command("groups", "resize", str(groups)).returncode == 0)
-    until("a healthy cluster", lambda: cluster.command("health", "--cluster", "--strict").returncode == 0)
+    cluster.until_command_succeeds("groups", "resize", str(groups))
+    cluster.until_command_succeeds("health", "--cluster", "--strict")
     objects.verify()
     print(f"  puts passed {took:.1f} s after the deletions; {groups} groups and {cluster.least_free_mib()} MiB free", flush=True)
 
