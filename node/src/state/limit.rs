@@ -48,6 +48,10 @@ impl<A: Protocol> StateSizes for Sizes<A> {
         self.states.all().iter().filter_map(|(_, state)| state.gauges().footprint()).collect()
     }
 
+    fn unused_bytes(&self) -> u64 {
+        self.states.all().iter().map(|(_, state)| state.gauges().unused_bytes()).sum()
+    }
+
     fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad> {
         let load = |gauges: &Gauges| {
             let [writes_per_s, reads_per_s] = gauges.traffic.rates(started, now);

@@ -84,6 +84,16 @@ fn refusal(fenced: &Fenced<u64>) -> ReadError {
     ReadError::Unavailable { reason: fenced.cause.to_string() }
 }
 
+/// How the file of a state's tables is used.
+#[cfg(feature = "sled")]
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Pages {
+    pub(crate) used_bytes: u64,
+    pub(crate) unused_bytes: u64,
+    /// The part of the unused space that new data can take.
+    pub(crate) reusable_bytes: u64,
+}
+
 /// How far a state is, and how large. Its state machine notes both when readers can see the change.
 #[derive(Default)]
 pub(crate) struct Gauges {
@@ -97,6 +107,8 @@ pub(crate) struct Gauges {
     is_database_waiting: AtomicBool,
     /// How many bytes of new data its database can take without a larger file.
     reusable_bytes: AtomicU64,
+    /// What a rewrite of its tables' file would free.
+    unused_bytes: AtomicU64,
     /// What its tables take on disk, without unused pages.
     page_bytes: AtomicU64,
     changed: Notify,
@@ -211,14 +223,19 @@ impl Gauges {
     }
 
     #[cfg(feature = "sled")]
-    pub(crate) fn note_pages(&self, (used_bytes, reusable_bytes): (u64, u64)) {
-        self.page_bytes.store(used_bytes, Ordering::Relaxed);
-        self.reusable_bytes.store(reusable_bytes, Ordering::Relaxed);
+    pub(crate) fn note_pages(&self, pages: Pages) {
+        self.page_bytes.store(pages.used_bytes, Ordering::Relaxed);
+        self.unused_bytes.store(pages.unused_bytes, Ordering::Relaxed);
+        self.reusable_bytes.store(pages.reusable_bytes, Ordering::Relaxed);
     }
 
     /// The size on disk. With small rows or indexes, that is several times the size that the application reports.
     pub(crate) fn footprint(&self) -> Option<u64> {
         Some(self.size()?.max(self.page_bytes.load(Ordering::Relaxed)))
+    }
+
+    pub(crate) fn unused_bytes(&self) -> u64 {
+        self.unused_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn reusable_bytes(&self) -> u64 {

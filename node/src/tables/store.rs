@@ -16,6 +16,7 @@ use super::TableApp;
 use super::migration::check_nothing_is_left;
 use crate::plan::stored::copying::CopyStep;
 use crate::plan::stored::holdings::{HOLDINGS, RowChange, Scope};
+use crate::state::Pages;
 use crate::state::disk::app::{DiskApp, Opening};
 use crate::state::disk::batch::Batch;
 use crate::state::disk::error::StateError;
@@ -317,8 +318,12 @@ impl<A: TableApp> DiskApp for Store<A> {
 
 /// Folds need some of the unused room for their own copies of pages, and not every gap fits a large row.
 fn report_pages(reporter: &StateReporter, view: &View) {
-    let Sizes { in_use, free, .. } = view.sizes();
-    reporter.has_pages(in_use, free.saturating_sub(scaled(KEPT_FOR_FOLDS_BYTES).min(in_use)) / 2);
+    let Sizes { allocated, in_use, free, .. } = view.sizes();
+    reporter.has_pages(Pages {
+        used_bytes: in_use,
+        unused_bytes: allocated.saturating_sub(in_use),
+        reusable_bytes: free.saturating_sub(scaled(KEPT_FOR_FOLDS_BYTES).min(in_use)) / 2,
+    });
 }
 
 struct Reporting<A>(StateReporter, PhantomData<fn() -> A>);

@@ -92,6 +92,7 @@ impl LogBound {
             && (is_idle || now.since(self.written_at) < SIZES_SETTLE_IN)
         {
             budget.note_state_sizes(disk, &states.footprints());
+            budget.note_unused_pages(states.unused_bytes());
         }
         // A log that cannot be purged gets larger segments as it grows, or it would consist of very many files.
         let spares = disk.log_spares(host.config.snapshot_every_bytes);

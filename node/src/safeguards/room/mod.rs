@@ -30,6 +30,9 @@ pub(crate) trait StateSizes: Send + Sync {
     /// The same, including the overhead of their files.
     fn footprints(&self) -> Vec<u64>;
 
+    /// What rewriting the files of all tables would free.
+    fn unused_bytes(&self) -> u64;
+
     /// The load of each replica on this node, which has `started` then.
     fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad>;
 

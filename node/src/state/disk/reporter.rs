@@ -18,6 +18,7 @@ use super::state::DiskState;
 use crate::budget::disk::Purpose;
 use crate::budget::memory::Memory;
 use crate::budget::{Budget, GroupCache};
+use crate::state::Pages;
 
 /// The default of `NodeBuilder::table_memory`.
 const TABLE_MEMORY_BYTES: u64 = 64 << 20;
@@ -46,8 +47,7 @@ struct Inner {
 struct Told {
     failure: Option<StateError>,
     waits_for_room: bool,
-    /// The used bytes, and the reusable ones.
-    pages: (u64, u64),
+    pages: Pages,
     /// How many sizes were told, and the last one.
     sizes: (u64, u64),
 }
@@ -107,10 +107,9 @@ impl StateReporter {
         self.in_service().inspect(|(state, ..)| state.gauges.note_size(bytes));
     }
 
-    /// The database's pages take `used_bytes`, and it can take `reusable_bytes` of new data without a larger file.
-    pub(crate) fn has_pages(&self, used_bytes: u64, reusable_bytes: u64) {
-        self.0.told.lock().pages = (used_bytes, reusable_bytes);
-        self.in_service().inspect(|(state, ..)| state.gauges.note_pages((used_bytes, reusable_bytes)));
+    pub(crate) fn has_pages(&self, pages: Pages) {
+        self.0.told.lock().pages = pages;
+        self.in_service().inspect(|(state, ..)| state.gauges.note_pages(pages));
     }
 
     /// Whether the disk has `bytes` of free space beyond the node's reserve. Always `true` outside a running
@@ -119,9 +118,9 @@ impl StateReporter {
         self.0.budget.as_ref().is_none_or(|budget| budget.lacking(Purpose::Apply, bytes) == 0)
     }
 
-    /// Whether the disk has no space left for background work.
+    /// See [`Budget::needs_unused_pages`].
     pub(crate) fn is_short_of_room(&self) -> bool {
-        self.0.budget.as_ref().is_some_and(|budget| budget.allowance(Purpose::Move) == Some(0))
+        self.0.budget.as_ref().is_some_and(|budget| budget.needs_unused_pages())
     }
 
     /// See [`StateOpener::activity`].

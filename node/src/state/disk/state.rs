@@ -219,7 +219,7 @@ impl DiskState {
         // A handle may keep the gauges.
         self.gauges.note_waiting(false);
         self.gauges.note_database_waiting(false);
-        self.gauges.note_pages((0, 0));
+        self.gauges.note_pages(Default::default());
         drop(files);
     }
 }

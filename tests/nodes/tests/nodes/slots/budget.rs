@@ -330,6 +330,24 @@ async fn a_resize_that_would_take_the_space_of_clients_is_refused_or_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_resize_gets_the_space_that_deletions_have_freed_in_the_files_of_states() {
+    let cluster = planned(1, 2, |builder| builder).await;
+    load(&cluster).await;
+    for number in 25..100 {
+        put(&cluster, number, 0).await.unwrap();
+    }
+    // The log returns its space meanwhile. The files are too small to shrink on a disk with plenty of it.
+    sleep(150 * SECOND).await;
+    // This leaves a little for moves, but less than the resize needs.
+    let disk = cluster.look(1, |node| node.raft_node().resources().disk).unwrap().unwrap();
+    leave_free(&cluster, 1, disk.free_bytes - disk.for_background_bytes + MIB / 4);
+    let reason = refusal_of(order(&cluster, 4).await);
+    assert!(reason.contains("MiB to spare"), "{reason}");
+    sleep(60 * SECOND).await;
+    assert_eq!(resize(&cluster, 4).await.groups, 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_split_into_the_empty_groups_of_a_merge_must_fit_too() {
     let cluster = planned(1, 2, |builder| builder).await;
     assert_eq!(resize(&cluster, 1).await.empty_groups, [2]);
