@@ -500,3 +500,33 @@ fn during_a_change_of_members_the_directories_must_be_a_majority_of_both_sets() 
     assert!(!warns(Vec::new()));
     assert!(warns(vec![[1, 2, 3].into(), [2, 3].into()]));
 }
+
+/// Combines "a", which has the best group 0 and so becomes the node, with "b". Each has this replica of group 1.
+fn combine(in_a: GroupExamination, in_b: GroupExamination) -> Combination {
+    let a = dir("a", [log(0, 9), in_a.named("1")]);
+    let b = dir("b", [log(0, 5), in_b.named("1")]);
+    Combination::of_examined(&[&a, &b]).unwrap()
+}
+
+#[test]
+fn a_combination_keeps_more_than_another_only_if_some_group_gets_further() {
+    let shorter = combine(log(1, 10), log(1, 15));
+    let longer = combine(log(1, 10), log(1, 20));
+    assert!(longer.keeps_more_than(&shorter));
+    assert!(!shorter.keeps_more_than(&longer));
+    assert!(!shorter.keeps_more_than(&shorter));
+}
+
+#[test]
+fn a_combination_notices_when_it_reads_from_the_replica_that_it_replaces() {
+    // The directory that becomes the node is the last of the sources.
+    const A: usize = 1;
+    let reads_from_a = |in_a, in_b| {
+        let combination = combine(in_a, in_b);
+        let GroupPlan::Taken(taken) = &combination.taken[&1] else { panic!("{combination:#?}") };
+        taken.uses(A)
+    };
+    assert!(!reads_from_a(log(1, 10), log(1, 20).with_snapshot(3)));
+    assert!(reads_from_a(log(1, 10), log(1, 20).damaged(5..6)));
+    assert!(reads_from_a(log(1, 10).with_snapshot(8), log(1, 20).with_damaged_snapshot(5).purged(5)));
+}

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use openraft_node::{Consistency, Examination, LogFault, Node, RecoveryError, Survivor};
+use openraft_node::{Comparison, Consistency, Examination, LogFault, Node, RecoveryError, Survivor};
 use openraft_test_support::files::copy_dir;
 use openraft_test_support::ports::listeners;
 use openraft_test_support::wait::soon;
@@ -245,6 +245,19 @@ async fn a_recovery_that_has_changed_the_id_of_the_cluster_is_finished_with_the_
     assert!(recovery.changes.is_empty(), "{:?}", recovery.changes);
     recovery.carry_out().await.unwrap();
     assert_eq!(words_served(&dir).await, 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_with_an_interrupted_recovery_is_not_compared_with_others() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, other] = ["interrupted", "other"].map(|name| root.path().join(name));
+    written(&dir, false).await;
+    copy_dir(&dir, &other);
+    let mut survivors = [Survivor::open(&dir).await.unwrap(), Survivor::open(&other).await.unwrap()];
+    survivors[0].unfinished = true;
+    let reason = Comparison::of(&survivors).incomparable.unwrap();
+    assert!(reason.contains("was interrupted: finish it first"), "{reason}");
+    assert_eq!(Comparison::of(&survivors[..1]).incomparable, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

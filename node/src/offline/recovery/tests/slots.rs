@@ -12,6 +12,7 @@ use crate::offline::examination::group::StateExamination;
 use crate::offline::examination::history::Replay;
 use crate::offline::recovery::slots::plans_that_keep_rows;
 use crate::plan::stored::holdings::{HOLDINGS, Holdings, Transit};
+use crate::plan::stored::losses::Gap;
 
 type Slots = RangeInclusive<u16>;
 
@@ -390,4 +391,15 @@ fn newer_rows_of_a_lost_slot_do_not_cost_a_slot_that_could_be_saved() {
 fn slots_that_passed_through_a_kept_group_into_a_lost_one_are_named() {
     let passed_on = target().receive(1).write().give(2);
     assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, source()])]), [true, true]);
+}
+
+#[test]
+fn old_rows_are_named_if_their_owner_has_continued_without_them() {
+    // Group 1 was recovered without the moved rows, and has served their slots since.
+    let gap = Gap { kept: 0, resumed: 100 };
+    let owner = target().receive(1).edit(|holdings| holdings.losses.add(&MOVED.into(), gap)).write();
+    let (_, combination) =
+        both(&[node("a", 9, [owner, source().give(1)]), node("b", 5, [source().freeze(1)])]);
+    let cautions = combination.cautions.concat();
+    assert!(cautions.contains("slots 1000-1999 lose old rows that b has in group 2"), "{cautions}");
 }
