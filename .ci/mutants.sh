@@ -37,7 +37,7 @@ backup)
     ;;
 state)
     files=(node/src/state/disk/{start,verdict,room,syncing,site,machine,incoming}.rs node/src/tables/store.rs)
-    tests=(state::disk::)
+    tests=(state::disk:: tables::store::)
     ;;
 *)
     echo "usage: $0 client|routing|recovery|group-recovery|backup|state [SEED]"

@@ -351,3 +351,33 @@ impl<A: TableApp> Observer for Reporting<A> {
         self.0.is_short_of_room()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use openraft_client::SLOTS;
+    use openraft_tables::{Pool, Table};
+
+    use super::*;
+
+    fn take_step(tables: &mut Writer, step: CopyStep) -> Result<bool, StateError> {
+        change_rows(tables, RowChange { copy_step: Some(step), ..RowChange::default() })
+    }
+
+    #[test]
+    fn a_copy_ends_only_if_its_own_journal_has_no_write_that_the_target_lacks() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = openraft_tables::Store::open(dir.path(), &Pool::new(1 << 20), 1 << 20).unwrap();
+        let checked = store.write(|tables| {
+            assert!(!take_step(tables, CopyStep::CheckJournal { id: 7, position: 0 })?);
+            take_step(tables, CopyStep::BeginJournal { id: 7, slots: 0..=SLOTS - 1, most_bytes: 1 << 20 })?;
+            tables.command(1, Some(SlotSet::all()), |tables| {
+                tables.put(Table::slotted("rows").of("key"), "row", "value")
+            });
+            let end = tables.journal()?.expect("it has begun").end;
+            assert!(!take_step(tables, CopyStep::CheckJournal { id: 7, position: end - 1 })?);
+            assert!(!take_step(tables, CopyStep::CheckJournal { id: 8, position: end })?);
+            take_step(tables, CopyStep::CheckJournal { id: 7, position: end })
+        });
+        assert!(checked.unwrap());
+    }
+}

@@ -6,6 +6,7 @@
 //! sessions of its last applied entry, and must reach every checkpoint and snapshot that it has acknowledged.
 
 mod journal;
+mod without_faults;
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -251,6 +252,7 @@ impl<D: Database> Replica<D> {
             departures: Arc::default(),
             store: Arc::downgrade(&store),
         });
+        context.comparisons.fences.open(Path::new(DIRECTORY)).unwrap();
         let kind = OnDisk::<D>(StateOpener::new(move |opening| app.open::<D>(opening)), PhantomData);
         let state = kind.new_state();
         let machine = kind.machine(&context, 0, state.clone(), Arc::new(store.snapshots(0)));
@@ -272,12 +274,29 @@ impl<D: Database> Replica<D> {
         }
     }
 
-    async fn install(&mut self, meta: &Meta, content: &Bytes) -> Result<(), StorageError> {
+    /// The whole state, as it would be sent to a peer.
+    async fn read_snapshot(&mut self) -> (Meta, Bytes) {
+        let snapshot = self.machine.snapshot_access().unwrap().current_snapshot().await.unwrap().unwrap();
+        let mut content = Vec::new();
+        loop {
+            let piece = snapshot.source.read_at(content.len() as u64, 1 << 20).await.unwrap();
+            if piece.is_empty() {
+                return (snapshot.meta, content.into());
+            }
+            content.extend_from_slice(&piece);
+        }
+    }
+
+    async fn receive(&mut self, meta: &Meta, content: &Bytes) -> Result<(), StorageError> {
         let mut sink = self.machine.snapshot_sink(meta).await?;
         let middle = content.len() / 2;
         sink.write_at(0, content.slice(..middle)).await?;
         sink.write_at(middle as u64, content.slice(middle..)).await?;
-        sink.finish().await?;
+        sink.finish().await
+    }
+
+    async fn install(&mut self, meta: &Meta, content: &Bytes) -> Result<(), StorageError> {
+        self.receive(meta, content).await?;
         self.machine.install_snapshot(meta).await
     }
 }
@@ -296,17 +315,9 @@ async fn add_snapshots<D: Database>(mut history: History<D>) -> History<D> {
     leader.durable.allow_waiting(true);
     for end in (SNAPSHOT_EVERY..=ENTRIES).step_by(SNAPSHOT_EVERY as usize) {
         leader.machine.apply_in_sessions(history.range(end - SNAPSHOT_EVERY, end)).await.unwrap();
-        let snapshot = leader.machine.snapshot_access().unwrap().current_snapshot().await.unwrap().unwrap();
-        assert_eq!(snapshot.meta.last_log_id, Some(log_id(end - 1)));
-        let mut content = Vec::new();
-        loop {
-            let piece = snapshot.source.read_at(content.len() as u64, 1 << 20).await.unwrap();
-            if piece.is_empty() {
-                break;
-            }
-            content.extend_from_slice(&piece);
-        }
-        history.snapshots.insert(end - 1, (snapshot.meta, content.into()));
+        let (meta, content) = leader.read_snapshot().await;
+        assert_eq!(meta.last_log_id, Some(log_id(end - 1)));
+        history.snapshots.insert(end - 1, (meta, content));
     }
     history
 }
