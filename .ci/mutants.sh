@@ -28,7 +28,7 @@ recovery)
     ;;
 group-recovery)
     files=(node/src/plan/decide/{recovered,recovery/*}.rs)
-    tests=(plan::tests plan::decide::recovery offline::recovery::tests::model --include-ignored --skip converging)
+    tests=(plan::tests plan::decide::recover offline::recovery::tests::model --include-ignored --skip converging)
     ;;
 backup)
     files=(node/src/{backup/gather,cluster/inventory/mod}.rs)

@@ -150,3 +150,66 @@ impl Holdings {
         Self { served: &self.served | slots, is_closed: false, limits_rows: true, ..self }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use openraft_adapters::{PlanEdit, PlanTable, codec};
+    use openraft_client::SlotMap;
+
+    use super::*;
+    use crate::plan::stored::holdings::HOLDINGS;
+    use crate::plan::stored::moves::SlotMove;
+
+    const EPOCH: u64 = 3;
+    const MOVE: SlotMove = SlotMove { first: 0, last: 99, from: 1, to: 2 };
+
+    /// Two groups during [`MOVE`], whose target the plan already names.
+    fn layout() -> Layout {
+        let first =
+            Layout { slots: SlotMap::even(2), replicas: 3, begun_by: None, is_adopted: false, moves: None };
+        let moving = first.with_moves(|moves| {
+            moves.epoch = EPOCH;
+            moves.current = Some(MOVE);
+        });
+        moving.with_owner(&MOVE)
+    }
+
+    /// A group that serves `served` as of `epoch`, and has lost the versions between 10 and 20.
+    fn survey(epoch: u64, served: SlotSet) -> Survey {
+        let holdings = Holdings { epoch, served, ..Holdings::default() };
+        let mut table = PlanTable::default();
+        table.apply(1, &PlanEdit::encode(&[table.edit(HOLDINGS, Some(codec::encode_value(&holdings)))]));
+        let gaps = vec![Gap { kept: 10, resumed: 20 }];
+        Survey { row: table.get(HOLDINGS).cloned(), version: 20, gaps, ..Survey::default() }
+    }
+
+    #[test]
+    fn a_source_records_the_lost_writes_of_slots_that_it_may_have_to_send_again() {
+        let layout = layout();
+        let holdings = reconciled(&layout, 1, &survey(EPOCH - 1, layout.first_slots_of(1)), 0);
+        assert!(holdings.losses.cut(MOVE.first, 15).is_some(), "{holdings:?}");
+    }
+
+    #[test]
+    fn a_target_serves_the_moving_slots_only_if_it_has_received_them_in_this_move() {
+        let layout = layout();
+        let own = layout.first_slots_of(2);
+        let with_moved = &own | &MOVE.slots();
+        for (epoch, served, expected) in
+            [(EPOCH, &with_moved, &with_moved), (EPOCH, &own, &own), (EPOCH - 1, &with_moved, &own)]
+        {
+            let holdings = reconciled(&layout, 2, &survey(epoch, served.clone()), 0);
+            assert_eq!(&holdings.served, expected, "epoch {epoch}, with slots {served}");
+        }
+    }
+
+    #[test]
+    fn returned_slots_are_served_beside_the_others_and_continue_above_their_lost_versions() {
+        let layout = layout().with_moves(|moves| moves.current = None);
+        let own = layout.slots_of(2);
+        let holdings = reconciled(&layout, 2, &survey(EPOCH, &own - &MOVE.slots()), 500);
+        assert_eq!(holdings.served, own);
+        assert_eq!(holdings.clock.floor, 500);
+        assert!(holdings.losses.cut(MOVE.first, 400).is_some(), "{holdings:?}");
+    }
+}
