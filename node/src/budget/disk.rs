@@ -109,6 +109,17 @@ impl Disk {
         self.allowance(purpose) == 0 && free_at_open.saturating_sub(self.free) > tolerated
     }
 
+    /// Whether the tables should return their `unused` pages eagerly, which they do by copying their `used` ones.
+    ///
+    /// They must once background work has no space. If they always waited for that, a resize could be refused for good on a
+    /// disk that is mostly unused. But all files may be copied at once, so they start earlier only if that leaves clients
+    /// their space.
+    #[cfg(feature = "sled")]
+    pub(crate) fn needs_unused_pages(&self, used: u64, unused: u64) -> bool {
+        let for_moves = self.allowance(Purpose::Move);
+        for_moves == 0 || (for_moves <= unused && used < self.allowance(Purpose::NewData))
+    }
+
     /// How many bytes of entries followers may accept before they have applied them, which takes several times as much.
     pub(crate) fn backlog_limit(&self) -> u64 {
         (self.allowance(Purpose::Deletion) / 8).max(self.unit / 32)
@@ -305,6 +316,18 @@ mod tests {
     #[test]
     fn followers_accept_less_in_advance_as_the_disk_fills() {
         assert_eq!([824, 104, 24].map(|free| disk(free).backlog_limit()), [100, 10, 0]);
+    }
+
+    #[cfg(feature = "sled")]
+    #[test]
+    fn unused_pages_are_returned_early_only_if_copying_the_rest_leaves_clients_their_space() {
+        let full = disk(0);
+        assert!(full.needs_unused_pages(1_000, 0));
+        let tight = disk(full.floor(Move) + 10);
+        let for_clients = tight.allowance(NewData);
+        assert!(tight.needs_unused_pages(for_clients - 1, 10));
+        assert!(!tight.needs_unused_pages(for_clients - 1, 9));
+        assert!(!tight.needs_unused_pages(for_clients, 1_000));
     }
 
     #[test]

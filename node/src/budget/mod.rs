@@ -51,6 +51,8 @@ pub(crate) struct Budget {
     /// See [`RaftNode::reserve_disk`](crate::RaftNode::reserve_disk).
     reserve_for_application: AtomicU64,
     largest_state: AtomicU64,
+    /// What all states take on disk, without unused pages.
+    used_state_bytes: AtomicU64,
     /// What rewriting the files of all tables would free.
     unused_page_bytes: AtomicU64,
     backlog_limit: AtomicU64,
@@ -90,6 +92,7 @@ impl Budget {
             reserve_for_states: AtomicU64::new(0),
             reserve_for_application: AtomicU64::new(0),
             largest_state: AtomicU64::new(0),
+            used_state_bytes: AtomicU64::new(0),
             unused_page_bytes: AtomicU64::new(0),
             backlog_limit: AtomicU64::new(u64::MAX),
             write_delay_ms: AtomicU64::new(0),
@@ -176,6 +179,7 @@ impl Budget {
 
     pub(crate) fn note_state_sizes(&self, disk: &Disk, sizes: &[u64]) {
         self.largest_state.store(sizes.iter().copied().max().unwrap_or(0), Relaxed);
+        self.used_state_bytes.store(sizes.iter().sum(), Relaxed);
         self.reserve_for_states.store(Disk::reserve_for(disk.unit, sizes, self.limits.is_on_disk), Relaxed);
     }
 
@@ -183,12 +187,12 @@ impl Budget {
         self.unused_page_bytes.store(bytes, Relaxed);
     }
 
-    /// Whether the tables should return their unused pages, because those take at least as much space as background work has
-    /// left. If they waited until it had none, a resize could be refused for good on a disk that is mostly unused.
+    /// See [`Disk::needs_unused_pages`].
     #[cfg(feature = "sled")]
     pub(crate) fn needs_unused_pages(&self) -> bool {
-        self.allowance(Purpose::Move)
-            .is_some_and(|allowance| allowance <= self.unused_page_bytes.load(Relaxed))
+        let used = self.used_state_bytes.load(Relaxed);
+        let unused = self.unused_page_bytes.load(Relaxed);
+        self.disk().is_some_and(|disk| disk.needs_unused_pages(used, unused))
     }
 
     pub(crate) fn reserve_for_application(&self, bytes: u64) {
