@@ -157,7 +157,7 @@ mod tests {
     use openraft_client::SlotMap;
 
     use super::*;
-    use crate::plan::stored::holdings::HOLDINGS;
+    use crate::plan::stored::holdings::{HOLDINGS, Transit};
     use crate::plan::stored::moves::SlotMove;
 
     const EPOCH: u64 = 3;
@@ -176,9 +176,12 @@ mod tests {
 
     /// A group that serves `served` as of `epoch`, and has lost the versions between 10 and 20.
     fn survey(epoch: u64, served: SlotSet) -> Survey {
-        let holdings = Holdings { epoch, served, ..Holdings::default() };
+        survey_of(&Holdings { epoch, served, ..Holdings::default() })
+    }
+
+    fn survey_of(holdings: &Holdings) -> Survey {
         let mut table = PlanTable::default();
-        table.apply(1, &PlanEdit::encode(&[table.edit(HOLDINGS, Some(codec::encode_value(&holdings)))]));
+        table.apply(1, &PlanEdit::encode(&[table.edit(HOLDINGS, Some(codec::encode_value(holdings)))]));
         let gaps = vec![Gap { kept: 10, resumed: 20 }];
         Survey { row: table.get(HOLDINGS).cloned(), version: 20, gaps, ..Survey::default() }
     }
@@ -201,6 +204,12 @@ mod tests {
             let holdings = reconciled(&layout, 2, &survey(epoch, served.clone()), 0);
             assert_eq!(&holdings.served, expected, "epoch {epoch}, with slots {served}");
         }
+    }
+
+    #[test]
+    fn a_target_keeps_nothing_in_transit_but_the_pieces_of_this_move() {
+        let old = Holdings { epoch: EPOCH, transit: Transit::Leaving(MOVE.slots()), ..Holdings::default() };
+        assert_eq!(reconciled(&layout(), 2, &survey_of(&old), 0).transit, Transit::None);
     }
 
     #[test]
