@@ -7,7 +7,7 @@ use openraft_adapters::{ClientSessions, Entry, EntryPayload, PlanKey, PlanTable,
 use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt};
 
 use crate::base::any_types::AnyTypes;
-use crate::plan::stored::holdings::RowChange;
+use crate::plan::stored::holdings::{HOLDINGS, Holdings, RowChange};
 use crate::state::memory::snapshots;
 
 /// The stored form of a `PlanEdit`: its conditions, its key and its value.
@@ -59,6 +59,13 @@ impl Change {
             },
             _ => Self { index, edits: edits.to_vec(), may_fail: false },
         }
+    }
+
+    /// The slots that the group has if this change takes effect. `None` if it does not edit them.
+    pub(crate) fn proposed_holdings(&self) -> Option<Holdings> {
+        let edits: Vec<StoredEdit<'_>> = postcard::from_bytes(&self.edits).ok()?;
+        let (_, _, value) = edits.into_iter().rfind(|(_, key, _)| *key == HOLDINGS)?;
+        codec::decode_value(value?).ok()
     }
 }
 

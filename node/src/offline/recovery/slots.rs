@@ -83,7 +83,7 @@ impl<'a> Replica<'a> {
     }
 
     fn holdings(&self) -> Option<Holdings> {
-        codec::decode_value(&self.table()?.get(HOLDINGS)?.value).ok()
+        holdings_in(self.table()?)
     }
 
     fn table(&self) -> Option<&PlanTable> {
@@ -118,20 +118,41 @@ fn at_end(log: &GroupExamination) -> Replay {
     replay
 }
 
-/// The slots that the readable entries of `log` begin to serve, each time with their epoch.
-fn arrivals(log: &GroupExamination) -> Vec<(u64, SlotSet)> {
+/// Every state of its slots that `log` shows, oldest first.
+///
+/// The entries that its state has applied cannot be replayed, because the table before them is gone. Their edits count as
+/// if all had taken effect, which at worst names a slot that has not moved.
+fn holdings_along(log: &GroupExamination) -> Vec<Holdings> {
     let mut replay = log.history.base.clone().unwrap_or_else(Replay::empty);
-    let mut served = Held::in_table(replay.table()).map(|held| held.served).unwrap_or_default();
-    let mut arrivals = Vec::new();
-    for change in log.history.changes(replay.next..u64::MAX) {
+    let first_unapplied = replay.next;
+    let mut steps = Vec::new();
+    for change in log.history.changes(0..first_unapplied) {
+        steps.extend(change.proposed_holdings());
+    }
+    steps.extend(holdings_in(replay.table()));
+    for change in log.history.changes(first_unapplied..u64::MAX) {
         replay.apply(change);
-        let Some(held) = Held::in_table(replay.table()) else { continue };
-        let arrived = &held.served - &served;
+        steps.extend(holdings_in(replay.table()));
+    }
+    steps
+}
+
+fn holdings_in(table: &PlanTable) -> Option<Holdings> {
+    codec::decode_value(&table.get(HOLDINGS)?.value).ok()
+}
+
+/// The slots that `log` begins to serve, each time with their epoch. The log may have lost its beginning, so at its first
+/// step all slots arrive, except those that the group is known to have `served_earlier`.
+fn arrivals(log: &GroupExamination, served_earlier: &SlotSet) -> Vec<(u64, SlotSet)> {
+    let mut served = served_earlier.clone();
+    let mut arrivals = Vec::new();
+    for holdings in holdings_along(log) {
+        let arrived = &holdings.served - &served;
         // A group's first slots do not come from another.
-        if held.epoch > 0 && !arrived.is_empty() {
-            arrivals.push((held.epoch, arrived));
+        if holdings.epoch > 0 && !arrived.is_empty() {
+            arrivals.push((holdings.epoch, arrived));
         }
-        served = held.served;
+        served = holdings.served;
     }
     arrivals
 }
@@ -158,7 +179,7 @@ struct Held {
 
 impl Held {
     fn in_table(table: &PlanTable) -> Option<Self> {
-        let Holdings { epoch, served, .. } = codec::decode_value(&table.get(HOLDINGS)?.value).ok()?;
+        let Holdings { epoch, served, .. } = holdings_in(table)?;
         Some(Self { epoch, served, copies: Copies::in_table(table)?, checks_keys: true })
     }
 }
@@ -352,7 +373,8 @@ impl<'a> SlotInventory<'a> {
         }
         // Slots that have arrived in a log, and may have left it again.
         for log in self.dirs.iter().flat_map(|dir| &dir.groups) {
-            for (epoch, slots) in arrivals(log) {
+            let served_earlier = last_served.get(&log.group).unwrap_or(&none);
+            for (epoch, slots) in arrivals(log, served_earlier) {
                 gone.push(served.before(epoch, &slots));
             }
         }

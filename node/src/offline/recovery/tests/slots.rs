@@ -93,6 +93,13 @@ impl Log {
         self
     }
 
+    /// Its state has applied all its entries, and the log still has them.
+    fn applied(mut self) -> Self {
+        self.0.snapshot = self.0.last_log_id;
+        self.0.history.base = Some(Replay::at(self.0.snapshot, self.1.clone()));
+        self
+    }
+
     fn damaged(mut self, entries: Range<u64>) -> Self {
         self.0.history.no_writes_from = self.0.history.no_writes_from.max(entries.end);
         Self(self.0.damaged(entries), self.1, self.2)
@@ -235,10 +242,9 @@ fn a_truncated_log_has_the_slots_of_its_last_kept_entry() {
 
 #[test]
 fn a_repeated_combination_does_not_continue_its_older_source_from_a_later_snapshot() {
-    let (mut own, mut later) = (before(), source().give(1));
+    let mut own = before();
     own.groups[0].fault = Some(LogFault::SetBack);
-    later.0.snapshot = later.0.last_log_id;
-    later.0.history.base = Some(Replay::at(later.0.snapshot, later.1.clone()));
+    let later = source().give(1).applied();
     let (compared, combination) = both(&[own, node("b", 4, [later])]);
     assert_eq!(compared.choices[0].lost_slots, MOVED.into());
     assert!(combination.losses.is_empty(), "{combination:#?}");
@@ -293,12 +299,10 @@ fn slots_that_a_later_plan_assigns_elsewhere_are_named() {
 
 #[test]
 fn a_repeated_recovery_of_one_directory_keeps_its_older_source_unless_that_loses_writes() {
-    let plans = |mut later: Log| {
+    let plans = |later: Log| {
         let mut own = before();
         own.groups[0].fault = Some(LogFault::SetBack);
-        later.0.snapshot = later.0.last_log_id;
-        later.0.history.base = Some(Replay::at(later.0.snapshot, later.1.clone()));
-        plans_that_keep_rows(&own, &[&node("b", 4, [later])])
+        plans_that_keep_rows(&own, &[&node("b", 4, [later.applied()])])
     };
     let older = plans(source().give(1));
     assert!(matches!(&older[&2], GroupPlan::Kept(kept) if kept.snapshot == SnapshotStep::Keep));
@@ -389,8 +393,23 @@ fn newer_rows_of_a_lost_slot_do_not_cost_a_slot_that_could_be_saved() {
 
 #[test]
 fn slots_that_passed_through_a_kept_group_into_a_lost_one_are_named() {
-    let passed_on = target().receive(1).write().give(2);
-    assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, source()])]), [true, true]);
+    let received = || target().receive(1).write();
+    let cases = [
+        ("nothing is applied", received().give(2)),
+        ("the arrival is applied", received().applied().give(2)),
+        ("both moves are applied", received().give(2).applied()),
+        ("the arrival is only in the snapshot", received().compact().give(2)),
+    ];
+    for (case, passed_on) in cases {
+        assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, source()])]), [true, true], "{case}");
+    }
+}
+
+#[test]
+fn slots_that_passed_through_one_kept_group_into_another_are_not_named() {
+    let passed_on = target().receive(1).write().give(2).applied();
+    let whole = node("a", 9, [passed_on, source().give(1).applied(), third().receive(2).applied()]);
+    assert_eq!(warn_of_stale_rows(&[whole]), [false, false]);
 }
 
 #[test]
