@@ -392,3 +392,26 @@ fn lost_groups_continue_from_what_the_preview_names_and_each_slot_gets_its_newes
     ];
     for_each_seed(0..300, &required, run);
 }
+
+#[test]
+fn a_group_continues_from_a_replica_that_it_has_removed_if_no_other_is_left() {
+    let mut rng = SmallRng::seed_from_u64(0);
+    let history = History::draw(&mut rng);
+    let situations = Situations::default();
+    let mut case = Case::draw(&mut rng, &history, &situations);
+    case.hazard = None;
+    // The plan has group 1 only on lost nodes. Member 2 was away when its replica was removed.
+    let point = history.tip(1);
+    case.groups[0] = Group { number: 1, voters: vec![2, 4, 5], survivors: BTreeMap::from([(2, point)]) };
+    let mut bench = Bench::new(3, 6, 0);
+    bench.set(1, &on(&[4, 5, 6]));
+    bench.set_nodes(MEMBERS, 0);
+    case.view = bench.view;
+
+    let (preview, order) = case.preview().remove(0);
+
+    assert_eq!(preview.state, LostState::Recoverable, "{preview:#?}");
+    assert!(preview.detail.starts_with("only older replicas remain"), "{preview:#?}");
+    assert_eq!(preview.survivors, BTreeMap::from([(2, point.entry.log_id)]));
+    assert_eq!(order.unwrap().claims, on(&[2]).claims);
+}

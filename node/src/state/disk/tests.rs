@@ -74,6 +74,8 @@ fn next_digest(previous: Option<&[u8]>, index: u64) -> u64 {
 enum AppFault {
     NoSpaceBeforeCommit,
     NoSpaceAfterCommit,
+    /// Only a journal has this one.
+    NoSpaceToMeasure,
     OtherError,
 }
 
@@ -82,11 +84,13 @@ struct Digests {
     fault: Arc<Mutex<Option<AppFault>>>,
     /// That of the database that was opened last.
     reporter: Arc<Mutex<Option<StateReporter>>>,
+    open_count: Arc<Mutex<u32>>,
 }
 
 impl Digests {
     fn open<D: Database>(&self, opening: &Opening) -> Result<D, StateError> {
         *self.reporter.lock() = Some(opening.reporter());
+        *self.open_count.lock() += 1;
         D::open(self.clone(), opening)
     }
 
@@ -243,8 +247,11 @@ impl<D: Database> Replica<D> {
         let store = opening.await.unwrap().unwrap();
         let budget = Budget::new(Limits { is_on_disk: true, ..Limits::default() }, 1 << 20, 16);
         budget.attach(Arc::new(Arc::downgrade(&store)));
+        // The limit is never reached, but it makes the node measure the state after every batch.
+        let settings =
+            StateSettings { table_memory: Some(2 << 20), limit: Some(1 << 40), ..StateSettings::default() };
         let context = Arc::new(Context {
-            settings: StateSettings { table_memory: Some(2 << 20), ..StateSettings::default() },
+            settings,
             comparisons: Arc::default(),
             known_app_version: 0,
             env: env.clone(),
@@ -767,6 +774,28 @@ async fn run<D: Database>(history: &Arc<History<D>>, seed: u64, situations: &Sit
             roll_back(&mut rng, &machine, memory);
         }
     }
+}
+
+/// Readers have already seen the batch, and reopening the state could take it back.
+#[tokio::test(start_paused = true)]
+async fn a_batch_stays_applied_if_the_state_lacks_the_space_to_measure_itself() {
+    without_faults::on_new_machine(&new_world(0), async {
+        let history = History::<Journal>::generate();
+        let app = Digests::default();
+        let mut replica = Replica::<Journal>::open(app.clone()).await;
+        replica.machine.last_applied().await.unwrap();
+        replica.durable.allow_waiting(true);
+        flushed(|done| replica.log.append(history.range(0, 5), done)).await.unwrap();
+        let earlier_opens = *app.open_count.lock();
+
+        *app.fault.lock() = Some(AppFault::NoSpaceToMeasure);
+        replica.machine.apply_in_sessions(history.range(0, 5)).await.unwrap();
+
+        assert_eq!(*app.fault.lock(), None, "the state was not measured");
+        assert_eq!(*app.open_count.lock(), earlier_opens, "the state was reopened");
+        assert!(replica.state.clone().query(()).await.unwrap() == history.rows[5]);
+    })
+    .await;
 }
 
 #[test]

@@ -34,6 +34,7 @@ struct Frame {
 
 #[derive(Clone, Default)]
 pub(super) struct Content {
+    app: Digests,
     rows: BTreeMap<u8, Bytes>,
     records: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The end of the last frame, and its checksum.
@@ -77,7 +78,7 @@ impl Database for Journal {
         let path = opening.directory.join("journal");
         let file = File::private(&path, Open::Any)?;
         let bytes = fs::read(&path)?;
-        let mut content = Content::default();
+        let mut content = Content { app: app.clone(), ..Content::default() };
         let mut unread = &bytes[..];
         while let Ok((frame, rest)) = postcard::take_from_bytes::<Frame>(unread)
             && frame.checksum == content.next_checksum(&frame.changes)
@@ -153,6 +154,11 @@ impl DiskApp for Journal {
 
     fn snapshot(view: &Content, out: &mut dyn Write) -> Result<(), StateError> {
         Ok(out.write_all(&codec::encode_value(&view.rows))?)
+    }
+
+    fn size(view: &Content) -> Result<Option<u64>, StateError> {
+        view.app.fail_if_armed(AppFault::NoSpaceToMeasure)?;
+        Ok(Some(view.end))
     }
 
     fn restore(&self, input: &mut dyn Read) -> Result<(), StateError> {

@@ -9,7 +9,7 @@ use crate::base::pipe::CHUNK_BYTES;
 type Tables = Store<Digests>;
 
 /// Runs `work` as the only program of a new machine.
-async fn on_new_machine<T: Send + 'static>(
+pub(super) async fn on_new_machine<T: Send + 'static>(
     world: &World,
     work: impl Future<Output = T> + Send + 'static,
 ) -> T {
