@@ -18,7 +18,7 @@ use std::time::Duration;
 use openraft_adapters::memory::{Fate, Faults, MessageKind, RandomFaults, Transit};
 use openraft_adapters::simulation::{Chance, sleep, start};
 use openraft_adapters::{GroupStage, GroupStore, LogIdOf};
-use openraft_multi::{GroupStatus, Standing};
+use openraft_multi::{GroupStatus, Raft, Standing};
 
 use self::nodes::Nodes;
 use self::operator::{End, GroupHistory};
@@ -127,7 +127,7 @@ async fn judge(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), 
     let mut wrong = String::new();
     for _ in 0..PATIENCE.as_secs() {
         twins::clear_up(nodes, group, history).await;
-        let gone = is_gone(nodes, group).await;
+        let gone = is_gone(nodes, group, history).await;
         let settled = match history.end {
             End::Destroyed => gone,
             End::Lives => is_whole(nodes, group, history).await,
@@ -149,8 +149,11 @@ async fn judge(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), 
 
 /// Whether no node has data of the group, and each one has recorded that it was destroyed, had left it, or
 /// never had a replica.
-async fn is_gone(nodes: &Nodes, group: u64) -> Result<(), String> {
+async fn is_gone(nodes: &Nodes, group: u64, history: &GroupHistory) -> Result<(), String> {
     for id in nodes.ids() {
+        if is_stranded(nodes, id, group, history) {
+            continue;
+        }
         let store = nodes.store(id);
         let record = store.records().map_err(|error| error.to_string())?.remove(&group);
         let is_past = |stage: &_| matches!(stage, GroupStage::Destroyed { .. } | GroupStage::Removed);
@@ -163,6 +166,31 @@ async fn is_gone(nodes: &Nodes, group: u64) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Whether this node has missed its own removal, and can never learn of it: it does not know the rest of the cluster, and
+/// all members that it knows have left too.
+fn is_stranded(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bool {
+    if nodes.asks_members || !history.may_have_left.contains(&id) {
+        return false;
+    }
+    let Some(replica) = history.replica(nodes, id, group) else { return false };
+    let mut others = known_members(&replica);
+    others.remove(&id);
+    !others.is_empty() && others.iter().all(|other| has_left(nodes, *other, group, history))
+}
+
+/// A node that has left may have had a duplicate of the group since.
+fn has_left(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bool {
+    let records = nodes.store(id).records().expect("a store in memory does not fail");
+    records
+        .get(&group)
+        .is_some_and(|record| record.stage == GroupStage::Removed || record.group_id != history.id)
+}
+
+/// The members of a group according to one of its replicas.
+fn known_members(replica: &Raft<Types>) -> BTreeSet<u64> {
+    replica.metrics().borrow().membership.membership.nodes().keys().copied().collect()
 }
 
 /// Whether the group has all acknowledged writes, and its members are the nodes that have a replica.

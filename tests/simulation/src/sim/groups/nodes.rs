@@ -27,8 +27,9 @@ pub(super) struct Nodes {
     lives: Mutex<BTreeMap<u64, Life>>,
     /// Held while a node is started, or the store of a stopped one is changed.
     workshop: tokio::sync::Mutex<()>,
-    /// Whether the nodes ask each other before they create a group.
-    asks_members: bool,
+    /// Whether the nodes know the whole cluster. Then they ask each other before they create a group, and when they have
+    /// lost touch with one.
+    pub(super) asks_members: bool,
 }
 
 /// The states that a node has opened last, by group.

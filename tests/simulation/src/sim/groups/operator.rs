@@ -12,7 +12,7 @@ use rand::Rng;
 
 use super::super::kv::Action;
 use super::nodes::{Nodes, address};
-use super::{Types, twins};
+use super::{Types, known_members, twins};
 
 /// How long the operator waits for the answer to a call.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
@@ -29,6 +29,8 @@ pub(super) struct GroupHistory {
     /// How many reads were answered.
     pub(super) reads: u64,
     pub(super) acknowledged: BTreeSet<u64>,
+    /// The nodes that the operator has told to leave, and that have not certainly joined since.
+    pub(super) may_have_left: BTreeSet<u64>,
     pub(super) end: End,
 }
 
@@ -42,6 +44,11 @@ impl GroupHistory {
     pub(super) fn leaders(&self, nodes: &Nodes, group: u64) -> Vec<(u64, Raft<Types>)> {
         let replicas = nodes.ids().into_iter().filter_map(|id| Some((id, self.replica(nodes, id, group)?)));
         replicas.filter(|(id, raft)| raft.metrics().borrow().current_leader == Some(*id)).collect()
+    }
+
+    /// Whether a leader of the group has this node in its membership.
+    fn has_member(&self, nodes: &Nodes, id: u64, group: u64) -> bool {
+        self.leaders(nodes, group).iter().any(|(_, leader)| known_members(leader).contains(&id))
     }
 
     /// Checks a state that must have all writes that were acknowledged so far.
@@ -93,10 +100,15 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
                 let join = |multi: openraft_multi::MultiRaft<_>| async move {
                     multi.join(group, others).await.map(drop)
                 };
-                (format!("n{id} joins"), nodes.call(id, PATIENCE, join).await)
+                let told = nodes.call(id, PATIENCE, join).await;
+                if matches!(told, Some(Ok(()))) && history.has_member(nodes, id, group) {
+                    history.may_have_left.remove(&id);
+                }
+                (format!("n{id} joins"), told)
             }
             10..15 => {
                 let leave = |multi: openraft_multi::MultiRaft<_>| async move { multi.leave(group).await };
+                history.may_have_left.insert(id);
                 (format!("n{id} leaves"), nodes.call(id, PATIENCE, leave).await)
             }
             15 => {
