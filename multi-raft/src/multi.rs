@@ -145,6 +145,10 @@ impl<C: RaftTypeConfig> MultiRaft<C> {
     /// do not run now remove their replica when they run again. Another group with the same number is not
     /// affected, and they may still join it.
     ///
+    /// A node that has missed its own removal from the group learns of the end from the members that it knows. If those
+    /// have all left too, it needs [`MultiParts::members`] to find another node. Without that, it keeps its replica until
+    /// you [`discard`](Self::discard) it.
+    ///
     /// # Errors
     /// See [`GroupError`]. After [`GroupError::Timeout`], the group may have ended.
     ///

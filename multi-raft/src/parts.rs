@@ -79,8 +79,9 @@ pub struct MultiParts<C: RaftTypeConfig> {
     /// version.
     pub version: Arc<dyn Fn() -> ClusterVersion + Send + Sync>,
     /// Returns the nodes of the cluster, or `None` while this node does not know them yet.
-    /// [`MultiRaft::lead`](crate::MultiRaft::lead) asks them before it creates a group. Default: no nodes, so
-    /// that `lead` takes every group for new of which this node has no replica.
+    /// [`MultiRaft::lead`](crate::MultiRaft::lead) asks them before it creates a group, and so does a replica
+    /// that has lost touch with all members of its group. Default: no nodes, so that `lead` treats every group
+    /// as new of which this node has no replica.
     #[allow(clippy::type_complexity)]
     pub members: Arc<dyn Fn() -> Option<BTreeMap<C::NodeId, C::Node>> + Send + Sync>,
     /// Is called when a replica has started, with its group and the id of that, if it knows one. What it returns is
