@@ -17,7 +17,7 @@ use crate::base::requirements::GROUP;
 use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
-use crate::offline::examination::history::Replay;
+use crate::offline::examination::history::{Change, Replay};
 use crate::plan::stored::copies::{Copies, first_slots, first_slots_of_any_plan, planned_slots};
 use crate::plan::stored::holdings::{HOLDINGS, Holdings};
 
@@ -120,20 +120,14 @@ fn at_end(log: &GroupExamination) -> Replay {
 
 /// Every state of its slots that `log` shows, oldest first.
 ///
-/// The entries that its state has applied cannot be replayed, because the table before them is gone. Their edits count as
-/// if all had taken effect, which at worst names a slot that has not moved.
+/// A replay would miss the entries that the state has applied, and all entries if the state is corrupt. So every edit counts
+/// as if it had taken effect, which at worst names a slot that has not moved.
 fn holdings_along(log: &GroupExamination) -> Vec<Holdings> {
-    let mut replay = log.history.base.clone().unwrap_or_else(Replay::empty);
-    let first_unapplied = replay.next;
+    let base = log.history.base.clone().unwrap_or_else(Replay::empty);
     let mut steps = Vec::new();
-    for change in log.history.changes(0..first_unapplied) {
-        steps.extend(change.proposed_holdings());
-    }
-    steps.extend(holdings_in(replay.table()));
-    for change in log.history.changes(first_unapplied..u64::MAX) {
-        replay.apply(change);
-        steps.extend(holdings_in(replay.table()));
-    }
+    steps.extend(log.history.changes(0..base.next).filter_map(Change::proposed_holdings));
+    steps.extend(holdings_in(base.table()));
+    steps.extend(log.history.changes(base.next..u64::MAX).filter_map(Change::proposed_holdings));
     steps
 }
 
@@ -141,18 +135,18 @@ fn holdings_in(table: &PlanTable) -> Option<Holdings> {
     codec::decode_value(&table.get(HOLDINGS)?.value).ok()
 }
 
-/// The slots that `log` begins to serve, each time with their epoch. The log may have lost its beginning, so at its first
-/// step all slots arrive, except those that the group is known to have `served_earlier`.
+/// The slots that arrive in `log`, each time with their epoch. The log may have lost its beginning, so at its first step all
+/// slots arrive, even frozen ones, except those that the group is known to have `served_earlier`.
 fn arrivals(log: &GroupExamination, served_earlier: &SlotSet) -> Vec<(u64, SlotSet)> {
-    let mut served = served_earlier.clone();
+    let mut present = served_earlier.clone();
     let mut arrivals = Vec::new();
     for holdings in holdings_along(log) {
-        let arrived = &holdings.served - &served;
+        let arrived = &holdings.whole() - &present;
         // A group's first slots do not come from another.
         if holdings.epoch > 0 && !arrived.is_empty() {
             arrivals.push((holdings.epoch, arrived));
         }
-        served = holdings.served;
+        present = holdings.whole();
     }
     arrivals
 }

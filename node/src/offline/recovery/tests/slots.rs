@@ -68,7 +68,11 @@ impl Log {
 
     /// Hands `slots` over, and deletes their rows.
     fn pass_on(self, epoch: u64, slots: SlotSet) -> Self {
-        self.hand_over(epoch, slots).edit(|holdings| holdings.transit = Transit::None)
+        self.hand_over(epoch, slots).drop_frozen()
+    }
+
+    fn drop_frozen(self) -> Self {
+        self.edit(|holdings| holdings.transit = Transit::None)
     }
 
     fn freeze(self, epoch: u64) -> Self {
@@ -97,6 +101,13 @@ impl Log {
     fn applied(mut self) -> Self {
         self.0.snapshot = self.0.last_log_id;
         self.0.history.base = Some(Replay::at(self.0.snapshot, self.1.clone()));
+        self
+    }
+
+    fn with_corrupt_state(mut self) -> Self {
+        let applied = self.0.snapshot.expect("it has a state").index;
+        self.0 = self.0.with_damaged_snapshot(applied);
+        self.0.history.base = None;
         self
     }
 
@@ -399,6 +410,9 @@ fn slots_that_passed_through_a_kept_group_into_a_lost_one_are_named() {
         ("the arrival is applied", received().applied().give(2)),
         ("both moves are applied", received().give(2).applied()),
         ("the arrival is only in the snapshot", received().compact().give(2)),
+        ("only the departure is in the log", received().compact().give(2).applied()),
+        ("the snapshot has the slots frozen", received().freeze(2).compact().drop_frozen()),
+        ("the state is corrupt", target().compact().receive(1).write().give(2).with_corrupt_state()),
     ];
     for (case, passed_on) in cases {
         assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, source()])]), [true, true], "{case}");
