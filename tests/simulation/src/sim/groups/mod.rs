@@ -174,18 +174,27 @@ fn is_stranded(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bo
     if nodes.asks_members || !history.may_have_left.contains(&id) {
         return false;
     }
+    if !nodes.ids().into_iter().any(|other| knows_the_end(nodes, other, group, history)) {
+        return false;
+    }
     let Some(replica) = history.replica(nodes, id, group) else { return false };
     let mut others = known_members(&replica);
     others.remove(&id);
     !others.is_empty() && others.iter().all(|other| has_left(nodes, *other, group, history))
 }
 
-/// A node that has left may have had a duplicate of the group since.
+fn knows_the_end(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bool {
+    let records = nodes.store(id).records().expect("a store in memory does not fail");
+    let Some(record) = records.get(&group) else { return false };
+    record.group_id == history.id && matches!(record.stage, GroupStage::Destroyed { .. })
+}
+
+/// A node that has left, or has lost its replica, may have had a duplicate of the group since.
 fn has_left(nodes: &Nodes, id: u64, group: u64, history: &GroupHistory) -> bool {
     let records = nodes.store(id).records().expect("a store in memory does not fail");
-    records
-        .get(&group)
-        .is_some_and(|record| record.stage == GroupStage::Removed || record.group_id != history.id)
+    let Some(record) = records.get(&group) else { return false };
+    let is_of_a_duplicate = record.group_id.is_some() && record.group_id != history.id;
+    record.stage == GroupStage::Removed || is_of_a_duplicate
 }
 
 /// The members of a group according to one of its replicas.

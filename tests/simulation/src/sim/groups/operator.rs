@@ -29,7 +29,7 @@ pub(super) struct GroupHistory {
     /// How many reads were answered.
     pub(super) reads: u64,
     pub(super) acknowledged: BTreeSet<u64>,
-    /// The nodes that the operator has told to leave, and that have not certainly joined since.
+    /// The nodes that the operator has told to leave, except those that were members when it destroyed the group.
     pub(super) may_have_left: BTreeSet<u64>,
     pub(super) end: End,
 }
@@ -46,9 +46,10 @@ impl GroupHistory {
         replicas.filter(|(id, raft)| raft.metrics().borrow().current_leader == Some(*id)).collect()
     }
 
-    /// Whether a leader of the group has this node in its membership.
-    fn has_member(&self, nodes: &Nodes, id: u64, group: u64) -> bool {
-        self.leaders(nodes, group).iter().any(|(_, leader)| known_members(leader).contains(&id))
+    /// The nodes that every leader has in its membership. It is empty without a leader.
+    fn certain_members(&self, nodes: &Nodes, group: u64) -> BTreeSet<u64> {
+        let memberships = self.leaders(nodes, group).into_iter().map(|(_, leader)| known_members(&leader));
+        memberships.reduce(|common, members| &common & &members).unwrap_or_default()
     }
 
     /// Checks a state that must have all writes that were acknowledged so far.
@@ -100,11 +101,7 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
                 let join = |multi: openraft_multi::MultiRaft<_>| async move {
                     multi.join(group, others).await.map(drop)
                 };
-                let told = nodes.call(id, PATIENCE, join).await;
-                if matches!(told, Some(Ok(()))) && history.has_member(nodes, id, group) {
-                    history.may_have_left.remove(&id);
-                }
-                (format!("n{id} joins"), told)
+                (format!("n{id} joins"), nodes.call(id, PATIENCE, join).await)
             }
             10..15 => {
                 let leave = |multi: openraft_multi::MultiRaft<_>| async move { multi.leave(group).await };
@@ -114,6 +111,7 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
             15 => {
                 let destroy = |multi: openraft_multi::MultiRaft<_>| async move { multi.destroy(group).await };
                 let is_member = history.replica(nodes, id, group).is_some();
+                history.may_have_left = &history.may_have_left - &history.certain_members(nodes, group);
                 let told = nodes.call(id, PATIENCE, destroy).await;
                 match &told {
                     // This node has no replica, so it cannot destroy the group.
