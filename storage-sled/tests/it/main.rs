@@ -1,4 +1,4 @@
-//! Tests of the store through its public surface, on real directories.
+//! Tests of the store through its public surface. Most use real directories.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, missing_docs)]
 
@@ -24,6 +24,7 @@ mod recovery;
 mod set_back;
 mod sizes;
 mod snapshots;
+mod states;
 mod support;
 mod tools;
 mod upgrade;
