@@ -19,7 +19,7 @@ use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::{Change, Replay};
 use crate::plan::stored::copies::{Copies, first_slots, first_slots_of_any_plan, planned_slots};
-use crate::plan::stored::holdings::{HOLDINGS, Holdings};
+use crate::plan::stored::holdings::{HOLDINGS, Holdings, Transit};
 
 /// A replica as a recovery would leave it.
 #[derive(Clone)]
@@ -135,20 +135,26 @@ fn holdings_in(table: &PlanTable) -> Option<Holdings> {
     codec::decode_value(&table.get(HOLDINGS)?.value).ok()
 }
 
-/// The slots that arrive in `log`, each time with their epoch. The log may have lost its beginning, so at its first step all
-/// slots arrive, even frozen ones, except those that the group is known to have `served_earlier`.
-fn arrivals(log: &GroupExamination, served_earlier: &SlotSet) -> Vec<(u64, SlotSet)> {
-    let mut present = served_earlier.clone();
-    let mut arrivals = Vec::new();
+/// The slots that `log` shows to have changed groups, each time with the epoch that they had reached. That is every slot
+/// that it has or is receiving, unless the group simply continues to serve what it `served_earlier`.
+fn moved_slots(log: &GroupExamination, served_earlier: &SlotSet) -> Vec<(u64, SlotSet)> {
+    let mut had_before = served_earlier.clone();
+    let mut moved = Vec::new();
     for holdings in holdings_along(log) {
-        let arrived = &holdings.whole() - &present;
-        // A group's first slots do not come from another.
-        if holdings.epoch > 0 && !arrived.is_empty() {
-            arrivals.push((holdings.epoch, arrived));
+        let stayed = &(served_earlier & &had_before) & &holdings.served;
+        let mut slots = &holdings.whole() - &stayed;
+        // These come from a frozen source, whereas the source of a staged copy still serves.
+        if let Transit::Arriving { slots: arriving, .. } = &holdings.transit {
+            slots = &slots | arriving;
         }
-        present = holdings.whole();
+        // Nothing has moved in epoch 0.
+        if holdings.epoch > 0 {
+            moved.push((holdings.epoch, slots));
+        }
+        had_before = holdings.whole();
     }
-    arrivals
+    moved.dedup();
+    moved
 }
 
 /// The plans for those groups of `own` that would lose rows if a snapshot of `sources` continued their logs. That can
@@ -365,10 +371,10 @@ impl<'a> SlotInventory<'a> {
         for (group, end) in &ends {
             gone.push(&served.before(end.epoch, &end.served) - last_served.get(group).unwrap_or(&none));
         }
-        // Slots that have arrived in a log, and may have left it again.
+        // Slots that any log shows on their way, even if they have left it again.
         for log in self.dirs.iter().flat_map(|dir| &dir.groups) {
             let served_earlier = last_served.get(&log.group).unwrap_or(&none);
-            for (epoch, slots) in arrivals(log, served_earlier) {
+            for (epoch, slots) in moved_slots(log, served_earlier) {
                 gone.push(served.before(epoch, &slots));
             }
         }

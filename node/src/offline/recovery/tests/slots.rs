@@ -45,6 +45,16 @@ impl Log {
         self
     }
 
+    /// Appends an edit that has no effect, because its author had read an outdated table.
+    fn stale_edit(mut self, change: impl FnOnce(&mut Holdings)) -> Self {
+        let mut proposed = self.2.clone();
+        change(&mut proposed);
+        let edit = PlanTable::default().edit(HOLDINGS, Some(codec::encode_value(&proposed)));
+        let entry = Entry::changing_plan(self.next(), PlanEdit::encode(&[edit]).into());
+        self.0.history.note(&entry);
+        self
+    }
+
     fn write(mut self) -> Self {
         let entry = Entry::new(self.next(), EntryPayload::Normal(codec::decode_value(&[]).unwrap()));
         self.0.history.note(&entry);
@@ -417,6 +427,34 @@ fn slots_that_passed_through_a_kept_group_into_a_lost_one_are_named() {
     for (case, passed_on) in cases {
         assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, source()])]), [true, true], "{case}");
     }
+}
+
+#[test]
+fn slots_that_leave_a_replica_with_a_corrupt_state_are_named() {
+    let corrupt = source().compact().give(1).with_corrupt_state();
+    assert_eq!(warn_of_stale_rows(&[before(), node("b", 9, [corrupt])]), [true, true]);
+}
+
+#[test]
+fn slots_that_have_begun_to_arrive_from_a_frozen_source_are_named() {
+    let receiving = target().edit(|holdings| {
+        holdings.epoch = 1;
+        holdings.transit =
+            Transit::Arriving { slots: MOVED.into(), content: Default::default(), received: 1 };
+    });
+    assert_eq!(warn_of_stale_rows(&[node("a", 9, [receiving, source()])]), [true, true]);
+}
+
+#[test]
+fn the_last_piece_of_a_cancelled_move_neither_names_its_slots_nor_hides_a_later_move() {
+    let cancelled = target().stale_edit(|holdings| {
+        holdings.epoch = 1;
+        holdings.served = &holdings.served | &MOVED.into();
+    });
+    let thawed = || source().edit(|holdings| holdings.epoch = 2);
+    assert_eq!(warn_of_stale_rows(&[node("a", 9, [cancelled.clone(), thawed()])]), [false, false]);
+    let passed_on = cancelled.receive(3).write().give(4);
+    assert_eq!(warn_of_stale_rows(&[node("a", 9, [passed_on, thawed()])]), [true, true]);
 }
 
 #[test]
