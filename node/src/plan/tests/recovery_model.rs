@@ -16,6 +16,7 @@ use crate::cluster::inventory::Inventory;
 use crate::cluster::node_inventory::NodeInventory;
 use crate::host::group_info::GroupInfo;
 use crate::plan::decide::recovered;
+use crate::plan::decide::recovery::removed;
 use crate::plan::stored::copies::{Copies, SlotCopy};
 
 /// The members of the cluster. Nodes 4 to 6 are lost, and were removed.
@@ -292,6 +293,7 @@ impl<'a> Case<'a> {
                 assert!(is_named, "slot {slot} silently loses writes: {previews:#?}");
             }
             if plan.moving_slots().contains(slot) {
+                self.check_preview_of_moving_slot(previews, &recovered_from, slot);
                 continue;
             }
             let owner = layout.slots.group_of(slot);
@@ -310,6 +312,21 @@ impl<'a> Case<'a> {
             if plan.epoch() > 0 {
                 self.check_preview_of_slot(previews, &recovered_from, slot);
             }
+        }
+    }
+
+    /// Until the plan records the end of a move, only its source can lack the rows.
+    fn check_preview_of_moving_slot(
+        &self,
+        previews: &BTreeMap<u64, LostGroup>,
+        recovered_from: &BTreeMap<u64, &Point>,
+        slot: u16,
+    ) {
+        let source = self.view.layout.moves.as_ref().and_then(|moves| moves.current).unwrap().from;
+        for (group, point) in recovered_from {
+            let preview = &previews[group];
+            let is_missing = *group == source && !point.rows.contains_key(&slot);
+            assert_eq!(preview.missing_slots.contains(slot), is_missing, "slot {slot}: {preview:#?}");
         }
     }
 
@@ -414,4 +431,51 @@ fn a_group_continues_from_a_replica_that_it_has_removed_if_no_other_is_left() {
     assert!(preview.detail.starts_with("only older replicas remain"), "{preview:#?}");
     assert_eq!(preview.survivors, BTreeMap::from([(2, point.entry.log_id)]));
     assert_eq!(order.unwrap().claims, on(&[2]).claims);
+}
+
+#[test]
+fn a_replica_that_failed_to_start_does_not_hide_a_lost_node_that_still_runs() {
+    let mut bench = Bench::new(1, 6, 0);
+    bench.set(1, &on(&[2, 4, 5]));
+    bench.set_nodes(MEMBERS, 0);
+    let history = History::draw(&mut SmallRng::seed_from_u64(0));
+    let group = Group { number: 1, voters: vec![2, 4, 5], survivors: BTreeMap::new() };
+    let mut failed = HeldReplica {
+        info: GroupInfo { group: 1, role: "failed".to_owned(), ..GroupInfo::default() },
+        ..HeldReplica::default()
+    };
+    failed.note(Checked::Unknown);
+    let mut inventory = cluster(3, &MEMBERS);
+    inventory.answers.get_mut(&1).unwrap().groups.push(failed);
+    inventory.answers.get_mut(&2).unwrap().groups.push(group.report(2, history.tip(1)));
+    let running =
+        NodeInventory { id: 4, groups: vec![group.report(4, history.tip(1))], ..NodeInventory::default() };
+    let findings = Findings {
+        view: &bench.view,
+        cluster: CLUSTER,
+        inventory: &inventory,
+        removed: &BTreeMap::from([(4, Some(running))]),
+        lost_nodes_are_off: false,
+    };
+
+    let (preview, order) = findings.judge_all(&[1].into(), true).remove(0);
+
+    assert_eq!(preview.state, LostState::Refused, "{preview:#?}");
+    assert_eq!(order, None);
+}
+
+#[test]
+fn a_removed_node_is_asked_at_every_address_that_the_plan_or_a_replica_knows() {
+    let mut bench = Bench::new(1, 4, 0);
+    bench.set(1, &on(&[1, 2, 4]));
+    let planned = NodeRow { address: "planned:1".to_owned(), ..bench.view.node(4).unwrap() };
+    bench.apply(&[bench.view.set_node(4, &planned)]);
+    bench.set_nodes(MEMBERS, 0);
+    let mut inventory = cluster(3, &MEMBERS);
+    let elsewhere = BTreeMap::from([(4, "earlier:1".to_owned())]);
+    inventory.answers.get_mut(&2).unwrap().groups.push(HeldReplica { elsewhere, ..HeldReplica::default() });
+
+    let addresses = removed::addresses(&bench.view, &inventory);
+
+    assert_eq!(addresses, [(4, "earlier:1".to_owned()), (4, "planned:1".to_owned())].into());
 }
