@@ -29,7 +29,7 @@ pub(super) struct GroupHistory {
     /// How many reads were answered.
     pub(super) reads: u64,
     pub(super) acknowledged: BTreeSet<u64>,
-    /// The nodes that the operator has told to leave, except those that were members when it destroyed the group.
+    /// The nodes that the operator has told to leave, except those known to be members when it destroyed the group.
     pub(super) may_have_left: BTreeSet<u64>,
     pub(super) end: End,
 }
@@ -111,7 +111,7 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
             15 => {
                 let destroy = |multi: openraft_multi::MultiRaft<_>| async move { multi.destroy(group).await };
                 let is_member = history.replica(nodes, id, group).is_some();
-                history.may_have_left = &history.may_have_left - &history.certain_members(nodes, group);
+                let members = history.certain_members(nodes, group);
                 let told = nodes.call(id, PATIENCE, destroy).await;
                 match &told {
                     // This node has no replica, so it cannot destroy the group.
@@ -119,6 +119,9 @@ pub(super) async fn tend(nodes: &Nodes, group: u64, steps: u64) -> GroupHistory 
                     // A replica that is still joining may have found a twin.
                     Some(Ok(())) if is_member || !had_twins => history.end = End::Destroyed,
                     _ => history.end = End::Open,
+                }
+                if history.end != End::Lives {
+                    history.may_have_left = &history.may_have_left - &members;
                 }
                 (format!("n{id} destroys"), told)
             }
