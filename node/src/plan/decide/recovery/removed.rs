@@ -65,3 +65,42 @@ pub(crate) fn merged(
     }
     merged
 }
+
+#[cfg(test)]
+mod tests {
+    use openraft_engine::LogId;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_knows_an_address_only_if_it_reports_a_membership_with_that_store() {
+        let stores = BTreeMap::from([(4, StoreId(40))]);
+        let of_0_3_0 = HeldReplica { stores, ..HeldReplica::default() };
+        assert!(!is_in_a_membership(&of_0_3_0, 4, StoreId(40)));
+
+        let held = HeldReplica { membership: Some(LogId::new(1, 1, 5)), ..of_0_3_0 };
+        assert!(is_in_a_membership(&held, 4, StoreId(40)));
+        assert!(!is_in_a_membership(&held, 4, StoreId(41)));
+        assert!(!is_in_a_membership(&held, 5, StoreId(40)));
+    }
+
+    /// Node `id` answers at an address of node `asked`, and has one replica.
+    fn answer(asked: u64, id: u64) -> Option<(u64, Option<NodeInventory>)> {
+        let inventory =
+            NodeInventory { id, groups: vec![HeldReplica::default()], ..NodeInventory::default() };
+        Some((asked, Some(inventory)))
+    }
+
+    #[test]
+    fn the_answers_of_a_node_are_merged_unless_an_unknown_process_is_among_them() {
+        let unknown_process = Some((5, None));
+        let answers =
+            vec![answer(4, 4), None, answer(4, 4), answer(5, 5), unknown_process, answer(5, 5), answer(6, 7)];
+
+        let merged = merged(answers);
+
+        assert_eq!(Vec::from_iter(merged.keys().copied()), [4, 5]);
+        assert_eq!(merged[&4].as_ref().map(|inventory| inventory.groups.len()), Some(2));
+        assert!(merged[&5].is_none());
+    }
+}
