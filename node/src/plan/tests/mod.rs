@@ -720,6 +720,20 @@ fn a_survivor_that_reads_more_than_it_has_reported_says_so_and_damage_lets_no_gr
 }
 
 #[test]
+fn a_group_restarts_empty_only_if_the_operator_allowed_it_and_no_recovery_source_was_chosen() {
+    let bench = Bench::new(1, 3, 0);
+    let source = Heir { claim: me(2).claim(store(8)), group_id: ClusterId(6) };
+    let cases =
+        [(true, None, true), (false, None, false), (true, Some(source), false), (false, Some(source), false)];
+    for (may_be_empty, heir, expected) in cases {
+        let halted = (1..=3).map(|id| (store(100 + id), None)).collect();
+        let recovery = Recovering { ordered_by: CLUSTER, may_be_empty, halted, heir };
+        let row = GroupRow { recovery: Some(recovery), ..on(&[1, 2, 3]) };
+        assert_eq!(recovering::emptied(&bench.view, &row, CLUSTER).is_some(), expected, "{row:?}");
+    }
+}
+
+#[test]
 fn a_survivor_whose_state_on_disk_was_lost_counts_again_when_it_has_read_a_sound_one() {
     let (bench, whole) = (Bench::new(1, 3, 0), Some(LogId::new(2, 1, 90)));
     let mut row = in_recovery(&[(1, LogId::new(2, 1, 90))]);
