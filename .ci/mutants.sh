@@ -27,7 +27,7 @@ recovery)
     tests=(offline::recovery::)
     ;;
 group-recovery)
-    files=(node/src/plan/decide/{recovered,recovery/*}.rs)
+    files=(node/src/plan/decide/{recovered/*,recovery/*}.rs)
     tests=(plan::tests plan::decide::recover offline::recovery::tests::model --include-ignored --skip converging)
     ;;
 backup)

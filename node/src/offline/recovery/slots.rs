@@ -18,8 +18,11 @@ use crate::base::sets::named;
 use crate::offline::examination::Examination;
 use crate::offline::examination::group::GroupExamination;
 use crate::offline::examination::history::{Change, Replay};
-use crate::plan::stored::copies::{Copies, first_slots, first_slots_of_any_plan, planned_slots};
+use crate::plan::decide::recovered::ownership::{GroupSlots, Ownership, PlanKnowledge};
+use crate::plan::stored::copies::{Copies, LEFTOVERS, first_slots, first_slots_of_any_plan, planned_slots};
 use crate::plan::stored::holdings::{HOLDINGS, Holdings, Transit};
+use crate::plan::stored::layout::Layout;
+use crate::plan::stored::rows;
 
 /// A replica as a recovery would leave it.
 #[derive(Clone)]
@@ -135,6 +138,18 @@ fn holdings_in(table: &PlanTable) -> Option<Holdings> {
     codec::decode_value(&table.get(HOLDINGS)?.value).ok()
 }
 
+/// `None` if the group of this `table` does not check keys.
+fn recorded_slots(table: &PlanTable) -> Option<GroupSlots> {
+    let leftovers = rows::read(table, LEFTOVERS).unwrap_or_default();
+    Some(GroupSlots::recorded(holdings_in(table)?, leftovers))
+}
+
+/// The slots that stay in their first group, whatever later copies the other groups have.
+fn fixed_slots(ownership: &Ownership) -> SlotSet {
+    let fixed = ownership.winners.iter().filter(|claim| claim.rank.is_fixed);
+    fixed.flat_map(|claim| claim.slots.ranges()).collect()
+}
+
 /// The slots that `log` shows to have changed groups, each time with the epoch that they had reached. That is every slot
 /// that it has or is receiving, unless the group simply continues to serve what it `served_earlier`.
 fn moved_slots(log: &GroupExamination, served_earlier: &SlotSet) -> Vec<(u64, SlotSet)> {
@@ -189,6 +204,15 @@ impl Held {
 struct Epochs(Vec<Option<u64>>);
 
 impl Epochs {
+    /// The epochs of the rows that the new cluster will serve.
+    fn of_owners(ownership: &Ownership) -> Self {
+        let mut epochs = Self(vec![None; SLOTS.into()]);
+        for claim in &ownership.winners {
+            epochs.add(&Copies(vec![(claim.rank.epoch, claim.slots.clone())]), &SlotSet::default());
+        }
+        epochs
+    }
+
     /// Adds `copies`, apart from the `excluded` slots. Returns whether that changes anything.
     fn add(&mut self, copies: &Copies, excluded: &SlotSet) -> bool {
         let mut has_changed = false;
@@ -421,22 +445,21 @@ impl<'a> SlotInventory<'a> {
         }
     }
 
-    /// The slots that stay in their first group, whatever later copies the other groups have. Under a plan from before the
-    /// first move, that holds for all slots of a group that does not check keys yet.
-    fn fixed_slots(kept: &Replicas<'_>, held: &BTreeMap<u64, Held>) -> SlotSet {
-        let plan = kept.get(&GROUP).and_then(Replica::table);
-        let knows_no_move = plan.is_some_and(|plan| first_slots(plan).is_none_or(|(_, epoch)| epoch == 0));
-        let unchecked = held.values().filter(|held| knows_no_move && !held.checks_keys);
-        unchecked.flat_map(|held| held.served.ranges()).collect()
-    }
-
-    /// The copies from which the new cluster chooses, if it has these groups.
-    fn kept_epochs(kept: &Replicas<'_>, held: &BTreeMap<u64, Held>) -> Epochs {
-        let fixed = Self::fixed_slots(kept, held);
-        let mut epochs = Epochs(vec![None; SLOTS.into()]);
-        epochs.add(&Copies(vec![(0, fixed.clone())]), &SlotSet::default());
-        held.values().for_each(|held| _ = epochs.add(&held.copies, &fixed));
-        epochs
+    /// How the new cluster will assign the slots, if it has the replicas `kept`.
+    fn ownership(&self, kept: &Replicas<'_>) -> Ownership {
+        let mut groups = BTreeMap::new();
+        for (group, replica) in kept {
+            if let Some(slots) = replica.table().and_then(recorded_slots) {
+                groups.insert(*group, slots);
+            } else if let Some(held) = self.held(*group, replica.table()) {
+                groups.insert(*group, GroupSlots::Unchecked { first_slots: held.served });
+            }
+        }
+        let plan = match kept.get(&GROUP).and_then(Replica::table) {
+            Some(table) => PlanKnowledge::at_epoch(Layout::of(table).map_or(0, |layout| layout.epoch())),
+            None => PlanKnowledge::MayHaveMoved,
+        };
+        Ownership::decide(&groups, plan)
     }
 
     /// The slots of `group` from the end of `kept` on, after each change in its continuation.
@@ -500,9 +523,10 @@ impl<'a> SlotInventory<'a> {
         if held.len() < kept.len() {
             return report;
         }
-        let epochs = Self::kept_epochs(kept, &held);
+        let ownership = self.ownership(kept);
+        let epochs = Epochs::of_owners(&ownership);
         let moved_on = self.with_later_moves(kept, epochs.clone());
-        let fixed = Self::fixed_slots(kept, &held);
+        let fixed = fixed_slots(&ownership);
         let owners: Vec<Holdings> = kept.values().filter_map(Replica::holdings).collect();
         for (dir, replicas) in self.dirs.iter().zip(&self.replicas) {
             let lost_of = |(group, theirs): (&u64, &Replica<'_>)| {
@@ -639,9 +663,8 @@ impl<'a> SlotInventory<'a> {
 
     /// Whether `with` leaves slots in their first group that `kept` serves from another one.
     fn takes_slots_back(&self, kept: &Replicas<'_>, with: &Replicas<'_>) -> bool {
-        let held_before = self.held_by(kept);
         let held_after = self.held_by(with);
-        let newly_fixed = &Self::fixed_slots(with, &held_after) - &Self::fixed_slots(kept, &held_before);
+        let newly_fixed = &fixed_slots(&self.ownership(with)) - &fixed_slots(&self.ownership(kept));
         held_after.values().any(|held| held.checks_keys && !(&held.copies.slots() & &newly_fixed).is_empty())
     }
 
@@ -655,7 +678,7 @@ impl<'a> SlotInventory<'a> {
 
     /// For each slot, the latest epoch at which it had the rows that `kept` has.
     fn reached_epochs(&self, kept: &Replicas<'_>) -> Epochs {
-        self.with_later_moves(kept, Self::kept_epochs(kept, &self.held_by(kept)))
+        self.with_later_moves(kept, Epochs::of_owners(&self.ownership(kept)))
     }
 
     /// The slots of those `replicas` whose tables are known.

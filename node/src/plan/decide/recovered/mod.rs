@@ -1,11 +1,13 @@
 //! Decides which slots a group has after a restore or a recovery. It has no I/O and no clock.
 
-use std::cmp::Reverse;
+pub(crate) mod ownership;
+
 use std::collections::BTreeMap;
 
-use openraft_client::SlotSet;
+use openraft_client::{SlotMap, SlotSet};
 
-use crate::plan::stored::copies::{SlotCopy, Stage};
+use self::ownership::{GroupSlots, Ownership, PlanKnowledge};
+use crate::plan::stored::copies::SlotCopy;
 use crate::plan::stored::holdings::{Clock, Holdings};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::{Gap, Losses};
@@ -67,53 +69,55 @@ pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u6
     if floor > 0 { new.taking_back(&returned, survey, floor) } else { new }
 }
 
-/// Who has which slot in a cluster that was restored or recovered: its groups and its plan may be of different moments.
-/// `surveys` has `None` for a group that is being created. The result has no move and no goal.
+/// The layout of a cluster that was restored or recovered, as [`Ownership`] decides it. It has no move and no goal.
+/// `surveys` has `None` for a group that is being created.
 pub(crate) fn agreed(layout: &Layout, surveys: &BTreeMap<u64, Option<Survey>>) -> Layout {
-    let (planned, mut epoch, mut claims) = (layout.slots.owners(), layout.epoch(), Vec::new());
-    // The later epoch wins, within one epoch the target, and last a group that serves over one with leftovers.
-    let serving = |epoch| ((epoch, Stage::Served), Some(0));
+    let mut groups = BTreeMap::new();
     for (group, survey) in surveys {
-        match survey.as_ref().map(Survey::holdings) {
-            Some(Some(holdings)) => {
-                let copies = SlotCopy::all(&holdings, survey.iter().flat_map(Survey::leftovers).collect());
-                let whole = copies.into_iter().filter(SlotCopy::is_whole);
-                claims.extend(whole.map(|copy| ((copy.rank(), None), *group, copy.slots)));
-                epoch = epoch.max(holdings.epoch);
-                // Two groups serve a slot in one epoch only across a recovery, which the later one has recorded.
-                claims.extend(holdings.losses.resumptions().map(|(slots, resumed)| {
-                    (((holdings.epoch, Stage::Served), Some(resumed)), *group, slots & &holdings.served)
-                }));
-                claims.push((serving(holdings.epoch), *group, holdings.served));
-            }
-            // It has served since the recovery, if the plan knows of no move.
-            Some(None) => {
-                let rank = if layout.epoch() == 0 { u64::MAX } else { 0 };
-                claims.push((serving(rank), *group, layout.first_slots_of(*group)));
-            }
-            None => claims.push((
-                ((layout.epoch(), Stage::Frozen), None),
-                *group,
-                planned.get(group).cloned().unwrap_or_default(),
-            )),
+        groups.insert(*group, surveyed_slots(layout, *group, survey.as_ref()));
+    }
+    let ownership = Ownership::decide(&groups, PlanKnowledge::at_epoch(layout.epoch()));
+
+    // A slot that nobody claims stays with the group that the plan names.
+    let mut owners = layout.slots.owners();
+    for slots in owners.values_mut() {
+        *slots = &*slots & &ownership.unclaimed;
+    }
+    for claim in &ownership.winners {
+        let owned = owners.entry(claim.group).or_default();
+        *owned = &*owned | &claim.slots;
+    }
+
+    let mut agreed = layout.with_moves(|moves| {
+        moves.epoch = next_epoch(layout, &groups);
+        moves.emptied = ownership.unclaimed;
+        moves.current = None;
+        moves.goal = None;
+        moves.obstacle = None;
+    });
+    agreed.slots = SlotMap::of_owners(layout.slots.groups, &owners);
+    agreed
+}
+
+fn surveyed_slots(layout: &Layout, group: u64, survey: Option<&Survey>) -> GroupSlots {
+    let Some(survey) = survey else {
+        return GroupSlots::BeingCreated { planned: layout.slots_of(group), plan_epoch: layout.epoch() };
+    };
+    match survey.holdings() {
+        Some(owned) => GroupSlots::recorded(owned, survey.leftovers()),
+        None => GroupSlots::Unchecked { first_slots: layout.first_slots_of(group) },
+    }
+}
+
+/// An epoch above those of the plan and of all `groups`. It stays 0 if no slot has ever moved.
+fn next_epoch(layout: &Layout, groups: &BTreeMap<u64, GroupSlots>) -> u64 {
+    let mut latest = layout.epoch();
+    for slots in groups.values() {
+        if let GroupSlots::Recorded { owned, .. } = slots {
+            latest = latest.max(owned.epoch);
         }
     }
-    claims.sort_by_key(|(rank, group, _)| (Reverse(*rank), *group));
-    let (mut owners, mut left) = (BTreeMap::<u64, SlotSet>::new(), SlotSet::all());
-    for (_, group, slots) in claims {
-        let owned = owners.entry(group).or_default();
-        (*owned, left) = (&*owned | &(&slots & &left), &left - &slots);
-    }
-    for (group, slots) in &planned {
-        let owned = owners.entry(*group).or_default();
-        *owned = &*owned | &(slots & &left);
-    }
-    let mut agreed = layout.with_moves(|moves| {
-        (moves.epoch, moves.emptied) = (epoch + u64::from(epoch > 0), left);
-        (moves.current, moves.goal, moves.obstacle) = (None, None, None);
-    });
-    agreed.slots = openraft_client::SlotMap::of_owners(layout.slots.groups, &owners);
-    agreed
+    if latest == 0 { 0 } else { latest + 1 }
 }
 
 /// The next of the `planned` slots that return to one of the `donors`, because it has their rows and the owner's `own`
@@ -154,7 +158,6 @@ impl Holdings {
 #[cfg(test)]
 mod tests {
     use openraft_adapters::{PlanEdit, PlanTable, codec};
-    use openraft_client::SlotMap;
 
     use super::*;
     use crate::plan::stored::holdings::{HOLDINGS, Transit};
