@@ -23,7 +23,7 @@ routing)
     tests=(routing::)
     ;;
 recovery)
-    files=(node/src/offline/recovery/{plan,slots,comparison,combination}.rs)
+    files=(node/src/offline/recovery/{plan,extent,lineage,slots/*,comparison,combination}.rs)
     tests=(offline::recovery::)
     ;;
 group-recovery)

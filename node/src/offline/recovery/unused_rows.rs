@@ -25,13 +25,21 @@ pub(super) struct UnusedRows {
 }
 
 impl UnusedRows {
-    /// `None` unless the application has read the replica's state.
+    /// The rows of `slots` in the replica `found`, up to the entry `last`. `None` if there are no slots, or if the
+    /// application has not read the replica's state.
     pub(super) fn of(dir: &Path, found: &GroupExamination, last: LogId<u64>, slots: SlotSet) -> Option<Self> {
-        let next =
-            found.state.as_ref().filter(|state| state.is_used && !slots.is_empty())?.applied.next_index();
-        let corrupt = found.damaged_entries.iter().filter(|range| range.end > next);
-        let end = corrupt.map(|range| range.start).fold(last.index + 1, u64::min);
-        Some(Self { dir: dir.to_owned(), group: found.group, slots, entries: next..end })
+        let state = found.state.as_ref()?;
+        if !state.is_used || slots.is_empty() {
+            return None;
+        }
+        let first_unapplied = state.applied.next_index();
+        let mut end = last.index + 1;
+        for corrupt in &found.damaged_entries {
+            if corrupt.end > first_unapplied {
+                end = end.min(corrupt.start);
+            }
+        }
+        Some(Self { dir: dir.to_owned(), group: found.group, slots, entries: first_unapplied..end })
     }
 
     pub(super) fn describe(&self) -> String {
@@ -43,12 +51,13 @@ impl UnusedRows {
         )
     }
 
-    /// Reads them in `source`, and writes them to the directory `to`.
+    /// Applies the remaining entries to a copy of the state in `source`, and writes the rows to the directory `to`.
     pub(super) async fn save(&self, source: &Survivor, to: &Path) -> Result<(), StorageError> {
         let Self { dir, group, slots, mut entries } = self.clone();
         let action = format!("setting aside the rows that {} has of slots {slots}", dir.display());
         let opener = source.opener.as_ref().expect("the application has read this state");
-        let (state, to) = (stored_state(&source.store, group, opener)?, to.to_owned());
+        let state = stored_state(&source.store, group, opener)?;
+        let to = to.to_owned();
         let mut salvage = blocking(&action, move || Salvage::begin(&state, slots, to)).await?;
         let log = source.store.log(group).reader();
         while !entries.is_empty() {

@@ -1,4 +1,11 @@
 //! Decides which slots a group has after a restore or a recovery. It has no I/O and no clock.
+//!
+//! After a recovery of one group, the plan decides, and [`next_return`] corrects it where another group has newer rows.
+//! After a restore or a recovery of the whole cluster, the groups decide, and [`agreed`] rewrites the plan. In both cases,
+//! [`reconciled`] and [`sort_out`] then bring each group in line with the plan.
+//!
+//! A group never serves a slot of which it has only some rows, and it keeps every whole copy that it does not serve as a
+//! leftover.
 
 pub(crate) mod ownership;
 
@@ -12,8 +19,10 @@ use crate::plan::stored::holdings::{Clock, Holdings};
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::losses::{Gap, Losses};
 use crate::plan::stored::messages::Survey;
+use crate::plan::stored::moves::SlotMove;
 
-fn holdings_or_first(layout: &Layout, group: u64, survey: &Survey) -> Holdings {
+/// What `group` owns according to its own table. Until it checks keys, it owns the slots that it began with.
+fn owned_before(layout: &Layout, group: u64, survey: &Survey) -> Holdings {
     survey.holdings().unwrap_or_else(|| Holdings {
         served: layout.first_slots_of(group),
         limits_rows: survey.has_tables,
@@ -21,52 +30,67 @@ fn holdings_or_first(layout: &Layout, group: u64, survey: &Survey) -> Holdings {
     })
 }
 
-/// What is lost of `slots` in a group that a cut has left with these `holdings`.
-fn losses_of(slots: &SlotSet, holdings: &Holdings, gaps: &[Gap]) -> Losses {
-    let mut losses = holdings.losses.of(slots);
+/// The versions of `slots` that are lost, in a group that history cuts have left with these `owned` slots and `gaps`.
+fn losses_of(slots: &SlotSet, owned: &Holdings, gaps: &[Gap]) -> Losses {
+    let mut losses = owned.losses.of(slots);
     for gap in gaps {
-        losses.add(&(slots & &holdings.served), *gap);
-        // Another group has served these last, so the versions of this one do not say what is kept of them.
-        losses.add(&(slots - &holdings.served), Gap { kept: 0, ..*gap });
+        losses.add(&(slots & &owned.served), *gap);
+        // Another group served these slots last, so this group's versions do not tell how much of them survived.
+        losses.add(&(slots - &owned.served), Gap { kept: 0, ..*gap });
     }
     losses
 }
 
-/// What `group` has once it is reconciled with the plan. It needs no word from the other side of a move, and deletes nothing.
-/// `floor` is that of [`Holdings::taking_back`], or 0 if no slots have returned.
+/// What `group` owns once it is reconciled with the plan. This needs no answer from the other side of a move, and deletes
+/// nothing. `floor` is that of [`Holdings::taking_back`], or 0 if no slots have returned.
 pub(crate) fn reconciled(layout: &Layout, group: u64, survey: &Survey, floor: u64) -> Holdings {
-    let (old, epoch) = (holdings_or_first(layout, group, survey), layout.epoch());
-    let clock = Clock { floor: survey.version, at: survey.applied };
-    let current = layout.moves.as_ref().and_then(|moves| moves.current);
-    // Even if the plan names the target, the source may have to send the rows again. What it has lost must be known then.
-    let leaving = current.filter(|it| it.from == group).map(|it| it.slots()).unwrap_or_default();
+    let old = owned_before(layout, group, survey);
+    let active_move = layout.move_of(group);
+
+    let mut at_risk = layout.slots_at_risk(group);
+    if let Some(moving) = active_move
+        && moving.from == group
+    {
+        // Even if the plan names the target, the source may have to send the rows again. Its losses must be known then.
+        at_risk = &at_risk | &moving.slots();
+    }
     let mut new = Holdings {
-        epoch,
+        epoch: layout.epoch(),
         cut: survey.cut,
         served: layout.slots_of(group),
-        clock,
+        clock: Clock { floor: survey.version, at: survey.applied },
         limits_rows: old.limits_rows,
-        losses: losses_of(&(&layout.slots_at_risk(group) | &leaving), &old, &survey.gaps),
+        losses: losses_of(&at_risk, &old, &survey.gaps),
         ..Holdings::default()
     };
-    match current {
-        // The freeze may be lost, and the target may serve already.
-        Some(moving) if moving.from == group => new = new.frozen(epoch, &moving),
-        Some(moving) if moving.to == group && old.epoch == epoch && old.served.contains(moving.first) => {
-            new.served = &new.served | &moving.slots();
-        }
-        Some(moving) if moving.to == group => {
-            new.served = &new.served - &moving.slots();
-            if old.epoch == epoch && old.received().is_some() {
-                new.transit = old.transit.clone();
-            }
-        }
-        _ => {}
-    }
+    new = match active_move {
+        // The freeze may be lost, and the target may already serve the slots.
+        Some(moving) if moving.from == group => new.frozen(layout.epoch(), &moving),
+        Some(moving) => as_target_of(&moving, &old, new),
+        None => new,
+    };
+
     // The recovery may have lost the group's first move.
     new.limits_rows |= new.whole() != old.whole();
-    let returned = &new.served - &old.served;
-    if floor > 0 { new.taking_back(&returned, survey, floor) } else { new }
+    if floor > 0 {
+        let returned = &new.served - &old.served;
+        new = new.taking_back(&returned, survey, floor);
+    }
+    new
+}
+
+/// Adjusts the `new` slots of the target of `moving` to how much of that move its `old` state has received.
+fn as_target_of(moving: &SlotMove, old: &Holdings, mut new: Holdings) -> Holdings {
+    let is_of_this_move = old.epoch == new.epoch;
+    if is_of_this_move && old.served.contains(moving.first) {
+        new.served = &new.served | &moving.slots();
+        return new;
+    }
+    new.served = &new.served - &moving.slots();
+    if is_of_this_move && old.received().is_some() {
+        new.transit = old.transit.clone();
+    }
+    new
 }
 
 /// The layout of a cluster that was restored or recovered, as [`Ownership`] decides it. It has no move and no goal.
@@ -120,34 +144,42 @@ fn next_epoch(layout: &Layout, groups: &BTreeMap<u64, GroupSlots>) -> u64 {
     if latest == 0 { 0 } else { latest + 1 }
 }
 
-/// The next of the `planned` slots that return to one of the `donors`, because it has their rows and the owner's `own`
-/// copies lack them or are older. The latest copy goes first.
+/// The next of the `planned` slots that return to one of the `donors`, because it has their rows and the `owner_copies`
+/// lack them or are older. The latest copy goes first.
 pub(crate) fn next_return<'a>(
     planned: &SlotSet,
-    own: &[SlotCopy],
+    owner_copies: &[SlotCopy],
     donors: impl Iterator<Item = (&'a u64, &'a Vec<SlotCopy>)>,
 ) -> Option<(u64, SlotSet)> {
-    let gain = |donor: u64, copy: &SlotCopy| {
-        let as_new = SlotCopy::slots(own, |own| own.is_whole() && own.rank() >= copy.rank());
-        let slots = &(&copy.slots & planned) - &as_new;
-        (copy.is_whole() && !slots.is_empty()).then(|| (copy.rank(), donor, slots))
-    };
-    let gains = donors.flat_map(|(donor, copies)| copies.iter().filter_map(|copy| gain(*donor, copy)));
-    gains.max_by_key(|(rank, ..)| *rank).map(|(_, donor, slots)| (donor, slots))
+    let mut returns = Vec::new();
+    for (donor, copies) in donors {
+        for copy in copies.iter().filter(|copy| copy.is_whole()) {
+            let as_recent = SlotCopy::slots(owner_copies, |owned| owned.is_whole() && owned.rank() >= copy.rank());
+            let slots = &(&copy.slots & planned) - &as_recent;
+            if !slots.is_empty() {
+                returns.push((*donor, SlotCopy { slots, ..*copy }));
+            }
+        }
+    }
+    let (donor, latest) = returns.into_iter().max_by_key(|(_, copy)| copy.rank())?;
+    Some((donor, latest.slots))
 }
 
-/// Decides what becomes of the `copies` of a group that gets the `new` holdings. Returns its leftovers, and the slots that
-/// it must empty first because it would otherwise hand over a part of their rows.
+/// Decides what becomes of the `copies` of a group that gets the `new` owned slots. Returns its leftovers, and the slots
+/// that it must empty first because it would otherwise hand over only some of their rows.
 ///
-/// It does not serve slots of which it has a part either. They become leftovers, and it takes them back once they are empty.
+/// It does not serve slots of which it has only some rows either. They become leftovers, and it takes them back once
+/// they are empty.
 pub(crate) fn sort_out(copies: Vec<SlotCopy>, new: &mut Holdings) -> (Vec<SlotCopy>, SlotSet) {
     let partial = SlotCopy::partial(&copies);
     new.served = &new.served - &partial;
-    (SlotCopy::without(copies, &(&new.whole() | &new.arriving())), &partial & &new.whole())
+    let leftovers = SlotCopy::without(copies, &(&new.whole() | &new.arriving()));
+    let to_empty = &partial & &new.whole();
+    (leftovers, to_empty)
 }
 
 impl Holdings {
-    /// The group of `survey` serves `slots` again, whose last owner has lost them with versions up to `floor`.
+    /// The group of `survey` serves `slots` again. Their last owner has lost them, with versions up to `floor`.
     pub(crate) fn taking_back(mut self, slots: &SlotSet, survey: &Survey, floor: u64) -> Self {
         self.clock = Clock { floor: survey.version.max(floor), at: survey.applied };
         self.losses.add(slots, Gap { kept: 0, resumed: self.clock.floor });
@@ -161,7 +193,6 @@ mod tests {
 
     use super::*;
     use crate::plan::stored::holdings::{HOLDINGS, Transit};
-    use crate::plan::stored::moves::SlotMove;
 
     const EPOCH: u64 = 3;
     const MOVE: SlotMove = SlotMove { first: 0, last: 99, from: 1, to: 2 };
