@@ -1,9 +1,16 @@
-//! The directory into which a backup is restored.
+//! Prepares the directory into which a backup is restored, and moves the finished store into it.
 //!
-//! It may be a mount point, or lie in a parent that cannot be written, so it is never replaced. The store is
-//! built in its subdirectory `unfinished-restore`. Then the files are moved up, and the marker last. Until
-//! then the directory has files and no marker, and so no node starts on it. The names are noted before they
-//! move, so that the next restore removes only what an interrupted one has left.
+//! The directory may be a mount point, or its parent may be read-only, so it cannot be replaced with one rename.
+//! Instead, a restore takes these steps:
+//!
+//! 1. Build the store in the subdirectory `unfinished-restore`.
+//! 2. Write a durable list of the store's files.
+//! 3. Move those files up into the directory, and sync it.
+//! 4. Move the store's marker up, and sync again. This commits the restore.
+//! 5. Remove `unfinished-restore`.
+//!
+//! A node refuses a directory that has `unfinished-restore` but no marker, so it never starts on a partial store.
+//! After a crash, the list tells the next restore which files to remove, so it never deletes anyone else's.
 
 use std::fs::TryLockError;
 use std::io::{self, ErrorKind, Write};
@@ -16,168 +23,210 @@ use super::BackupError;
 use crate::base::any_types::AnyTypes;
 use crate::directory::files::{MARKER, create_dir, remove, sync_dir};
 
+/// The subdirectory in which the store is built.
 const UNFINISHED: &str = "unfinished-restore";
-/// The file in [`UNFINISHED`] that lists what is moved up, one name in a line.
-const MOVED: &str = "moved";
+/// The file in [`UNFINISHED`] that lists the files to be moved up, one name per line.
+const MOVE_LIST: &str = "moved";
 
-/// A directory that is empty for a node, and that no other restore uses. All calls block.
+/// A directory that holds no store, and is locked against other restores. All calls block.
 pub(super) struct Target {
     dir: PathBuf,
-    /// The directories that were created for it, the outermost first.
-    created: Vec<PathBuf>,
-    /// An earlier restore was interrupted, so nodes must stay out even if this one fails.
-    was_unfinished: bool,
+    /// The directories that this restore has created, outermost first.
+    created_dirs: Vec<PathBuf>,
+    /// Whether an earlier restore was interrupted here. If so, nodes must stay out even if this one fails.
+    was_interrupted: bool,
     _lock: File,
 }
 
 impl Target {
-    /// Creates `dir` if it is missing, and removes what an interrupted restore has left in it.
+    /// Creates `dir` if it is missing, locks it, and removes whatever an interrupted restore left in it.
     pub(super) fn prepare(dir: &Path) -> Result<Self, BackupError> {
-        let (mut created, was_unfinished) = (Vec::new(), fs::exists(&dir.join(UNFINISHED)));
-        match create_missing(dir, &mut created).map_err(failed(dir)).and_then(|()| claim(dir)) {
-            Ok(lock) => Ok(Self { dir: dir.to_owned(), created, was_unfinished, _lock: lock }),
+        let was_interrupted = fs::exists(&dir.join(UNFINISHED));
+        let mut created_dirs = Vec::new();
+        let claimed =
+            create_missing_dirs(dir, &mut created_dirs).map_err(io_error(dir)).and_then(|()| claim(dir));
+        match claimed {
+            Ok(lock) => Ok(Self { dir: dir.to_owned(), created_dirs, was_interrupted, _lock: lock }),
             Err(error) => {
-                remove_created(&created);
+                remove_created_dirs(&created_dirs);
                 Err(error)
             }
         }
     }
 
-    /// Where the store is built.
+    /// The directory in which to build the store.
     pub(super) fn unfinished(&self) -> PathBuf {
         self.dir.join(UNFINISHED)
     }
 
-    /// Moves the store, which is complete and closed, into the directory.
+    /// Moves the store into the directory. The store must be complete and closed.
     pub(super) fn finish(&self) -> Result<(), BackupError> {
-        if fs::exists(&self.dir.join(MARKER)) {
+        if has_marker(&self.dir) {
             return Err(not_empty(&self.dir, MARKER));
         }
-        let (dir, from) = (&self.dir, self.unfinished());
-        let moved = || {
-            for name in self.note_names()? {
-                fs::rename(&from.join(&name), &dir.join(&name))?;
-            }
-            sync_dir(dir)?;
-            fs::rename(&from.join(MARKER), &dir.join(MARKER))?;
-            sync_dir(dir)?;
-            remove(&from)
-        };
-        moved().map_err(failed(dir))
+        self.move_store_up().map_err(io_error(&self.dir))
     }
 
-    /// The files of the store besides its marker. Their list is durable when this returns.
-    fn note_names(&self) -> io::Result<Vec<String>> {
-        let from = self.unfinished();
-        let mut names: Vec<_> = fs::list(&from)?.iter().map(|path| name_of(path)).collect();
+    /// Steps 2 to 5 in the module's description.
+    fn move_store_up(&self) -> io::Result<()> {
+        let unfinished = self.unfinished();
+        for name in self.write_move_list()? {
+            fs::rename(&unfinished.join(&name), &self.dir.join(&name))?;
+        }
+        // The files must be durable before the marker, or a power failure could leave a store that lacks some.
+        sync_dir(&self.dir)?;
+        fs::rename(&unfinished.join(MARKER), &self.dir.join(MARKER))?;
+        sync_dir(&self.dir)?;
+        remove(&unfinished)
+    }
+
+    /// Durably records the names of the store's files, except for its marker, and returns them.
+    fn write_move_list(&self) -> io::Result<Vec<String>> {
+        let unfinished = self.unfinished();
+        let mut names: Vec<_> = fs::list(&unfinished)?.iter().map(|path| file_name(path)).collect();
         names.retain(|name| name != MARKER);
-        let mut list = File::create(from.join(MOVED))?;
+
+        let mut list = File::create(unfinished.join(MOVE_LIST))?;
         list.write_all(names.join("\n").as_bytes())?;
         list.sync_all()?;
-        sync_dir(&from)?;
+        sync_dir(&unfinished)?;
         Ok(names)
     }
 
-    /// Removes what this restore has made, as far as the disk allows.
+    /// Removes what this restore has created, as far as the disk allows. If the marker was already moved up, the
+    /// store is complete and stays.
     pub(super) fn abandon(&self) {
-        let keeps_nodes_out = self.was_unfinished && !fs::exists(&self.dir.join(MARKER));
-        let removed = empty_unfinished(&self.dir)
-            .and_then(|()| if keeps_nodes_out { Ok(()) } else { remove(&self.unfinished()) });
-        if let Err(error) = removed {
+        if let Err(error) = self.remove_partial_store() {
             tracing::warn!(
                 dir = %self.dir.display(), %error,
                 "a failed restore left files behind; the next restore will remove them"
             );
         }
-        remove_created(&self.created);
+        remove_created_dirs(&self.created_dirs);
+    }
+
+    fn remove_partial_store(&self) -> io::Result<()> {
+        let must_keep_nodes_out = self.was_interrupted && !has_marker(&self.dir);
+        clear_unfinished(&self.dir)?;
+        if !must_keep_nodes_out {
+            remove(&self.unfinished())?;
+        }
+        Ok(())
     }
 }
 
-/// Creates `dir` and its missing parents, and adds each to `created`.
-fn create_missing(dir: &Path, created: &mut Vec<PathBuf>) -> io::Result<()> {
-    // Without a `/` or `/.` at its end.
+/// Creates `dir` and its missing parents. Adds each one to `created_dirs`, so that the caller can remove them even if
+/// this fails halfway.
+fn create_missing_dirs(dir: &Path, created_dirs: &mut Vec<PathBuf>) -> io::Result<()> {
+    // Strips a trailing `/` or `/.`.
     let dir: PathBuf = dir.components().collect();
     let missing: Vec<_> =
         dir.ancestors().take_while(|path| *path != Path::new("") && !fs::exists(path)).collect();
     for path in missing.into_iter().rev() {
+        // Check again: a path such as `new/..` exists as soon as `new` does.
         if !fs::exists(path) {
-            create_dir(path, if path == dir { 0o700 } else { 0o777 })?;
-            created.push(path.to_owned());
+            let mode = if path == dir { 0o700 } else { 0o777 };
+            create_dir(path, mode)?;
+            created_dirs.push(path.to_owned());
         }
     }
     Ok(())
 }
 
-fn remove_created(created: &[PathBuf]) {
-    for dir in created.iter().rev() {
-        // One that is not empty stays.
+fn remove_created_dirs(created_dirs: &[PathBuf]) {
+    for dir in created_dirs.iter().rev() {
+        // This fails for a directory that is not empty, which should stay.
         let _ = fs::remove_dir(dir);
     }
 }
 
-/// Locks `dir` against other restores, makes sure that a node would begin empty in it, and from then on keeps
-/// nodes out.
+/// Locks `dir` against other restores, and checks that a node would start empty in it. Leaves an empty [`UNFINISHED`]
+/// in it, which keeps nodes out. Returns the lock.
 fn claim(dir: &Path) -> Result<File, BackupError> {
-    let lock = File::open(dir).map_err(failed(dir))?;
-    // A file system that cannot lock a directory is no reason to fail.
+    let lock = lock_dir(dir)?;
+    if has_marker(dir) {
+        return Err(not_empty(dir, MARKER));
+    }
+    let unfinished = dir.join(UNFINISHED);
+    // A file or a symbolic link with that name was not left by a restore.
+    if fs::own_entry(&unfinished).is_ok_and(|entry| !matches!(entry, Entry::Dir)) {
+        return Err(not_empty(dir, UNFINISHED));
+    }
+    clear_unfinished(dir).map_err(io_error(dir))?;
+    check_empty(dir)?;
+    if !fs::exists(&unfinished) {
+        create_dir(&unfinished, 0o700).map_err(io_error(dir))?;
+    }
+    Ok(lock)
+}
+
+fn lock_dir(dir: &Path) -> Result<File, BackupError> {
+    let lock = File::open(dir).map_err(io_error(dir))?;
+    // Other errors are ignored, because some file systems cannot lock a directory.
     if let Err(TryLockError::WouldBlock) = lock.try_lock(LockKind::Exclusive) {
         let reason = format!("another restore is writing to {}: wait for it to finish", dir.display());
         return Err(BackupError::Directory { reason });
     }
-    if fs::exists(&dir.join(MARKER)) {
-        return Err(not_empty(dir, MARKER));
-    }
-    let unfinished = dir.join(UNFINISHED);
-    if fs::own_entry(&unfinished).is_ok_and(|entry| !matches!(entry, Entry::Dir)) {
-        return Err(not_empty(dir, UNFINISHED));
-    }
-    empty_unfinished(dir).map_err(failed(dir))?;
-    // Without a marker, this only looks.
-    let opened = match SledStore::<AnyTypes>::open_existing(dir) {
+    Ok(lock)
+}
+
+/// Checks that nothing but [`UNFINISHED`] would stop a node from creating a new store in `dir`.
+fn check_empty(dir: &Path) -> Result<(), BackupError> {
+    // The store knows which other files it tolerates. Without a marker, opening it changes nothing.
+    let checked = match SledStore::<AnyTypes>::open_existing(dir) {
         Ok(_) => return Err(not_empty(dir, MARKER)),
         Err(OpenError::Missing { .. }) => Ok(()),
         Err(OpenError::Foreign { found, .. }) if found == UNFINISHED => check_beside_restore(dir),
         Err(error) => Err(error),
     };
-    opened.map_err(|error| match error {
-        OpenError::Foreign { found, .. } => not_empty(dir, &found),
-        error => error.into(),
-    })?;
-    if !fs::exists(&unfinished) {
-        create_dir(&unfinished, 0o700).map_err(failed(dir))?;
+    match checked {
+        Ok(()) => Ok(()),
+        Err(OpenError::Foreign { found, .. }) => Err(not_empty(dir, &found)),
+        Err(error) => Err(error.into()),
     }
-    Ok(lock)
 }
 
-/// Removes the store that is being built, and the files that were moved out of it. With the marker, these are
-/// a whole store, and stay. The list of these files goes only when their removal or the marker is durable.
+/// Removes everything in [`UNFINISHED`], and the files that an uncommitted restore has moved out of it.
 ///
-/// [`UNFINISHED`] itself stays, because a node would start empty if this were interrupted without it.
-fn empty_unfinished(dir: &Path) -> io::Result<()> {
+/// [`UNFINISHED`] itself stays. Without it, a node would start empty if the restore were interrupted here.
+fn clear_unfinished(dir: &Path) -> io::Result<()> {
     let unfinished = dir.join(UNFINISHED);
-    // A link is never followed.
+    // Never follow a symbolic link.
     if !matches!(fs::own_entry(&unfinished), Ok(Entry::Dir)) {
         return Ok(());
     }
-    match fs::read_to_string(&unfinished.join(MOVED)) {
-        Ok(names) => {
-            // A marker that has left the store was moved up, even if it has been lost since.
-            let is_whole = fs::exists(&dir.join(MARKER)) || !fs::exists(&unfinished.join(MARKER));
-            for path in fs::list(dir)? {
-                if !is_whole && names.lines().any(|name| name_of(&path) == name) {
-                    remove(&path)?;
-                }
-            }
-            sync_dir(dir)?;
-        }
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        Err(_) => {}
+    match fs::read_to_string(&unfinished.join(MOVE_LIST)) {
+        Ok(move_list) => remove_uncommitted_files(dir, &move_list)?,
+        // Nothing is moved before the list exists.
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
     }
-    fs::list(&unfinished)?.iter().try_for_each(|path| remove(path))?;
+    for path in fs::list(&unfinished)? {
+        remove(&path)?;
+    }
     sync_dir(&unfinished)
 }
 
-fn name_of(path: &Path) -> String {
+/// Removes the files in `move_list` from `dir`, unless the marker has followed them: then they are a complete store.
+///
+/// On return, either their removal or the marker is durable. Only then may the list be deleted.
+fn remove_uncommitted_files(dir: &Path, move_list: &str) -> io::Result<()> {
+    // If the marker has left the subdirectory, it was moved up, even if it has been lost since.
+    let is_committed = has_marker(dir) || !has_marker(&dir.join(UNFINISHED));
+    for path in fs::list(dir)? {
+        let was_moved = move_list.lines().any(|name| name == file_name(&path));
+        if was_moved && !is_committed {
+            remove(&path)?;
+        }
+    }
+    sync_dir(dir)
+}
+
+fn has_marker(dir: &Path) -> bool {
+    fs::exists(&dir.join(MARKER))
+}
+
+fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
@@ -190,7 +239,7 @@ fn not_empty(dir: &Path, found: &str) -> BackupError {
     BackupError::Directory { reason }
 }
 
-fn failed(dir: &Path) -> impl FnOnce(io::Error) -> BackupError {
+fn io_error(dir: &Path) -> impl FnOnce(io::Error) -> BackupError {
     move |source| BackupError::Io { path: dir.to_owned(), source }
 }
 
@@ -207,14 +256,14 @@ mod tests {
     }
 
     fn names(dir: &Path) -> Vec<String> {
-        let name = |entry: io::Result<fs::DirEntry>| entry.unwrap().file_name().into_string().unwrap();
-        let mut names: Vec<_> = fs::read_dir(dir).unwrap().map(name).collect();
+        let entries = fs::read_dir(dir).unwrap();
+        let mut names: Vec<_> = entries.map(|entry| file_name(&entry.unwrap().path())).collect();
         names.sort();
         names
     }
 
     #[test]
-    fn no_node_starts_after_a_restore_that_was_interrupted_at_any_file_and_the_next_restore_goes_on() {
+    fn a_restore_interrupted_at_any_file_keeps_nodes_out_and_can_be_repeated() {
         for beside in ["lost+found", "set-aside-1"] {
             let root = tempfile::tempdir().unwrap();
             let dir = root.path();
@@ -224,7 +273,7 @@ mod tests {
                 assert_eq!(names(dir), [beside, UNFINISHED]);
                 assert!(open(dir).is_err(), "before the store is built");
                 open(&target.unfinished()).unwrap();
-                let listed = target.note_names().unwrap();
+                let listed = target.write_move_list().unwrap();
                 for name in listed.iter().take(count) {
                     fs::rename(target.unfinished().join(name), dir.join(name)).unwrap();
                 }
@@ -237,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_came_after_an_interrupted_restore_stays() {
+    fn a_file_added_after_an_interrupted_restore_is_not_deleted() {
         let root = tempfile::tempdir().unwrap();
         drop(Target::prepare(root.path()).unwrap());
         fs::write(root.path().join("thesis"), "precious").unwrap();
@@ -260,7 +309,8 @@ mod tests {
 
     #[test]
     fn a_link_in_place_of_the_unfinished_store_is_refused_and_not_followed() {
-        let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         fs::write(other.path().join("thesis"), "precious").unwrap();
         std::os::unix::fs::symlink(other.path(), root.path().join(UNFINISHED)).unwrap();
         assert!(Target::prepare(root.path()).is_err_and(|error| error.to_string().contains(UNFINISHED)));
