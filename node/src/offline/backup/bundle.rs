@@ -1,8 +1,14 @@
-//! Format 3, for a cluster with groups: a line that names the format, a line of JSON with the number of parts, the
-//! parts, and a line with the SHA-256 of all that.
+//! Writes and reads format 3, which holds the backups of all of a cluster's groups in one file.
 //!
-//! A part is the backup of one group in format 1 or 2. They are in ascending order, from the group 0 on. Empty lines
-//! may come before a part: with them, the node shows that it still works on it.
+//! ```text
+//! openraft backup 3     the format
+//! {"parts":2}           the number of parts
+//! ...                   the parts
+//! sha256 ...            the checksum of everything above
+//! ```
+//!
+//! Each part is one group's backup in format 1 or 2, with its own checksum. The parts are ordered by group, starting
+//! with group 0. Empty lines may precede a part: the node sends them as keep-alives while it prepares that part.
 
 use std::io::{self, BufRead, Read};
 
@@ -12,106 +18,266 @@ use futures::{StreamExt, TryStreamExt};
 use openraft_adapters::StorageError;
 use serde::{Deserialize, Serialize};
 
-use super::format::{self, END_IS_MISSING, GroupContent, Head, MAX_HEAD_BYTES, OTHER_CHECKSUM};
+use super::format::{self, DecodeError, GroupContent, Head, InvalidBackup};
 use crate::base::checksum::Checksum;
 
 const FIRST_LINE: &str = "openraft backup 3\n";
+/// The keep-alive that may precede a part.
 pub(crate) const EMPTY_LINE: Bytes = Bytes::from_static(b"\n");
 
+/// The bytes of a backup, as a stream.
 pub(crate) type Pieces = BoxStream<'static, Result<Bytes, StorageError>>;
 
+/// The second line of a bundle. This is a stored format.
 #[derive(Serialize, Deserialize)]
 struct Contents {
     parts: usize,
 }
 
+/// The two lines before the first part.
 pub(crate) fn first_lines(parts: usize) -> String {
-    format!("{FIRST_LINE}{}\n", serde_json::to_string(&Contents { parts }).expect("a number is JSON"))
+    let json = serde_json::to_string(&Contents { parts }).expect("a number is JSON");
+    format!("{FIRST_LINE}{json}\n")
 }
 
-/// The bytes of a file with so many `parts`, whose bytes are `pieces`. It ends with their first error.
+/// Streams a bundle. `pieces` are the bytes of all its parts, and `parts` is their number. The stream ends at the first
+/// error in `pieces`, without a checksum.
 pub(crate) fn encoded(parts: usize, pieces: Pieces) -> Pieces {
-    let pieces = stream::iter([Ok(Bytes::from(first_lines(parts)))]).chain(pieces);
-    let next = async |state: Option<(Pieces, Checksum)>| {
-        let Some((mut pieces, mut hasher)) = state else { return Ok(None) };
-        let Some(piece) = pieces.try_next().await? else {
-            return Ok(Some((format::last_line(hasher.finish().await).into(), None)));
-        };
-        hasher.add(piece.clone()).await;
-        Ok(Some((piece, Some((pieces, hasher)))))
-    };
-    stream::try_unfold(Some((pieces.boxed(), Checksum::default())), next).boxed()
+    let header = stream::iter([Ok(Bytes::from(first_lines(parts)))]);
+    let encoder = Encoder { pieces: header.chain(pieces).boxed(), hasher: Checksum::default() };
+    stream::try_unfold(Some(encoder), next_piece).boxed()
 }
 
-/// The heads of all groups in a file of any format, or why it is no whole backup. The first is that of the group 0.
-/// `content` gets the snapshots in pieces, before the checksums are known.
+/// Passes `pieces` through, and appends their checksum.
+struct Encoder {
+    pieces: Pieces,
+    hasher: Checksum,
+}
+
+/// Returns the next piece and the encoder for the rest. There is no encoder after the checksum, which ends the stream.
+async fn next_piece(encoder: Option<Encoder>) -> Result<Option<(Bytes, Option<Encoder>)>, StorageError> {
+    let Some(Encoder { mut pieces, mut hasher }) = encoder else { return Ok(None) };
+    let Some(piece) = pieces.try_next().await? else {
+        let last_line = format::last_line(hasher.finish().await);
+        return Ok(Some((Bytes::from(last_line), None)));
+    };
+    hasher.add(piece.clone()).await;
+    Ok(Some((piece, Some(Encoder { pieces, hasher }))))
+}
+
+/// Reads and verifies a backup file of any format. Returns the heads of its groups in ascending order, starting with
+/// group 0. `content` receives the snapshots before their checksums are verified.
 ///
 /// # Errors
-/// If it cannot be read, or `content` fails.
+/// The outer error means that `input` or `content` has failed. The inner one says why the file is not a valid backup.
 pub(crate) fn read(
     mut input: impl BufRead,
     content: GroupContent<'_>,
 ) -> io::Result<Result<Vec<Head>, String>> {
-    let first = format::read_first_line(&mut input)?;
-    let heads = match first == FIRST_LINE.as_bytes() {
-        true => read_parts(Hashing { input: &mut input, hasher: Checksum::of(&first) }, content)?,
-        false => format::read(&first, &mut input, content)?.map(|head| vec![head]),
-    };
-    Ok(match heads {
-        Ok(_) if !input.fill_buf()?.is_empty() => Err(OTHER_CHECKSUM.to_owned()),
-        Ok(heads) if heads[0].group != 0 => {
-            Err(format!("it is only part of a backup: it starts with group {}", heads[0].group))
-        }
-        heads => heads,
-    })
-}
-
-fn read_parts(mut input: Hashing<'_>, content: GroupContent<'_>) -> io::Result<Result<Vec<Head>, String>> {
-    let mut line = Vec::new();
-    input.by_ref().take(MAX_HEAD_BYTES).read_until(b'\n', &mut line)?;
-    let Ok(Contents { parts: parts @ 1.. }) = serde_json::from_slice(&line) else {
-        return Ok(Err("its second line is corrupt".to_owned()));
-    };
-    let mut heads: Vec<Head> = Vec::new();
-    while heads.len() < parts {
-        while input.fill_buf()?.starts_with(&EMPTY_LINE) {
-            input.consume(EMPTY_LINE.len());
-        }
-        let (first, last) = (format::read_first_line(&mut input)?, heads.last().map(|head| head.group));
-        if first.len() < FIRST_LINE.len() {
-            return Ok(Err(END_IS_MISSING.to_owned()));
-        }
-        match format::read(&first, &mut input, content)? {
-            Ok(head) if Some(head.group) > last => heads.push(head),
-            Ok(head) => return Ok(Err(format!("it is corrupt: group {} is out of order", head.group))),
-            Err(reason) => return Ok(Err(format!("in part {} of {parts}, {reason}", heads.len() + 1))),
-        }
+    match read_file(&mut input, content) {
+        Ok(heads) => Ok(Ok(heads)),
+        Err(DecodeError::Invalid(reason)) => Ok(Err(reason.to_string())),
+        Err(DecodeError::Io(error)) => Err(error),
     }
-    Ok(format::check_last_line(input.input, input.hasher)?.map(|()| heads))
 }
 
-/// Hashes all that is read through it.
-struct Hashing<'a> {
+fn read_file(input: &mut dyn BufRead, content: GroupContent<'_>) -> Result<Vec<Head>, DecodeError> {
+    let first_line = format::read_first_line(input)?;
+    let heads = if first_line == FIRST_LINE.as_bytes() {
+        read_bundle(HashingReader { input: &mut *input, hasher: Checksum::of(&first_line) }, content)?
+    } else {
+        vec![format::read(&first_line, input, content)?]
+    };
+
+    // No checksum covers trailing bytes.
+    if !input.fill_buf()?.is_empty() {
+        return Err(InvalidBackup::ChecksumMismatch.into());
+    }
+    let first_group = heads[0].group;
+    if first_group != 0 {
+        return Err(InvalidBackup::GroupZeroMissing { first_group }.into());
+    }
+    Ok(heads)
+}
+
+/// Reads everything after the first line of a bundle. Returns at least one head.
+fn read_bundle(mut reader: HashingReader<'_>, content: GroupContent<'_>) -> Result<Vec<Head>, DecodeError> {
+    let second_line = format::read_second_line(&mut reader)?;
+    let parts = match serde_json::from_slice(&second_line) {
+        Ok(Contents { parts }) if parts > 0 => parts,
+        _ => return Err(InvalidBackup::CorruptPartCount.into()),
+    };
+
+    let mut heads: Vec<Head> = Vec::new();
+    for part in 1..=parts {
+        let head = read_part(&mut reader, part, parts, content)?;
+        if heads.last().is_some_and(|previous| head.group <= previous.group) {
+            return Err(InvalidBackup::GroupOutOfOrder { group: head.group }.into());
+        }
+        heads.push(head);
+    }
+    // The last line is not part of the hash, so it is read from the underlying input.
+    format::check_last_line(reader.input, reader.hasher)?;
+    Ok(heads)
+}
+
+/// Reads the next part, and any keep-alives before it. `part` and `parts` are for the error message.
+fn read_part(
+    reader: &mut HashingReader<'_>,
+    part: usize,
+    parts: usize,
+    content: GroupContent<'_>,
+) -> Result<Head, DecodeError> {
+    while reader.fill_buf()?.starts_with(&EMPTY_LINE) {
+        reader.consume(EMPTY_LINE.len());
+    }
+    let first_line = format::read_first_line(reader)?;
+    if first_line.len() < FIRST_LINE.len() {
+        return Err(InvalidBackup::EndMissing.into());
+    }
+    match format::read(&first_line, reader, content) {
+        Err(DecodeError::Invalid(reason)) => {
+            Err(InvalidBackup::InPart { part, parts, reason: Box::new(reason) }.into())
+        }
+        result => result,
+    }
+}
+
+/// Hashes every byte that is read or consumed through it.
+struct HashingReader<'a> {
     input: &'a mut dyn BufRead,
     hasher: Checksum,
 }
 
-impl Read for Hashing<'_> {
+impl Read for HashingReader<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.input.read(bytes).inspect(|length| self.hasher.add_blocking(&bytes[..*length]))
+        let length = self.input.read(bytes)?;
+        self.hasher.add_blocking(&bytes[..length]);
+        Ok(length)
     }
 }
 
-impl BufRead for Hashing<'_> {
+impl BufRead for HashingReader<'_> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         self.input.fill_buf()
     }
 
     fn consume(&mut self, length: usize) {
-        // These bytes are in the buffer already, so this reads nothing.
-        if let Some(Ok(buffered)) = (length > 0).then(|| self.input.fill_buf()) {
+        // The consumed bytes are still buffered, so `fill_buf` returns them without reading.
+        if length > 0
+            && let Ok(buffered) = self.input.fill_buf()
+        {
             self.hasher.add_blocking(&buffered[..length]);
         }
         self.input.consume(length);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_adapters::UNKNOWN_LENGTH;
+    use openraft_engine::{ClusterVersion, LogId};
+    use sha2::{Digest, Sha256};
+
+    use super::*;
+
+    const STATE: &[u8] = b"state";
+    const ADVICE: &str = "Copy it again, or use an earlier backup";
+
+    fn head(group: u64) -> Head {
+        Head {
+            cluster: "shop".to_owned(),
+            cluster_ids: Vec::new(),
+            group,
+            cluster_version: ClusterVersion::NEWEST.0,
+            requires_token: false,
+            app_version: 0,
+            taken_at: None,
+            is_stale: false,
+            last_log_id: LogId::new(1, 1, 1),
+            bytes: STATE.len() as u64,
+        }
+    }
+
+    fn with_checksum(header: &str, content: &[u8]) -> Vec<u8> {
+        let mut file = [header.as_bytes(), content].concat();
+        let last_line = format::last_line(Sha256::digest(&file).into());
+        file.extend(last_line.as_bytes());
+        file
+    }
+
+    fn part(head: &Head) -> Vec<u8> {
+        with_checksum(&format::first_lines(head), STATE)
+    }
+
+    fn framed_part(group: u64) -> Vec<u8> {
+        let header = format::first_lines(&Head { bytes: UNKNOWN_LENGTH, ..head(group) });
+        with_checksum(&header, &[format::framed(STATE), format::framed(&[])].concat())
+    }
+
+    fn truncated(file: &[u8], lost_bytes: usize) -> Vec<u8> {
+        file[..file.len() - lost_bytes].to_vec()
+    }
+
+    fn verify(file: &[u8]) -> Result<Vec<Head>, String> {
+        read(file, &mut |_, _| Ok(())).unwrap()
+    }
+
+    #[test]
+    fn a_bundle_may_mix_formats_and_contain_keep_alives() {
+        let parts = [part(&head(0)), b"\n\n".to_vec(), framed_part(7)].concat();
+        assert_eq!(verify(&with_checksum(&first_lines(2), &parts)), Ok(vec![head(0), head(7)]));
+    }
+
+    #[test]
+    fn an_invalid_file_is_refused_with_the_reason() {
+        let sized = part(&head(0));
+        let framed = framed_part(0);
+        let last_line_bytes = format::last_line([0; 32]).len();
+        let head_with_length = format::first_lines(&head(0)).replace("backup 1", "backup 2");
+        let end_missing = format!("it is only part of a backup: its end is missing. {ADVICE}");
+        let mismatch = format!("it is corrupt: its checksum does not match. {ADVICE}");
+        let table = [
+            (b"something else".to_vec(), "it is not an openraft backup".to_owned()),
+            (
+                b"openraft backup 4\n".to_vec(),
+                "it was written by a newer release: restore it with that release".to_owned(),
+            ),
+            (
+                part(&Head { cluster_version: 999, ..head(0) }),
+                format!(
+                    "it has cluster version 999, but this binary supports only versions up to {}: restore it \
+                     with a newer release",
+                    ClusterVersion::NEWEST
+                ),
+            ),
+            (
+                with_checksum(&head_with_length, STATE),
+                "its second line is corrupt: it does not match the first".to_owned(),
+            ),
+            (
+                truncated(&sized, last_line_bytes + 2),
+                format!("it is only part of a backup: it has 3 of the state's 5 bytes. {ADVICE}"),
+            ),
+            (truncated(&sized, 1), end_missing.clone()),
+            (truncated(&framed, last_line_bytes + 2), end_missing.clone()),
+            (truncated(&framed, last_line_bytes + 6), end_missing.clone()),
+            ([&truncated(&sized, 2)[..], b"x\n"].concat(), mismatch.clone()),
+            ([&sized[..], b"\n"].concat(), mismatch),
+            (part(&head(7)), "it is only part of a backup: it starts with group 7".to_owned()),
+            (with_checksum(&first_lines(0), &[]), "its second line is corrupt".to_owned()),
+            ([first_lines(2).as_bytes(), &sized].concat(), end_missing.clone()),
+            (
+                [first_lines(2).as_bytes(), &truncated(&sized, 1)].concat(),
+                format!("in part 1 of 2, {end_missing}"),
+            ),
+            (
+                with_checksum(&first_lines(2), &sized.repeat(2)),
+                "it is corrupt: group 0 is out of order".to_owned(),
+            ),
+        ];
+        for (file, reason) in table {
+            assert_eq!(verify(&file), Err(reason), "{}", file.escape_ascii());
+        }
     }
 }

@@ -1,10 +1,16 @@
-//! The bytes of a backup: a line that names the format, a line of JSON ([`Head`]), the content of a snapshot,
-//! and a line with the SHA-256 of all that. The head states the length, so that a part is known as a part.
+//! Writes and reads the backup of one group. `bundle` puts several of these into one file.
 //!
-//! Format 2 is for a snapshot whose length is not known in advance. Its head states none. The content comes in
-//! pieces, each behind its length in four bytes, little-endian, and ends with an empty one.
+//! ```text
+//! openraft backup 1     the format
+//! {"cluster":...}       the head, as one line of JSON
+//! ...                   the content of a snapshot
+//! sha256 ...            the checksum of everything above
+//! ```
 //!
-//! Each of these has one group. `bundle` puts those of several groups into one file.
+//! In format 1, the head states the length of the content, so a truncated file is recognized as such.
+//!
+//! Format 2 is for a snapshot whose length is not known in advance, so its head states none. The content is a sequence
+//! of frames: a length in four bytes, little-endian, followed by that many bytes. An empty frame ends it.
 
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;
@@ -19,21 +25,77 @@ use serde::{Deserialize, Serialize};
 use crate::base::checksum::Checksum;
 use crate::base::pipe::CHUNK_BYTES;
 
-/// The first line of a backup that states its length, and of one in pieces.
-const FIRST_LINE: &str = "openraft backup 1\n";
-const FIRST_LINE_OF_PIECES: &str = "openraft backup 2\n";
+/// The first line of format 1.
+const FIRST_LINE_SIZED: &str = "openraft backup 1\n";
+/// The first line of format 2.
+const FIRST_LINE_FRAMED: &str = "openraft backup 2\n";
+/// How the first line of every format begins, including future ones.
+const FIRST_LINE_PREFIX: &[u8] = b"openraft backup ";
+/// The size of the length at the start of a frame.
+const FRAME_LENGTH_BYTES: u64 = 4;
 /// The separator between the content and its checksum.
-const CHECKSUM: &str = "\nsha256 ";
-/// The checksum's line, with the end of the content's last one.
-const CHECKSUM_BYTES: usize = CHECKSUM.len() + 64 + 1;
-/// A head has some hundred bytes; the name of a cluster at most 1 KiB, in JSON up to six times as much.
-pub(super) const MAX_HEAD_BYTES: u64 = 16 << 10;
+const CHECKSUM_PREFIX: &str = "\nsha256 ";
+/// The size of everything after the content: the separator, 64 hex digits and a newline.
+const LAST_LINE_BYTES: usize = CHECKSUM_PREFIX.len() + 64 + 1;
+/// A head is normally a few hundred bytes. The cluster name is at most 1 KiB, which JSON escapes can make six times
+/// as long.
+const HEAD_BYTES_MAX: u64 = 16 << 10;
 
-/// What a backup says of itself.
+/// Why a file cannot be restored. The text follows "FILE cannot be restored: ".
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidBackup {
+    #[error("it is not an openraft backup")]
+    NotABackup,
+    #[error("it was written by a newer release: restore it with that release")]
+    NewerFormat,
+    #[error(
+        "it has cluster version {version}, but this binary supports only versions up to {newest}: restore it with \
+         a newer release",
+        newest = ClusterVersion::NEWEST
+    )]
+    NewerClusterVersion { version: u16 },
+    #[error("its second line is corrupt: {0}")]
+    CorruptHead(serde_json::Error),
+    /// The head states a length in format 2, or none in format 1.
+    #[error("its second line is corrupt: it does not match the first")]
+    HeadContradictsFormat,
+    #[error(
+        "it is only part of a backup: it has {found} of the state's {expected} bytes. Copy it again, or use \
+         an earlier backup"
+    )]
+    ContentTruncated { found: u64, expected: u64 },
+    #[error("it is only part of a backup: its end is missing. Copy it again, or use an earlier backup")]
+    EndMissing,
+    #[error("it is corrupt: its checksum does not match. Copy it again, or use an earlier backup")]
+    ChecksumMismatch,
+    #[error("it is only part of a backup: it starts with group {first_group}")]
+    GroupZeroMissing { first_group: u64 },
+    /// A bundle does not state a valid number of parts.
+    #[error("its second line is corrupt")]
+    CorruptPartCount,
+    #[error("it is corrupt: group {group} is out of order")]
+    GroupOutOfOrder { group: u64 },
+    /// One part of a bundle is invalid. Parts are numbered from 1.
+    #[error("in part {part} of {parts}, {reason}")]
+    InPart { part: usize, parts: usize, reason: Box<InvalidBackup> },
+}
+
+/// Why reading a backup has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DecodeError {
+    /// The input could not be read, or the [`GroupContent`] callback failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Invalid(#[from] InvalidBackup),
+}
+
+/// The metadata of one group's backup. This is a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) cluster: String,
-    /// In the group 0: the ids that the cluster has replaced, and then its own. Up to release 0.3.0, there are none.
+    /// For group 0: the ids of the clusters that this one has replaced, followed by its own. Empty in backups from
+    /// release 0.3.0 or earlier.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cluster_ids: Vec<ClusterId>,
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -43,25 +105,21 @@ pub(crate) struct Head {
     pub(crate) requires_token: bool,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) app_version: u16,
-    /// When the backup began, in seconds since 1970. Earlier releases do not say.
+    /// When the backup began, in seconds since 1970. Release 0.2.0 did not record this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) taken_at: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_stale: bool,
     pub(crate) last_log_id: LogId<u64>,
-    #[serde(default = "unknown", skip_serializing_if = "is_unknown")]
+    /// The length of the snapshot, or [`UNKNOWN_LENGTH`] in format 2.
+    #[serde(default = "unknown_length", skip_serializing_if = "is_unknown")]
     pub(crate) bytes: u64,
 }
 
 impl Head {
-    pub(super) fn check_version(&self) -> Result<(), String> {
+    pub(super) fn check_version(&self) -> Result<(), InvalidBackup> {
         if self.cluster_version > ClusterVersion::NEWEST.0 {
-            return Err(format!(
-                "it has cluster version {}, but this binary supports only versions up to {}: restore it with \
-                 a newer release",
-                self.cluster_version,
-                ClusterVersion::NEWEST
-            ));
+            return Err(InvalidBackup::NewerClusterVersion { version: self.cluster_version });
         }
         Ok(())
     }
@@ -71,7 +129,7 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
 
-fn unknown() -> u64 {
+fn unknown_length() -> u64 {
     UNKNOWN_LENGTH
 }
 
@@ -79,168 +137,217 @@ fn is_unknown(bytes: &u64) -> bool {
     *bytes == UNKNOWN_LENGTH
 }
 
-/// A piece of format 2.
+/// Wraps `piece` in a frame of format 2.
 pub(crate) fn framed(piece: &[u8]) -> Vec<u8> {
+    debug_assert!(u32::try_from(piece.len()).is_ok(), "{} bytes do not fit into a frame", piece.len());
     [&(piece.len() as u32).to_le_bytes(), piece].concat()
 }
 
-/// A backup's bytes, in pieces.
+/// Streams the backup of the snapshot in `source`. The stream ends at its first error, without a checksum.
 pub(crate) fn encoded(
     head: &Head,
     source: Arc<dyn SnapshotSource>,
 ) -> BoxStream<'static, Result<Bytes, StorageError>> {
-    let first = first_lines(head);
-    let hasher = Checksum::of(first.as_bytes());
-    let begin = stream::iter([Ok(Bytes::from(first))]);
-    let rest = stream::unfold(Some((source, 0, hasher)), |state| async move {
-        let (source, offset, mut hasher) = state?;
+    let header = first_lines(head);
+    let encoder = Encoder { source, offset: 0, hasher: Checksum::of(header.as_bytes()) };
+    let rest = stream::unfold(Some(encoder), |encoder| async move { Some(encoder?.next_piece().await) });
+    stream::iter([Ok(Bytes::from(header))]).chain(rest).boxed()
+}
+
+/// Produces the content of a backup, and then its checksum.
+struct Encoder {
+    source: Arc<dyn SnapshotSource>,
+    /// Where to read next. It equals `source.len()` once the content has ended, even if that is [`UNKNOWN_LENGTH`].
+    offset: u64,
+    hasher: Checksum,
+}
+
+impl Encoder {
+    /// Returns the next piece of the backup, and the encoder for the rest if there is any.
+    async fn next_piece(self) -> (Result<Bytes, StorageError>, Option<Self>) {
+        let Self { source, offset, mut hasher } = self;
         if offset == source.len() {
-            return Some((Ok(Bytes::from(last_line(hasher.finish().await))), None));
+            let hash = hasher.finish().await;
+            return (Ok(Bytes::from(last_line(hash))), None);
         }
-        match source.read_at(offset, CHUNK_BYTES).await {
-            Ok(piece) if is_unknown(&source.len()) => {
-                let frame = Bytes::from(framed(&piece));
-                hasher.add(frame.clone()).await;
-                let next = if piece.is_empty() { UNKNOWN_LENGTH } else { offset + piece.len() as u64 };
-                Some((Ok(frame), Some((source, next, hasher))))
-            }
-            Ok(piece) if piece.is_empty() => {
-                let reason = format!("the snapshot ends at byte {offset} of {}", source.len());
-                Some((Err(StorageError::message("reading a snapshot for a backup", reason)), None))
-            }
-            Ok(piece) => {
-                hasher.add(piece.clone()).await;
-                let next = (source, offset + piece.len() as u64, hasher);
-                Some((Ok(piece), Some(next)))
-            }
-            Err(error) => Some((Err(error), None)),
+        let piece = match source.read_at(offset, CHUNK_BYTES).await {
+            Ok(piece) => piece,
+            Err(error) => return (Err(error), None),
+        };
+
+        let is_framed = is_unknown(&source.len());
+        if piece.is_empty() && !is_framed {
+            let reason = format!("the snapshot ends at byte {offset} of {}", source.len());
+            return (Err(StorageError::message("reading a snapshot for a backup", reason)), None);
         }
-    });
-    begin.chain(rest).boxed()
+        // An empty read is the end of a snapshot of unknown length. It is written as the empty frame.
+        let next_offset = if piece.is_empty() { UNKNOWN_LENGTH } else { offset + piece.len() as u64 };
+        let output = if is_framed { Bytes::from(framed(&piece)) } else { piece };
+        hasher.add(output.clone()).await;
+        (Ok(output), Some(Self { source, offset: next_offset, hasher }))
+    }
 }
 
+/// The two lines before the content: the format and the head.
 pub(crate) fn first_lines(head: &Head) -> String {
-    let first = if is_unknown(&head.bytes) { FIRST_LINE_OF_PIECES } else { FIRST_LINE };
-    let head = serde_json::to_string(head).expect("names and numbers are JSON");
-    format!("{first}{head}\n")
+    let first_line = if is_unknown(&head.bytes) { FIRST_LINE_FRAMED } else { FIRST_LINE_SIZED };
+    let json = serde_json::to_string(head).expect("names and numbers are JSON");
+    format!("{first_line}{json}\n")
 }
 
+/// Everything after the content.
 pub(crate) fn last_line(hash: [u8; 32]) -> String {
     let hex: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{CHECKSUM}{hex}\n")
+    format!("{CHECKSUM_PREFIX}{hex}\n")
 }
 
-/// As many bytes as the first line of a backup has.
-pub(super) fn read_first_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
-    let mut first = Vec::new();
-    input.take(FIRST_LINE.len() as u64).read_to_end(&mut first).map(|_| first)
-}
-
-/// Gets the head of a group, and a piece of its snapshot. Each group's first piece is empty, and no other is.
+/// A callback that receives a group's head with each piece of its snapshot. An empty piece announces a new group, and
+/// no other piece is empty.
 pub(crate) type GroupContent<'a> = &'a mut dyn FnMut(&Head, &[u8]) -> io::Result<()>;
 
-/// The head of the backup that begins with the line `first`, or why it is no whole backup. `content` gets the
-/// snapshot in pieces, before the checksum is known. The head that this returns always has the length.
-///
-/// # Errors
-/// If it cannot be read, or `content` fails.
-pub(super) fn read(
-    first: &[u8],
-    input: &mut dyn BufRead,
-    content: GroupContent<'_>,
-) -> io::Result<Result<Head, String>> {
-    let is_in_pieces = first == FIRST_LINE_OF_PIECES.as_bytes();
-    if first != FIRST_LINE.as_bytes() && !is_in_pieces {
-        let other = first.starts_with(b"openraft backup ");
-        return Ok(Err(if other {
-            "it was written by a newer release: restore it with that release".to_owned()
+/// Reads the line that names the format, which has the same length in all formats. Returns fewer bytes if the input
+/// ends early.
+pub(super) fn read_first_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+    let mut first_line = Vec::new();
+    input.take(FIRST_LINE_SIZED.len() as u64).read_to_end(&mut first_line)?;
+    Ok(first_line)
+}
+
+/// Reads the line of JSON, up to a limit.
+pub(super) fn read_second_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+    let mut second_line = Vec::new();
+    input.take(HEAD_BYTES_MAX).read_until(b'\n', &mut second_line)?;
+    Ok(second_line)
+}
+
+/// How the end of the content is found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    /// Format 1: the head states the length.
+    Sized,
+    /// Format 2: an empty frame marks the end.
+    Framed,
+}
+
+impl Format {
+    fn parse(first_line: &[u8]) -> Result<Self, InvalidBackup> {
+        if first_line == FIRST_LINE_SIZED.as_bytes() {
+            Ok(Self::Sized)
+        } else if first_line == FIRST_LINE_FRAMED.as_bytes() {
+            Ok(Self::Framed)
+        } else if first_line.starts_with(FIRST_LINE_PREFIX) {
+            Err(InvalidBackup::NewerFormat)
         } else {
-            "it is not an openraft backup".to_owned()
-        }));
-    }
-    let mut line = Vec::new();
-    input.take(MAX_HEAD_BYTES).read_until(b'\n', &mut line)?;
-    let mut head: Head = match serde_json::from_slice::<Head>(&line) {
-        Ok(head) if is_unknown(&head.bytes) == is_in_pieces => head,
-        Ok(_) => return Ok(Err("its second line is corrupt: it does not match the first".to_owned())),
-        Err(error) => return Ok(Err(format!("its second line is corrupt: {error}"))),
-    };
-    if let Err(reason) = head.check_version() {
-        return Ok(Err(reason));
-    }
-    let mut hasher = Checksum::of(&[first, &line].concat());
-    let (stated, mut reader) = (head.clone(), &mut *input);
-    let content = &mut |piece: &[u8]| content(&stated, piece);
-    content(&[])?;
-    let mut copying = Copying { input: &mut reader, hasher: &mut hasher, buffer: vec![0; CHUNK_BYTES] };
-    if is_in_pieces {
-        let Some(bytes) = copying.pieces(content)? else { return Ok(Err(END_IS_MISSING.to_owned())) };
-        head.bytes = bytes;
-    } else {
-        let held = copying.up_to(head.bytes, content)?;
-        if held < head.bytes {
-            return Ok(Err(format!(
-                "it is only part of a backup: it has {held} of the state's {} bytes. Copy it again, or use \
-                 an earlier backup",
-                head.bytes
-            )));
+            Err(InvalidBackup::NotABackup)
         }
     }
-    Ok(check_last_line(input, hasher)?.map(|()| head))
 }
 
-/// Reads the line with the checksum of what `hasher` has got.
-pub(super) fn check_last_line(input: &mut dyn BufRead, hasher: Checksum) -> io::Result<Result<(), String>> {
-    let mut last = Vec::new();
-    input.take(CHECKSUM_BYTES as u64).read_to_end(&mut last)?;
-    Ok(match last == last_line(hasher.finish_blocking()).as_bytes() {
-        true => Ok(()),
-        false if last.len() < CHECKSUM_BYTES => Err(END_IS_MISSING.to_owned()),
-        false => Err(OTHER_CHECKSUM.to_owned()),
-    })
+/// Reads and verifies the rest of one group's backup, whose `first_line` the caller has read.
+///
+/// `content` receives the snapshot before the checksum is verified. The returned head has the snapshot's length, even
+/// in format 2.
+pub(super) fn read(
+    first_line: &[u8],
+    input: &mut dyn BufRead,
+    content: GroupContent<'_>,
+) -> Result<Head, DecodeError> {
+    let format = Format::parse(first_line)?;
+    let second_line = read_second_line(input)?;
+    let head = parse_head(&second_line, format)?;
+    let mut hasher = Checksum::of(&[first_line, &second_line].concat());
+
+    // Announce the group.
+    content(&head, &[])?;
+    let mut reader = ContentReader { input: &mut *input, hasher: &mut hasher, buffer: vec![0; CHUNK_BYTES] };
+    let bytes = match format {
+        Format::Sized => reader.copy_exactly(head.bytes, &mut |piece| content(&head, piece))?,
+        Format::Framed => reader.copy_frames(&mut |piece| content(&head, piece))?,
+    };
+    check_last_line(input, hasher)?;
+    Ok(Head { bytes, ..head })
 }
 
-pub(super) const OTHER_CHECKSUM: &str =
-    "it is corrupt: its checksum does not match. Copy it again, or use an earlier backup";
-pub(super) const END_IS_MISSING: &str =
-    "it is only part of a backup: its end is missing. Copy it again, or use an earlier backup";
+fn parse_head(second_line: &[u8], format: Format) -> Result<Head, InvalidBackup> {
+    let head: Head = serde_json::from_slice(second_line).map_err(InvalidBackup::CorruptHead)?;
+    let implied_format = if is_unknown(&head.bytes) { Format::Framed } else { Format::Sized };
+    if implied_format != format {
+        return Err(InvalidBackup::HeadContradictsFormat);
+    }
+    head.check_version()?;
+    Ok(head)
+}
 
-type Content<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+/// Reads the line with the checksum, and compares it with the hash of what `hasher` has seen.
+pub(super) fn check_last_line(input: &mut dyn BufRead, hasher: Checksum) -> Result<(), DecodeError> {
+    let mut found = Vec::new();
+    input.take(LAST_LINE_BYTES as u64).read_to_end(&mut found)?;
+    let expected = last_line(hasher.finish_blocking());
+    if found.len() < LAST_LINE_BYTES {
+        return Err(InvalidBackup::EndMissing.into());
+    }
+    if found != expected.as_bytes() {
+        return Err(InvalidBackup::ChecksumMismatch.into());
+    }
+    Ok(())
+}
 
-/// Reads the middle of a backup, and hashes it.
-struct Copying<'a> {
-    input: &'a mut dyn Read,
+/// Receives pieces of content. None of them is empty.
+type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
+
+/// Reads the content of a backup, and hashes every byte that it reads.
+struct ContentReader<'a> {
+    input: &'a mut dyn BufRead,
     hasher: &'a mut Checksum,
     buffer: Vec<u8>,
 }
 
-impl Copying<'_> {
-    /// Passes on the next `bytes`, or fewer at the end of the input. Returns how many.
-    fn up_to(&mut self, bytes: u64, content: Content<'_>) -> io::Result<u64> {
-        let mut left = bytes;
-        while left > 0 {
-            let length = self.input.read(&mut self.buffer[..left.min(CHUNK_BYTES as u64) as usize])?;
+impl ContentReader<'_> {
+    /// Copies the content of format 1 to `sink`, and returns its length.
+    fn copy_exactly(&mut self, expected: u64, sink: Sink<'_>) -> Result<u64, DecodeError> {
+        let found = self.copy_up_to(expected, sink)?;
+        if found < expected {
+            return Err(InvalidBackup::ContentTruncated { found, expected }.into());
+        }
+        Ok(found)
+    }
+
+    /// Copies the content of format 2 to `sink`, without the framing, and returns its length.
+    fn copy_frames(&mut self, sink: Sink<'_>) -> Result<u64, DecodeError> {
+        let mut total = 0;
+        loop {
+            let length = self.read_frame_length()?;
+            if length == 0 {
+                return Ok(total);
+            }
+            if self.copy_up_to(length, sink)? < length {
+                return Err(InvalidBackup::EndMissing.into());
+            }
+            total += length;
+        }
+    }
+
+    fn read_frame_length(&mut self) -> Result<u64, DecodeError> {
+        let mut bytes = Vec::new();
+        self.copy_up_to(FRAME_LENGTH_BYTES, &mut |piece| io::Write::write_all(&mut bytes, piece))?;
+        let complete = bytes.try_into().map_err(|_| InvalidBackup::EndMissing)?;
+        Ok(u64::from(u32::from_le_bytes(complete)))
+    }
+
+    /// Copies `limit` bytes to `sink`, or fewer if the input ends first. Returns how many it has copied.
+    fn copy_up_to(&mut self, limit: u64, sink: Sink<'_>) -> io::Result<u64> {
+        let mut remaining = limit;
+        while remaining > 0 {
+            let wanted = remaining.min(CHUNK_BYTES as u64) as usize;
+            let length = self.input.read(&mut self.buffer[..wanted])?;
             if length == 0 {
                 break;
             }
-            self.hasher.add_blocking(&self.buffer[..length]);
-            content(&self.buffer[..length])?;
-            left -= length as u64;
+            let piece = &self.buffer[..length];
+            self.hasher.add_blocking(piece);
+            sink(piece)?;
+            remaining -= length as u64;
         }
-        Ok(bytes - left)
-    }
-
-    /// Passes on all pieces, and returns their length. `None` if the input ends before them.
-    fn pieces(&mut self, content: Content<'_>) -> io::Result<Option<u64>> {
-        let mut total = 0;
-        loop {
-            let mut stated = Vec::new();
-            self.up_to(4, &mut |bytes| io::Write::write_all(&mut stated, bytes))?;
-            match stated.try_into().map(|stated| u64::from(u32::from_le_bytes(stated))) {
-                Ok(0) => return Ok(Some(total)),
-                Ok(length) if self.up_to(length, content)? == length => total += length,
-                _ => return Ok(None),
-            }
-        }
+        Ok(limit - remaining)
     }
 }

@@ -1,4 +1,6 @@
-//! `BackupOrigin`: what a backup says of its cluster, for an application that saves its state in a format of its own.
+//! [`BackupOrigin`] is a backup's metadata on its own, for an application that saves its state in its own format.
+//!
+//! Its text form is the JSON of a [`Head`]. Parsing accepts only a head for group 0 that states no length.
 
 use std::fmt;
 use std::str::FromStr;
@@ -59,15 +61,17 @@ impl FromStr for BackupOrigin {
     type Err = StateError;
 
     fn from_str(text: &str) -> Result<Self, StateError> {
-        let damaged =
-            |what: &dyn fmt::Display| StateError::new(format!("its cluster metadata is corrupt: {what}"));
-        let head: Head = serde_json::from_str(text).map_err(|error| damaged(&error))?;
+        let head: Head = serde_json::from_str(text).map_err(corrupt_metadata)?;
         if head.group != GROUP || head.bytes != UNKNOWN_LENGTH {
-            return Err(damaged(&"it contains an unexpected group or length"));
+            return Err(corrupt_metadata("it contains an unexpected group or length"));
         }
-        head.check_version().map_err(StateError::new)?;
+        head.check_version().map_err(|error| StateError::new(error.to_string()))?;
         Ok(Self(head))
     }
+}
+
+fn corrupt_metadata(cause: impl fmt::Display) -> StateError {
+    StateError::new(format!("its cluster metadata is corrupt: {cause}"))
 }
 
 #[cfg(test)]
@@ -82,8 +86,9 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_text_is_refused_or_is_an_origin_that_reads_back() {
-        let (text, mut seed) = (sample().to_string(), 1_u64);
+    fn a_mutated_text_is_either_refused_or_round_trips() {
+        let text = sample().to_string();
+        let mut seed = 1_u64;
         assert_eq!(text.parse::<BackupOrigin>().unwrap(), sample());
         for _ in 0..5_000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -96,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_of_a_newer_cluster_is_refused() {
+    fn an_origin_with_a_newer_cluster_version_is_refused() {
         let newer = BackupOrigin(Head { cluster_version: u16::MAX, ..sample().0 });
         assert!(
             newer.to_string().parse::<BackupOrigin>().unwrap_err().to_string().contains("a newer release")
