@@ -1,7 +1,16 @@
-//! Backups as files: the state of an application with a checksum, and a new cluster from such a file.
+//! Backup files: their format, how they are verified, and how a new cluster is restored from one.
 //!
-//! `format` has the bytes of one group, and `bundle` those of all groups in one file. `restore` has `building` make a store
-//! from it, which `target` puts into the node's directory. `make` writes one without a cluster, and `origin` is what such a backup says of itself.
+//! | module | responsibility |
+//! |---|---|
+//! | `format` | The bytes of one group's backup |
+//! | `bundle` | The backups of several groups in one file |
+//! | `restore` | The public API for restoring |
+//! | `building` | Writes the restored node's store |
+//! | `target` | Moves that store into the node's directory, safely across crashes |
+//! | `make` | Writes a backup without a cluster |
+//! | `origin` | A backup's metadata, for applications that save their state in their own format |
+//!
+//! Taking a backup from a running cluster is in `crate::backup`.
 
 #[cfg(feature = "sled")]
 mod building;
@@ -124,7 +133,7 @@ pub struct Backup {
     /// Whether the backup was taken without consulting a leader. If so, it may lack writes made before it
     /// started.
     pub is_stale: bool,
-    /// Of all groups.
+    /// The head of each group, in ascending order. The first is that of group 0.
     heads: Vec<Head>,
 }
 
@@ -147,48 +156,54 @@ impl Backup {
         progress: impl Fn(usize) + Send + 'static,
     ) -> Result<Self, BackupError> {
         let file = file.as_ref().to_owned();
-        let mut count = move |_: &Head, piece: &[u8]| {
-            progress(piece.len());
-            Ok(())
-        };
-        on_disk(move || Self::read(file, &mut count)).await
+        run_blocking(move || {
+            Self::read(file, &mut |_, piece| {
+                progress(piece.len());
+                Ok(())
+            })
+        })
+        .await
     }
 
-    /// Like [`open`](Self::open), and passes the snapshots to `content` in pieces. Blocks.
+    /// Like [`open`](Self::open), but also passes the snapshots to `content`, before they are verified. Blocks.
     fn read(file: PathBuf, content: GroupContent<'_>) -> Result<Self, BackupError> {
-        let found = File::open_uncached(&file)
+        let result = File::open_uncached(&file)
             .and_then(|opened| bundle::read(BufReader::with_capacity(CHUNK_BYTES, opened), content));
-        match found {
-            Ok(Ok(heads)) => Ok(Self::of(file, heads)),
+        match result {
+            Ok(Ok(heads)) => Ok(Self::from_heads(file, heads)),
             Ok(Err(reason)) => Err(BackupError::Damaged { file, reason }),
             Err(source) => Err(BackupError::Io { path: file, source }),
         }
     }
 
-    fn of(file: PathBuf, heads: Vec<Head>) -> Self {
-        let Head { cluster, requires_token, app_version, taken_at, is_stale, last_log_id, .. } =
-            heads[0].clone();
-        let bytes = heads.iter().map(|head| head.bytes).sum();
-        let groups = heads[1..].iter().map(|head| head.group).collect();
+    /// `heads` must not be empty. The first one describes the cluster.
+    fn from_heads(file: PathBuf, heads: Vec<Head>) -> Self {
+        debug_assert!(
+            heads.is_sorted_by(|left, right| left.group < right.group),
+            "the groups are not in ascending order: {heads:?}"
+        );
+        let first = &heads[0];
         Self {
             file,
-            cluster,
-            last_log_id,
-            bytes,
-            groups,
-            requires_token,
-            app_version,
-            taken_at,
-            is_stale,
+            cluster: first.cluster.clone(),
+            last_log_id: first.last_log_id,
+            bytes: heads.iter().map(|head| head.bytes).sum(),
+            groups: heads[1..].iter().map(|head| head.group).collect(),
+            requires_token: first.requires_token,
+            app_version: first.app_version,
+            taken_at: first.taken_at,
+            is_stale: first.is_stale,
             heads,
         }
     }
 }
 
-async fn on_disk<T: Send + 'static>(
+/// Runs `work` on a thread that may block. A panic there becomes an error.
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
-    spawn_blocking(work)
-        .await
-        .unwrap_or_else(|panic| Err(StorageError::new("processing a backup", &panic).into()))
+    match spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(panic) => Err(StorageError::new("processing a backup", &panic).into()),
+    }
 }

@@ -1,4 +1,7 @@
-//! `Restore`: creates the directory of a new cluster's first node. `building` writes the store in it.
+//! [`Restore`] creates the directory of a new cluster's first node, from a backup file or an application's own data.
+//!
+//! Every kind of restore wraps its input in a [`Source`] and calls [`Restore::run`]. That claims the directory
+//! (`target`), builds the store in it (`building`), and moves the store into place only if the whole source was intact.
 
 use std::fmt;
 use std::io::{self, BufWriter, Write};
@@ -13,15 +16,20 @@ use super::building::{self, Source};
 use super::format::{GroupContent, Head};
 use super::origin::BackupOrigin;
 use super::target::Target;
-use super::{Backup, BackupError, on_disk};
+use super::{Backup, BackupError, run_blocking};
 use crate::base::any_types::AnyTypes;
 use crate::base::check;
 use crate::base::pipe::CHUNK_BYTES;
 use crate::state::disk::database::StateOpener;
 use crate::state::disk::error::StateError;
 
-/// How many clusters a caller may name as replaced. A store keeps the last 32, and those of the backup need room too.
-const MOST_NAMED: usize = 16;
+/// How many clusters a caller may name as replaced. A store remembers only the last 32, and that must also cover the
+/// clusters that the backup lists.
+const NAMED_CLUSTERS_MAX: usize = 16;
+
+#[derive(Debug, thiserror::Error)]
+#[error("at most {NAMED_CLUSTERS_MAX} clusters can be named as replaced")]
+struct TooManyClusters;
 
 /// Creates the data directory for the only member of a new cluster, reading its source only once. Start the node on it,
 /// and let other nodes [`join`](crate::NodeBuilder::join).
@@ -44,7 +52,8 @@ pub struct Restore {
     pub(super) id: u64,
     pub(super) address: String,
     pub(super) name: Option<String>,
-    others: Vec<ClusterId>,
+    /// The clusters to replace in addition to those that the backup lists.
+    also_replaced: Vec<ClusterId>,
     pub(super) opener: Option<StateOpener>,
     pub(super) progress: Arc<dyn Fn(usize) + Send + Sync>,
 }
@@ -59,8 +68,15 @@ impl Restore {
     /// Restores node `id` into `dir`, which must not exist, or be a directory in which a node would start empty.
     /// `address` is the `host:port` at which other nodes will reach this one.
     pub fn new(dir: impl Into<PathBuf>, id: u64, address: impl Into<String>) -> Self {
-        let (dir, address, progress) = (dir.into(), address.into(), Arc::new(|_| ()));
-        Self { dir, id, address, name: None, others: Vec::new(), opener: None, progress }
+        Self {
+            dir: dir.into(),
+            id,
+            address: address.into(),
+            name: None,
+            also_replaced: Vec::new(),
+            opener: None,
+            progress: Arc::new(|_| ()),
+        }
     }
 
     /// Sets the cluster name that the node will pass to [`name`](crate::NodeBuilder::name). The default is the old
@@ -73,7 +89,7 @@ impl Restore {
     /// and their nodes stop if they find it while they have no leader. Use this for clusters that the backup
     /// [does not know about](Backup::cluster_ids), such as an earlier restore of the same file.
     pub fn replacing(self, others: &[ClusterId]) -> Self {
-        Self { others: others.to_vec(), ..self }
+        Self { also_replaced: others.to_vec(), ..self }
     }
 
     /// Loads the data straight into the on-disk states that `opener` creates, so the node starts at once. Otherwise the
@@ -113,69 +129,93 @@ impl Restore {
         state: impl FnOnce(&mut dyn Write) -> Result<(), StateError> + Send + 'static,
     ) -> Result<Backup, BackupError> {
         let head = origin.0.clone();
-        let source = move |content: GroupContent<'_>| {
-            let sessions = ClientSessions::<AnyTypes>::new().encode(ClusterVersion(head.cluster_version));
-            let mut out = BufWriter::with_capacity(CHUNK_BYTES, Feed { head: &head, content, bytes: 0 });
-            let write = || {
-                out.get_mut().begin()?;
-                out.write_all(&sessions)?;
-                state(&mut out)?;
-                Ok::<_, StateError>(out.flush()?)
-            };
-            write().map_err(|error| BackupError::State { reason: error.to_string() })?;
-            Ok(Backup::of(PathBuf::new(), vec![Head { bytes: out.get_ref().bytes, ..head.clone() }]))
-        };
-        self.run(Box::new(source)).await
+        self.run(Box::new(move |content| stream_state(head, state, content))).await
     }
 
     async fn run(self, source: Source) -> Result<Backup, BackupError> {
-        self.check().map_err(|reason| BackupError::Directory { reason })?;
+        self.check_arguments()?;
         let dir = self.dir.clone();
-        let target = on_disk(move || Target::prepare(&dir)).await?;
+        let target = run_blocking(move || Target::prepare(&dir)).await?;
         let built = building::build(&self, &target.unfinished(), source).await;
-        on_disk(move || {
-            built.and_then(|backup| target.finish().map(|()| backup)).inspect_err(|_| target.abandon())
-        })
-        .await
+        run_blocking(move || finish_or_abandon(built, &target)).await
     }
 
-    fn check(&self) -> Result<(), String> {
-        check_count(&self.others)?;
-        check::reachable(&format!("node {}", self.id), &self.address).map_err(|error| error.into_reason())
+    fn check_arguments(&self) -> Result<(), BackupError> {
+        check_cluster_count(&self.also_replaced)
+            .map_err(|error| BackupError::Directory { reason: error.to_string() })?;
+        check::reachable(&format!("node {}", self.id), &self.address)
+            .map_err(|error| BackupError::Directory { reason: error.into_reason() })
     }
 
-    /// The clusters that the new one replaces, oldest first.
-    pub(super) fn replaced(&self, backup: &Backup) -> Vec<ClusterId> {
+    /// The clusters that the new one replaces, oldest first. Those that the caller named count as the newest.
+    pub(super) fn replaced_clusters(&self, backup: &Backup) -> Vec<ClusterId> {
         let mut replaced = backup.cluster_ids().to_vec();
-        for other in &self.others {
-            replaced.retain(|known| known != other);
-            replaced.push(*other);
+        for named in &self.also_replaced {
+            replaced.retain(|listed| listed != named);
+            replaced.push(*named);
         }
         replaced
     }
 }
 
-fn check_count(others: &[ClusterId]) -> Result<(), String> {
-    match others.len() {
-        ..=MOST_NAMED => Ok(()),
-        _ => Err(format!("at most {MOST_NAMED} clusters can be named as replaced")),
+fn check_cluster_count(named: &[ClusterId]) -> Result<(), TooManyClusters> {
+    if named.len() > NAMED_CLUSTERS_MAX {
+        return Err(TooManyClusters);
     }
+    Ok(())
 }
 
-/// Passes an application's output on as the content of one group.
-struct Feed<'a, 'c> {
+/// Moves the store into place if it was built. Cleans up if either step has failed. Blocks.
+fn finish_or_abandon(built: Result<Backup, BackupError>, target: &Target) -> Result<Backup, BackupError> {
+    let result = built.and_then(|backup| target.finish().map(|()| backup));
+    if result.is_err() {
+        target.abandon();
+    }
+    result
+}
+
+/// The [`Source`] of [`Restore::write_state`]: presents what `state` writes as a backup of one group. Blocks.
+fn stream_state(
+    head: Head,
+    state: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+    content: GroupContent<'_>,
+) -> Result<Backup, BackupError> {
+    let mut out = BufWriter::with_capacity(CHUNK_BYTES, ContentWriter { head: &head, content, bytes: 0 });
+    write_group(&mut out, &head, state).map_err(|error| BackupError::State { reason: error.to_string() })?;
+    let head_with_length = Head { bytes: out.get_ref().bytes, ..head.clone() };
+    Ok(Backup::from_heads(PathBuf::new(), vec![head_with_length]))
+}
+
+fn write_group(
+    out: &mut BufWriter<ContentWriter<'_, '_>>,
+    head: &Head,
+    state: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+) -> Result<(), StateError> {
+    // A snapshot starts with the client sessions, and the application's own data has none.
+    let no_sessions = ClientSessions::<AnyTypes>::new().encode(ClusterVersion(head.cluster_version));
+    out.get_mut().begin_group()?;
+    out.write_all(&no_sessions)?;
+    state(out)?;
+    out.flush()?;
+    Ok(())
+}
+
+/// Passes everything that is written to a [`GroupContent`] callback, as the content of one group.
+struct ContentWriter<'a, 'c> {
     head: &'a Head,
     content: GroupContent<'c>,
+    /// How many bytes were written so far.
     bytes: u64,
 }
 
-impl Feed<'_, '_> {
-    fn begin(&mut self) -> io::Result<()> {
+impl ContentWriter<'_, '_> {
+    fn begin_group(&mut self) -> io::Result<()> {
+        debug_assert_eq!(self.bytes, 0, "group {} has already begun", self.head.group);
         (self.content)(self.head, &[])
     }
 }
 
-impl Write for Feed<'_, '_> {
+impl Write for ContentWriter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = &bytes[..bytes.len().min(CHUNK_BYTES)];
         // An empty piece would begin another group.
@@ -234,26 +274,32 @@ impl Backup {
         name: Option<&str>,
         others: &[ClusterId],
     ) -> Result<(), BackupError> {
-        check_count(others).map_err(|reason| self.refused(&reason))?;
-        let restore =
-            Restore::new(dir.as_ref(), id, address).name(name.unwrap_or(&self.cluster)).replacing(others);
-        restore.check().map_err(|reason| BackupError::Directory { reason })?;
+        check_cluster_count(others).map_err(|error| self.cannot_restore(&error.to_string()))?;
+        let cluster_name = name.unwrap_or(&self.cluster);
+        let restore = Restore::new(dir.as_ref(), id, address).name(cluster_name).replacing(others);
+        restore.check_arguments()?;
         if matches!(fs::entry(&self.file), Ok(Entry::Dir | Entry::Other)) {
-            return Err(
-                self.refused("it must be a regular file, because it is read twice: save it to a file first")
-            );
+            return Err(self.cannot_restore(
+                "it must be a regular file, because it is read twice: save it to a file first",
+            ));
         }
-        let checked = self.clone();
-        let source = move |content: GroupContent<'_>| match Self::read(checked.file.clone(), content)? {
-            read if read == checked => Ok(read),
-            _ => Err(checked.refused(
-                "the file was replaced by another backup after it was checked: run the restore again",
-            )),
-        };
-        restore.run(Box::new(source)).await.map(drop)
+        let backup = self.clone();
+        restore.run(Box::new(move |content| backup.read_again(content))).await?;
+        Ok(())
     }
 
-    fn refused(&self, reason: &str) -> BackupError {
+    /// The [`Source`] of [`restore`](Self::restore). Fails if the file is no longer the backup that was opened. Blocks.
+    fn read_again(&self, content: GroupContent<'_>) -> Result<Self, BackupError> {
+        let current = Self::read(self.file.clone(), content)?;
+        if current != *self {
+            return Err(self.cannot_restore(
+                "the file was replaced by another backup after it was checked: run the restore again",
+            ));
+        }
+        Ok(current)
+    }
+
+    fn cannot_restore(&self, reason: &str) -> BackupError {
         BackupError::Damaged { file: self.file.clone(), reason: reason.to_owned() }
     }
 }
