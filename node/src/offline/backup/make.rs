@@ -1,4 +1,7 @@
-//! Backups that no cluster has given: of a state from another system, or of another backup's state after a change.
+//! Writes backups without a running cluster: from another system's data, or by transforming an existing backup.
+//!
+//! The output is always in format 2, because its length is not known in advance. The checksum is written only if the
+//! application's callback succeeds, so the output of a failed conversion cannot be restored.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
@@ -17,8 +20,9 @@ impl Backup {
     /// Writes a backup to `out` from state that comes from another system. [Restore](Self::restore) it to
     /// start a cluster with that data.
     ///
-    /// `state` must write what your application's `restore` reads; for tables, use [`import`](Self::import) instead. The new cluster's terms are higher than
-    /// `term`, which matters if clients use terms as fencing tokens. This call blocks.
+    /// `state` must write what your application's `restore` reads; for tables, use [`import`](Self::import)
+    /// instead. The new cluster's terms are higher than `term`, which matters if clients use terms as fencing
+    /// tokens. This call blocks.
     ///
     /// # Errors
     /// Returns any error from `state` or `out`. The output is then not a complete backup.
@@ -42,10 +46,11 @@ impl Backup {
         out: &mut dyn Write,
         state: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
     ) -> Result<(), StateError> {
-        write(out, &origin.0, |content| {
-            content.write_all(
-                &ClientSessions::<AnyTypes>::new().encode(ClusterVersion(origin.0.cluster_version)),
-            )?;
+        let head = &origin.0;
+        write_backup(out, head, |content| {
+            // A snapshot starts with the client sessions, and the application's own data has none.
+            let no_sessions = ClientSessions::<AnyTypes>::new().encode(ClusterVersion(head.cluster_version));
+            content.write_all(&no_sessions)?;
             state(content)
         })
     }
@@ -65,64 +70,98 @@ impl Backup {
             return Err(StateError::new("cannot rewrite the state of a backup that has groups"));
         };
         let version = ClusterVersion(head.cluster_version);
-        write(out, &Head { bytes: UNKNOWN_LENGTH, ..head.clone() }, |content| {
-            let (old, mut feed) = io::pipe()?;
-            std::thread::scope(|scope| {
-                let reading =
-                    scope.spawn(move || Self::read(self.file.clone(), &mut |_, piece| feed.write_all(piece)));
-                let (mut old, mut sessions) = (BufReader::new(old), ClientSessions::<AnyTypes>::new());
-                sessions.read(version, &mut old)?;
-                content.write_all(&sessions.encode(version))?;
-                change(&mut old, content)?;
-                if io::copy(&mut old, &mut io::sink())? > 0 {
-                    return Err(StateError::new("part of the old state was not read"));
-                }
-                match reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))? == *self {
-                    true => Ok(()),
-                    false => {
-                        Err(StateError::new("the file was replaced by another backup after it was checked"))
-                    }
-                }
-            })
+        let new_head = Head { bytes: UNKNOWN_LENGTH, ..head.clone() };
+        write_backup(out, &new_head, |content| self.write_changed_content(version, content, change))
+    }
+
+    /// Streams this backup's snapshot through `change` into `content`, while a second thread reads and verifies the file.
+    fn write_changed_content(
+        &self,
+        version: ClusterVersion,
+        content: &mut dyn Write,
+        change: impl FnOnce(&mut dyn Read, &mut dyn Write) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        let (pipe_reader, mut pipe_writer) = io::pipe()?;
+        std::thread::scope(|scope| {
+            let reading = scope
+                .spawn(move || Self::read(self.file.clone(), &mut |_, piece| pipe_writer.write_all(piece)));
+            // This closes the pipe even if it fails, so the scope never waits for a thread that is blocked on it.
+            change_snapshot(version, BufReader::new(pipe_reader), content, change)?;
+
+            let current = reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            if current != *self {
+                return Err(StateError::new("the file was replaced by another backup after it was checked"));
+            }
+            Ok(())
         })
     }
 }
 
-fn write(
-    out: &mut dyn Write,
-    head: &Head,
-    content: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+/// Copies the client sessions from the `old` snapshot to the `new` one, and has `change` convert all the rest.
+fn change_snapshot(
+    version: ClusterVersion,
+    mut old: impl Read,
+    new: &mut dyn Write,
+    change: impl FnOnce(&mut dyn Read, &mut dyn Write) -> Result<(), StateError>,
 ) -> Result<(), StateError> {
-    let mut pieces = Pieces { out, hasher: Checksum::default() };
-    pieces.put(first_lines(head).as_bytes())?;
-    let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut pieces);
-    content(&mut buffered)?;
-    buffered.flush()?;
-    drop(buffered);
-    pieces.put(&framed(&[]))?;
-    pieces.out.write_all(last_line(pieces.hasher.finish_blocking()).as_bytes())?;
-    Ok(pieces.out.flush()?)
+    let mut sessions = ClientSessions::<AnyTypes>::new();
+    sessions.read(version, &mut old)?;
+    new.write_all(&sessions.encode(version))?;
+
+    change(&mut old, new)?;
+    let unread_bytes = io::copy(&mut old, &mut io::sink())?;
+    if unread_bytes > 0 {
+        return Err(StateError::new("part of the old state was not read"));
+    }
+    Ok(())
 }
 
-/// Writes a content whose length is not known in advance.
-struct Pieces<'a> {
+/// Writes a backup in format 2 to `out`. `write_content` supplies the snapshot.
+fn write_backup(
+    out: &mut dyn Write,
+    head: &Head,
+    write_content: impl FnOnce(&mut dyn Write) -> Result<(), StateError>,
+) -> Result<(), StateError> {
+    let mut frames = FrameWriter { out, hasher: Checksum::default() };
+    frames.write_hashed(first_lines(head).as_bytes())?;
+
+    let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut frames);
+    write_content(&mut buffered)?;
+    buffered.flush()?;
+    drop(buffered);
+
+    frames.finish()?;
+    Ok(())
+}
+
+/// Writes its input as frames of format 2, and hashes them.
+struct FrameWriter<'a> {
     out: &'a mut dyn Write,
     hasher: Checksum,
 }
 
-impl Pieces<'_> {
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+impl FrameWriter<'_> {
+    /// Writes `bytes` as they are, without a frame.
+    fn write_hashed(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.hasher.add_blocking(bytes);
         self.out.write_all(bytes)
     }
+
+    /// Writes the empty frame that ends the content, and the checksum.
+    fn finish(mut self) -> io::Result<()> {
+        self.write_hashed(&framed(&[]))?;
+        let hash = self.hasher.finish_blocking();
+        self.out.write_all(last_line(hash).as_bytes())?;
+        self.out.flush()
+    }
 }
 
-impl Write for Pieces<'_> {
+impl Write for FrameWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = &bytes[..bytes.len().min(CHUNK_BYTES)];
-        // An empty piece would end the content.
+        // An empty frame would end the content.
         if !piece.is_empty() {
-            self.put(&framed(piece))?;
+            self.write_hashed(&framed(piece))?;
         }
         Ok(piece.len())
     }
