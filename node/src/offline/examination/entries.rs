@@ -1,4 +1,4 @@
-//! `ListedEntry`: what an entry of a stopped node's log is, without the application's data.
+//! Lists the entries of a stopped node's log, one [`ListedEntry`] each. The application's data is never decoded.
 
 use std::ops::Range;
 use std::path::Path;
@@ -8,6 +8,7 @@ use openraft_engine::{LogIdOptionExt, RaftEntry};
 use openraft_storage_sled::SledStore;
 use serde::Serialize;
 
+use super::reading::BATCH_BYTES_MAX;
 use super::{Examination, ExaminationError, open};
 use crate::base::any_types::AnyTypes;
 
@@ -47,6 +48,10 @@ impl ListedEntry {
             detail,
         }
     }
+
+    fn unreadable(index: u64, detail: String) -> Self {
+        Self { index, term: None, kind: "damaged", bytes: 0, detail }
+    }
 }
 
 impl Examination {
@@ -60,25 +65,27 @@ impl Examination {
         indexes: Range<u64>,
     ) -> Result<Vec<ListedEntry>, ExaminationError> {
         let store = open(dir.as_ref(), SledStore::open_read_only).await??;
-        let (log, mut listed) = (store.log(group), Vec::new());
-        let (state, reader) = (log.log_state().await?, log.reader());
-        let (mut index, end) =
-            (indexes.start.max(state.purged.next_index()), indexes.end.min(state.last_log_id.next_index()));
-        while index < end {
-            // An error may concern any of the entries.
-            let many = reader.read(index..end, 1 << 20).await;
-            let read = if many.is_ok() { many } else { reader.read(index..index + 1, 1).await };
-            match read {
-                Ok(entries) if entries.first_index() == Some(index) => {
-                    listed.extend(entries.iter().map(ListedEntry::of))
-                }
-                failed => {
-                    let detail =
-                        failed.map_or_else(|error| error.to_string(), |_| "it is missing".to_owned());
-                    listed.push(ListedEntry { index, term: None, kind: "damaged", bytes: 0, detail });
-                }
+        let log = store.log(group);
+        let log_state = log.log_state().await?;
+        let reader = log.reader();
+        let mut next = indexes.start.max(log_state.purged.next_index());
+        let end = indexes.end.min(log_state.last_log_id.next_index());
+
+        let mut listed = Vec::new();
+        while next < end {
+            let mut result = reader.read(next..end, BATCH_BYTES_MAX).await;
+            if result.is_err() {
+                // The error may be about any entry in the batch, so try the first one alone.
+                result = reader.read(next..next + 1, 1).await;
             }
-            index = listed.last().map_or(end, |last| last.index + 1);
+            match result {
+                Ok(entries) if entries.first_index() == Some(next) => {
+                    listed.extend(entries.iter().map(ListedEntry::of));
+                }
+                Ok(_) => listed.push(ListedEntry::unreadable(next, "it is missing".to_owned())),
+                Err(error) => listed.push(ListedEntry::unreadable(next, error.to_string())),
+            }
+            next = listed.last().map_or(end, |last| last.index + 1);
         }
         Ok(listed)
     }

@@ -1,4 +1,6 @@
-//! What an examination finds of one group.
+//! The report on one group of a stopped node. `reading` and `state` fill it in.
+//!
+//! The fields that are not public are not serialized either. They are input for planning a recovery.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -60,21 +62,22 @@ pub struct GroupExamination {
     /// [`snapshot`](Self::snapshot). Otherwise `snapshot` refers to its last checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateExamination>,
-    /// What `group_id` shows.
+    /// The id that `group_id` shows as text.
     #[serde(skip)]
     pub(crate) id: Option<ClusterId>,
     /// The first entry of each leader in the log.
     #[serde(skip)]
     pub(crate) leader_starts: Vec<LogId<u64>>,
-    /// Whether the state machine has the state up to `purged` in a place of its own.
+    /// Whether the state machine stores its own snapshot outside the directory, which covers the entries up to `purged`.
     #[serde(skip)]
     pub(crate) has_own_snapshot: bool,
-    /// The store of the replica, if the directory has a record of the group.
+    /// The replica's store id, if the directory has a record of the group.
     #[serde(skip)]
     pub(crate) store_id: Option<String>,
-    /// The two sets of voters, while the members change.
+    /// Both sets of voters if the membership is joint. Otherwise empty.
     #[serde(skip)]
     pub(crate) joint_voters: Vec<BTreeSet<u64>>,
+    /// How the plan table changes along the log.
     #[serde(skip)]
     pub(crate) history: PlanHistory,
 }
@@ -90,16 +93,16 @@ pub struct StateExamination {
     pub examined: bool,
     /// The last entry applied to the state, if it was read and is intact.
     pub applied: Option<LogId<u64>>,
-    /// Whether it was read, and a start would use it.
+    /// Whether the state was read, and a starting node would use it.
     #[serde(skip)]
     pub(crate) is_used: bool,
-    /// Whose it is, or should be.
+    /// The owner that the state names, if it is used. Otherwise the replica that should own it.
     #[serde(skip)]
     pub(crate) owner: Option<StateOwner>,
-    /// Whether a crash may have come between its installation and its checkpoint.
+    /// Whether the node may have crashed after installing the state, but before writing its checkpoint.
     #[serde(skip)]
     pub(crate) lacks_checkpoint: bool,
-    /// Whether the store has a snapshot with a state in it, and not a checkpoint.
+    /// Whether the stored snapshot contains a full state, rather than being a checkpoint.
     #[serde(skip)]
     pub(crate) is_stored_whole: bool,
 }

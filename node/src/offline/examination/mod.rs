@@ -1,5 +1,13 @@
-//! `Examination`: everything that the directory of a stopped node holds. `reading` reads it once, and
-//! `state` a state on disk. `history` notes how the plan table changes on the way. `entries` lists a log.
+//! [`Examination`] reports what a stopped node's directory holds, and which parts of it are corrupt. Operators read
+//! the report, and a recovery is planned from it. Nothing here modifies the directory.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `group` | The report on one group |
+//! | `reading` | Fills that report from the group's snapshot and log |
+//! | `state` | Adds the group's on-disk state |
+//! | `history` | Tracks how the plan table changes along the log |
+//! | `entries` | Lists individual log entries |
 
 pub(crate) mod entries;
 pub(crate) mod group;
@@ -12,12 +20,12 @@ use std::path::{Path, PathBuf};
 
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{GroupRecord, GroupStage, GroupStore, Identity, IdentityStore, StorageError};
-use openraft_engine::ClusterId;
+use openraft_engine::{BasicNode, ClusterId};
 use openraft_storage_sled::{OpenError, SledStore};
 use serde::Serialize;
 
 use self::group::{GroupExamination, LogFault};
-use self::reading::{examine, has_ended};
+use self::reading::{describe_fault, examine, has_ended};
 use crate::arrival::rejoining::RejoinNote;
 use crate::base::any_types::Store;
 use crate::base::requirements::GROUP;
@@ -62,7 +70,7 @@ pub struct Examination {
     /// or of a `member replace`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,
-    /// The groups of which the node knows that they have ended, with their ids.
+    /// The groups that the node knows to be destroyed, with their ids.
     #[serde(skip)]
     pub(crate) destroyed: BTreeMap<u64, Option<ClusterId>>,
 }
@@ -103,16 +111,12 @@ impl Examination {
         let dir = dir.as_ref();
         let store = open(dir, SledStore::open_read_only).await??;
         let opener = opener.cloned().unwrap_or_else(StateOpener::of_any_tables);
-        let found = Self::of(dir, &store, Some(&opener)).await?;
-        let obstacles = [
-            store.is_recovering().then(|| OpenError::Recovering { dir: dir.to_owned() }.to_string()),
-            RejoinNote::read(dir).err(),
-            succession::check(dir, store.identity().replica.store_id).err(),
-        ];
-        Ok(Self { obstacles: obstacles.into_iter().flatten().collect(), ..found })
+        let mut examination = Self::of(dir, &store, Some(&opener)).await?;
+        examination.obstacles = obstacles_to_starting(dir, &store);
+        Ok(examination)
     }
 
-    /// Reads everything in `store`, which was opened from `dir`.
+    /// Reads everything in `store`, which was opened from `dir`. Leaves [`obstacles`](Self::obstacles) empty.
     pub(crate) async fn of(
         dir: &Path,
         store: &Store,
@@ -121,23 +125,21 @@ impl Examination {
         let Identity { replica, cluster_name, cluster_id } = store.identity();
         let mut damage = store.damage();
         if damage.is_empty() && store.is_set_back() {
-            damage.push(reading::describe(LogFault::SetBack).to_owned());
+            damage.push(describe_fault(LogFault::SetBack).to_owned());
         }
-        let records = GroupStore::records(&**store).unwrap_or_else(|error| {
-            damage.push(error.to_string());
-            Default::default()
-        });
-        let mut numbers: BTreeSet<u64> = store.groups()?.into_iter().chain(store.snapshot_groups()).collect();
-        numbers.extend(records.iter().filter(|(_, record)| !has_ended(record)).map(|(group, _)| group));
-        // Its log may be gone altogether.
-        numbers.extend(store.is_set_back().then_some(GROUP));
-        let mut groups = Vec::new();
-        for group in numbers {
-            groups.push(examine(store, group, records.get(&group), opener, true).await?);
-        }
-        let destroyed = |(group, record): (&u64, &GroupRecord<_>)| {
-            matches!(record.stage, GroupStage::Destroyed { .. }).then_some((*group, record.group_id))
+        let records = match GroupStore::records(&**store) {
+            Ok(records) => records,
+            Err(error) => {
+                damage.push(error.to_string());
+                GroupRecords::new()
+            }
         };
+        // In ascending order, which `Self::group` relies on.
+        let mut groups = Vec::new();
+        for group in groups_to_examine(store, &records)? {
+            let heeds_fence = true;
+            groups.push(examine(store, group, records.get(&group), opener, heeds_fence).await?);
+        }
         Ok(Self {
             dir: dir.to_owned(),
             id: replica.node_id,
@@ -147,7 +149,7 @@ impl Examination {
             groups,
             damage,
             obstacles: Vec::new(),
-            destroyed: records.iter().filter_map(destroyed).collect(),
+            destroyed: destroyed_groups(&records),
         })
     }
 
@@ -158,8 +160,8 @@ impl Examination {
 
     /// Returns what the directory holds for the given group.
     pub fn group(&self, group: u64) -> Option<&GroupExamination> {
-        let at = self.groups.binary_search_by_key(&group, |found| found.group).ok()?;
-        Some(&self.groups[at])
+        let position = self.groups.binary_search_by_key(&group, |report| report.group).ok()?;
+        Some(&self.groups[position])
     }
 
     /// Whether this node is the only voter in its cluster and in each of its groups.
@@ -170,12 +172,54 @@ impl Examination {
     }
 }
 
-/// Opens `dir` with `how`, on a thread that may block.
+type GroupRecords = BTreeMap<u64, GroupRecord<BasicNode>>;
+
+/// Every group that has a log, a snapshot, or the record of a live replica.
+fn groups_to_examine(store: &Store, records: &GroupRecords) -> Result<BTreeSet<u64>, StorageError> {
+    let mut groups = BTreeSet::new();
+    groups.extend(store.groups()?);
+    groups.extend(store.snapshot_groups());
+    for (group, record) in records {
+        if !has_ended(record) {
+            groups.insert(*group);
+        }
+    }
+    // Group 0 has no record, and a rolled-back store may have lost its log altogether.
+    if store.is_set_back() {
+        groups.insert(GROUP);
+    }
+    Ok(groups)
+}
+
+fn destroyed_groups(records: &GroupRecords) -> BTreeMap<u64, Option<ClusterId>> {
+    records
+        .iter()
+        .filter(|(_, record)| matches!(record.stage, GroupStage::Destroyed { .. }))
+        .map(|(group, record)| (*group, record.group_id))
+        .collect()
+}
+
+/// See [`Examination::obstacles`].
+fn obstacles_to_starting(dir: &Path, store: &Store) -> Vec<String> {
+    let mut obstacles = Vec::new();
+    if store.is_recovering() {
+        obstacles.push(OpenError::Recovering { dir: dir.to_owned() }.to_string());
+    }
+    if let Err(reason) = RejoinNote::read(dir) {
+        obstacles.push(reason);
+    }
+    if let Err(reason) = succession::check(dir, store.identity().replica.store_id) {
+        obstacles.push(reason);
+    }
+    obstacles
+}
+
+/// Calls `open_store` for `dir` on a thread that may block. The outer error means that it panicked.
 pub(crate) async fn open(
     dir: &Path,
-    how: fn(&Path) -> Result<Store, OpenError>,
+    open_store: fn(&Path) -> Result<Store, OpenError>,
 ) -> Result<Result<Store, OpenError>, StorageError> {
     let path = dir.to_owned();
-    let opened = spawn_blocking(move || how(&path)).await;
-    opened.map_err(|error| StorageError::message(format!("opening {}", dir.display()), error))
+    let joined = spawn_blocking(move || open_store(&path)).await;
+    joined.map_err(|error| StorageError::message(format!("opening {}", dir.display()), error))
 }

@@ -1,4 +1,7 @@
-//! Reads the snapshot and every entry of one group, and notes what cannot be read.
+//! Examines one group: reads its snapshot, its on-disk state and every entry of its log.
+//!
+//! Corruption does not stop the examination. It is recorded, and reading continues after it, because a recovery needs
+//! to know exactly which parts are still intact.
 
 use std::ops::Range;
 
@@ -6,7 +9,8 @@ use openraft_adapters::{
     EntryPayload, EntryRange, GroupRecord, GroupStage, IdentityStore, LogState, RaftLogStorage, Snapshot,
     StorageError,
 };
-use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry};
+use openraft_engine::{BasicNode, LogId, LogIdOptionExt, Membership, RaftEntry, StoreId};
+use openraft_storage_sled::SledSnapshots;
 
 use super::group::{GroupExamination, LogFault};
 use super::history::Replay;
@@ -17,13 +21,17 @@ use crate::base::status::MemberStatus;
 use crate::directory::fences::why_fenced;
 use crate::state::disk::database::StateOpener;
 
-/// How many entries are read at once, and how many bytes of them.
-const READ_ENTRIES: u64 = 1 << 16;
-const READ_BYTES: u64 = 1 << 20;
-/// How many damaged parts of a group are described. The others are only counted.
-const DESCRIBED: usize = 20;
+/// The most entries that one read of the log asks for.
+const BATCH_ENTRIES_MAX: u64 = 1 << 16;
+/// The most bytes that one read of the log asks for.
+pub(super) const BATCH_BYTES_MAX: u64 = 1 << 20;
+/// How many problems are described for one group. Any further ones are only counted.
+const DESCRIPTIONS_MAX: usize = 20;
 
-/// What `store` has of `group`. With `heeds_fence`, a fenced state counts as damaged.
+/// Reports what `store` holds for `group`. If `heeds_fence` is set, a fenced state counts as a corrupt snapshot.
+///
+/// # Errors
+/// Fails only if an on-disk state cannot be read for a reason other than corruption.
 pub(crate) async fn examine(
     store: &Store,
     group: u64,
@@ -31,62 +39,82 @@ pub(crate) async fn examine(
     opener: Option<&StateOpener>,
     heeds_fence: bool,
 ) -> Result<GroupExamination, StorageError> {
-    // The records of a store that is rolled back may be old: the node may have joined the group again since it
-    // has left it. Then it has a log.
-    let is_in_doubt = |record: &GroupRecord<_>| {
-        let has_log = || store.groups().is_ok_and(|groups| groups.contains(&group));
-        store.is_set_back() && record.stage == GroupStage::Removed && has_log()
-    };
     let id = record.and_then(GroupRecord::named_group);
-    let mut found = GroupExamination {
+    let mut report = GroupExamination {
         group,
         id,
         group_id: id.map(|id| id.to_string()),
-        has_ended: record.is_some_and(|record| has_ended(record) && !is_in_doubt(record)),
+        has_ended: record.is_some_and(|record| has_ended(record) && !may_have_rejoined(store, group, record)),
         store_id: record.map(|record| record.store_id.to_string()),
         ..GroupExamination::default()
     };
     let snapshots = store.snapshots(group);
-    match snapshots.current() {
-        Some(snapshot) => found.take_snapshot(snapshot).await,
-        None if snapshots.is_lost() => found.note_damaged_snapshot("the snapshot cannot be read".to_owned()),
-        None => {}
+    report.examine_snapshot(&snapshots).await;
+
+    let store_id = replica_store_id(store, group, record);
+    let mut is_fenced = false;
+    if heeds_fence
+        && !report.has_ended
+        && let Some(store_id) = store_id
+        && let Some(reason) = why_fenced(store.dir(), group, store_id)
+    {
+        is_fenced = true;
+        report.record_corrupt_snapshot(reason);
     }
-    if let Some(snapshot) = snapshots.current().filter(|_| !found.snapshot_is_damaged) {
-        found.history.base = Replay::in_snapshot(snapshot).await;
-    }
-    let store_id =
-        if group == GROUP { Some(store.identity().replica.store_id) } else { record.map(|it| it.store_id) };
-    let fenced = store_id
-        .filter(|_| heeds_fence && !found.has_ended)
-        .and_then(|store_id| why_fenced(store.dir(), group, store_id));
-    fenced.clone().into_iter().for_each(|why| found.note_damaged_snapshot(why));
-    if let Ok(stated) = store.membership(group).await {
-        found.take_members(&stated.membership);
+
+    if let Ok(stored) = store.membership(group).await {
+        report.record_members(&stored.membership);
     }
     let log = store.log(group);
     match log.log_state().await {
-        Ok(state) => {
-            found.take_state_on_disk(store, store_id, &state, opener, fenced.is_some()).await?;
-            found.take_state(&state);
-            found.take_entries(&*log, state.purged.next_index()..state.last_log_id.next_index()).await;
+        Ok(log_state) => {
+            report.examine_state_on_disk(store, store_id, &log_state, opener, is_fenced).await?;
+            report.record_log_state(&log_state);
+            let indexes = log_state.purged.next_index()..log_state.last_log_id.next_index();
+            report.examine_entries(&*log, indexes).await;
         }
-        Err(error) => found.damage.push(error.to_string()),
+        Err(error) => report.damage.push(error.to_string()),
     }
-    if found.damage.len() > DESCRIBED {
-        let more = found.damage.len() - DESCRIBED;
-        found.damage.truncate(DESCRIBED);
-        found.damage.push(format!("and {more} more"));
-    }
-    Ok(found)
+    report.limit_descriptions();
+    Ok(report)
 }
 
-/// Whether the node has no replica of the group any more.
+/// Whether `record` says that the node no longer has a replica of its group.
 pub(crate) fn has_ended(record: &GroupRecord<BasicNode>) -> bool {
     matches!(record.stage, GroupStage::Removed | GroupStage::Destroyed { .. })
 }
 
-pub(super) fn describe(fault: LogFault) -> &'static str {
+/// Whether a record of a removal may be outdated. If the store was rolled back, the node may have joined the group again
+/// after this record was written. In that case it has a log for the group.
+fn may_have_rejoined(store: &Store, group: u64, record: &GroupRecord<BasicNode>) -> bool {
+    store.is_set_back()
+        && record.stage == GroupStage::Removed
+        && store.groups().is_ok_and(|with_log| with_log.contains(&group))
+}
+
+/// Group 0 uses the node's store id. Every other replica has its store id in its record.
+fn replica_store_id(store: &Store, group: u64, record: Option<&GroupRecord<BasicNode>>) -> Option<StoreId> {
+    if group == GROUP {
+        Some(store.identity().replica.store_id)
+    } else {
+        record.map(|record| record.store_id)
+    }
+}
+
+/// The fault that is marked in the log's saved vote, if any.
+fn marked_fault(log_state: &LogState<AnyTypes>) -> Option<LogFault> {
+    if log_state.vote.is_lost() {
+        Some(LogFault::LostVote)
+    } else if log_state.vote.is_set_back() {
+        Some(LogFault::SetBack)
+    } else if log_state.vote.is_contradicted() {
+        Some(LogFault::Contradicted)
+    } else {
+        None
+    }
+}
+
+pub(super) fn describe_fault(fault: LogFault) -> &'static str {
     match fault {
         LogFault::LostVote => "part of the log is lost, possibly including the last vote",
         LogFault::SetBack => "the directory was rolled back: it has lost writes that it had acknowledged",
@@ -96,19 +124,12 @@ pub(super) fn describe(fault: LogFault) -> &'static str {
     }
 }
 
-fn uncovered(purged: LogId<u64>) -> String {
+fn describe_gap_before_log(purged: LogId<u64>) -> String {
     format!("the log begins after entry {}, and no snapshot covers that entry", purged.index)
 }
 
-impl GroupExamination {
-    pub(super) fn take_members(&mut self, membership: &Membership<u64, BasicNode>) {
-        self.members = members(membership);
-        self.joint_voters = if membership.is_joint() { membership.voters().to_vec() } else { Vec::new() };
-    }
-}
-
-/// The members as far as a membership describes them.
-fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
+/// The members, with only those fields set that a membership provides.
+fn member_statuses(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
     let members = membership.nodes().iter().map(|(id, member)| MemberStatus {
         id: *id,
         address: member.node.addr.clone(),
@@ -121,110 +142,160 @@ fn members(membership: &Membership<u64, BasicNode>) -> Vec<MemberStatus> {
 }
 
 impl GroupExamination {
-    /// If the directory has no snapshot for the purged entries, the state machine has it: that is no damage
-    /// then.
+    /// Adjusts the report for a state machine that stores its snapshots outside the directory. For such a state
+    /// machine, it is normal that nothing in the directory covers the purged entries.
     pub(crate) fn assume_own_snapshot(&mut self) {
-        if let (Some(purged), None, false) = (self.purged, self.snapshot, self.snapshot_is_damaged)
-            && self.state.is_none()
+        let Some(purged) = self.purged else { return };
+        let is_stored_here = self.snapshot.is_some() || self.snapshot_is_damaged || self.state.is_some();
+        if is_stored_here {
+            return;
+        }
+        self.has_own_snapshot = true;
+        let gap = describe_gap_before_log(purged);
+        self.damage.retain(|description| *description != gap);
+    }
+
+    pub(super) fn record_members(&mut self, membership: &Membership<u64, BasicNode>) {
+        self.members = member_statuses(membership);
+        self.joint_voters = if membership.is_joint() { membership.voters().to_vec() } else { Vec::new() };
+    }
+
+    /// Verifies the stored snapshot, and takes the plan table from it if it is intact.
+    async fn examine_snapshot(&mut self, snapshots: &SledSnapshots<AnyTypes>) {
+        match snapshots.current() {
+            Some(snapshot) => self.verify_snapshot(snapshot).await,
+            None if snapshots.is_lost() => {
+                self.record_corrupt_snapshot("the snapshot cannot be read".to_owned());
+            }
+            None => {}
+        }
+        if let Some(snapshot) = snapshots.current()
+            && !self.snapshot_is_damaged
         {
-            self.has_own_snapshot = true;
-            self.damage.retain(|damage| *damage != uncovered(purged));
+            self.history.base = Replay::from_snapshot(snapshot).await;
         }
     }
 
-    /// To be called after [`take_snapshot`](Self::take_snapshot).
-    fn take_state(&mut self, state: &LogState<AnyTypes>) {
-        let vote = state.vote.vote;
-        (self.term, self.voted_for) = (vote.term, (vote.term > 0).then_some(vote.node_id));
-        (self.purged, self.last_log_id) = (state.purged, state.last_log_id);
-        (self.committed, self.leader_starts) = (state.committed, state.leader_starts.clone());
-        let faults = [
-            (state.vote.is_lost(), LogFault::LostVote),
-            (state.vote.is_set_back(), LogFault::SetBack),
-            (state.vote.is_contradicted(), LogFault::Contradicted),
-        ];
-        self.fault = faults.into_iter().find_map(|(applies, fault)| applies.then_some(fault)).or(self.fault);
-        self.damage.extend(self.fault.map(|fault| describe(fault).to_owned()));
-        self.damage.extend(state.purged.filter(|purged| Some(*purged) > self.snapshot).map(uncovered));
-    }
-
-    async fn take_snapshot(&mut self, Snapshot { meta, source }: Snapshot<AnyTypes>) {
-        (self.snapshot, self.snapshot_bytes) = (meta.last_log_id, source.len());
+    /// Reads the whole snapshot, which makes the store verify its checksums.
+    async fn verify_snapshot(&mut self, Snapshot { meta, source }: Snapshot<AnyTypes>) {
+        self.snapshot = meta.last_log_id;
+        self.snapshot_bytes = source.len();
         let mut offset = 0;
         while offset < source.len() {
             match source.read_at(offset, CHUNK_BYTES).await {
-                Ok(piece) if !piece.is_empty() => offset += piece.len() as u64,
-                Ok(_) => {
-                    self.note_damaged_snapshot(format!(
-                        "the snapshot ends at byte {offset} of {}",
-                        source.len()
-                    ));
+                Ok(piece) if piece.is_empty() => {
+                    let description = format!("the snapshot ends at byte {offset} of {}", source.len());
+                    self.record_corrupt_snapshot(description);
                     return;
                 }
+                Ok(piece) => offset += piece.len() as u64,
                 Err(error) => {
-                    self.note_damaged_snapshot(error.to_string());
+                    self.record_corrupt_snapshot(error.to_string());
                     offset += CHUNK_BYTES as u64;
                 }
             }
         }
     }
 
-    pub(super) fn note_damaged_snapshot(&mut self, what: String) {
+    pub(super) fn record_corrupt_snapshot(&mut self, description: String) {
         self.snapshot_is_damaged = true;
-        self.damage.push(what);
+        self.damage.push(description);
     }
 
-    async fn take_entries(
-        &mut self,
-        log: &dyn RaftLogStorage<AnyTypes>,
-        Range { start: mut next, end }: Range<u64>,
-    ) {
-        // Taken before the first read, because a failed read also marks sound entries around the damage.
-        let (known, reader) = (log.damaged(), log.reader());
-        let mut count = READ_ENTRIES;
+    /// Records the vote and the bounds of the log, and checks that the snapshot reaches the start of the log. So call this
+    /// after examining the snapshot and the on-disk state.
+    fn record_log_state(&mut self, log_state: &LogState<AnyTypes>) {
+        let vote = log_state.vote.vote;
+        self.term = vote.term;
+        self.voted_for = if vote.term > 0 { Some(vote.node_id) } else { None };
+        self.purged = log_state.purged;
+        self.last_log_id = log_state.last_log_id;
+        self.committed = log_state.committed;
+        self.leader_starts = log_state.leader_starts.clone();
+
+        // The on-disk state may already have revealed a rollback. A fault that the log has marked takes precedence.
+        self.fault = marked_fault(log_state).or(self.fault);
+        if let Some(fault) = self.fault {
+            self.damage.push(describe_fault(fault).to_owned());
+        }
+        if let Some(purged) = log_state.purged
+            && self.snapshot < Some(purged)
+        {
+            self.damage.push(describe_gap_before_log(purged));
+        }
+    }
+
+    /// Reads the entries at `indexes` in batches. A failed read does not say which entry is corrupt, so the batch is
+    /// halved until it is a single entry. After each success it doubles again.
+    async fn examine_entries(&mut self, log: &dyn RaftLogStorage<AnyTypes>, indexes: Range<u64>) {
+        // Ask before the first read, because a failed read also marks intact entries around the corruption.
+        let known_corrupt = log.damaged();
+        let reader = log.reader();
+        let mut next = indexes.start;
+        let mut batch_entries = BATCH_ENTRIES_MAX;
         self.history.no_writes_from = next;
-        while next < end {
-            match reader.read(next..end.min(next + count), READ_BYTES).await {
+
+        while next < indexes.end {
+            let batch = next..indexes.end.min(next + batch_entries);
+            let description = match reader.read(batch, BATCH_BYTES_MAX).await {
                 Ok(entries) if entries.first_index() == Some(next) => {
-                    self.count(&entries);
-                    next = entries.end_index().unwrap_or(end);
-                    count = (2 * count).min(READ_ENTRIES);
+                    self.record_entries(&entries);
+                    next = entries.end_index().unwrap_or(indexes.end);
+                    batch_entries = (2 * batch_entries).min(BATCH_ENTRIES_MAX);
+                    continue;
                 }
-                // The error concerns one of these entries.
-                Err(_) if count > 1 => count /= 2,
-                failed => {
-                    let said =
-                        failed.map_or_else(|error| error.to_string(), |_| format!("entry {next} is missing"));
-                    let after =
-                        known.iter().find(|known| known.contains(&next)).map_or(next + 1, |known| known.end);
-                    self.note_damaged_entries(next..after.min(end), said);
-                    (next, self.history.no_writes_from) = (after, after);
+                Err(_) if batch_entries > 1 => {
+                    batch_entries /= 2;
+                    continue;
                 }
-            }
+                Err(error) => error.to_string(),
+                Ok(_) => format!("entry {next} is missing"),
+            };
+
+            // The entry at `next` is unreadable. Skip it, or the whole range if the log already knew of one.
+            let known_range = known_corrupt.iter().find(|range| range.contains(&next));
+            let resume_index = known_range.map_or(next + 1, |range| range.end);
+            self.record_corrupt_entries(next..resume_index.min(indexes.end), description);
+            // Any of the skipped entries may be a write.
+            self.history.no_writes_from = resume_index;
+            next = resume_index;
         }
     }
 
-    /// Of damaged entries that follow each other, only the first is described.
-    fn note_damaged_entries(&mut self, entries: Range<u64>, what: String) {
+    /// Adjacent corrupt entries are merged into one range, with the description of the first.
+    fn record_corrupt_entries(&mut self, indexes: Range<u64>, description: String) {
+        debug_assert!(!indexes.is_empty(), "group {}: the corrupt range {indexes:?} is empty", self.group);
         match self.damaged_entries.last_mut() {
-            Some(last) if last.end == entries.start => last.end = entries.end,
+            Some(previous) if previous.end == indexes.start => previous.end = indexes.end,
             _ => {
-                self.damaged_entries.push(entries);
-                self.damage.push(what);
+                self.damaged_entries.push(indexes);
+                self.damage.push(description);
             }
         }
     }
 
-    fn count(&mut self, entries: &EntryRange<AnyTypes>) {
+    /// Adds intact entries to the statistics and to the plan's history.
+    fn record_entries(&mut self, entries: &EntryRange<AnyTypes>) {
         for entry in entries.iter() {
-            let size = entry.size();
             self.history.note(entry);
             self.entries += 1;
-            self.writes += u64::from(matches!(entry.payload, EntryPayload::Normal(_)));
+            if matches!(entry.payload, EntryPayload::Normal(_)) {
+                self.writes += 1;
+            }
+            let size = entry.size();
             self.bytes += size;
             if size > self.largest_bytes {
-                (self.largest_index, self.largest_bytes) = (Some(entry.log_id.index), size);
+                self.largest_index = Some(entry.log_id.index);
+                self.largest_bytes = size;
             }
+        }
+    }
+
+    fn limit_descriptions(&mut self) {
+        if self.damage.len() > DESCRIPTIONS_MAX {
+            let omitted = self.damage.len() - DESCRIPTIONS_MAX;
+            self.damage.truncate(DESCRIPTIONS_MAX);
+            self.damage.push(format!("and {omitted} more"));
         }
     }
 }
@@ -235,24 +306,25 @@ mod tests {
 
     use super::*;
 
+    fn damage(log_state: &LogState<AnyTypes>, snapshot: Option<LogId<u64>>) -> String {
+        let mut report = GroupExamination { snapshot, ..GroupExamination::default() };
+        report.record_log_state(log_state);
+        report.damage.join("\n")
+    }
+
     #[test]
-    fn a_marked_vote_and_a_lost_snapshot_are_damage() {
+    fn a_marked_vote_and_a_gap_before_the_log_are_reported() {
         let purged = Some(LogId::new(1, 1, 30));
-        let whole =
+        let intact =
             LogState { vote: Vote::new(1, 1).into(), purged, last_log_id: purged, ..LogState::default() };
-        let damage = |state: &LogState<AnyTypes>, snapshot| {
-            let mut found = GroupExamination { snapshot, ..GroupExamination::default() };
-            found.take_state(state);
-            found.damage.join("\n")
-        };
-        assert_eq!(damage(&whole, purged), "");
-        assert!(damage(&whole, None).contains("no snapshot covers"));
-        assert!(damage(&whole, Some(LogId::new(1, 1, 29))).contains("after entry 30"));
-        let without_vote = LogState { vote: SavedVote::lost(Vote::new(1, 1)), ..whole };
+        assert_eq!(damage(&intact, purged), "");
+        assert!(damage(&intact, None).contains("no snapshot covers"));
+        assert!(damage(&intact, Some(LogId::new(1, 1, 29))).contains("after entry 30"));
+        let without_vote = LogState { vote: SavedVote::lost(Vote::new(1, 1)), ..intact };
         assert!(damage(&without_vote, purged).contains("vote"));
-        let set_back = LogState { vote: SavedVote::set_back(Vote::new(1, 1)), ..without_vote };
-        assert!(damage(&set_back, purged).contains("rolled back"));
-        let contradicted = LogState { vote: SavedVote::contradicted(Vote::new(1, 1)), ..set_back };
+        let rolled_back = LogState { vote: SavedVote::set_back(Vote::new(1, 1)), ..without_vote };
+        assert!(damage(&rolled_back, purged).contains("rolled back"));
+        let contradicted = LogState { vote: SavedVote::contradicted(Vote::new(1, 1)), ..rolled_back };
         assert!(damage(&contradicted, purged).contains("contradicted"));
     }
 }

@@ -1,7 +1,10 @@
-//! Examines a state on disk, as far as that is possible with or without the application.
+//! Examines a group's on-disk state. Without the application, that is possible only for a state in tables.
+//!
+//! Whether a state is usable is decided by [`Surroundings::judge`], as it is when a node starts. The state itself is
+//! never modified.
 
 use openraft_adapters::system::thread::spawn_blocking;
-use openraft_adapters::{LogState, StorageError};
+use openraft_adapters::{LogState, PlanTable, StorageError};
 use openraft_engine::StoreId;
 use openraft_storage_sled::{StateOwner, StatePlace};
 
@@ -12,49 +15,102 @@ use crate::state::disk::checkpoint;
 use crate::state::disk::database::StateOpener;
 use crate::state::disk::error::StateError;
 use crate::state::disk::offline::{OF_ANOTHER_HISTORY, StoredState, why_lost};
+use crate::state::disk::records::Position;
 use crate::state::disk::verdict::{Kind, Surroundings, Verdict};
 
-/// The state of `group` that counts, if there is one.
+/// Locates the newest state of `group`, which is the one that a node would open. Fails if there is none.
 pub(crate) fn stored_state(
     store: &Store,
     group: u64,
     opener: &StateOpener,
 ) -> Result<StoredState, StorageError> {
     let place = StatePlace::new(store.dir(), group);
-    let number = newest(&place)?.ok_or_else(|| StorageError::message(reading(&place), "it is missing"))?;
+    let Some(number) = newest_number(&place)? else {
+        return Err(StorageError::message(error_context(&place), "it is missing"));
+    };
     Ok(StoredState { opener: opener.clone(), place, number })
 }
 
-fn newest(place: &StatePlace) -> Result<Option<u64>, StorageError> {
-    Ok(place.numbers().map_err(|error| StorageError::new(reading(place), &error))?.pop())
+fn newest_number(place: &StatePlace) -> Result<Option<u64>, StorageError> {
+    let numbers = place.numbers().map_err(|error| StorageError::new(error_context(place), &error))?;
+    Ok(numbers.last().copied())
 }
 
-fn reading(place: &StatePlace) -> String {
+fn error_context(place: &StatePlace) -> String {
     format!("reading the state in {}", place.dir().display())
 }
 
-/// Reads only the plan table of a state that is not examined. That needs no application if the state is in tables.
-async fn peek(
+/// What an attempt to read a group's newest state has shown.
+enum Condition {
+    /// The group has a checkpoint, but no state.
+    Missing,
+    /// The state with this number exists, but could not be examined without the application.
+    Unexamined { number: u64 },
+    /// The state is corrupt, or belongs to another replica.
+    Corrupt { reason: String },
+    /// The whole state was read. It may still not match the log.
+    Intact { position: Box<Position>, plan: PlanTable },
+}
+
+/// Reads the whole state, as if taking a snapshot.
+///
+/// # Errors
+/// Fails if the application returns an error other than corruption.
+async fn read_state(
+    place: &StatePlace,
+    number: u64,
+    opener: &StateOpener,
+    owner: Option<StateOwner>,
+) -> Result<Condition, StorageError> {
+    let stored = StoredState { opener: opener.clone(), place: place.clone(), number };
+    let joined = spawn_blocking(move || stored.examine(owner)).await;
+    // A database may panic on corrupt files.
+    let result = joined.unwrap_or_else(|panic| Err(StateError::damaged(panic)));
+    match result {
+        Ok((position, plan)) => Ok(Condition::Intact { position: Box::new(position), plan }),
+        Err(error) if error.is_damage() => Ok(Condition::Corrupt { reason: error.to_string() }),
+        Err(error) if opener.only_inspects_tables => {
+            tracing::warn!(group = place.group(), %error, "could not examine the tables");
+            Ok(Condition::Unexamined { number })
+        }
+        Err(error) => Err(StorageError::message(error_context(place), error)),
+    }
+}
+
+/// Reads only the plan table of a state that was not examined. Returns `None` unless the state is in tables, its records
+/// are readable, and a node would use it.
+async fn read_plan_table(
     place: StatePlace,
     number: u64,
     owner: Option<StateOwner>,
     surroundings: &Surroundings,
 ) -> Option<Replay> {
-    let opener = Some(StateOpener::of_any_tables()).filter(|opener| opener.can_open(&place.state(number)))?;
-    let on_disk = StoredState { opener, place, number };
-    let (position, plan) = spawn_blocking(move || on_disk.records(owner)).await.ok()?.ok()?;
-    let verdict = surroundings.judge(Some(position.applied));
-    matches!(verdict, Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp)
-        .then(|| Replay::at(position.applied, plan))
+    let opener = StateOpener::of_any_tables();
+    if !opener.can_open(&place.state(number)) {
+        return None;
+    }
+    let stored = StoredState { opener, place, number };
+    let Ok(Ok((position, plan))) = spawn_blocking(move || stored.records(owner)).await else { return None };
+    match surroundings.judge(Some(position.applied)) {
+        Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp => {
+            Some(Replay::at(position.applied, plan))
+        }
+        Verdict::Import | Verdict::Create | Verdict::Lost | Verdict::Foreign => None,
+    }
+}
+
+/// Whether a node without a usable state would restore one from the stored snapshot at its next start.
+fn can_import_snapshot(surroundings: &Surroundings) -> bool {
+    surroundings.judge(None) == Verdict::Import
 }
 
 impl GroupExamination {
-    /// Adds the state on disk, if the group has or had one. A state that `opener` finds sound counts as the
-    /// snapshot from then on. To be called after the stored snapshot was read.
+    /// Examines the on-disk state, if the group has one or a checkpoint shows that it had one. A usable state takes the
+    /// place of the snapshot in the report, so call this after examining the stored snapshot.
     ///
     /// # Errors
-    /// If the state cannot be read for another reason than damage.
-    pub(super) async fn take_state_on_disk(
+    /// Fails if the state cannot be read for a reason other than corruption.
+    pub(super) async fn examine_state_on_disk(
         &mut self,
         store: &Store,
         store_id: Option<StoreId>,
@@ -62,75 +118,96 @@ impl GroupExamination {
         opener: Option<&StateOpener>,
         is_fenced: bool,
     ) -> Result<(), StorageError> {
-        let (group, place) = (self.group, StatePlace::new(store.dir(), self.group));
-        let stored = checkpoint::kind_of(store.snapshots(group).current().as_ref()).await;
-        let (number, kind) = (newest(&place)?, stored.map(|(_, kind)| kind));
-        if self.has_ended || (number.is_none() && kind != Some(Kind::Checkpoint)) {
+        let group = self.group;
+        let place = StatePlace::new(store.dir(), group);
+        let stored_snapshot = checkpoint::kind_of(store.snapshots(group).current().as_ref()).await;
+        let snapshot_kind = stored_snapshot.map(|(_, kind)| kind);
+        let number = newest_number(&place)?;
+        let keeps_state_on_disk = number.is_some() || snapshot_kind == Some(Kind::Checkpoint);
+        if self.has_ended || !keeps_state_on_disk {
             return Ok(());
         }
-        let opener =
-            opener.filter(|opener| number.is_none_or(|number| opener.can_open(&place.state(number))));
+
+        let suitable_opener = match number {
+            Some(number) => opener.filter(|opener| opener.can_open(&place.state(number))),
+            None => None,
+        };
         let mut state = StateExamination {
             bytes: number.and_then(|number| place.bytes(number).ok()).unwrap_or(0),
-            examined: number.is_none() || opener.is_some() || is_fenced,
+            examined: true,
             owner: store_id.map(|store_id| StateOwner { group, store_id }),
             lacks_checkpoint: place.lacks_checkpoint(),
-            is_stored_whole: kind == Some(Kind::Whole),
+            is_stored_whole: snapshot_kind == Some(Kind::Whole),
             ..StateExamination::default()
         };
         if is_fenced {
-            // It is not used, however well it can be read.
+            // A fenced state is never used, so it does not matter whether it is readable.
             self.state = Some(state);
             return Ok(());
         }
-        let (mut position, mut damage) = (None, None);
-        if let (Some(number), Some(opener)) = (number, opener) {
-            let (on_disk, owner) =
-                (StoredState { opener: opener.clone(), place: place.clone(), number }, state.owner);
-            let read = spawn_blocking(move || on_disk.examine(owner)).await;
-            match read.unwrap_or_else(|panic| Err(StateError::damaged(panic))) {
-                Ok(found) => position = Some(found),
-                Err(error) if error.is_damage() => damage = Some(error.to_string()),
-                Err(error) if opener.only_inspects_tables => {
-                    tracing::warn!(group, %error, "could not examine the tables");
-                    state.examined = false;
+
+        let condition = match (number, suitable_opener) {
+            (None, _) => Condition::Missing,
+            (Some(number), None) => Condition::Unexamined { number },
+            (Some(number), Some(opener)) => read_state(&place, number, opener, state.owner).await?,
+        };
+        let surroundings = Surroundings::new(log, stored_snapshot);
+        match condition {
+            Condition::Missing if can_import_snapshot(&surroundings) => {}
+            Condition::Missing => self.record_unusable_state(&why_lost(false)),
+            Condition::Corrupt { reason } if can_import_snapshot(&surroundings) => self.damage.push(reason),
+            Condition::Corrupt { reason } => self.record_unusable_state(&reason),
+            Condition::Intact { position, plan } => {
+                self.record_intact_state(&mut state, &position, plan, &surroundings);
+            }
+            Condition::Unexamined { number } => {
+                state.examined = false;
+                if let Some(replay) = read_plan_table(place, number, state.owner, &surroundings).await {
+                    self.history.base = Some(replay);
                 }
-                Err(error) => return Err(StorageError::message(reading(&place), error)),
             }
         }
-        let surroundings = Surroundings::new(log, stored);
-        if state.examined {
-            let verdict = surroundings.judge(position.as_ref().map(|(position, _)| position.applied));
-            match (verdict, position) {
-                (Verdict::Import, _) => {}
-                (Verdict::Continue | Verdict::Checkpoint | Verdict::CatchUp, Some((position, plan))) => {
-                    self.history.base = Some(Replay::at(position.applied, plan));
-                    if position.applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
-                        self.take_members(&position.membership.membership);
-                    }
-                    // A start marks the store as rolled back for the same reason.
-                    if verdict == Verdict::Checkpoint
-                        && surroundings.is_outrun_by(position.applied)
-                        && !state.lacks_checkpoint
-                    {
-                        self.fault = Some(LogFault::SetBack);
-                    }
-                    (self.snapshot, self.snapshot_is_damaged) = (position.applied, false);
-                    (state.applied, state.owner, state.is_used) =
-                        (position.applied, Some(position.owner), true);
-                }
-                (verdict, position) => {
-                    let foreign = (verdict == Verdict::Foreign).then(|| OF_ANOTHER_HISTORY.to_owned());
-                    let why = damage.take().or(foreign).unwrap_or_else(|| why_lost(position.is_some()));
-                    self.note_damaged_snapshot(format!("the state on disk cannot be used: {why}"));
-                }
-            }
-        } else if let Some(number) = number {
-            self.history.base =
-                peek(place, number, state.owner, &surroundings).await.or(self.history.base.take());
-        }
-        self.damage.extend(damage);
         self.state = Some(state);
         Ok(())
+    }
+
+    /// Compares an intact state with the log. If a node would use the state, it counts as the group's snapshot.
+    fn record_intact_state(
+        &mut self,
+        state: &mut StateExamination,
+        position: &Position,
+        plan: PlanTable,
+        surroundings: &Surroundings,
+    ) {
+        let applied = position.applied;
+        match surroundings.judge(Some(applied)) {
+            // The stored snapshot is newer, and will replace the state.
+            Verdict::Import => return,
+            Verdict::Foreign => return self.record_unusable_state(OF_ANOTHER_HISTORY),
+            Verdict::Lost | Verdict::Create => return self.record_unusable_state(&why_lost(true)),
+            Verdict::Checkpoint => {
+                // Only durable entries are applied. So a state that is ahead of both the log and the checkpoint proves
+                // that they have lost entries, unless it was just installed. A starting node draws the same conclusion.
+                if surroundings.is_outrun_by(applied) && !state.lacks_checkpoint {
+                    self.fault = Some(LogFault::SetBack);
+                }
+            }
+            Verdict::Continue | Verdict::CatchUp => {}
+        }
+
+        // The log's membership is outdated if the log does not reach the state.
+        if applied.is_some_and(|applied| !surroundings.log.holds(&applied)) {
+            self.record_members(&position.membership.membership);
+        }
+        self.history.base = Some(Replay::at(applied, plan));
+        self.snapshot = applied;
+        self.snapshot_is_damaged = false;
+        state.applied = applied;
+        state.owner = Some(position.owner);
+        state.is_used = true;
+    }
+
+    fn record_unusable_state(&mut self, reason: &str) {
+        self.record_corrupt_snapshot(format!("the state on disk cannot be used: {reason}"));
     }
 }
