@@ -1,4 +1,7 @@
-//! The way back to an earlier release, whose store has another form.
+//! Prepares a stopped node's directory for a downgrade to an earlier release.
+//!
+//! `openraft-storage-sled` converts the store. This module handles the node's own files, and refuses the downgrade
+//! while a state is fenced, because an earlier release would ignore the fence and serve that state.
 
 use std::path::Path;
 
@@ -10,6 +13,7 @@ use super::examination::open;
 use super::examination::reading::has_ended;
 use crate::arrival::versions::record::VersionRecord;
 use crate::base::any_types::AnyTypes;
+use crate::base::requirements::GROUP;
 use crate::directory::fences::{self, why_fenced};
 
 /// Converts a stopped node's directory for a downgrade to the oldest release that supports its cluster
@@ -27,27 +31,38 @@ use crate::directory::fences::{self, why_fenced};
 /// # Cancellation
 /// Cancelling has the same effect as a crash. Repeat the call.
 pub async fn go_back(dir: impl AsRef<Path>) -> Result<(), GoBackError> {
-    if let Some(why) = why_any_is_fenced(dir.as_ref()).await? {
-        return Err(StorageError::message("downgrading to a release that cannot fence a state", why).into());
+    if let Some(reason) = find_fenced_replica(dir.as_ref()).await? {
+        return Err(
+            StorageError::message("downgrading to a release that cannot fence a state", reason).into()
+        );
     }
     SledStore::<AnyTypes>::go_back(dir.as_ref()).await?;
-    // The record says that this node knows a version which the earlier release may not know.
+    // The record claims support for a cluster version that the earlier release may not support.
     VersionRecord::remove(dir.as_ref()).map_err(|error| {
         StorageError::new("removing the record that marks the cluster as new", &error).into()
     })
 }
 
-/// The note of a replica that the node no longer has does not count.
-async fn why_any_is_fenced(dir: &Path) -> Result<Option<String>, GoBackError> {
+/// Describes the first of the node's replicas whose state is fenced. The fence of a replica that the node no longer has
+/// does not count.
+async fn find_fenced_replica(dir: &Path) -> Result<Option<String>, GoBackError> {
     if !fs::exists(&dir.join(fences::FILE)) {
         return Ok(None);
     }
     let store = open(dir, SledStore::open_read_only).await??;
-    let records = GroupStore::records(&*store)?;
-    let held = records.iter().filter(|(_, record)| !has_ended(record));
-    let mut replicas =
-        held.map(|(group, record)| (*group, record.store_id)).chain([(0, store.identity().replica.store_id)]);
-    Ok(replicas.find_map(|(group, store_id)| {
-        why_fenced(dir, group, store_id).map(|why| format!("in group {group}, {why}"))
-    }))
+    let mut replicas = Vec::new();
+    for (group, record) in GroupStore::records(&*store)? {
+        if !has_ended(&record) {
+            replicas.push((group, record.store_id));
+        }
+    }
+    // Group 0 has no record.
+    replicas.push((GROUP, store.identity().replica.store_id));
+
+    for (group, store_id) in replicas {
+        if let Some(reason) = why_fenced(dir, group, store_id) {
+            return Ok(Some(format!("in group {group}, {reason}")));
+        }
+    }
+    Ok(None)
 }

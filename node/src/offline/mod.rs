@@ -1,4 +1,11 @@
-//! Works on the files of a node that does not run, and on backups.
+//! Tools that work on files, without a running node.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `backup` | Reads, writes and restores backup files |
+//! | `examination` | Reports what a stopped node's directory holds, and what is corrupt |
+//! | `recovery` | Creates a new cluster from surviving directories, after the loss of a quorum |
+//! | `going_back` | Prepares a directory for a downgrade |
 
 pub(crate) mod backup;
 #[cfg(feature = "sled")]
