@@ -1,9 +1,12 @@
-//! Stops a node of a cluster that a restore or a recovery has replaced. Its group 0 may have no majority, but other
-//! groups can still have one, and would serve another history.
+//! Stops a node whose cluster has been replaced by a restore or a recovery. Even if group 0 of the old cluster has lost
+//! its majority, other groups may still have one, and would serve a different history.
 //!
-//! The new cluster never dials old nodes, so trying a backup cannot harm the cluster that it was taken from. The old
-//! node asks instead, and only at the addresses of its own members. It stays as it is while its group 0 has a leader:
-//! then the old cluster lives, and an operator must choose. The `dials` make the verdict say so.
+//! - The new cluster never contacts old nodes, so trying out a backup cannot harm the cluster that it was taken from.
+//!   Instead, the old node asks, and only at the addresses of its own members.
+//! - A node does not stop while its group 0 has a leader. The old cluster is then alive, and an operator must choose
+//!   between the two. The `dials` module reports this in the health status.
+//! - A node that stops records this in its directory, and refuses to start until an operator calls
+//!   [`resume_old_cluster`].
 
 use std::io;
 use std::path::Path;
@@ -21,42 +24,56 @@ use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Report};
 use crate::peers::whois::Found;
 
-/// The store leaves this file alone.
-const FILE: &str = "replaced-by";
-/// The pause before a node looks again whether it lacks a leader.
-const PAUSE: Duration = Duration::from_secs(2);
-/// How long no leader must have confirmed itself before a node stops, unless five elections take longer.
-const WITHOUT_LEADER: Duration = Duration::from_secs(10);
+/// The file that holds the [`StopNote`]. The store does not touch it.
+const MARKER_FILE: &str = "replaced-by";
+/// The pause between two checks for a missing leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Before a node stops, group 0 must have had no confirmed leader for this long, and for [`MIN_LEADERLESS_ELECTIONS`]
+/// election timeouts.
+const MIN_LEADERLESS_TIME: Duration = Duration::from_secs(10);
+const MIN_LEADERLESS_ELECTIONS: u32 = 5;
 
-/// Says that the node has stopped, until an operator undoes that.
+/// The durable marker of a node that has stopped because its cluster was replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct StopNote {
-    /// The note says nothing of another store in the directory.
+    /// The store that stopped. The marker does not apply to any other store in the same directory.
     store_id: StoreId,
-    /// The new cluster.
+    /// The cluster that replaced this node's cluster.
     by: ClusterId,
+    /// Whether an operator has allowed the node to resume.
     is_undone: bool,
 }
 
 impl StopNote {
     fn read(dir: &Path) -> io::Result<Option<Self>> {
-        read_note(dir, FILE).map_err(|cause| {
+        read_note(dir, MARKER_FILE).map_err(|cause| {
             io::Error::other(format!(
                 "{} records whether another cluster has replaced this node's cluster, but cannot be read \
                  ({cause}): if none has, move that file aside",
-                dir.join(FILE).display()
+                dir.join(MARKER_FILE).display()
             ))
         })
     }
+
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        write_note(dir, MARKER_FILE, self)
+    }
 }
 
-/// Checks that a node may start on the store with this id in `dir`. Returns the cluster beside which an operator has
-/// told it to go on, if there is one. An error is a sentence for the operator.
+/// Checks that a node may start on the store `store_id` in `dir`. An error is a message for the operator.
+///
+/// If an operator has resumed the node, returns the new cluster, which the node must ignore from then on.
 pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, String> {
-    match StopNote::read(dir).map_err(|error| error.to_string())?.filter(|note| note.store_id == store_id) {
-        Some(StopNote { by, is_undone: false, .. }) => Err(Fatal::ClusterReplaced { by }.to_string()),
-        note => Ok(note.map(|note| note.by)),
+    let Some(marker) = StopNote::read(dir).map_err(|error| error.to_string())? else {
+        return Ok(None);
+    };
+    if marker.store_id != store_id {
+        return Ok(None);
     }
+    if !marker.is_undone {
+        return Err(Fatal::ClusterReplaced { by: marker.by }.to_string());
+    }
+    Ok(Some(marker.by))
 }
 
 /// Allows a node that stopped with [`Fatal::ClusterReplaced`] to start again. The node then continues in its
@@ -69,78 +86,96 @@ pub(crate) fn check(dir: &Path, store_id: StoreId) -> Result<Option<ClusterId>, 
 /// Fails if the file that records the replacement cannot be read or written.
 #[doc(alias = "split brain")]
 pub fn resume_old_cluster(dir: impl AsRef<Path>) -> io::Result<Option<ClusterId>> {
-    let Some(note) = StopNote::read(dir.as_ref())? else { return Ok(None) };
-    write_note(dir.as_ref(), FILE, &StopNote { is_undone: true, ..note })?;
-    Ok(Some(note.by))
+    let dir = dir.as_ref();
+    let Some(mut marker) = StopNote::read(dir)? else {
+        return Ok(None);
+    };
+    marker.is_undone = true;
+    marker.write(dir)?;
+    Ok(Some(marker.by))
 }
 
-/// Starts the task. It ends when the node begins to close. The node does not stop for the cluster `ignored`.
+/// Starts the task that watches for a successor other than `ignored`. It ends when the node begins to close.
 pub(crate) fn start(replica: &Replica, ignored: Option<ClusterId>) {
     replica.run_until_closing("succession", |node| async move {
         tokio::select! {
             biased;
+            // The condition never holds, so this completes only when the core has stopped.
             _ = node.raft.wait_for_event(|_| false) => {}
-            by = until_replaced(&node, ignored).boxed() => stop_for(&node, by).boxed().await,
+            successor = wait_until_replaced(&node, ignored).boxed() => stop_node(&node, successor).boxed().await,
         }
     });
 }
 
-/// Returns the id of the new cluster.
-async fn until_replaced(node: &Replica, ignored: Option<ClusterId>) -> ClusterId {
+/// Waits until this node must stop, and returns the id of the cluster that has replaced its own.
+async fn wait_until_replaced(node: &Replica, ignored: Option<ClusterId>) -> ClusterId {
     loop {
-        node.host.env.sleep(PAUSE).await;
-        // A learner does not notice that its leader is silent, but it dials it.
-        let may_lack_leader =
-            node.raft.metrics().current_leader.is_none() || !undialled_nodes(node).is_empty();
-        if may_lack_leader
-            && let Some(by) = successor(node, ignored).await
+        node.host.env.sleep(CHECK_INTERVAL).await;
+        if may_lack_leader(node)
+            && let Some(successor) = find_successor(node, ignored).await
             && has_no_leader(node).await
-            // An operator may have seen the mistake meanwhile, and have stopped the new cluster.
-            && successor(node, ignored).await == Some(by)
+            // Ask again: during that wait, an operator may have noticed a mistake and stopped the new cluster.
+            && find_successor(node, ignored).await == Some(successor)
         {
-            return by;
+            return successor;
         }
     }
 }
 
-/// The cluster at a member's address that lists this one as replaced.
-async fn successor(node: &Replica, ignored: Option<ClusterId>) -> Option<ClusterId> {
-    let (ours, metrics) = (node.cluster_id()?, node.raft.metrics());
-    node.host
-        .forwarder
-        .ask_members::<Report>(metrics.other_members(), DIALS_PATH, None)
-        .await
-        .into_iter()
-        .find_map(|(_, found)| match found {
-            Found::Node(report) if report.replaces.contains(&ours) => {
-                report.cluster_id.filter(|id| Some(*id) != ignored)
-            }
-            _ => None,
-        })
+/// A local check that spares a healthy cluster the requests. A learner does not notice that its leader has gone silent,
+/// but its dials to the leader fail.
+fn may_lack_leader(node: &Replica) -> bool {
+    node.raft.metrics().current_leader.is_none() || !undialled_nodes(node).is_empty()
 }
 
-/// Whether no leader of the group 0 confirms itself for much longer than an election takes.
+/// Asks at the other members' addresses, and returns the first cluster that lists this node's cluster as replaced.
+async fn find_successor(node: &Replica, ignored: Option<ClusterId>) -> Option<ClusterId> {
+    let our_cluster = node.cluster_id()?;
+    let members = node.raft.metrics().other_members();
+    let answers = node.host.forwarder.ask_members::<Report>(members, DIALS_PATH, None).await;
+    for (_, answer) in answers {
+        if let Found::Node(report) = answer
+            && report.replaces.contains(&our_cluster)
+            && let Some(their_cluster) = report.cluster_id
+            && Some(their_cluster) != ignored
+        {
+            return Some(their_cluster);
+        }
+    }
+    None
+}
+
+/// Whether group 0 has no confirmed leader for much longer than an election takes.
 async fn has_no_leader(node: &Replica) -> bool {
-    let (env, election) = (&node.host.env, Duration::from_millis(node.host.config.election_timeout_max_ms));
-    let confirmed = async {
+    let env = &node.host.env;
+    let election_timeout = Duration::from_millis(node.host.config.election_timeout_max_ms);
+    let leader_confirmed = async {
         while node.raft.ensure_linearizable(ReadPolicy::Follower).await.is_err() {
-            env.sleep(election / 4).await;
+            env.sleep(election_timeout / 4).await;
         }
     };
-    // A read also fails if this node is far behind. It hears from its leader then.
-    let hears_leader = || {
-        let metrics = node.raft.metrics();
-        metrics.follows() && why_cut_off(node, &metrics).is_none()
-    };
-    env.timeout(WITHOUT_LEADER.max(5 * election), confirmed).await.is_err() && !hears_leader()
+    let timeout = MIN_LEADERLESS_TIME.max(MIN_LEADERLESS_ELECTIONS * election_timeout);
+    if env.timeout(timeout, leader_confirmed).await.is_ok() {
+        return false;
+    }
+    // Reads also fail on a node that lags far behind, but such a node is still in contact with its leader.
+    !is_in_contact_with_leader(node)
 }
 
-async fn stop_for(node: &Replica, by: ClusterId) {
-    let (me, cause) = (node.raft.replica(), Fatal::ClusterReplaced { by });
+fn is_in_contact_with_leader(node: &Replica) -> bool {
+    let metrics = node.raft.metrics();
+    metrics.follows() && why_cut_off(node, &metrics).is_none()
+}
+
+/// Stops serving, records why, and then stops the replicas.
+async fn stop_node(node: &Replica, successor: ClusterId) {
+    let me = node.raft.replica();
+    let cause = Fatal::ClusterReplaced { by: successor };
     tracing::error!(id = me.node_id, "{cause}");
     node.host.wrong_cluster.get_or_init(|| cause);
-    let note = StopNote { store_id: me.store_id, by, is_undone: false };
-    if let Err(error) = node.host.rejoining.dir.change_notes(move |dir| write_note(dir, FILE, &note)).await {
+
+    let marker = StopNote { store_id: me.store_id, by: successor, is_undone: false };
+    if let Err(error) = node.host.rejoining.dir.change_notes(move |dir| marker.write(dir)).await {
         tracing::warn!(
             id = me.node_id,
             %error,
@@ -155,18 +190,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_stops_only_its_own_store_until_it_is_undone_and_a_part_of_one_stops_all() {
-        let (dir, store_id, by) = (tempfile::tempdir().unwrap(), StoreId(u128::MAX), ClusterId(u128::MAX));
-        let dir = dir.path();
-        assert_eq!((check(dir, store_id), resume_old_cluster(dir).unwrap()), (Ok(None), None));
-        write_note(dir, FILE, &StopNote { store_id, by, is_undone: false }).unwrap();
+    fn a_marker_stops_only_its_own_store_until_it_is_undone_and_a_truncated_one_stops_any_store() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path();
+        let store_id = StoreId(u128::MAX);
+        let by = ClusterId(u128::MAX);
+        assert_eq!(check(dir, store_id), Ok(None));
+        assert_eq!(resume_old_cluster(dir).unwrap(), None);
+        write_note(dir, MARKER_FILE, &StopNote { store_id, by, is_undone: false }).unwrap();
         assert!(check(dir, store_id).unwrap_err().contains("resume-cluster"));
         assert_eq!(check(dir, StoreId(1)), Ok(None));
         assert_eq!(resume_old_cluster(dir).unwrap(), Some(by));
         assert_eq!(check(dir, store_id), Ok(Some(by)));
-        let whole = std::fs::read(dir.join(FILE)).unwrap();
+        let whole = std::fs::read(dir.join(MARKER_FILE)).unwrap();
         for length in 0..whole.len() {
-            std::fs::write(dir.join(FILE), &whole[..length]).unwrap();
+            std::fs::write(dir.join(MARKER_FILE), &whole[..length]).unwrap();
             assert!(check(dir, StoreId(1)).unwrap_err().contains("move that file aside"), "{length}");
         }
     }
