@@ -1,5 +1,7 @@
-//! Lets a program without a store find out whether a running cluster has a member at its address. Leaders look for
-//! [duplicates](super::duplicates) every second, and this answers them like one.
+//! Lets an application that has no store yet find out whether a running cluster has a member at its address.
+//!
+//! Leaders look for [duplicates](super::duplicates) every second. These routes answer like a duplicate, so that such a
+//! leader sends its claim. They never accept the claim.
 
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -9,10 +11,11 @@ use openraft_engine::{ClusterId, StoreId};
 use super::duplicates::{CLAIM_PATH, Claim};
 use crate::peers::report::{DIALS_PATH, Place, Report};
 
-/// Routes for the peer `address` of a node that has not started. They check no token.
+/// Routes to serve at the peer `address` of a node that has not started. They do not check the token.
 ///
-/// A leader that has a member there calls `claimed` about once a second, after a quorum has confirmed it. The arguments are its cluster
-/// and the addresses of the other members. Release 0.4.0 calls only if the cluster's name, the `id` and the `address` all match.
+/// If a leader has a member at that address, `claimed` is called about once a second, each time after a quorum has
+/// confirmed the leader. Its arguments are the leader's cluster id and the addresses of the other members. A leader on
+/// release 0.4.0 triggers the call only if the cluster's name, the `id` and the `address` all match.
 pub fn vacancy_routes(
     (cluster_name, id, member_name): (&str, u64, &str),
     address: &str,
@@ -25,13 +28,13 @@ pub fn vacancy_routes(
         address: address.to_owned(),
         store_id: StoreId(0),
     };
-    let claim = move |body: Bytes| {
+    let handle_claim = move |body: Bytes| {
         if let Ok(Claim { cluster_id, others, .. }) = serde_json::from_slice(&body) {
             claimed(cluster_id, others);
         }
-        // If the claim were taken, the leader would log a warning each time.
+        // Refuse the claim, because the leader logs a warning for every accepted one.
         std::future::ready(Json(Err::<(), _>("it has no store")))
     };
     let report = Json(Report { id, alone: Some(place), is_vacant: true, ..Report::default() });
-    Router::new().route(DIALS_PATH, get(report)).route(CLAIM_PATH, post(claim))
+    Router::new().route(DIALS_PATH, get(report)).route(CLAIM_PATH, post(handle_claim))
 }
