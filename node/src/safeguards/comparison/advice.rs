@@ -1,4 +1,6 @@
-//! What an operator is told about states that differ.
+//! Describes diverged states to an operator, in the status and the health report.
+//!
+//! A message names a node only if a majority has outvoted it. In a dispute, any of the replicas may be right.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,40 +8,41 @@ use serde::{Deserialize, Serialize};
 
 use super::Comparisons;
 use super::judge::Finding;
-use super::round::noted_replicas;
+use super::round::recorded_fences;
 use crate::base::sets::named;
 use crate::directory::fences::Stage;
 use crate::host::replica::Replica;
 
-/// How the state of a replica differs, as nodes tell it to each other.
+/// How a replica's state has diverged. Nodes send this to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Difference {
-    /// From the majority, and it serves.
+    /// It differs from the majority, but is not fenced and still serves.
     Serves,
-    /// From the majority. It is fenced, and fetches their state.
+    /// It differs from the majority, is fenced, and is fetching the majority's state.
     Fetches,
-    /// From the majority, for the second time. It stays fenced.
+    /// It differs from the majority for the second time, and stays fenced.
     Again,
-    /// From another replica, and no majority decides. A kind that this release does not know counts as this one, because
-    /// nothing is done to such a node.
+    /// It differs from another replica, and no majority decides. This also stands for any kind that only a newer release
+    /// knows, because no action is taken against a disputed node.
     #[serde(other)]
     Disputed,
 }
 
-/// By the number of the group.
+/// The differences on one node, by group.
 pub(crate) type Differences = BTreeMap<u64, Difference>;
 
 impl Difference {
-    /// Whether a majority has named the replica.
+    /// Whether a majority agrees on a different state.
     pub(crate) fn is_outvoted(self) -> bool {
         self != Self::Disputed
     }
 
+    /// The message for this difference in `groups` on node `id`. The message for a dispute does not use `id`.
     fn advice(self, id: u64, groups: &BTreeSet<u64>) -> String {
-        let (groups, replace) =
-            (named("group", groups), format!("`raftctl member replace {id}`, which moves its files aside"));
-        let next = match self {
+        let groups = named("group", groups);
+        let replace = format!("`raftctl member replace {id}`, which moves its files aside");
+        let next_step = match self {
             Self::Serves => format!("It is still serving and may return wrong results: run {replace}"),
             Self::Fetches => "It is fenced until it has fetched the majority's state".to_owned(),
             Self::Again => format!(
@@ -54,61 +57,69 @@ impl Difference {
                 );
             }
         };
-        format!("in {groups}, the state of node {id} differs from the majority of voters. {next}")
+        format!("in {groups}, the state of node {id} differs from the majority of voters. {next_step}")
     }
 }
 
-/// Sentences about the differences that these nodes tell. A dispute names nobody.
+/// Returns one message for each outvoted node and kind of difference, and one for all disputes together.
 pub(crate) fn advice<'a>(nodes: impl IntoIterator<Item = (u64, &'a Differences)>) -> Vec<String> {
-    let mut alike: BTreeMap<(Difference, u64), BTreeSet<u64>> = BTreeMap::new();
+    let mut groups_by_message: BTreeMap<(Difference, u64), BTreeSet<u64>> = BTreeMap::new();
     for (id, differences) in nodes {
         for (group, difference) in differences {
-            alike
-                .entry((*difference, if difference.is_outvoted() { id } else { 0 }))
-                .or_default()
-                .insert(*group);
+            // Disputes name no node, so they all share one placeholder id.
+            let named_id = if difference.is_outvoted() { id } else { 0 };
+            groups_by_message.entry((*difference, named_id)).or_default().insert(*group);
         }
     }
-    alike.into_iter().map(|((difference, id), groups)| difference.advice(id, &groups)).collect()
+    groups_by_message.into_iter().map(|((difference, id), groups)| difference.advice(id, &groups)).collect()
 }
 
-/// Those of all replicas of this node. Call this on the replica of the group 0.
+/// Returns the differences of all replicas on this node. `node` must be the replica of group 0.
 pub(crate) fn differences(node: &Replica) -> Differences {
-    let (comparisons, mut differences) = (Comparisons::on(&node.host), Differences::new());
-    for (group, compared) in comparisons.replicas.lock().iter() {
-        match compared.finding {
-            Some(Finding::Differs { .. }) => differences.insert(*group, Difference::Serves),
-            Some(Finding::Disputed { .. }) if compared.is_confirmed => {
-                differences.insert(*group, Difference::Disputed)
-            }
-            _ => None,
+    let mut differences = Differences::new();
+    for (group, record) in Comparisons::on(&node.host).replicas.lock().iter() {
+        let difference = match record.finding {
+            Some(Finding::Differs { .. }) => Difference::Serves,
+            Some(Finding::Disputed { .. }) if record.is_dispute_confirmed => Difference::Disputed,
+            _ => continue,
         };
+        differences.insert(*group, difference);
     }
+
+    // A fence overrides the finding.
     for (group, stage) in fence_stages(node) {
         match stage {
-            Stage::Fetches => differences.insert(group, Difference::Fetches),
-            Stage::DiffersAgain => differences.insert(group, Difference::Again),
-            // If it differed now, it would be fenced. So such a finding is about the state before.
-            Stage::Replaced => {
-                differences.retain(|other, it| *other != group || !it.is_outvoted());
-                None
+            Stage::Fetches => {
+                differences.insert(group, Difference::Fetches);
             }
-        };
+            Stage::DiffersAgain => {
+                differences.insert(group, Difference::Again);
+            }
+            Stage::Replaced => {
+                // If the new state were outvoted, it would be fenced. So such a finding is about the old state.
+                if differences.get(&group).is_some_and(|difference| difference.is_outvoted()) {
+                    differences.remove(&group);
+                }
+            }
+        }
     }
     differences
 }
 
-/// How many replicas of this node serve with a state that they have fetched because theirs differed.
+/// How many replicas on this node are serving a state that they fetched after their own had diverged.
 pub(crate) fn replaced_states(node: &Replica) -> usize {
-    fence_stages(node).filter(|(_, stage)| *stage == Stage::Replaced).count()
+    fence_stages(node).values().filter(|stage| **stage == Stage::Replaced).count()
 }
 
-/// The running replicas whose states have ever been fenced.
-fn fence_stages(node: &Replica) -> impl Iterator<Item = (u64, Stage)> {
+/// The stage of each running replica that has ever been fenced, by group.
+fn fence_stages(node: &Replica) -> BTreeMap<u64, Stage> {
     let fences = &Comparisons::on(&node.host).fences;
-    noted_replicas(node).into_iter().filter_map(|(group, store_id, is_raised)| {
-        let stage = fences.note(group, store_id)?.stage;
-        // The note says only a moment later that the state was replaced.
-        Some((group, if is_raised { stage } else { Stage::Replaced }))
-    })
+    let mut stages = BTreeMap::new();
+    for fence in recorded_fences(node) {
+        let Some(record) = fences.note(fence.group, fence.store_id) else { continue };
+        // When a state is replaced, the fence is lowered first, and the record follows a moment later.
+        let stage = if fence.is_raised { record.stage } else { Stage::Replaced };
+        stages.insert(fence.group, stage);
+    }
+    stages
 }

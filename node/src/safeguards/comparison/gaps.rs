@@ -47,6 +47,10 @@ impl From<Gap> for MissingHash {
 }
 
 impl Gap {
+    fn message(self, groups: &BTreeSet<u64>) -> String {
+        format!("a diverged replica of {} would go unnoticed: {}", named("group", groups), self.explanation())
+    }
+
     fn explanation(self) -> &'static str {
         match self {
             Self::AwaitsVersion => {
@@ -74,11 +78,19 @@ impl Comparisons {
     /// Records the outcome of hashing the state of `group`, and returns the hash.
     pub(crate) fn note_hash(&self, group: u64, hash: Result<u64, MissingHash>) -> Option<u64> {
         let mut missing = self.missing_hashes.lock();
-        missing.remove(&group);
-        hash.map_err(|cause| missing.insert(group, cause)).ok()
+        match hash {
+            Ok(hash) => {
+                missing.remove(&group);
+                Some(hash)
+            }
+            Err(cause) => {
+                missing.insert(group, cause);
+                None
+            }
+        }
     }
 
-    /// Leaves out groups that have nothing to compare, such as those with one member.
+    /// Returns why states have no hash, by group. Leaves out groups with nothing to compare, such as those with one member.
     pub(crate) fn missing_hashes(&self) -> BTreeMap<u64, MissingHash> {
         let mut missing = self.missing_hashes.lock().clone();
         let replicas = self.replicas.lock();
@@ -92,26 +104,23 @@ pub(crate) fn gaps(host: &Host) -> Gaps {
     let comparisons = Comparisons::on(host);
     let mut gaps: Gaps =
         comparisons.missing_hashes().into_iter().map(|(group, missing)| (group, missing.gap)).collect();
-    let replicas = comparisons.replicas.lock();
-    // One empty round proves nothing: a lost state may have been replaced just after it was asked.
-    for (group, _) in replicas.iter().filter(|(_, compared)| compared.empty_rounds > 1) {
-        gaps.entry(*group).or_insert(Gap::Unexplained);
-    }
-    if host.config.state_hash_every.is_none() {
-        let isolated = replicas.iter().filter(|(_, compared)| !compared.asks_peers);
-        gaps.extend(isolated.map(|(group, _)| (*group, Gap::CustomTransport)));
+    let heartbeats_carry_hashes = host.config.state_hash_every.is_some();
+    for (group, record) in comparisons.replicas.lock().iter() {
+        if !record.asks_peers && !heartbeats_carry_hashes {
+            gaps.insert(*group, Gap::CustomTransport);
+        } else if record.empty_rounds > 1 {
+            // One empty round proves nothing: a lost state may have been replaced just after it was asked.
+            gaps.entry(*group).or_insert(Gap::Unexplained);
+        }
     }
     gaps
 }
 
 /// Returns one message for each kind of gap that these nodes report.
 pub(crate) fn describe<'a>(nodes: impl IntoIterator<Item = &'a Gaps>) -> Vec<String> {
-    let mut groups: BTreeMap<Gap, BTreeSet<u64>> = BTreeMap::new();
+    let mut groups_by_gap: BTreeMap<Gap, BTreeSet<u64>> = BTreeMap::new();
     for (group, gap) in nodes.into_iter().flatten() {
-        groups.entry(*gap).or_default().insert(*group);
+        groups_by_gap.entry(*gap).or_default().insert(*group);
     }
-    let message = |(gap, groups): (Gap, BTreeSet<u64>)| {
-        format!("a diverged replica of {} would go unnoticed: {}", named("group", &groups), gap.explanation())
-    };
-    groups.into_iter().map(message).collect()
+    groups_by_gap.iter().map(|(gap, groups)| gap.message(groups)).collect()
 }

@@ -1,106 +1,150 @@
-//! Whether the state of a replica is that of the majority. Without I/O.
+//! Decides whether a replica's state matches that of the majority. Everything here is pure.
+//!
+//! Hashes are compared only if they were taken at the same log index, by the stores that the membership names, and by
+//! applications that know the same version. Learners are judged too, but only voters count towards a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft_engine::{BasicNode, Membership, Replica, StateHash};
 
-use super::{Told, ToldReplica};
+use super::{HashReport, ReplicaHashes};
 use crate::base::sets::is_quorum;
 
-/// How a state compares, after the entry at `index`.
+/// How a replica's state compares with the voters' states after the entry at `index`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// A majority of the voters has the same hash.
+    /// A majority of the voters has the same hash as this replica.
     Agrees { index: u64 },
-    /// The `majority` has one hash, and this replica another.
+    /// The voters in `majority` agree on a hash that is not this replica's.
     Differs { index: u64, majority: Vec<Replica<u64>> },
-    /// Another replica has another hash, and no majority is known to have either.
+    /// Another replica has a different hash, and no hash is known to have a majority.
     Disputed { index: u64 },
 }
 
 impl Finding {
     pub(super) fn index(&self) -> u64 {
-        let (Self::Agrees { index } | Self::Differs { index, .. } | Self::Disputed { index }) = self;
-        *index
+        match self {
+            Self::Agrees { index } | Self::Differs { index, .. } | Self::Disputed { index } => *index,
+        }
     }
 }
 
-/// What the other members have told about one group.
+/// What the members of one group have reported about their replicas.
 pub(super) struct Witnesses<'a> {
     membership: &'a Membership<u64, BasicNode>,
-    told: BTreeMap<u64, &'a ToldReplica>,
+    /// By node id.
+    reports: BTreeMap<u64, &'a ReplicaHashes>,
 }
 
 impl<'a> Witnesses<'a> {
-    /// Takes only the answers of the stores that `membership` names, from programs that know the same `app_version`.
-    /// `answers` is by address.
+    /// Selects the reports about `group` that can be compared: those from the stores that `membership` names, on nodes that
+    /// know the same `app_version`.
     pub(super) fn of(
         group: u64,
         membership: &'a Membership<u64, BasicNode>,
         app_version: u16,
-        answers: &'a BTreeMap<String, Told>,
+        answers_by_address: &'a BTreeMap<String, HashReport>,
     ) -> Self {
-        let told = membership.nodes().iter().filter_map(|(id, member)| {
-            let answer = answers.get(&member.node.addr).filter(|answer| answer.app_version == app_version)?;
-            Some((*id, answer.groups.get(&group).filter(|told| told.store_id == member.store_id)?))
-        });
-        Self { membership, told: told.collect() }
+        let mut reports = BTreeMap::new();
+        for (id, member) in membership.nodes() {
+            if let Some(answer) = answers_by_address.get(&member.node.addr)
+                && answer.app_version == app_version
+                && let Some(report) = answer.groups.get(&group)
+                && report.store_id == member.store_id
+            {
+                reports.insert(*id, report);
+            }
+        }
+        Self { membership, reports }
     }
 
-    /// Judges the hashes `own` of the replica `me`. `None` if nothing can be compared.
+    /// Judges replica `me` by its `hashes`, which are ordered oldest first. Returns `None` if nothing can be compared.
     ///
-    /// The newest index with a majority decides, because a difference may have been overwritten since an older one.
-    pub(super) fn judge(&self, me: Replica<u64>, own: &[StateHash]) -> Option<Finding> {
-        let mut dispute = None;
-        for own in own.iter().rev() {
-            match self.judge_at(me, *own) {
-                Some(differs @ Finding::Differs { .. }) => return Some(differs),
-                Some(agrees @ Finding::Agrees { .. }) => return dispute.or(Some(agrees)),
-                found => dispute = dispute.or(found),
+    /// The newest index with a majority decides, because an older difference may have been overwritten since. But an
+    /// agreement does not settle a dispute at a later index.
+    pub(super) fn judge(&self, me: Replica<u64>, hashes: &[StateHash]) -> Option<Finding> {
+        let mut newest_dispute = None;
+        for local in hashes.iter().rev() {
+            let Some(finding) = self.judge_hash(me, *local) else { continue };
+            match finding {
+                Finding::Differs { .. } => return Some(finding),
+                Finding::Agrees { .. } => return Some(newest_dispute.unwrap_or(finding)),
+                Finding::Disputed { .. } => {
+                    newest_dispute.get_or_insert(finding);
+                }
             }
         }
-        dispute
+        newest_dispute
     }
 
-    fn judge_at(&self, me: Replica<u64>, StateHash { index, hash: own }: StateHash) -> Option<Finding> {
-        let mut by_hash = BTreeMap::from([(own, BTreeSet::new())]);
-        let others = self.told.iter().filter(|(id, _)| **id != me.node_id);
-        let others = others
-            .filter_map(|(id, told)| Some((*id, told.hashes.iter().find(|it| it.index == index)?.hash)));
-        for (id, hash) in others.chain(self.membership.knows(&me).then_some((me.node_id, own))) {
-            if self.membership.is_voter(&id) {
-                by_hash.entry(hash).or_default().insert(id);
+    /// Judges one hash of replica `me`. Returns `None` if no hash has a majority and no voter contradicts this one.
+    fn judge_hash(&self, me: Replica<u64>, local: StateHash) -> Option<Finding> {
+        let index = local.index;
+        let voters_by_hash = self.voters_by_hash(me, local);
+        for (hash, ids) in &voters_by_hash {
+            if !is_majority(self.membership.voters(), ids) {
+                continue;
             }
-        }
-        let voters = self.membership.voters();
-        let is_majority = |ids: &BTreeSet<u64>| !ids.is_empty() && is_quorum(voters, |id| ids.contains(&id));
-        match by_hash.iter().find(|(_, ids)| is_majority(ids)) {
-            Some((hash, _)) if *hash == own => Some(Finding::Agrees { index }),
-            Some((_, ids)) => {
-                Some(Finding::Differs { index, majority: ids.iter().map(|id| self.replica(*id)).collect() })
+            if *hash == local.hash {
+                return Some(Finding::Agrees { index });
             }
-            None => (by_hash.len() > 1).then_some(Finding::Disputed { index }),
+            debug_assert!(
+                !ids.contains(&me.node_id),
+                "{me} is in the majority {ids:?} that outvotes it at {index}"
+            );
+            return Some(Finding::Differs { index, majority: self.replicas_on(ids) });
         }
+        if voters_by_hash.keys().any(|hash| *hash != local.hash) {
+            return Some(Finding::Disputed { index });
+        }
+        None
     }
 
-    /// The members that have found their state to be that of the majority, at `index` or later.
-    pub(super) fn agreeing_since(&self, index: u64) -> impl Iterator<Item = Replica<u64>> {
-        self.told
+    /// Groups the voters by their hash at the index of `local`. Voters that have no hash for that index are left out.
+    fn voters_by_hash(&self, me: Replica<u64>, local: StateHash) -> BTreeMap<u64, BTreeSet<u64>> {
+        let mut voters_by_hash: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+        if self.membership.knows(&me) && self.membership.is_voter(&me.node_id) {
+            voters_by_hash.entry(local.hash).or_default().insert(me.node_id);
+        }
+        for (id, report) in &self.reports {
+            if *id != me.node_id
+                && self.membership.is_voter(id)
+                && let Some(reported) = report.hashes.iter().find(|reported| reported.index == local.index)
+            {
+                voters_by_hash.entry(reported.hash).or_default().insert(*id);
+            }
+        }
+        voters_by_hash
+    }
+
+    /// The reporting replicas on the nodes `ids`.
+    fn replicas_on(&self, ids: &BTreeSet<u64>) -> Vec<Replica<u64>> {
+        self.reports
             .iter()
-            .filter(move |(_, told)| told.agrees_at >= Some(index))
-            .map(|(id, _)| self.replica(*id))
+            .filter(|(id, _)| ids.contains(*id))
+            .map(|(id, report)| Replica { node_id: *id, store_id: report.store_id })
+            .collect()
     }
 
-    /// Whether every member other than `me`, including learners, has said that it uses the hash of its tables.
+    /// The members that have found their state to match the majority's, at `index` or later.
+    pub(super) fn agreeing_since(&self, index: u64) -> impl Iterator<Item = Replica<u64>> {
+        self.reports
+            .iter()
+            .filter(move |(_, report)| report.agrees_at >= Some(index))
+            .map(|(id, report)| Replica { node_id: *id, store_id: report.store_id })
+    }
+
+    /// Whether every member other than `me`, including learners, has reported that it uses the hash of its tables.
     #[cfg(feature = "sled")]
     pub(super) fn all_use_table_hashes(&self, me: u64) -> bool {
-        let confirms = |id: u64| id == me || self.told.get(&id).is_some_and(|told| told.uses_table_hash);
-        self.membership.nodes().iter().all(|(id, _)| confirms(*id))
+        let mut other_members = self.membership.nodes().iter().filter(|(id, _)| **id != me);
+        other_members.all(|(id, _)| self.reports.get(id).is_some_and(|report| report.uses_table_hash))
     }
+}
 
-    fn replica(&self, node_id: u64) -> Replica<u64> {
-        Replica { node_id, store_id: self.told[&node_id].store_id }
-    }
+/// Whether `ids` are a majority of every set of `voters`. During joint consensus there are two sets.
+fn is_majority(voters: &[BTreeSet<u64>], ids: &BTreeSet<u64>) -> bool {
+    !ids.is_empty() && is_quorum(voters, |id| ids.contains(&id))
 }
 
 #[cfg(test)]
@@ -117,27 +161,34 @@ mod tests {
         pairs.iter().map(|&(index, hash)| StateHash { index, hash }).collect()
     }
 
-    fn answers(told: &[(u64, &[(u64, u64)])]) -> BTreeMap<String, Told> {
-        let answer = |&(id, pairs): &(u64, &[(u64, u64)])| {
-            let told = ToldReplica {
+    /// The answers of these nodes about group 7. Each node has pairs of an index and a hash.
+    fn answers(nodes: &[(u64, &[(u64, u64)])]) -> BTreeMap<String, HashReport> {
+        let mut answers = BTreeMap::new();
+        for &(id, pairs) in nodes {
+            let report = ReplicaHashes {
                 store_id: replica(id).store_id,
                 hashes: hashes(pairs),
                 agrees_at: None,
                 uses_table_hash: true,
             };
-            (id.to_string(), Told { app_version: 0, groups: BTreeMap::from([(7, told)]) })
-        };
-        told.iter().map(answer).collect()
+            answers
+                .insert(id.to_string(), HashReport { app_version: 0, groups: BTreeMap::from([(7, report)]) });
+        }
+        answers
     }
 
-    /// What node 1 finds. The nodes 1 to 5 are members.
-    fn found(voters: &[&[u64]], own: &[(u64, u64)], answers: &BTreeMap<String, Told>) -> Option<Finding> {
+    /// The finding of node 1, which has the `local` hashes. Nodes 1 to 5 are members.
+    fn found(
+        voters: &[&[u64]],
+        local: &[(u64, u64)],
+        answers: &BTreeMap<String, HashReport>,
+    ) -> Option<Finding> {
         let all = Membership::new_initial(
             (1..=5).map(|id| (id, replica(id).store_id, BasicNode::new(id.to_string()))),
         );
         let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
         let membership = Membership::try_new(voters, all.nodes().clone(), (1..=5).collect()).unwrap();
-        Witnesses::of(7, &membership, 0, answers).judge(replica(1), &hashes(own))
+        Witnesses::of(7, &membership, 0, answers).judge(replica(1), &hashes(local))
     }
 
     fn differs(index: u64, majority: &[u64]) -> Option<Finding> {
@@ -157,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_nobody_is_named() {
+    fn without_a_majority_no_replica_is_outvoted() {
         assert_eq!(found(THREE, &[(8, 0)], &answers(&[(2, &[(8, 1)])])), DISPUTED);
         assert_eq!(found(THREE, &[(8, 0)], &answers(&[(2, &[(8, 1)]), (3, &[(8, 2)])])), DISPUTED);
         let with_learners = answers(&[(2, &[(8, 1)]), (4, &[(8, 1)]), (5, &[(8, 1)])]);
@@ -170,9 +221,9 @@ mod tests {
     #[test]
     fn only_one_index_one_version_and_the_named_stores_are_compared() {
         assert_eq!(found(THREE, &[(8, 0)], &answers(&[(2, &[(9, 1)]), (3, &[(9, 1)])])), None);
-        let spoilers: [fn(&mut Told); 2] = [
-            |told| told.app_version = 1,
-            |told| told.groups.values_mut().for_each(|it| it.store_id = StoreId(9)),
+        let spoilers: [fn(&mut HashReport); 2] = [
+            |report| report.app_version = 1,
+            |report| report.groups.values_mut().for_each(|replica| replica.store_id = StoreId(9)),
         ];
         for spoil in spoilers {
             let mut two = answers(&[(2, &[(8, 1)]), (3, &[(8, 1)])]);
@@ -187,7 +238,7 @@ mod tests {
         let membership = Membership::new_initial(
             (1..=3).map(|id| (id, replica(id).store_id, BasicNode::new(id.to_string()))),
         );
-        let is_ready = |answers: &BTreeMap<String, Told>| {
+        let is_ready = |answers: &BTreeMap<String, HashReport>| {
             Witnesses::of(7, &membership, 0, answers).all_use_table_hashes(1)
         };
         let mut two = answers(&[(2, &[]), (3, &[(8, 1)])]);

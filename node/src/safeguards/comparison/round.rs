@@ -1,4 +1,8 @@
-//! The task that compares the states of a node: it hashes them, asks the other members, and acts on the findings.
+//! The task that compares a node's states. Each round hashes them, asks the other members for their hashes, and acts on
+//! the findings.
+//!
+//! A replica is fenced only if a majority of voters agrees on a different hash. A dispute without a majority is only
+//! reported. Between rounds, the task keeps the fence records up to date.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,212 +10,307 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
-use openraft_engine::{BasicNode, LogIdOptionExt, StateHash, StoreId, StoredMembership};
+use openraft_engine::{BasicNode, LogIdOptionExt, Membership, StateHash, StoreId, StoredMembership};
 
 use super::judge::{Finding, Witnesses};
-use super::{Compared, Comparisons, HASHES_PATH, Told};
+use super::{Comparisons, HASHES_PATH, HashReport, ReplicaRecord};
 use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::peers::whois::{self, Found};
 use crate::safeguards::app_version::AppVersion;
 
-/// How many states are hashed at a time.
-const AT_ONCE: usize = 2;
-/// A hash that takes longer is used in a later round.
-const HASHED_WITHIN: Duration = Duration::from_secs(10);
-/// How often a fence is looked at while it is raised.
-const FENCE_PAUSE: Duration = Duration::from_millis(200);
-/// So that a question stays within the size that a node reads.
-const GROUPS_IN_QUESTION: usize = 2_000;
+/// How many states are hashed at the same time.
+const HASH_CONCURRENCY: usize = 2;
+/// How long a round waits for one hash. A slower hash continues, and is used in a later round.
+const HASH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the fences are checked while any is raised.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Keeps a request within the body size that nodes accept.
+const MAX_GROUPS_PER_REQUEST: usize = 2_000;
 
-/// A replica about which the others are asked.
-struct Open {
-    group: u64,
-    raft: Arc<dyn AnyRaft>,
-    hashes: Vec<StateHash>,
-    /// The applied one.
-    membership: StoredMembership<u64, BasicNode>,
-}
-
-/// Starts the task. It ends when the node begins to close. `asks` is false on a network of the program's own.
-pub(crate) fn start_comparing(replica: &Replica, pause: Duration, asks: bool) {
+/// Starts the task, which ends when the node begins to close. `asks_peers` is false with a custom transport.
+pub(crate) fn start_comparing(replica: &Replica, pause: Duration, asks_peers: bool) {
     replica.run_until_closing("comparison", |node| async move {
         loop {
-            follow_fences_for(&node, pause).await;
-            compare_states(&node, asks).await;
+            track_fences_for(&node, pause).await;
+            compare_states(&node, asks_peers).await;
         }
     });
 }
 
-/// Returns after `pause`. Meanwhile it notes each state that is replaced, and saves what a full disk has refused,
-/// because a restart and a recovery go by the file.
-async fn follow_fences_for(node: &Replica, pause: Duration) {
-    let (env, comparisons) = (&node.host.env, Comparisons::on(&node.host));
-    let end = env.now() + pause;
-    while env.now() < end {
-        let mut is_any_raised = false;
-        for (group, store_id, is_raised) in noted_replicas(node) {
-            if comparisons.fences.follow(group, store_id, is_raised) {
-                comparisons.replicas.lock().remove(&group);
+/// Returns after `pause`. Until then, records each fenced state that has been replaced, and retries saving the records if
+/// a full disk prevented that. Restarts and recoveries rely on the saved file.
+async fn track_fences_for(node: &Replica, pause: Duration) {
+    let env = &node.host.env;
+    let comparisons = Comparisons::on(&node.host);
+    let deadline = env.now() + pause;
+    while env.now() < deadline {
+        let fences = recorded_fences(node);
+        for fence in &fences {
+            let was_replaced = comparisons.fences.follow(fence.group, fence.store_id, fence.is_raised);
+            if was_replaced {
+                // The hashes and the finding describe the old state.
+                comparisons.replicas.lock().remove(&fence.group);
             }
-            is_any_raised |= is_raised;
         }
         comparisons.fences.save(&node.host.rejoining.dir).await;
-        let left = end.since(env.now());
-        env.sleep(if is_any_raised { left.min(FENCE_PAUSE) } else { left }).await;
+
+        let mut sleep_time = deadline.since(env.now());
+        if fences.iter().any(|fence| fence.is_raised) {
+            sleep_time = sleep_time.min(FENCE_CHECK_INTERVAL);
+        }
+        env.sleep(sleep_time).await;
     }
 }
 
-/// The running replicas of the groups that have a note: the group, the store, and whether it is fenced now.
-pub(super) fn noted_replicas(node: &Replica) -> Vec<(u64, StoreId, bool)> {
-    let running = |group| {
-        let raft = if group == 0 { node.raft.clone() } else { node.host.groups()?.replica(group)?.raft };
-        Some((group, raft.replica().store_id, raft.state_fence()?.is_raised()))
-    };
-    Comparisons::on(&node.host).fences.groups().into_iter().filter_map(running).collect()
+/// The fence of a running replica.
+pub(super) struct FenceStatus {
+    pub(super) group: u64,
+    pub(super) store_id: StoreId,
+    pub(super) is_raised: bool,
 }
 
-async fn compare_states(node: &Replica, asks: bool) {
+/// The current status of the fence in each running group that has a fence record.
+pub(super) fn recorded_fences(node: &Replica) -> Vec<FenceStatus> {
+    let groups = Comparisons::on(&node.host).fences.groups();
+    groups.into_iter().filter_map(|group| fence_status(node, group)).collect()
+}
+
+fn fence_status(node: &Replica, group: u64) -> Option<FenceStatus> {
+    let raft = if group == 0 { node.raft.clone() } else { node.host.groups()?.replica(group)?.raft };
+    Some(FenceStatus { group, store_id: raft.replica().store_id, is_raised: raft.state_fence()?.is_raised() })
+}
+
+/// A replica on this node that needs the other members' hashes in this round.
+struct Subject {
+    group: u64,
+    raft: Arc<dyn AnyRaft>,
+    /// Whom to ask: the applied membership, or the latest one if the state is fenced.
+    membership: StoredMembership<u64, BasicNode>,
+    state: SubjectState,
+}
+
+enum SubjectState {
+    /// The state is to be judged by these hashes. There is at least one.
+    Hashed(Vec<StateHash>),
+    /// The state is fenced, and needs to know which members can send a replacement.
+    Fenced,
+}
+
+/// Runs one round.
+async fn compare_states(node: &Replica, asks_peers: bool) {
     let comparisons = Comparisons::on(&node.host);
-    let mut replicas = BTreeMap::from([(0, node.raft.clone())]);
-    replicas.extend(node.host.running_groups());
-    comparisons.replicas.lock().retain(|group, compared| {
-        replicas.get(group).is_some_and(|raft| raft.replica().store_id == compared.store_id)
-    });
-    comparisons.missing_hashes.lock().retain(|group, _| replicas.contains_key(group));
-    let hashing =
-        stream::iter(replicas).map(|(group, raft)| hash_if_open(node, group, raft, asks).boxed()).boxed();
-    let open: Vec<Open> = hashing.buffered(AT_ONCE).filter_map(std::future::ready).collect().await;
-    let answers = if asks { ask_for_hashes(node, &open).await } else { BTreeMap::new() };
-    open.iter().for_each(|open| judge_state(node, open, &answers));
+    let mut running = BTreeMap::from([(0, node.raft.clone())]);
+    running.extend(node.host.running_groups());
+    forget_departed_replicas(comparisons, &running);
+
+    let hashing = stream::iter(running)
+        .map(|(group, raft)| prepare_subject(node, group, raft, asks_peers).boxed())
+        .boxed();
+    let subjects: Vec<Subject> =
+        hashing.buffered(HASH_CONCURRENCY).filter_map(std::future::ready).collect().await;
+
+    let mut answers = BTreeMap::new();
+    if asks_peers {
+        let mut requests = HashRequests::default();
+        for subject in &subjects {
+            requests.add(subject.group, subject.raft.replica().node_id, &subject.membership.membership);
+        }
+        answers = requests.send(node).await;
+    }
+
+    let app_version = AppVersion::on(&node.host).known();
+    for subject in &subjects {
+        let witnesses = Witnesses::of(subject.group, &subject.membership.membership, app_version, &answers);
+        match &subject.state {
+            SubjectState::Hashed(hashes) => judge_state(comparisons, subject, hashes, &witnesses),
+            SubjectState::Fenced => add_donors(comparisons, subject, &witnesses),
+        }
+    }
     comparisons.fences.save(&node.host.rejoining.dir).await;
 }
 
-/// `None` if there is nothing to compare.
-async fn hash_if_open(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>, asks_peers: bool) -> Option<Open> {
-    let (comparisons, store_id, metrics) =
-        (Comparisons::on(&node.host), raft.replica().store_id, raft.metrics());
+fn forget_departed_replicas(comparisons: &Comparisons, running: &BTreeMap<u64, Arc<dyn AnyRaft>>) {
+    comparisons.replicas.lock().retain(|group, record| {
+        running.get(group).is_some_and(|raft| raft.replica().store_id == record.store_id)
+    });
+    comparisons.missing_hashes.lock().retain(|group, _| running.contains_key(group));
+}
+
+/// Hashes one replica's state if necessary, and records the hashes. Returns `None` if there is nothing to ask the others.
+async fn prepare_subject(
+    node: &Replica,
+    group: u64,
+    raft: Arc<dyn AnyRaft>,
+    asks_peers: bool,
+) -> Option<Subject> {
+    let comparisons = Comparisons::on(&node.host);
+    let store_id = raft.replica().store_id;
+    let metrics = raft.metrics();
     let fence = raft.state_fence();
     if fence.as_ref().is_some_and(|fence| fence.is_raised()) {
-        // It applies nothing, and the members that can send it a state may have joined since.
+        // A fenced replica applies nothing, so its applied membership may lack the members that can send it a state.
         let membership = StoredMembership::clone(&metrics.membership);
-        return Some(Open { group, raft, hashes: Vec::new(), membership });
+        return Some(Subject { group, raft, membership, state: SubjectState::Fenced });
     }
-    if comparisons.fences.follow(group, store_id, false) || metrics.membership.membership.nodes().len() < 2 {
+
+    let was_replaced = comparisons.fences.follow(group, store_id, false);
+    let has_peers = metrics.membership.membership.nodes().len() > 1;
+    if was_replaced || !has_peers {
         comparisons.replicas.lock().remove(&group);
         return None;
     }
-    let settled = Finding::Agrees { index: metrics.applied.index()? };
-    if comparisons.replicas.lock().get(&group).is_some_and(|it| it.finding == Some(settled)) {
+    if is_known_to_agree(comparisons, group, metrics.applied.index()?) {
         return None;
     }
-    let (hashes, membership) = node.host.env.timeout(HASHED_WITHIN, raft.hash_state()).await.ok()??;
-    let new = Compared {
-        store_id,
-        hashes: Vec::new(),
-        finding: None,
-        is_confirmed: false,
-        asks_peers,
-        empty_rounds: 0,
+
+    let Ok(Some((hashes, membership))) = node.host.env.timeout(HASH_TIMEOUT, raft.hash_state()).await else {
+        return None;
     };
     // The core hashes any state that has applied an entry, unless that state is lost.
-    let is_empty = hashes.is_empty() && raft.state_loss().is_none();
-    let mut replicas = comparisons.replicas.lock();
-    let compared = replicas.entry(group).or_insert(new);
-    compared.hashes.clone_from(&hashes);
-    compared.empty_rounds = if is_empty { compared.empty_rounds.saturating_add(1) } else { 0 };
-    drop(replicas);
-    (!hashes.is_empty()).then_some(Open { group, raft, hashes, membership })
-}
-
-/// Asks the other members of `group`, and returns whether they all use the hash of their tables.
-#[cfg(feature = "sled")]
-pub(crate) async fn all_use_table_hashes(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>) -> bool {
-    let (me, membership) = (raft.replica().node_id, StoredMembership::clone(&raft.metrics().membership));
-    let open = Open { group, raft, hashes: Vec::new(), membership };
-    let answers = ask_for_hashes(node, std::slice::from_ref(&open)).await;
-    let app_version = AppVersion::on(&node.host).known();
-    Witnesses::of(group, &open.membership.membership, app_version, &answers).all_use_table_hashes(me)
-}
-
-/// Returns the answers by address.
-async fn ask_for_hashes(node: &Replica, open: &[Open]) -> BTreeMap<String, Told> {
-    let mut questions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for Open { group, raft, membership, .. } in open {
-        let others = membership.membership.nodes().iter().filter(|(id, _)| **id != raft.replica().node_id);
-        others.for_each(|(_, member)| questions.entry(&member.node.addr).or_default().push(*group));
+    let is_unexpectedly_empty = hashes.is_empty() && raft.state_loss().is_none();
+    {
+        let mut records = comparisons.replicas.lock();
+        let record = records.entry(group).or_insert_with(|| ReplicaRecord::new(store_id, asks_peers));
+        record.hashes.clone_from(&hashes);
+        record.empty_rounds = if is_unexpectedly_empty { record.empty_rounds.saturating_add(1) } else { 0 };
     }
-    let asked: Vec<_> =
-        questions.iter().map(|(address, groups)| ask_one(node, address, groups).boxed()).collect();
-    let answers = questions.keys().zip(join_all(asked).await);
-    answers.filter_map(|(address, told)| Some(((*address).to_owned(), told?))).collect()
-}
-
-async fn ask_one(node: &Replica, address: &str, groups: &[u64]) -> Option<Told> {
-    let mut all: Option<Told> = None;
-    for some in groups.chunks(GROUPS_IN_QUESTION) {
-        let Found::Node(told) =
-            node.host.forwarder.tell::<Told>(address, HASHES_PATH, &some, whois::WITHIN).await
-        else {
-            break;
-        };
-        match &mut all {
-            Some(all) if all.app_version == told.app_version => all.groups.extend(told.groups),
-            _ => all = Some(*told),
-        }
-    }
-    all
-}
-
-fn judge_state(
-    node: &Replica,
-    Open { group, raft, hashes, membership }: &Open,
-    answers: &BTreeMap<String, Told>,
-) {
-    let (comparisons, group, me) = (Comparisons::on(&node.host), *group, raft.replica());
-    let witnesses = Witnesses::of(group, &membership.membership, AppVersion::on(&node.host).known(), answers);
-    let fence = raft.state_fence();
     if hashes.is_empty() {
-        if let Some((fence, note)) = fence.zip(comparisons.fences.note(group, me.store_id)) {
-            comparisons.fences.add_donors(group, &fence, witnesses.agreeing_since(note.index));
-        }
-        return;
+        return None;
     }
-    let with_leader = raft.metrics().differed_from_leader_at.map(|index| Finding::Disputed { index });
-    let mut replicas = comparisons.replicas.lock();
-    let Some(compared) = replicas.get_mut(&group) else { return };
-    // The leader's heartbeats have its hashes also if too few members tell theirs.
-    let is_news =
-        |it: &Finding| compared.finding.as_ref().is_none_or(|last| last == it || last.index() < it.index());
-    let Some(found) = witnesses.judge(me, hashes).or(with_leader.filter(is_news)) else { return };
-    let before = compared.finding.replace(found.clone());
-    let was_confirmed = compared.is_confirmed;
-    compared.is_confirmed =
-        matches!((&before, &found), (Some(Finding::Disputed { .. }), Finding::Disputed { .. }));
-    let (id, is_new_dispute) = (me.node_id, compared.is_confirmed && !was_confirmed);
-    drop(replicas);
-    match found {
-        Finding::Differs { index, majority } => {
-            if !matches!(before, Some(Finding::Differs { .. })) {
-                let nodes: Vec<u64> = majority.iter().map(|replica| replica.node_id).collect();
-                tracing::error!(
-                    id,
-                    group,
-                    index,
-                    majority = ?nodes,
-                    "the state differs from the majority of voters"
-                );
+    Some(Subject { group, raft, membership, state: SubjectState::Hashed(hashes) })
+}
+
+/// Whether an earlier round found that the state of `group` matches the majority's at exactly `index`.
+fn is_known_to_agree(comparisons: &Comparisons, group: u64, index: u64) -> bool {
+    let records = comparisons.replicas.lock();
+    records.get(&group).is_some_and(|record| record.finding == Some(Finding::Agrees { index }))
+}
+
+/// Judges the `hashes` of `subject`, logs any new problem, and fences the state if a majority outvotes it.
+fn judge_state(
+    comparisons: &Comparisons,
+    subject: &Subject,
+    hashes: &[StateHash],
+    witnesses: &Witnesses<'_>,
+) {
+    let group = subject.group;
+    let me = subject.raft.replica();
+    let fence = subject.raft.state_fence();
+    let differed_from_leader_at = subject.raft.metrics().differed_from_leader_at;
+
+    let mut records = comparisons.replicas.lock();
+    let Some(record) = records.get_mut(&group) else { return };
+    let finding = match witnesses.judge(me, hashes) {
+        Some(finding) => finding,
+        // Too few members have reported. The leader's heartbeats carry its hashes too, which is enough for a dispute.
+        None => {
+            let Some(index) = differed_from_leader_at else { return };
+            let dispute = Finding::Disputed { index };
+            if !record.is_current(&dispute) {
+                return;
             }
-            if let Some(fence) = fence {
-                comparisons.fences.raise((group, me.store_id), &fence, index, majority);
-            }
+            dispute
         }
-        Finding::Disputed { index } if is_new_dispute => tracing::error!(
+    };
+    let is_new_problem = record.record_finding(finding.clone());
+    drop(records);
+
+    if is_new_problem {
+        log_problem(me.node_id, group, &finding);
+    }
+    let Finding::Differs { index, majority } = finding else { return };
+    // Without a fence, the replica keeps serving, and the difference is only reported.
+    if let Some(fence) = fence {
+        comparisons.fences.raise((group, me.store_id), &fence, index, majority);
+    }
+}
+
+fn log_problem(id: u64, group: u64, finding: &Finding) {
+    let index = finding.index();
+    match finding {
+        Finding::Differs { majority, .. } => {
+            let nodes: Vec<u64> = majority.iter().map(|replica| replica.node_id).collect();
+            tracing::error!(id, group, index, majority = ?nodes, "the state differs from the majority of voters");
+        }
+        Finding::Disputed { .. } => tracing::error!(
             id,
             group,
             index,
             "the replicas have diverged, and no majority agrees on a state: keep all data directories"
         ),
-        Finding::Disputed { .. } | Finding::Agrees { .. } => {}
+        Finding::Agrees { .. } => {}
     }
+}
+
+/// Lets a fenced replica fetch its state from any member that has agreed with the majority since the difference.
+fn add_donors(comparisons: &Comparisons, subject: &Subject, witnesses: &Witnesses<'_>) {
+    let store_id = subject.raft.replica().store_id;
+    let Some(fence) = subject.raft.state_fence() else { return };
+    let Some(fence_record) = comparisons.fences.note(subject.group, store_id) else { return };
+    comparisons.fences.add_donors(subject.group, &fence, witnesses.agreeing_since(fence_record.index));
+}
+
+/// Asks the other members of `group`, and returns whether they all use the hash of their tables.
+#[cfg(feature = "sled")]
+pub(crate) async fn all_use_table_hashes(node: &Replica, group: u64, raft: Arc<dyn AnyRaft>) -> bool {
+    let me = raft.replica().node_id;
+    let stored = raft.metrics().membership;
+    let mut requests = HashRequests::default();
+    requests.add(group, me, &stored.membership);
+    let answers = requests.send(node).await;
+    let app_version = AppVersion::on(&node.host).known();
+    Witnesses::of(group, &stored.membership, app_version, &answers).all_use_table_hashes(me)
+}
+
+/// The groups to ask each peer about.
+#[derive(Default)]
+struct HashRequests<'a> {
+    groups_by_address: BTreeMap<&'a str, Vec<u64>>,
+}
+
+impl<'a> HashRequests<'a> {
+    /// Adds `group` to the request for each of its members except `me`.
+    fn add(&mut self, group: u64, me: u64, membership: &'a Membership<u64, BasicNode>) {
+        for (id, member) in membership.nodes() {
+            if *id != me {
+                self.groups_by_address.entry(&member.node.addr).or_default().push(group);
+            }
+        }
+    }
+
+    /// Asks all peers concurrently, and returns their answers by address.
+    async fn send(&self, node: &Replica) -> BTreeMap<String, HashReport> {
+        let mut pending = Vec::new();
+        for (address, groups) in &self.groups_by_address {
+            pending.push(fetch_hashes(node, address, groups).boxed());
+        }
+        let reports = join_all(pending).await;
+
+        let mut answers = BTreeMap::new();
+        for (address, report) in self.groups_by_address.keys().zip(reports) {
+            if let Some(report) = report {
+                answers.insert((*address).to_owned(), report);
+            }
+        }
+        answers
+    }
+}
+
+/// Asks one peer about `groups`, in as many requests as necessary. If one fails, returns what has arrived until then.
+async fn fetch_hashes(node: &Replica, address: &str, groups: &[u64]) -> Option<HashReport> {
+    let mut combined: Option<HashReport> = None;
+    for chunk in groups.chunks(MAX_GROUPS_PER_REQUEST) {
+        let answer =
+            node.host.forwarder.tell::<HashReport>(address, HASHES_PATH, &chunk, whois::WITHIN).await;
+        let Found::Node(report) = answer else { break };
+        match &mut combined {
+            Some(earlier) if earlier.app_version == report.app_version => {
+                earlier.groups.extend(report.groups)
+            }
+            // This is the first answer, or the peer has restarted with another version, whose hashes must not be mixed in.
+            _ => combined = Some(*report),
+        }
+    }
+    combined
 }
