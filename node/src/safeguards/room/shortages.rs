@@ -1,6 +1,6 @@
-//! `Shortages`: what keeps a node from taking writes, as it tells that to the other members.
+//! What a node reports about its resources: its free space, and whatever keeps it from accepting writes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_adapters::system::limits::open_files;
@@ -8,106 +8,136 @@ use serde::{Deserialize, Serialize};
 
 use super::Capacity;
 use crate::base::sets::named;
+use crate::budget::Budget;
 use crate::budget::disk::Space;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::peers::report::{DIALS_PATH, Report};
 use crate::peers::whois::Found;
 
-/// Release 0.3.0 tells none of this.
+/// What keeps a node from accepting writes. Nodes send this to each other, except on release 0.3.0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Shortages {
-    /// How many bytes are left on its disk, if that is no more than the reserve.
+    /// The free bytes on its disk, if only the reserve is left.
     pub(crate) disk_bytes: Option<u64>,
-    /// The groups whose states apply nothing until the disk has room.
+    /// The groups that have stopped applying entries until there is free disk space.
     pub(crate) waiting: BTreeSet<u64>,
-    /// The groups that it leads, and whose states have reached the limit.
+    /// The groups that it leads, and whose states have reached the size limit.
     pub(crate) at_limit: BTreeSet<u64>,
-    /// Why its log or its database takes no more writes.
+    /// Why its log or its database accepts no more writes.
     pub(crate) failure: Option<String>,
     /// How many files it has open, and its limit, if it is running out of them.
     pub(crate) files: Option<(u64, u64)>,
 }
 
 impl Shortages {
-    /// What the verdict says of the node `id`, in sentences that say what to do.
+    /// The messages for the health report about node `id`. Each one says what to do.
     pub(crate) fn advice(&self, id: u64) -> impl Iterator<Item = String> + use<> {
-        let failed = self
-            .failure
-            .as_ref()
-            .map(|cause| format!("node {id} accepts no more writes until it is restarted: {cause}"));
-        let full = match (self.waiting.is_empty(), self.disk_bytes) {
-            (false, _) => Some(format!(
+        let mut messages = Vec::new();
+        if let Some(cause) = &self.failure {
+            messages.push(format!("node {id} accepts no more writes until it is restarted: {cause}"));
+        }
+        if !self.waiting.is_empty() {
+            messages.push(format!(
                 "the disk of node {id} is full, so it cannot apply entries in {}: free some disk space",
                 named("group", &self.waiting)
-            )),
-            (true, Some(bytes)) => Some(format!(
+            ));
+        } else if let Some(bytes) = self.disk_bytes {
+            messages.push(format!(
                 "the disk of node {id} has {} MiB left, so its files cannot grow: free some disk space",
                 bytes >> 20
-            )),
-            (true, None) => None,
-        };
-        let limited = (!self.at_limit.is_empty()).then(|| {
-            format!(
+            ));
+        }
+        if !self.at_limit.is_empty() {
+            messages.push(format!(
                 "node {id} refuses new data in {}, because the state has reached its limit: delete data, or raise the limit",
                 named("group", &self.at_limit)
-            )
-        });
-        let files = self.files.map(|(open, limit)| {
-            format!(
+            ));
+        }
+        if let Some((open, limit)) = self.files {
+            messages.push(format!(
                 "node {id} is running out of open files, with {open} of {limit} in use: raise its limit (LimitNOFILE or \
                  ulimit -n) and restart it"
-            )
-        });
-        [failed, full, limited, files].into_iter().flatten()
+            ));
+        }
+        messages.into_iter()
     }
 }
 
-/// Those of the whole node. Call this on the replica of the group 0.
+/// Returns the shortages of the whole node. `node` must be the replica of group 0.
 pub(crate) fn of(node: &Replica) -> Shortages {
-    let (budget, states) = (&node.host.budget, &Capacity::on(&node.host).states);
-    let at_limit = states.iter().filter(|states| states.limit().is_some()).flat_map(|states| {
-        let replicas = node.host.running_groups().chain([(0, node.raft.clone())]);
-        replicas.filter(|(group, raft)| states.check_limit(*group).is_err() && raft.metrics().leads())
-    });
+    let budget = &node.host.budget;
     Shortages {
-        disk_bytes: budget.disk().filter(|_| budget.is_full()).map(|disk| disk.free),
-        waiting: states.as_ref().map(|states| states.waiting()).unwrap_or_default(),
-        at_limit: at_limit.map(|(group, _)| group).collect(),
+        disk_bytes: free_bytes_if_full(budget),
+        waiting: groups_waiting_for_space(&node.host),
+        at_limit: led_groups_at_limit(node),
         failure: budget.probe().failure(),
         files: open_files().filter(|open| budget.files.is_running_out(*open)).zip(budget.files.limit),
     }
 }
 
-/// For the status of the group 0: the states of this node that wait for room.
-pub(crate) fn waits_for_room(node: &Replica) -> Option<String> {
-    let waiting = Capacity::on(&node.host).states.as_ref().filter(|_| node.group().is_none())?.waiting();
-    let groups = (!waiting.is_empty()).then(|| named("group", &waiting))?;
-    Some(format!("for room on its disk, to apply entries in {groups}"))
+fn free_bytes_if_full(budget: &Budget) -> Option<u64> {
+    let disk = budget.disk()?;
+    if budget.is_full() { Some(disk.free) } else { None }
 }
 
-/// How many bytes this node has left for new data, if its disk says so.
+fn groups_waiting_for_space(host: &Host) -> BTreeSet<u64> {
+    Capacity::on(host).states.as_ref().map(|states| states.waiting()).unwrap_or_default()
+}
+
+fn led_groups_at_limit(node: &Replica) -> BTreeSet<u64> {
+    let mut groups = BTreeSet::new();
+    if let Some(states) = &Capacity::on(&node.host).states
+        && states.limit().is_some()
+    {
+        for (group, raft) in node.host.running_groups().chain([(0, node.raft.clone())]) {
+            if states.check_limit(group).is_err() && raft.metrics().leads() {
+                groups.insert(group);
+            }
+        }
+    }
+    groups
+}
+
+/// Completes "the node is waiting", if any of its groups waits for disk space. Only the status of group 0 shows this.
+pub(crate) fn waits_for_room(node: &Replica) -> Option<String> {
+    if node.group().is_some() {
+        return None;
+    }
+    let waiting = groups_waiting_for_space(&node.host);
+    if waiting.is_empty() {
+        return None;
+    }
+    Some(format!("for room on its disk, to apply entries in {}", named("group", &waiting)))
+}
+
+/// How many bytes this node has left for new data, if that is known.
 pub(crate) fn spare_bytes(host: &Host) -> Option<u64> {
     space(host).map(|space| space.for_new_data())
 }
 
-/// What this node reports about its disk. Under a quota, only a state that waits shows that there is no space.
+/// What this node reports about its disk.
 pub(crate) fn space(host: &Host) -> Option<Space> {
-    let waits = Capacity::on(host).states.as_ref().is_some_and(|states| !states.waiting().is_empty());
-    if waits { Some(Space::Exhausted) } else { space_on_disk(host) }
+    // Under a quota, the file system still shows free space, and only a waiting state reveals that there is none.
+    if !groups_waiting_for_space(host).is_empty() {
+        return Some(Space::Exhausted);
+    }
+    space_on_disk(host)
 }
 
-/// What the disk and the files of the states have left.
+/// Measures the free space on the disk and inside the states' files. Returns `None` if the store cannot measure it.
 pub(super) fn space_on_disk(host: &Host) -> Option<Space> {
-    let reusable =
-        || Capacity::on(host).states.as_ref().map(|states| states.reusable_bytes()).unwrap_or_default();
-    Some(Space::measured(host.budget.disk()?, reusable))
+    Some(Space::measured(host.budget.disk()?, || reusable_bytes(host)))
 }
 
-/// Asks the node `id` for its report. `None` if that does not come `within` this time.
-pub(crate) async fn report_of(host: &Host, id: u64, address: &str, within: Duration) -> Option<Report> {
-    match host.env.timeout(within, host.forwarder.ask::<Report>(address, DIALS_PATH)).await {
+fn reusable_bytes(host: &Host) -> BTreeMap<u64, u64> {
+    Capacity::on(host).states.as_ref().map(|states| states.reusable_bytes()).unwrap_or_default()
+}
+
+/// Asks node `id` for its report. Returns `None` if none arrives within `timeout`, or if another node answers.
+pub(crate) async fn report_of(host: &Host, id: u64, address: &str, timeout: Duration) -> Option<Report> {
+    match host.env.timeout(timeout, host.forwarder.ask::<Report>(address, DIALS_PATH)).await {
         Ok(Found::Node(report)) if report.id == id => Some(*report),
         _ => None,
     }
