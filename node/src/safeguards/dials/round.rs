@@ -160,7 +160,7 @@ impl Rounds {
     }
 
     async fn ask(&self, cluster_id: ClusterId, id: u64, address: &str) {
-        let asked = self.host.upgrade().map(|host| Capacity::on(&host).rooms.lock().ask());
+        let asked = self.host.upgrade().map(|host| Capacity::on(&host).ledger.lock().watermark());
         let answer = self.forwarder.ask_for_dials(address, self.within).await;
         let report: Option<Report> =
             answer.as_ref().ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
@@ -168,7 +168,7 @@ impl Rounds {
             let ours =
                 report.as_ref().filter(|report| (report.id, report.cluster_id) == (id, Some(cluster_id)));
             let spare_bytes = ours.and_then(|report| report.spare_bytes);
-            Capacity::on(&host).rooms.lock().note(self.env.now(), id, asked, ours.and_then(Report::space));
+            Capacity::on(&host).ledger.lock().record(self.env.now(), id, asked, ours.and_then(Report::space));
             let is_bad = spare_bytes == Some(0) || ours.is_some_and(|report| report.is_disk_slow);
             let mut known = self.dials.lock();
             known.with_bad_disks.remove(&id);

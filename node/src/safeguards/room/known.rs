@@ -1,7 +1,10 @@
-//! `Rooms`: what a node knows of the room on its own disk and on those of its peers. Without I/O.
+//! What a node knows about the free space on its own disk and on its peers' disks. There is no I/O here.
 //!
-//! Nodes tell their room every few seconds, and writes can use up more than the reserve in that time. So a leader
-//! subtracts what it has admitted since, in all its groups, and asks again when nothing is left by this count.
+//! Nodes report their free space every few seconds, and writes can use up more than the reserve in that time. So a leader
+//! subtracts the cost of every command that a report may not reflect, across all its groups, and asks again when that
+//! leaves too little. A report reflects only the writes that had ended before it was requested.
+//!
+//! A node without a report is assumed to have enough space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,16 +14,9 @@ use openraft_engine::Timestamp;
 
 use crate::budget::disk::{Purpose, Space};
 
-/// What a node has told counts for this time. Then it is taken to have room, like a node of an earlier release.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
-
-/// What a node has said.
-struct Told {
-    at: Timestamp,
-    space: Space,
-    /// [`Rooms::finished`] at the time of the question.
-    includes: u64,
-}
+/// A report of this age is dropped when any other is recorded. Its node is then assumed to have space, like a node on a
+/// release that does not report any.
+const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The disk space that a command needs on each voter of its group.
 #[derive(Clone, Copy)]
@@ -30,94 +26,142 @@ pub(super) struct Need {
     pub(super) bytes: u64,
 }
 
-/// Whether a node can take a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
-    Enough,
-    /// Other commands may have taken what it has told of.
-    Promised,
+/// Whether there is space for a command, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Headroom {
+    /// The reported space is too small.
     Lacking,
+    /// The reported space would be enough, but other admitted commands may use it up.
+    Promised,
+    Enough,
 }
 
-#[derive(Default)]
-pub(crate) struct Rooms {
-    nodes: BTreeMap<u64, Told>,
-    /// The cost of all commands that were admitted since the start, and of those whose writes have ended.
-    admitted: u64,
-    finished: u64,
-    /// How many attempts of each write in a session await admission or their outcome.
-    under_way: BTreeMap<(u128, u64), u32>,
-}
-
-/// The moment before a node was asked.
+/// The total cost of the writes that had ended when a node was asked for its free space.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked(u64);
+pub(crate) struct Watermark {
+    finished_bytes: u64,
+}
 
-impl Rooms {
-    /// Call this before a node is asked.
-    pub(crate) fn ask(&self) -> Asked {
-        Asked(self.finished)
+/// The free space that one node has reported.
+struct SpaceReport {
+    received_at: Timestamp,
+    space: Space,
+    /// The writes that `space` is assumed to reflect.
+    watermark: Watermark,
+}
+
+impl SpaceReport {
+    fn allowance(&self, need: Need) -> u64 {
+        self.space.allowance(need.purpose, Some(need.group))
+    }
+}
+
+/// The nodes' reports, and the commands that this node has admitted against them.
+#[derive(Default)]
+pub(crate) struct SpaceLedger {
+    /// By node id.
+    reports: BTreeMap<u64, SpaceReport>,
+    /// The total cost of all commands admitted since this node started.
+    admitted_bytes: u64,
+    /// The part of `admitted_bytes` whose writes have ended.
+    finished_bytes: u64,
+    /// How many attempts of each write await admission or their outcome, by client id and sequence number. Never zero.
+    attempts_in_flight: BTreeMap<(u128, u64), u32>,
+}
+
+impl SpaceLedger {
+    /// Call this before asking a node, and pass the result to [`record`](Self::record) with the answer.
+    pub(crate) fn watermark(&self) -> Watermark {
+        Watermark { finished_bytes: self.finished_bytes }
     }
 
-    /// `node` has reported its `space`. With `None` it has not answered, or does not say.
-    pub(crate) fn note(&mut self, now: Timestamp, node: u64, Asked(includes): Asked, space: Option<Space>) {
-        self.nodes.retain(|id, told| *id != node && now.since(told.at) < FORGOTTEN_AFTER);
-        self.nodes.extend(space.map(|space| (node, Told { at: now, space, includes })));
+    /// Replaces the report of `node`, and drops expired ones. `space` is `None` if the node has not answered, or does not
+    /// report its space.
+    pub(crate) fn record(&mut self, now: Timestamp, node: u64, watermark: Watermark, space: Option<Space>) {
+        debug_assert!(
+            watermark.finished_bytes <= self.finished_bytes,
+            "a watermark of {} bytes is ahead of the {} finished bytes",
+            watermark.finished_bytes,
+            self.finished_bytes
+        );
+        self.reports.retain(|id, report| *id != node && now.since(report.received_at) < REPORT_LIFETIME);
+        if let Some(space) = space {
+            self.reports.insert(node, SpaceReport { received_at: now, space, watermark });
+        }
     }
 
-    /// Whether `node` has told its room within this `time`.
-    pub(super) fn is_fresh(&self, now: Timestamp, node: u64, time: Duration) -> bool {
-        self.nodes.get(&node).is_some_and(|told| now.since(told.at) < time)
+    /// Whether the report of `node` is younger than `max_age`.
+    pub(super) fn is_fresh(&self, now: Timestamp, node: u64, max_age: Duration) -> bool {
+        self.reports.get(&node).is_some_and(|report| now.since(report.received_at) < max_age)
     }
 
-    pub(super) fn of(&self, node: u64, need: Need) -> Room {
-        self.nodes.get(&node).map_or(Room::Enough, |told| self.room_by(told, need))
+    pub(super) fn headroom(&self, node: u64, need: Need) -> Headroom {
+        match self.reports.get(&node) {
+            Some(report) => self.headroom_in(report, need),
+            None => Headroom::Enough,
+        }
     }
 
-    /// The most that `node` has for such a need, if it has said so.
+    /// How many bytes `node` has reported as available for the purpose and group of `need`.
     pub(super) fn allowance(&self, node: u64, need: Need) -> Option<u64> {
-        Some(self.nodes.get(&node)?.space.allowance(need.purpose, Some(need.group)))
+        self.reports.get(&node).map(|report| report.allowance(need))
     }
 
-    /// Whether `node` has stopped applying entries until it is given space.
+    /// Whether `node` has stopped applying entries until it gets more space.
     pub(super) fn is_exhausted(&self, node: u64) -> bool {
-        self.nodes.get(&node).is_some_and(|told| told.space == Space::Exhausted)
+        self.reports.get(&node).is_some_and(|report| report.space == Space::Exhausted)
     }
 
+    /// Whether every node with a report has space for `need`, whether or not it is a voter of the group.
     pub(super) fn is_enough_everywhere(&self, need: Need) -> bool {
-        self.nodes.values().all(|told| self.room_by(told, need) == Room::Enough)
+        self.reports.values().all(|report| self.headroom_in(report, need) == Headroom::Enough)
     }
 
-    fn room_by(&self, told: &Told, need: Need) -> Room {
-        match told.space.allowance(need.purpose, Some(need.group)).checked_sub(need.bytes) {
-            None => Room::Lacking,
-            Some(left) if left < self.admitted - told.includes => Room::Promised,
-            Some(_) => Room::Enough,
-        }
+    fn headroom_in(&self, report: &SpaceReport, need: Need) -> Headroom {
+        let Some(remaining_bytes) = report.allowance(need).checked_sub(need.bytes) else {
+            return Headroom::Lacking;
+        };
+        let promised_bytes = self.admitted_bytes - report.watermark.finished_bytes;
+        if remaining_bytes < promised_bytes { Headroom::Promised } else { Headroom::Enough }
     }
 
+    /// Counts `cost` against the space of every node.
     pub(super) fn admit(&mut self, cost: u64) {
-        self.admitted += cost;
+        self.admitted_bytes += cost;
     }
 
-    /// The write of a command that was admitted has ended.
+    /// Records that the write of an admitted command has ended. Its cost still counts against the reports that were
+    /// requested before now.
     pub(super) fn finish(&mut self, cost: u64) {
-        self.finished += cost;
+        self.finished_bytes += cost;
+        debug_assert!(
+            self.finished_bytes <= self.admitted_bytes,
+            "{} bytes have finished, but only {} were admitted",
+            self.finished_bytes,
+            self.admitted_bytes
+        );
     }
 
-    pub(super) fn begin_attempt(&mut self, ClientSession { client_id, sequence }: ClientSession) {
-        *self.under_way.entry((client_id, sequence)).or_default() += 1;
+    pub(super) fn begin_attempt(&mut self, write: ClientSession) {
+        *self.attempts_in_flight.entry(attempt_key(write)).or_default() += 1;
     }
 
-    pub(super) fn end_attempt(&mut self, ClientSession { client_id, sequence }: ClientSession) {
-        if let Some(attempts @ 2..) = self.under_way.remove(&(client_id, sequence)) {
-            self.under_way.insert((client_id, sequence), attempts - 1);
+    pub(super) fn end_attempt(&mut self, write: ClientSession) {
+        let attempts = self.attempts_in_flight.remove(&attempt_key(write)).unwrap_or(0);
+        debug_assert!(attempts > 0, "an attempt of {write:?} ends without having begun");
+        if attempts > 1 {
+            self.attempts_in_flight.insert(attempt_key(write), attempts - 1);
         }
     }
 
+    /// How many attempts of `write` are in flight on this node.
     pub(super) fn attempts(&self, write: ClientSession) -> u32 {
-        self.under_way.get(&(write.client_id, write.sequence)).copied().unwrap_or(0)
+        self.attempts_in_flight.get(&attempt_key(write)).copied().unwrap_or(0)
     }
+}
+
+fn attempt_key(write: ClientSession) -> (u128, u64) {
+    (write.client_id, write.sequence)
 }
 
 #[cfg(test)]
@@ -131,34 +175,34 @@ mod tests {
     }
 
     #[test]
-    fn what_is_admitted_counts_until_a_node_was_asked_after_its_end() {
-        let mut rooms = Rooms::default();
-        rooms.note(NOW, 2, rooms.ask(), Some(Space::ForNewData(100)));
-        rooms.admit(70);
+    fn an_admitted_command_counts_until_a_report_is_requested_after_its_write_has_ended() {
+        let mut ledger = SpaceLedger::default();
+        ledger.record(NOW, 2, ledger.watermark(), Some(Space::ForNewData(100)));
+        ledger.admit(70);
         assert_eq!(
-            [30, 31, 101].map(|cost| rooms.of(2, need(cost))),
-            [Room::Enough, Room::Promised, Room::Lacking]
+            [30, 31, 101].map(|cost| ledger.headroom(2, need(cost))),
+            [Headroom::Enough, Headroom::Promised, Headroom::Lacking]
         );
-        let during_the_write = rooms.ask();
-        rooms.finish(70);
-        rooms.note(NOW, 2, during_the_write, Some(Space::ForNewData(100)));
-        assert!(!rooms.is_enough_everywhere(need(31)));
-        rooms.note(NOW, 2, rooms.ask(), Some(Space::ForNewData(100)));
-        assert!(rooms.is_enough_everywhere(need(100)));
+        let during_the_write = ledger.watermark();
+        ledger.finish(70);
+        ledger.record(NOW, 2, during_the_write, Some(Space::ForNewData(100)));
+        assert!(!ledger.is_enough_everywhere(need(31)));
+        ledger.record(NOW, 2, ledger.watermark(), Some(Space::ForNewData(100)));
+        assert!(ledger.is_enough_everywhere(need(100)));
     }
 
     #[test]
-    fn a_node_that_tells_nothing_is_taken_to_have_room() {
-        let mut rooms = Rooms::default();
+    fn a_node_without_a_report_is_assumed_to_have_space() {
+        let mut ledger = SpaceLedger::default();
         for node in [2, 3] {
-            rooms.note(NOW, node, rooms.ask(), Some(Space::Exhausted));
+            ledger.record(NOW, node, ledger.watermark(), Some(Space::Exhausted));
         }
-        rooms.note(NOW, 2, rooms.ask(), None);
+        ledger.record(NOW, 2, ledger.watermark(), None);
         assert_eq!(
-            [2, 3, 4].map(|node| rooms.of(node, need(1))),
-            [Room::Enough, Room::Lacking, Room::Enough]
+            [2, 3, 4].map(|node| ledger.headroom(node, need(1))),
+            [Headroom::Enough, Headroom::Lacking, Headroom::Enough]
         );
-        rooms.note(NOW + FORGOTTEN_AFTER, 1, rooms.ask(), Some(Space::ForNewData(5)));
-        assert_eq!(rooms.of(3, need(1)), Room::Enough);
+        ledger.record(NOW + REPORT_LIFETIME, 1, ledger.watermark(), Some(Space::ForNewData(5)));
+        assert_eq!(ledger.headroom(3, need(1)), Headroom::Enough);
     }
 }

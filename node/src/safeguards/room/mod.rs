@@ -1,13 +1,15 @@
-//! Acts on the node's [`Budget`](crate::budget::Budget), and says which nodes take no more.
+//! Enforces the node's [`Budget`](crate::budget::Budget), and reports which nodes cannot take more data.
 //!
-//! - `known`: how much room each node has told of, and how much of that this one has given away since.
+//! - `known`: the free space that each node has reported, and how much of it this node has promised to writes since.
+//! - `quorum`: the pure rule for whether enough voters have space for a command.
 //! - `admission`: the leader refuses a command that needs more space than the voters have.
-//! - `log_bound`: purges the oldest logs when all together exceed their share.
-//! - `shortages`: what keeps a node from taking writes, for the status and the verdict.
+//! - `log_bound`: purges the oldest entries when the logs of all groups together exceed their share of the disk.
+//! - `shortages`: what keeps a node from accepting writes, for the status and the health report.
 
 pub(crate) mod admission;
 pub(crate) mod known;
 pub(crate) mod log_bound;
+mod quorum;
 pub(crate) mod shortages;
 
 use std::any::Any;
@@ -18,73 +20,74 @@ use futures::future::BoxFuture;
 use openraft_engine::Timestamp;
 use parking_lot::Mutex;
 
-use self::known::Rooms;
+use self::known::SpaceLedger;
 use crate::host::Host;
 use crate::host::group_info::GroupLoad;
 
-/// The states of a node, without the application's types.
+/// The sizes and limits of a node's states, without the application's types.
 pub(crate) trait StateSizes: Send + Sync {
-    /// The size of each state that knows it, in bytes.
+    /// The size in bytes of each state that knows its size.
     fn sizes(&self) -> Vec<u64>;
 
     /// The same, including the overhead of their files.
     fn footprints(&self) -> Vec<u64>;
 
-    /// What rewriting the files of all tables would free.
+    /// How many bytes rewriting the files of all tables would free.
     fn unused_bytes(&self) -> u64;
 
-    /// The load of each replica on this node, which has `started` then.
+    /// The load of each replica on this node, by group. `started` is when the node started.
     fn loads(&self, started: Timestamp, now: Timestamp) -> BTreeMap<u64, GroupLoad>;
 
+    /// The limit on the size of one state in bytes, if there is one.
     fn limit(&self) -> Option<u64>;
 
-    /// False unless the application says so.
+    /// Whether the application says that `command` adds data.
     fn adds_data(&self, command: &dyn Any) -> bool;
 
-    /// `None` unless the application states the cost of `command`.
+    /// Returns `None` unless the application states the cost of `command`.
     fn estimate(&self, group: u64, command: &dyn Any) -> Option<Estimate>;
 
-    /// Fails with the reason if the state of `group` has reached the limit.
+    /// Fails with a message for the client if the state of `group` has reached the limit.
     fn check_limit(&self, group: u64) -> Result<(), String>;
 
-    /// The groups whose states apply nothing until the disk has room.
+    /// The groups that have stopped applying entries until there is free disk space.
     fn waiting(&self) -> BTreeSet<u64>;
 
-    /// How many bytes of new data each state can take without a larger file.
+    /// How many bytes of new data each state can take without growing its file, by group.
     fn reusable_bytes(&self) -> BTreeMap<u64, u64>;
 }
 
-/// The disk space that a command needs. Nothing is counted until `bytes` is polled.
+/// The application's estimate of the disk space that a command needs.
 pub(crate) struct Estimate {
-    /// The size on disk of the state that it changes.
+    /// The size on disk of the state that the command changes.
     pub(crate) state_bytes: Option<u64>,
+    /// Measures the command's cost. No work is done until this is polled.
     pub(crate) bytes: BoxFuture<'static, Option<u64>>,
 }
 
-/// What a node knows of the room for new data.
+/// What a node knows about the space for new data, on its own disk and on its peers'.
 pub(crate) struct Capacity {
-    /// `None` if the state machine is the program's own.
+    /// `None` with a custom state machine.
     pub(crate) states: Option<Arc<dyn StateSizes>>,
-    pub(crate) rooms: Mutex<Rooms>,
-    /// Held while a write asks the voters for their room.
-    asking: tokio::sync::Mutex<()>,
+    pub(crate) ledger: Mutex<SpaceLedger>,
+    /// Held while a write asks the voters for their free space, so that concurrent writes share the answers.
+    refresh_lock: tokio::sync::Mutex<()>,
 }
 
 impl Capacity {
+    pub(crate) fn new(states: Option<Arc<dyn StateSizes>>) -> Self {
+        Self { states, ledger: Mutex::default(), refresh_lock: tokio::sync::Mutex::new(()) }
+    }
+
     pub(crate) fn on(host: &Host) -> &Self {
         host.features.get()
     }
 
-    /// The load of each replica on this node, by its group.
+    /// The load of each replica on this node, by group.
     pub(crate) fn loads(host: &Host) -> BTreeMap<u64, GroupLoad> {
-        Self::on(host)
-            .states
-            .as_ref()
-            .map(|states| states.loads(host.started, host.env.now()))
-            .unwrap_or_default()
-    }
-
-    pub(crate) fn new(states: Option<Arc<dyn StateSizes>>) -> Self {
-        Self { states, rooms: Mutex::default(), asking: tokio::sync::Mutex::new(()) }
+        match &Self::on(host).states {
+            Some(states) => states.loads(host.started, host.env.now()),
+            None => BTreeMap::new(),
+        }
     }
 }
