@@ -1,11 +1,11 @@
-//! The version of the application. It keeps a new command out of a cluster that has programs which do not know it.
+//! The application version, which keeps a new command out of a cluster until every node's application knows it.
 //!
-//! The version stands in the membership of the group 0, and holds for all groups. The leader raises it only after
-//! every member has said that its program knows it. A program that knows less does not start, is not admitted, and
-//! stops if it gets such a membership anyway.
+//! The version is part of group 0's membership, and applies to all groups.
 //!
-//! Another group may have replicas on nodes that the cluster has removed. So its leader states the version in the
-//! group's own membership before the first command that needs it, and no older program applies beyond that entry.
+//! - The leader raises it only after every member has reported that its application knows it.
+//! - An application that is too old does not start and cannot join. If it receives such a membership anyway, it stops.
+//! - Other groups may have replicas on nodes that the cluster has removed. So a group's leader writes the version into the
+//!   group's own membership before the first command that needs it, and no older application applies beyond that entry.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use openraft_engine::{BasicNode, ChangePrecondition, ChangeRefused};
 use serde_json::{Map, Value};
 
 use super::shutdown;
-use crate::base::deadline::PAUSE;
+use crate::base::deadline::{self, PAUSE};
 use crate::base::message::Outcome;
 use crate::base::requirements::NodeTypeConfig;
 use crate::erased::changed::changed;
@@ -32,25 +32,49 @@ use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::peers::whois::{self, Found};
 
-/// The fields of the status. A node that has neither knows the version 0.
-const STATED: &str = "app_version";
-const KNOWN: &str = "known_app_version";
+/// The status field with the cluster's version.
+const CLUSTER_VERSION_FIELD: &str = "app_version";
+/// The status field with the newest version that the node knows. A node that knows only version 0 sends neither field.
+const KNOWN_VERSION_FIELD: &str = "known_app_version";
 
-/// How long a node waits for a version that a command needs. It may have been raised a moment ago.
-const ARRIVES_WITHIN: Duration = Duration::from_millis(300);
+/// How long a node waits for the version that a command needs, in case it was raised a moment ago.
+const VERSION_WAIT: Duration = Duration::from_millis(300);
 
-/// The version that a command needs.
-type NeededBy = Box<dyn Fn(&dyn Any) -> u16 + Send + Sync>;
+/// Returns the version that a command needs.
+type VersionRule = Box<dyn Fn(&dyn Any) -> u16 + Send + Sync>;
 
+/// What a node knows about the versions of its application and of its cluster.
 #[derive(Default)]
 pub(crate) struct AppVersion {
-    /// The newest version that this program knows.
+    /// The newest version that this node's application knows.
     known: u16,
-    needed_by: Option<NeededBy>,
-    /// Those of the group 0, once that runs.
+    rule: Option<VersionRule>,
+    /// The metrics of group 0, once it is running.
     metrics: OnceLock<MetricsReader>,
-    /// The greatest version that was seen to be committed.
+    /// The highest version that was seen committed. It is a cache, which [`read_latest`](Self::read_latest) updates.
     committed: AtomicU16,
+}
+
+/// Why the cluster does not allow a command yet.
+#[derive(Debug, thiserror::Error)]
+enum VersionUnavailable {
+    #[error("application version {latest} is not yet known to be committed")]
+    Uncommitted { latest: u16 },
+    #[error(
+        "the command needs application version {needed}, but the cluster is at version {latest}: \
+         upgrade the application on all nodes, then run `raise-version --app`"
+    )]
+    NotRaised { needed: u16, latest: u16 },
+}
+
+impl VersionUnavailable {
+    /// Retrying helps if the version is about to be committed, but not if an operator has yet to raise it.
+    fn into_outcome(self) -> Outcome {
+        match self {
+            Self::Uncommitted { .. } => Outcome::NotTaken(self.to_string()),
+            Self::NotRaised { .. } => Outcome::Refused(self.to_string()),
+        }
+    }
 }
 
 impl AppVersion {
@@ -59,125 +83,135 @@ impl AppVersion {
     }
 
     pub(crate) fn new<D: 'static>(known: u16, needed_by: fn(&D) -> u16) -> Self {
-        let needed_by = move |command: &dyn Any| {
+        let rule: VersionRule = Box::new(move |command: &dyn Any| {
             needed_by(command.downcast_ref().expect("a node has one type of commands"))
-        };
-        Self { known, needed_by: Some(Box::new(needed_by)), ..Self::default() }
+        });
+        Self { known, rule: Some(rule), ..Self::default() }
     }
 
     pub(crate) fn known(&self) -> u16 {
         self.known
     }
 
-    /// Whether any command may need a version.
+    /// Whether any command may need a version above 0.
     pub(crate) fn has_rule(&self) -> bool {
-        self.needed_by.is_some()
+        self.rule.is_some()
     }
 
     /// The version that `command` needs.
     pub(crate) fn needed_by(&self, command: &dyn Any) -> u16 {
-        self.needed_by.as_ref().map_or(0, |needed_by| needed_by(command))
+        self.rule.as_ref().map_or(0, |rule| rule(command))
     }
 
-    /// Begins to follow `raft`, the replica of the group 0. Fails if this program is too old for its cluster.
+    /// Starts reading the cluster's version from `raft`, the replica of group 0. Fails if this application is too old for it.
     pub(crate) fn follow(&self, raft: &dyn AnyRaft) -> Result<(), Fatal> {
         self.metrics.get_or_init(|| raft.metrics_reader());
-        self.excess(&raft.metrics()).map_or(Ok(()), Err)
+        self.check_not_too_old(&raft.metrics())
     }
 
-    fn excess(&self, metrics: &Metrics) -> Option<Fatal> {
-        let (cluster, known) = (metrics.membership.membership.app_version(), self.known);
-        (cluster > known).then_some(Fatal::NewerApp { cluster, known })
-    }
-
-    /// The version in the last membership, which may not be committed.
-    fn stated(&self) -> u16 {
-        let Some(metrics) = self.metrics.get().map(|metrics| metrics()) else { return 0 };
-        let stated = metrics.membership.membership.app_version();
-        if metrics.membership.log_id <= metrics.committed {
-            self.committed.fetch_max(stated, Ordering::Relaxed);
+    fn check_not_too_old(&self, metrics: &Metrics) -> Result<(), Fatal> {
+        let cluster = metrics.membership.membership.app_version();
+        if cluster > self.known {
+            return Err(Fatal::NewerApp { cluster, known: self.known });
         }
-        stated
+        Ok(())
     }
 
-    /// Whether this node may pass a command of the version `needed` on to the leader, which may run an older program.
+    /// Returns the version in group 0's latest membership, which may be uncommitted. If it is committed, also caches that.
+    fn read_latest(&self) -> u16 {
+        let Some(read_metrics) = self.metrics.get() else { return 0 };
+        let metrics = read_metrics();
+        let latest = metrics.membership.membership.app_version();
+        if metrics.membership.log_id <= metrics.committed {
+            self.committed.fetch_max(latest, Ordering::Relaxed);
+        }
+        latest
+    }
+
+    fn cached_committed(&self) -> u16 {
+        self.committed.load(Ordering::Relaxed)
+    }
+
+    /// Checks that the cluster has committed version `needed`.
+    fn check_committed(&self, needed: u16) -> Result<(), VersionUnavailable> {
+        if needed <= self.cached_committed() {
+            return Ok(());
+        }
+        // This refreshes the cache, so check it again.
+        let latest = self.read_latest();
+        if needed <= self.cached_committed() {
+            Ok(())
+        } else if needed <= latest {
+            Err(VersionUnavailable::Uncommitted { latest })
+        } else {
+            Err(VersionUnavailable::NotRaised { needed, latest })
+        }
+    }
+
+    /// Checks that this node may forward a command of version `needed`, since the leader may run an older application. Waits
+    /// briefly for that version to be committed.
     pub(crate) async fn let_pass(&self, env: &Env, needed: u16) -> Result<(), Outcome> {
-        let end = env.now() + ARRIVES_WITHIN;
-        while self.allows(needed).is_err() && env.now() < end {
+        let deadline = env.now() + VERSION_WAIT;
+        while self.check_committed(needed).is_err() && env.now() < deadline {
             env.sleep(PAUSE).await;
         }
-        self.allows(needed)
+        self.check_committed(needed).map_err(VersionUnavailable::into_outcome)
     }
 
-    /// Whether the leader `raft` may append a command of the version `needed`. Raises its group first, if need be.
+    /// Checks that the leader `raft` may append a command of version `needed`. If its group has not committed that version,
+    /// first raises the group to the cluster's version.
     pub(crate) async fn admit(&self, raft: &dyn AnyRaft, needed: u16) -> Result<(), Outcome> {
-        self.allows(needed)?;
+        self.check_committed(needed).map_err(VersionUnavailable::into_outcome)?;
         let Metrics { membership, committed, .. } = raft.metrics();
         if membership.membership.app_version() >= needed && membership.log_id <= committed {
             return Ok(());
         }
-        let raised = raft.raise_app_version(self.committed.load(Ordering::Relaxed), Vec::new()).await;
-        raised.map(drop).map_err(|error| {
-            Outcome::NotTaken(format!(
+        match raft.raise_app_version(self.cached_committed(), Vec::new()).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(Outcome::NotTaken(format!(
                 "the group has not yet been raised to application version {needed}: {error}"
-            ))
-        })
+            ))),
+        }
     }
 
-    /// Like [`admit`](Self::admit), for a write that cannot wait. Its group has the version `stated`.
-    pub(crate) fn screen(&self, command: &dyn Any, stated: u16) -> Result<(), String> {
+    /// Like [`admit`](Self::admit), for a write that cannot wait for its group to be raised from `group_version`.
+    pub(crate) fn screen(&self, command: &dyn Any, group_version: u16) -> Result<(), String> {
         let needed = self.needed_by(command);
-        match self.allows(needed) {
-            Err(Outcome::Refused(reason) | Outcome::NotTaken(reason)) => Err(reason),
-            _ if stated < needed => Err(format!(
+        self.check_committed(needed).map_err(|error| error.to_string())?;
+        if group_version < needed {
+            return Err(format!(
                 "the group has not yet been raised to application version {needed}: use Group::write, which \
                  raises it"
-            )),
-            _ => Ok(()),
+            ));
         }
-    }
-
-    /// Whether the cluster has committed the version `needed`.
-    fn allows(&self, needed: u16) -> Result<(), Outcome> {
-        let is_allowed = || needed <= self.committed.load(Ordering::Relaxed);
-        if is_allowed() {
-            return Ok(());
-        }
-        match self.stated() {
-            _ if is_allowed() => Ok(()),
-            stated if stated >= needed => Err(Outcome::NotTaken(format!(
-                "application version {stated} is not yet known to be committed"
-            ))),
-            stated => Err(Outcome::Refused(format!(
-                "the command needs application version {needed}, but the cluster is at version {stated}: \
-                 upgrade the application on all nodes, then run `raise-version --app`"
-            ))),
-        }
+        Ok(())
     }
 
     pub(crate) fn add_to_status(&self, details: &mut Map<String, Value>) {
         if self.known > 0 {
-            details
-                .extend([(STATED.to_owned(), self.stated().into()), (KNOWN.to_owned(), self.known.into())]);
+            details.insert(CLUSTER_VERSION_FIELD.to_owned(), self.read_latest().into());
+            details.insert(KNOWN_VERSION_FIELD.to_owned(), self.known.into());
         }
     }
 }
 
-/// Stops `node` when it learns of a version that its program does not know. It may have been restarted with an older
-/// program before the entry reached it. The future ends with the node.
+/// Stops `node` when it learns of a version that its application does not know. This happens if it was restarted with an
+/// older application before that entry reached it. The future ends with the node.
 pub(crate) fn stop_when_too_old(node: &Arc<Replica>) -> impl Future<Output = ()> + Send + use<> {
-    let (raft, version, weak) = (node.raft.clone(), AppVersion::on(&node.host).clone(), Arc::downgrade(node));
+    let raft = node.raft.clone();
+    let version = AppVersion::on(&node.host).clone();
+    let weak_node = Arc::downgrade(node);
     let closing = node.host.reached(Phase::Closing);
     async move {
         let is_too_old = tokio::select! {
             biased;
             () = closing => false,
-            found = raft.wait_for_event(|metrics| version.excess(metrics).is_some()) => found.is_ok(),
+            found = raft.wait_for_event(|metrics| version.check_not_too_old(metrics).is_err()) => found.is_ok(),
         };
-        if is_too_old && let Some(node) = weak.upgrade() {
+        if is_too_old && let Some(node) = weak_node.upgrade() {
             node.host
                 .stopped_for
-                .get_or_init(|| Fatal::NewerApp { cluster: version.stated(), known: version.known });
+                .get_or_init(|| Fatal::NewerApp { cluster: version.read_latest(), known: version.known });
             if let Err(cause) = shutdown::run(&node).await {
                 tracing::error!(id = raft.replica().node_id, "{cause}");
             }
@@ -185,58 +219,79 @@ pub(crate) fn stop_when_too_old(node: &Arc<Replica>) -> impl Future<Output = ()>
     }
 }
 
-/// The version that the program of node `id` knows, or why that is not known.
-fn known_by(id: u64, node: &BasicNode, answer: Found) -> Result<u16, String> {
+/// The expected node did not answer a status request, so its version is unknown.
+#[derive(Debug, thiserror::Error)]
+#[error("node {id} is not responding at {address}")]
+struct NotResponding {
+    id: u64,
+    address: String,
+}
+
+/// The newest version that node `id` knows, according to the `answer` from its address.
+fn version_known_by(id: u64, node: &BasicNode, answer: Found) -> Result<u16, NotResponding> {
     match answer {
         Found::Node(status) if status.id == id => {
-            let known = status.details.get(KNOWN).and_then(Value::as_u64).unwrap_or(0);
+            let known = status.details.get(KNOWN_VERSION_FIELD).and_then(Value::as_u64).unwrap_or(0);
             Ok(u16::try_from(known).unwrap_or(u16::MAX))
         }
-        _ => Err(format!("node {id} is not responding at {}", node.addr)),
+        _ => Err(NotResponding { id, address: node.addr.clone() }),
     }
 }
 
-/// Carries out `LeaderRequest::RaiseAppVersion` on the leader `raft`, in about `within`.
+/// Executes `LeaderRequest::RaiseAppVersion` on the leader `raft`, in about `within`. `to` defaults to the newest version that
+/// the leader knows.
 pub(crate) async fn raise(raft: &dyn AnyRaft, host: &Host, to: Option<u16>, within: Duration) -> Outcome {
-    let (begun, metrics, own) = (host.env.now(), raft.metrics(), AppVersion::on(host).known);
-    let (to, stored) = (to.unwrap_or(own), &metrics.membership);
-    let mut objections = Vec::new();
-    if to > stored.membership.app_version() {
-        let asked = host.forwarder.ask_members(
-            metrics.other_members(),
-            STATUS_PATH,
-            Some(whois::WITHIN.min(within / 2)),
-        );
-        let mut answers: BTreeMap<u64, Found> = asked.await.into_iter().collect();
-        for (id, member) in stored.membership.nodes() {
-            match answers.remove(id).map_or(Ok(own), |answer| known_by(*id, &member.node, answer)) {
-                Ok(known) if known < to => objections.push(format!("node {id} knows versions up to {known}")),
-                known => objections.extend(known.err()),
-            }
+    let started_at = host.env.now();
+    let metrics = raft.metrics();
+    let current = metrics.membership.membership.app_version();
+    let to = to.unwrap_or(AppVersion::on(host).known);
+    if to > current {
+        let objections = objections_to(host, &metrics, to, whois::WITHIN.min(within / 2)).await;
+        if !objections.is_empty() {
+            return Outcome::Refused(format!(
+                "cannot raise the application version to {to}: {}",
+                objections.join("; ")
+            ));
         }
     }
-    if !objections.is_empty() {
-        return Outcome::Refused(format!(
-            "cannot raise the application version to {to}: {}",
-            objections.join("; ")
-        ));
+
+    // The membership must be unchanged, because a node that has joined in the meantime was not asked.
+    let preconditions = metrics.membership.log_id.map(ChangePrecondition::Membership).into_iter().collect();
+    let result =
+        deadline::before(&host.env, started_at + within, raft.raise_app_version(to, preconditions)).await;
+    if let Ok(Err(CallError::Refused(refusal @ ChangeRefused::Precondition { .. }))) = &result {
+        return Outcome::NotTaken(refusal.to_string());
     }
-    // A node that has joined meanwhile was not asked.
-    let unchanged = stored.log_id.map(ChangePrecondition::Membership).into_iter().collect();
-    match crate::base::deadline::before(&host.env, begun + within, raft.raise_app_version(to, unchanged))
-        .await
-    {
-        Ok(Err(CallError::Refused(changed @ ChangeRefused::Precondition { .. }))) => {
-            Outcome::NotTaken(changed.to_string())
-        }
-        result => match changed(result, within) {
-            Ok(_) => Outcome::done(&to.max(stored.membership.app_version())),
-            Err(outcome) => outcome,
-        },
+    match changed(result, within) {
+        Ok(_) => Outcome::done(&to.max(current)),
+        Err(outcome) => outcome,
     }
 }
 
-/// Answers nodes that ask to join, and turns away those whose program is too old.
+/// Asks the members for their versions. Returns a message for each one that does not know version `to` or does not answer.
+async fn objections_to(host: &Host, metrics: &Metrics, to: u16, timeout: Duration) -> Vec<String> {
+    let answers = host.forwarder.ask_members(metrics.other_members(), STATUS_PATH, Some(timeout)).await;
+    let mut answers: BTreeMap<u64, Found> = answers.into_iter().collect();
+    let mut objections = Vec::new();
+    for (id, member) in metrics.membership.membership.nodes() {
+        let known = match answers.remove(id) {
+            Some(answer) => version_known_by(*id, &member.node, answer),
+            // Every member that was asked has an entry, even if it was silent. So this is the leader itself.
+            None => {
+                debug_assert_eq!(*id, metrics.id, "a member was not asked for its version");
+                Ok(AppVersion::on(host).known)
+            }
+        };
+        match known {
+            Ok(known) if known < to => objections.push(format!("node {id} knows versions up to {known}")),
+            Ok(_) => {}
+            Err(error) => objections.push(error.to_string()),
+        }
+    }
+    objections
+}
+
+/// Wraps the server for join requests, and turns away nodes whose application is too old.
 pub(crate) struct Doorman<C: NodeTypeConfig> {
     pub(crate) node: Weak<Replica>,
     pub(crate) admission: Arc<dyn JoinServer<C>>,
@@ -245,25 +300,37 @@ pub(crate) struct Doorman<C: NodeTypeConfig> {
 #[async_trait]
 impl<C: NodeTypeConfig> JoinServer<C> for Doorman<C> {
     async fn join(&self, request: JoinRequest<u64, BasicNode>) -> JoinReply<BasicNode> {
-        let host = self.node.upgrade().map(|node| node.host.clone());
-        if let Some(host) = host.filter(|host| host.cluster_name == request.cluster_name)
-            && let cluster @ 1.. = AppVersion::on(&host).stated()
-        {
-            let answer = host.env.timeout(whois::WITHIN, host.forwarder.whois(&request.node.addr)).await;
-            match known_by(request.from.node_id, &request.node, answer.unwrap_or(Found::Silent)) {
-                Ok(known) if known < cluster => {
-                    return JoinReply::Refused { reason: Fatal::NewerApp { cluster, known }.to_string() };
-                }
-                Ok(_) => {}
-                Err(why) => {
-                    let reason = format!(
-                        "the leader cannot reach the joining node at its advertised address ({why}): \
-                         advertise an address that the other nodes can reach"
-                    );
-                    return JoinReply::NotNow { reason };
-                }
-            }
+        if let Some(refusal) = refusal_for(&self.node, &request).await {
+            return refusal;
         }
         self.admission.join(request).await
+    }
+}
+
+/// Asks a joining node for its version. Returns `None` if that is no reason to turn it away.
+async fn refusal_for(
+    node: &Weak<Replica>,
+    request: &JoinRequest<u64, BasicNode>,
+) -> Option<JoinReply<BasicNode>> {
+    let host = node.upgrade()?.host.clone();
+    // The wrapped server answers requests that are meant for another cluster.
+    if host.cluster_name != request.cluster_name {
+        return None;
+    }
+    let cluster = AppVersion::on(&host).read_latest();
+    if cluster == 0 {
+        return None;
+    }
+
+    let answer = host.env.timeout(whois::WITHIN, host.forwarder.whois(&request.node.addr)).await;
+    match version_known_by(request.from.node_id, &request.node, answer.unwrap_or(Found::Silent)) {
+        Ok(known) if known >= cluster => None,
+        Ok(known) => Some(JoinReply::Refused { reason: Fatal::NewerApp { cluster, known }.to_string() }),
+        Err(error) => Some(JoinReply::NotNow {
+            reason: format!(
+                "the leader cannot reach the joining node at its advertised address ({error}): \
+                 advertise an address that the other nodes can reach"
+            ),
+        }),
     }
 }
