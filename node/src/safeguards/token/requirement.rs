@@ -1,4 +1,7 @@
-//! `TokenRequirement`: whether a node takes the token to be required now.
+//! Decides whether the token is required now, as far as this node knows.
+//!
+//! There are two questions. The server demands the token from its peers once the requirement is committed. But a node
+//! without a token must not run as soon as its latest membership requires one, whether or not that is committed.
 
 use std::sync::Arc;
 
@@ -10,15 +13,14 @@ use crate::erased::raft::AnyRaft;
 use crate::host::Host;
 use crate::host::replica::Replica;
 
-/// What a node knows of the setting, besides what its replica of the group 0 says. The methods take that
-/// replica, and its metrics.
+/// What a node knows about the setting beyond its replica of group 0. The methods take that replica and its metrics.
 pub(crate) struct TokenRequirement {
     pub(super) versions: Arc<Versions>,
-    /// The membership in force at the start. A store learns only with its next write that an entry is
-    /// committed, so this one counts as committed until another is in force.
-    found: Option<LogId<u64>>,
-    /// Whether the node may be joining. If not, a membership without its id is one after its removal.
-    joins: bool,
+    /// The membership that was in effect when the node started. A store learns that an entry is committed only with its
+    /// next write, so this one is treated as committed until another takes effect.
+    membership_at_start: Option<LogId<u64>>,
+    /// Whether the node may be joining. If it is not, a membership without its id means that it was removed.
+    may_be_joining: bool,
 }
 
 impl TokenRequirement {
@@ -27,34 +29,46 @@ impl TokenRequirement {
     }
 
     /// Call this before the server starts.
-    pub(crate) fn new(raft: &dyn AnyRaft, versions: Arc<Versions>, joins: bool) -> Arc<Self> {
+    pub(crate) fn new(raft: &dyn AnyRaft, versions: Arc<Versions>, may_be_joining: bool) -> Arc<Self> {
         raft.require_token_with_first_raise(Box::new(versions.token_comes_with()));
-        let found = raft.metrics().membership.log_id;
-        Arc::new(Self { versions, found, joins })
+        let membership_at_start = raft.metrics().membership.log_id;
+        Arc::new(Self { versions, membership_at_start, may_be_joining })
     }
 
+    /// Whether the server must demand the token from other nodes.
     pub(crate) fn is_demanded(&self, raft: &dyn AnyRaft, metrics: &Metrics) -> bool {
-        if metrics.membership.log_id == self.found {
+        if metrics.membership.log_id == self.membership_at_start {
             return self.is_stated(raft, metrics);
         }
-        // Read the plan first: it ends after the entry was committed.
+        // Read the plan first. It is cleared only after the entry is committed, so this order cannot miss both.
         self.versions.plans_to_require_token() || raft.requires_token()
     }
 
-    /// Like [`is_demanded`](Self::is_demanded), by the membership in force, committed or not. While this
-    /// holds, a node does not run without a token.
+    /// Like [`is_demanded`](Self::is_demanded), but by the membership in effect, committed or not. While this is true, a
+    /// node must not run without a token.
     pub(crate) fn is_stated(&self, raft: &dyn AnyRaft, metrics: &Metrics) -> bool {
-        let stated = &metrics.membership.membership;
+        if self.versions.plans_to_require_token() {
+            return true;
+        }
+        let membership = &metrics.membership.membership;
         let me = raft.replica();
-        // The core does not know of its removal any more if it has started from a snapshot that covers it.
-        let is_removed = !self.joins && !stated.nodes().contains_key(&me.node_id);
-        self.versions.plans_to_require_token()
-            || if stated.knows(&me) || is_removed { stated.requires_token() } else { raft.requires_token() }
+        // The core cannot tell that it was removed if it has started from a snapshot that covers the removal.
+        let is_removed = !self.may_be_joining && !membership.nodes().contains_key(&me.node_id);
+        if membership.knows(&me) || is_removed {
+            membership.requires_token()
+        } else {
+            // The membership may be from before this node's admission.
+            raft.requires_token()
+        }
     }
 }
 
 /// See [`RaftNode::requires_token`](crate::RaftNode::requires_token).
 pub(crate) fn requires_token(node: &Replica) -> bool {
-    let (raft, token) = (&*node.raft, TokenRequirement::on(&node.host));
-    node.group().is_none() && raft.metrics_meet(&mut |metrics| token.is_demanded(raft, metrics))
+    if node.group().is_some() {
+        return false;
+    }
+    let raft = &*node.raft;
+    let requirement = TokenRequirement::on(&node.host);
+    raft.metrics_meet(&mut |metrics| requirement.is_demanded(raft, metrics))
 }
