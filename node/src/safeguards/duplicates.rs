@@ -68,7 +68,7 @@ fn leads_other_members(metrics: &Metrics) -> bool {
 /// The members at whose addresses a duplicate may be running.
 fn suspected_members(node: &Replica) -> BTreeSet<u64> {
     // A quiescent leader sends no Raft messages, so no follower looks unreachable to it. But its dials continue.
-    let mut suspects = Dials::on(&node.host).lock().alone.clone();
+    let mut suspects = Dials::on(&node.host).lock().lone_nodes.clone();
     for (id, follower) in node.raft.metrics().followers.iter() {
         if !follower.reachable {
             suspects.insert(*id);

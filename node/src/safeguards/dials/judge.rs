@@ -1,8 +1,7 @@
-//! Decides whether a leader hands over because the others cannot dial it, and to whom. Without I/O.
+//! Decides whether a leader transfers its leadership because the others cannot dial it, and to whom. There is no I/O here.
 //!
-//! A leader hands over if voters that are a quorum without it have failed to dial it for five seconds, and
-//! have just connected to the target. So a fault of one follower moves nothing, nor does one that concerns
-//! all nodes.
+//! A leader transfers if a quorum of voters, not counting itself, has failed to dial it for five seconds and has recently
+//! connected to the target. So a fault on one follower moves no leadership, and neither does a fault that affects all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,93 +12,127 @@ use super::knowledge::ReportedDials;
 use crate::base::sets::is_quorum;
 use crate::peers::report::Dial;
 
-/// How long a voter must have failed to dial the leader.
-const FAILING_FOR: Duration = Duration::from_secs(5);
-/// A node hands a group over at most once in this time.
-const ONCE_IN: Duration = Duration::from_secs(60);
-/// The pause after the first transfer that has failed. It doubles up to [`ONCE_IN`], because writes wait
-/// during each attempt.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// How long a voter must have been failing to dial the leader before that counts as a complaint.
+const MIN_FAILING_TIME: Duration = Duration::from_secs(5);
+/// A node transfers the leadership of a group at most once in this time.
+const MIN_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after the first failed transfer. It doubles up to [`MIN_TRANSFER_INTERVAL`], because writes wait during each
+/// attempt.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Why a leader stays, although voters cannot dial it.
+/// Why a leader keeps its leadership, although voters cannot dial it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WhyStillLeads {
-    TooFew,
+    TooFewComplaints,
     NoTarget,
-    Lately,
+    TransferredRecently,
     TransferFailed,
 }
 
 impl WhyStillLeads {
-    /// Completes "it still leads, because".
+    /// Completes "it is still the leader, because".
     pub(super) fn reason(self) -> &'static str {
         match self {
-            Self::TooFew => "the affected voters are not a quorum",
+            Self::TooFewComplaints => "the affected voters are not a quorum",
             Self::NoTarget => "no quorum of them can connect to another voter either",
-            Self::Lately => "it last transferred leadership less than a minute ago",
+            Self::TransferredRecently => "it last transferred leadership less than a minute ago",
             Self::TransferFailed => "the leadership transfer failed and will be retried",
         }
     }
 }
 
-/// The nodes that have long failed to dial this one, each with the nodes to which it has just connected.
-pub(super) struct Complaints(BTreeMap<u64, BTreeSet<u64>>);
+/// The peers that have been failing to dial this node for a while.
+pub(super) struct Complaints {
+    /// For each such peer, the nodes that it can reach: itself, and those that it has recently connected to.
+    reachable_from: BTreeMap<u64, BTreeSet<u64>>,
+}
 
 impl Complaints {
-    /// The complaints about the node `me`. Only dials count that have ended no longer than `just` ago, plus
-    /// the time that a round of their node takes.
+    /// Collects the complaints about node `me`. A dial counts only if it is no older than `max_age` plus the duration of a
+    /// round on the node that made it.
     pub(super) fn about(
         me: u64,
-        heard: &BTreeMap<u64, ReportedDials>,
+        reports: &BTreeMap<u64, ReportedDials>,
         now: Timestamp,
-        just: Duration,
+        max_age: Duration,
     ) -> Self {
-        let complaints = heard.iter().filter_map(|(id, ReportedDials { at, dials, round })| {
-            let is_new = |dial: &Dial| dial.age.saturating_add(now.since(*at)) <= just.saturating_add(*round);
-            dials.get(&me).filter(|dial| is_new(dial) && dial.failing_for >= FAILING_FOR)?;
-            let connected = dials.iter().filter(|(_, dial)| is_new(dial) && dial.connected);
-            Some((*id, connected.map(|(to, _)| *to).chain([*id]).collect()))
-        });
-        Self(complaints.collect())
-    }
-
-    /// Those of these voters that complain.
-    pub(super) fn among(&self, voter_sets: &[BTreeSet<u64>]) -> BTreeSet<u64> {
-        voter_sets.iter().flatten().filter(|id| self.0.contains_key(id)).copied().collect()
-    }
-
-    /// The nodes that may take over a group with these voters. There is at least one.
-    pub(super) fn targets(&self, voter_sets: &[BTreeSet<u64>]) -> Result<Vec<u64>, WhyStillLeads> {
-        if !is_quorum(voter_sets, |id| self.0.contains_key(&id)) {
-            return Err(WhyStillLeads::TooFew);
+        let mut reachable_from = BTreeMap::new();
+        for (peer, report) in reports {
+            let Some(dial_of_me) = report.dials.get(&me) else { continue };
+            if !is_recent(dial_of_me, report, now, max_age) || dial_of_me.failing_for < MIN_FAILING_TIME {
+                continue;
+            }
+            let mut reachable = BTreeSet::from([*peer]);
+            for (dialled, dial) in &report.dials {
+                if dial.connected && is_recent(dial, report, now, max_age) {
+                    reachable.insert(*dialled);
+                }
+            }
+            reachable_from.insert(*peer, reachable);
         }
-        let reach = |id: u64, to: &u64| self.0.get(&id).is_some_and(|connected| connected.contains(to));
-        // During a change of members, a voter of only the first set is about to leave.
-        let staying = voter_sets.last().into_iter().flatten().copied();
-        let targets: Vec<u64> = staying.filter(|to| is_quorum(voter_sets, |id| reach(id, to))).collect();
-        if targets.is_empty() { Err(WhyStillLeads::NoTarget) } else { Ok(targets) }
+        Self { reachable_from }
+    }
+
+    /// The voters in `voter_sets` that complain.
+    pub(super) fn among(&self, voter_sets: &[BTreeSet<u64>]) -> BTreeSet<u64> {
+        voter_sets.iter().flatten().copied().filter(|id| self.complains(*id)).collect()
+    }
+
+    /// The nodes that may take over a group with these voters. The result is never empty.
+    pub(super) fn targets(&self, voter_sets: &[BTreeSet<u64>]) -> Result<Vec<u64>, WhyStillLeads> {
+        if !is_quorum(voter_sets, |id| self.complains(id)) {
+            return Err(WhyStillLeads::TooFewComplaints);
+        }
+        let targets: Vec<u64> = staying_voters(voter_sets)
+            .filter(|target| is_quorum(voter_sets, |id| self.complains_and_reaches(id, *target)))
+            .collect();
+        if targets.is_empty() {
+            return Err(WhyStillLeads::NoTarget);
+        }
+        Ok(targets)
+    }
+
+    fn complains(&self, id: u64) -> bool {
+        self.reachable_from.contains_key(&id)
+    }
+
+    fn complains_and_reaches(&self, id: u64, target: u64) -> bool {
+        self.reachable_from.get(&id).is_some_and(|reachable| reachable.contains(&target))
     }
 }
 
-/// The last transfer of each group that this node has lately tried to hand over.
+fn is_recent(dial: &Dial, report: &ReportedDials, now: Timestamp, max_age: Duration) -> bool {
+    let age = dial.age.saturating_add(now.since(report.received_at));
+    age <= max_age.saturating_add(report.round_duration)
+}
+
+/// The voters that are not about to leave. During joint consensus, those are the voters of the last set.
+pub(super) fn staying_voters(voter_sets: &[BTreeSet<u64>]) -> impl Iterator<Item = u64> {
+    voter_sets.last().into_iter().flatten().copied()
+}
+
+/// Limits how often this node tries to transfer each leadership.
 #[derive(Default)]
-pub(super) struct Transfers(BTreeMap<u64, Transfer>);
+pub(super) struct Transfers {
+    /// The latest attempt in each group that has had one recently.
+    latest: BTreeMap<u64, Transfer>,
+}
 
 struct Transfer {
-    /// When it has ended; until then, when it has begun.
-    at: Timestamp,
+    /// When it ended or, while it is running, when it began.
+    updated_at: Timestamp,
     /// The term in which this node led. If it still leads in that term, the transfer has failed.
     term: u64,
-    /// How many have failed before.
-    failed: u32,
-    /// How long the next attempt waits, if this one has failed.
-    pause: Duration,
-    later_pauses: Backoff,
+    /// How many attempts in that term failed before this one.
+    earlier_failures: u32,
+    /// How long the next attempt must wait if this one fails.
+    retry_pause: Duration,
+    /// The pauses after that one.
+    backoff: Backoff,
 }
 
 impl Transfers {
-    /// Chooses one of `targets` for a group that this node leads in `term`, and notes that the transfer
-    /// begins. Groups are spread over the targets, and after a failure the next one is tried.
+    /// Chooses one of `targets` for a group that this node leads in `term`, and records that the transfer begins.
     pub(super) fn begin(
         &mut self,
         now: Timestamp,
@@ -107,45 +140,57 @@ impl Transfers {
         term: u64,
         targets: &[u64],
     ) -> Result<u64, WhyStillLeads> {
-        let (failed, mut pauses) = match self.0.get(&group) {
-            Some(last) if last.term == term && now.since(last.at) < last.pause => {
-                return Err(WhyStillLeads::TransferFailed);
+        let mut earlier_failures = 0;
+        let mut backoff = Backoff::new(FIRST_RETRY_PAUSE, MIN_TRANSFER_INTERVAL);
+        if let Some(previous) = self.latest.get(&group) {
+            let elapsed = now.since(previous.updated_at);
+            let has_failed = previous.term == term;
+            if has_failed {
+                if elapsed < previous.retry_pause {
+                    return Err(WhyStillLeads::TransferFailed);
+                }
+                earlier_failures = previous.earlier_failures.saturating_add(1);
+                backoff = previous.backoff.clone();
+            } else if elapsed < MIN_TRANSFER_INTERVAL {
+                return Err(WhyStillLeads::TransferredRecently);
             }
-            Some(last) if last.term == term => (last.failed.saturating_add(1), last.later_pauses.clone()),
-            Some(last) if now.since(last.at) < ONCE_IN => return Err(WhyStillLeads::Lately),
-            _ => (0, Backoff::new(RETRY_AFTER, ONCE_IN)),
-        };
-        let turn = group
-            .wrapping_add(failed.into())
-            .checked_rem(targets.len() as u64)
-            .ok_or(WhyStillLeads::NoTarget)?;
-        self.0.insert(
-            group,
-            Transfer { at: now, term, failed, pause: pauses.next_pause(), later_pauses: pauses },
-        );
-        Ok(targets[turn as usize])
+        }
+
+        let target = choose_target(group, earlier_failures, targets).ok_or(WhyStillLeads::NoTarget)?;
+        let retry_pause = backoff.next_pause();
+        self.latest.insert(group, Transfer { updated_at: now, term, earlier_failures, retry_pause, backoff });
+        Ok(target)
     }
 
-    /// The transfer of `group` has ended, with or without success.
+    /// Records that the transfer of `group` has ended, successfully or not.
     pub(super) fn end(&mut self, now: Timestamp, group: u64) {
-        if let Some(transfer) = self.0.get_mut(&group) {
-            transfer.at = now;
+        if let Some(transfer) = self.latest.get_mut(&group) {
+            transfer.updated_at = now;
         }
     }
 
-    /// Keeps a transfer beyond the longest pause, or the pauses would begin again with the shortest.
+    /// Forgets old transfers. They must be kept beyond the longest pause, or the backoff would restart with the shortest.
     pub(super) fn forget_old(&mut self, now: Timestamp) {
-        self.0.retain(|_, last| now.since(last.at) < 2 * ONCE_IN);
+        self.latest.retain(|_, transfer| now.since(transfer.updated_at) < 2 * MIN_TRANSFER_INTERVAL);
     }
+}
+
+/// Spreads the groups over the `targets`, and moves on to the next target after each failure.
+fn choose_target(group: u64, earlier_failures: u32, targets: &[u64]) -> Option<u64> {
+    if targets.is_empty() {
+        return None;
+    }
+    let position = group.wrapping_add(earlier_failures.into()) % targets.len() as u64;
+    Some(targets[position as usize])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const JUST: Duration = Duration::from_secs(5);
+    const MAX_DIAL_AGE: Duration = Duration::from_secs(5);
 
-    fn at(seconds: u64) -> Timestamp {
+    fn time(seconds: u64) -> Timestamp {
         Timestamp::ZERO + Duration::from_secs(seconds)
     }
 
@@ -155,82 +200,87 @@ mod tests {
 
     /// A node, for how many seconds it has failed to dial node 1, and the nodes to which it has connected. It
     /// has failed to dial all others.
-    type Said = (u64, u64, &'static [u64]);
+    type Peer = (u64, u64, &'static [u64]);
 
-    fn heard(said: &[Said]) -> BTreeMap<u64, ReportedDials> {
-        let of = |&(id, failing_for, connected): &Said| {
+    fn reports_of(peers: &[Peer]) -> BTreeMap<u64, ReportedDials> {
+        let mut reports = BTreeMap::new();
+        for &(id, failing_for, connected) in peers {
             let others = (2..=6).filter(|to| *to != id).map(|to| (to, dial(connected.contains(&to), 0, 0)));
             let dials = others.chain([(1, dial(failing_for == 0, 0, failing_for))]).collect();
-            (id, ReportedDials { at: at(100), dials, round: Duration::ZERO })
-        };
-        said.iter().map(of).collect()
+            reports
+                .insert(id, ReportedDials { received_at: time(100), dials, round_duration: Duration::ZERO });
+        }
+        reports
     }
 
     fn targets(
         voters: &[&[u64]],
-        heard: &BTreeMap<u64, ReportedDials>,
+        reports: &BTreeMap<u64, ReportedDials>,
         now: u64,
     ) -> Result<Vec<u64>, WhyStillLeads> {
         let voter_sets: Vec<BTreeSet<u64>> = voters.iter().map(|set| set.iter().copied().collect()).collect();
-        Complaints::about(1, heard, at(now), JUST).targets(&voter_sets)
+        Complaints::about(1, reports, time(now), MAX_DIAL_AGE).targets(&voter_sets)
     }
 
     #[test]
-    fn the_leader_hands_over_if_a_quorum_cannot_dial_it_and_can_dial_the_target() {
-        use WhyStillLeads::{NoTarget, TooFew};
+    fn the_leader_transfers_if_a_quorum_cannot_dial_it_and_can_dial_the_target() {
+        use WhyStillLeads::{NoTarget, TooFewComplaints};
         type Row =
-            (&'static str, &'static [&'static [u64]], &'static [Said], Result<&'static [u64], WhyStillLeads>);
+            (&'static str, &'static [&'static [u64]], &'static [Peer], Result<&'static [u64], WhyStillLeads>);
         const THREE: &[&[u64]] = &[&[1, 2, 3]];
         const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
         const JOINT: &[&[u64]] = &[&[1, 2, 3], &[1, 3, 4]];
         let table: [Row; 15] = [
-            ("all is well", THREE, &[(2, 0, &[]), (3, 0, &[])], Err(TooFew)),
+            ("all is well", THREE, &[(2, 0, &[]), (3, 0, &[])], Err(TooFewComplaints)),
             ("both followers fail", THREE, &[(2, 5, &[3]), (3, 5, &[2])], Ok(&[2, 3])),
-            ("one not for long", THREE, &[(2, 5, &[3]), (3, 4, &[2])], Err(TooFew)),
-            ("one follower fails", THREE, &[(2, 60, &[3]), (3, 0, &[2])], Err(TooFew)),
-            ("the other reports nothing", THREE, &[(2, 60, &[3])], Err(TooFew)),
-            ("the other is a learner", THREE, &[(2, 5, &[3, 6]), (6, 5, &[2, 3])], Err(TooFew)),
+            ("one not for long", THREE, &[(2, 5, &[3]), (3, 4, &[2])], Err(TooFewComplaints)),
+            ("one follower fails", THREE, &[(2, 60, &[3]), (3, 0, &[2])], Err(TooFewComplaints)),
+            ("the other reports nothing", THREE, &[(2, 60, &[3])], Err(TooFewComplaints)),
+            ("the other is a learner", THREE, &[(2, 5, &[3, 6]), (6, 5, &[2, 3])], Err(TooFewComplaints)),
             ("nobody can be dialled", THREE, &[(2, 5, &[]), (3, 5, &[])], Err(NoTarget)),
             ("only a learner can", THREE, &[(2, 5, &[6]), (3, 5, &[6])], Err(NoTarget)),
             ("one follower can", THREE, &[(2, 5, &[3]), (3, 5, &[])], Ok(&[3])),
-            ("two voters", &[&[1, 2]], &[(2, 60, &[])], Err(TooFew)),
+            ("two voters", &[&[1, 2]], &[(2, 60, &[])], Err(TooFewComplaints)),
             ("three of five", FIVE, &[(2, 5, &[3, 5]), (3, 5, &[2, 5]), (4, 5, &[2, 5])], Ok(&[2, 5])),
-            ("two of five", FIVE, &[(2, 5, &[3]), (3, 5, &[2]), (4, 0, &[2, 3])], Err(TooFew)),
+            ("two of five", FIVE, &[(2, 5, &[3]), (3, 5, &[2]), (4, 0, &[2, 3])], Err(TooFewComplaints)),
             (
                 "not the same three",
                 FIVE,
                 &[(2, 5, &[]), (3, 5, &[2]), (4, 5, &[]), (5, 0, &[2])],
                 Err(NoTarget),
             ),
-            ("one of two voter sets", JOINT, &[(2, 5, &[3]), (3, 5, &[2])], Err(TooFew)),
+            ("one of two voter sets", JOINT, &[(2, 5, &[3]), (3, 5, &[2])], Err(TooFewComplaints)),
             ("both sets", JOINT, &[(2, 5, &[3, 4]), (3, 5, &[2, 4]), (4, 5, &[2, 3])], Ok(&[3, 4])),
         ];
-        for (name, voters, said, expected) in table {
-            assert_eq!(targets(voters, &heard(said), 100), expected.map(<[u64]>::to_vec), "{name}");
+        for (name, voters, peers, expected) in table {
+            assert_eq!(targets(voters, &reports_of(peers), 100), expected.map(<[u64]>::to_vec), "{name}");
         }
     }
 
     #[test]
-    fn a_dial_counts_only_while_it_and_its_report_are_new() {
-        let (voters, mut heard): (&[&[u64]], _) = (&[&[1, 2, 3]], heard(&[(2, 5, &[3]), (3, 5, &[2])]));
-        assert_eq!(targets(voters, &heard, 105), Ok(vec![2, 3]));
-        assert_eq!(targets(voters, &heard, 106), Err(WhyStillLeads::TooFew));
-        heard.get_mut(&2).unwrap().dials.insert(3, dial(true, 3, 0));
-        assert_eq!(targets(voters, &heard, 103), Ok(vec![2]));
+    fn a_dial_counts_only_while_it_and_its_report_are_recent() {
+        let voters: &[&[u64]] = &[&[1, 2, 3]];
+        let mut reports = reports_of(&[(2, 5, &[3]), (3, 5, &[2])]);
+        assert_eq!(targets(voters, &reports, 105), Ok(vec![2, 3]));
+        assert_eq!(targets(voters, &reports, 106), Err(WhyStillLeads::TooFewComplaints));
+        reports.get_mut(&2).unwrap().dials.insert(3, dial(true, 3, 0));
+        assert_eq!(targets(voters, &reports, 103), Ok(vec![2]));
     }
 
     #[test]
     fn the_dials_of_a_node_with_slow_rounds_count_until_it_can_have_repeated_them() {
-        let (voters, mut heard): (&[&[u64]], _) = (&[&[1, 2, 3]], heard(&[(2, 20, &[3]), (3, 20, &[2])]));
-        let slow = heard.get_mut(&2).unwrap();
-        slow.round = Duration::from_secs(20);
+        let voters: &[&[u64]] = &[&[1, 2, 3]];
+        let mut reports = reports_of(&[(2, 20, &[3]), (3, 20, &[2])]);
+        let slow = reports.get_mut(&2).unwrap();
+        slow.round_duration = Duration::from_secs(20);
         slow.dials.insert(1, dial(false, 22, 20));
-        assert_eq!(targets(voters, &heard, 103), Ok(vec![2, 3]));
-        assert_eq!(targets(voters, &heard, 104), Err(WhyStillLeads::TooFew));
+        assert_eq!(targets(voters, &reports, 103), Ok(vec![2, 3]));
+        assert_eq!(targets(voters, &reports, 104), Err(WhyStillLeads::TooFewComplaints));
     }
 
     #[test]
-    fn a_group_is_handed_over_at_most_once_a_minute_and_a_failed_transfer_is_repeated_with_another_target() {
+    fn a_leadership_is_transferred_at_most_once_a_minute_and_a_failed_transfer_is_retried_with_another_target()
+     {
         let mut transfers = Transfers::default();
         // The second, the group, the term in which the node leads it, and the decision.
         for (now, group, term, expected) in [
@@ -238,31 +288,33 @@ mod tests {
             (0, 7, 1, Ok(3)),
             (4, 0, 1, Err(WhyStillLeads::TransferFailed)),
             (5, 0, 1, Ok(3)),
-            (6, 7, 3, Err(WhyStillLeads::Lately)),
-            (59, 7, 3, Err(WhyStillLeads::Lately)),
+            (6, 7, 3, Err(WhyStillLeads::TransferredRecently)),
+            (59, 7, 3, Err(WhyStillLeads::TransferredRecently)),
             (60, 7, 3, Ok(3)),
-            (64, 0, 3, Err(WhyStillLeads::Lately)),
+            (64, 0, 3, Err(WhyStillLeads::TransferredRecently)),
             (65, 0, 3, Ok(2)),
         ] {
-            assert_eq!(transfers.begin(at(now), group, term, &[2, 3]), expected, "group {group} at {now}");
-            transfers.forget_old(at(now));
+            assert_eq!(transfers.begin(time(now), group, term, &[2, 3]), expected, "group {group} at {now}");
+            transfers.forget_old(time(now));
         }
-        transfers.forget_old(at(185));
-        assert!(transfers.0.is_empty());
+        transfers.forget_old(time(185));
+        assert!(transfers.latest.is_empty());
     }
 
     #[test]
     fn the_pause_after_a_failed_transfer_begins_at_its_end_and_doubles_up_to_a_minute() {
-        let (mut transfers, mut now, mut pauses) = (Transfers::default(), 0, Vec::new());
-        transfers.begin(at(now), 0, 1, &[2]).unwrap();
+        let mut transfers = Transfers::default();
+        let mut now = 0;
+        let mut pauses = Vec::new();
+        transfers.begin(time(now), 0, 1, &[2]).unwrap();
         for _ in 0..40 {
             let ended = now + 7;
-            transfers.end(at(ended), 0);
-            let mut begins = |second: &u64| {
-                transfers.forget_old(at(*second));
-                transfers.begin(at(*second), 0, 1, &[2]).is_ok()
-            };
-            now = (ended..ended + 100).find(&mut begins).unwrap();
+            transfers.end(time(ended), 0);
+            let retried = (ended..ended + 100).find(|second| {
+                transfers.forget_old(time(*second));
+                transfers.begin(time(*second), 0, 1, &[2]).is_ok()
+            });
+            now = retried.unwrap();
             pauses.push(now - ended);
         }
         assert_eq!(pauses[..4], [5, 10, 20, 40]);

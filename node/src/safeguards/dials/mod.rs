@@ -1,19 +1,24 @@
-//! Finds the leaders that nobody can dial, and makes them hand over.
+//! Finds leaders that the other nodes cannot connect to, and makes them transfer their leadership.
 //!
-//! Heartbeats and their answers travel on connections that the leader has opened. So it stays the leader if a
-//! firewall, a certificate or a name keeps all others from connecting to it, and no write reaches it. Raft
-//! itself notices nothing.
+//! Heartbeats and their responses travel on connections that the leader opened. So if a firewall, a certificate or a name
+//! keeps all other nodes from connecting to it, it stays the leader, but no forwarded write reaches it. Raft itself notices
+//! nothing.
 //!
-//! Therefore each node regularly opens a new connection to the nodes that lead its groups. If that fails, it
-//! also dials the other voters. It tells the results to whoever asks. A leader asks on connections of its
-//! own, and alone decides. All this is done once for each pair of nodes, however many groups they share, and
-//! wakes no group. The reports also say who has room on its disk, so a leader without room hands over here too.
+//! Each node therefore regularly *dials* the nodes that lead its groups: it opens a new connection to them. If that fails,
+//! it also dials the other voters. It reports the results to anyone who asks. A leader asks over its own connections, and
+//! decides alone. All this happens once per pair of nodes, however many groups they share, and wakes no quiescent group.
+//! The reports also carry each node's free disk space, so a leader with a full disk transfers its leadership here too.
 //!
-//! - `peers`: the nodes that matter to this one. `knowledge`: who could dial whom. `report`: what this node tells.
-//! - `judge`: whether a leader hands over, and to whom. `slow_disk`: whether this node asks not to lead.
-//! - `round`: the task that dials, asks and hands over.
+//! | module | purpose |
+//! |---|---|
+//! | `peers` | The nodes that matter to this one |
+//! | `knowledge` | Who could dial whom |
+//! | `report` | What this node reports to the others |
+//! | `judge` | Whether a leader transfers its leadership, and to whom |
+//! | `slow_disk` | Whether this node asks not to be given leaderships |
+//! | `round` | The task that dials, asks and transfers |
 //!
-//! Nodes of release 0.2.0 answer that they do not know the path. So they can be dialled, and report nothing.
+//! Nodes on release 0.2.0 respond that they do not know the route. So dialling them succeeds, but they report nothing.
 
 mod judge;
 pub(crate) mod knowledge;

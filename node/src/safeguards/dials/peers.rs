@@ -1,5 +1,5 @@
-//! `Peers`: the leaders and voters of all groups of a node, by node. They are read again only after a change,
-//! so idle groups cost no work.
+//! The leaders and voters of all groups on this node, summarized by node. The summary is rebuilt only after a change, so
+//! idle groups cost nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,78 +10,85 @@ use crate::host::replica::Replica;
 
 #[derive(Default)]
 pub(super) struct Peers {
-    /// The revision at which they were read.
+    /// The revision that the other fields were built from.
     revision: Option<Revision>,
-    /// The other nodes that lead a group of this node, or vote in one together with it.
+    /// The other nodes that lead one of this node's groups, or are voters in a group in which it is a voter too.
     pub(super) addresses: BTreeMap<u64, String>,
-    /// Those of them that lead.
+    /// The nodes in `addresses` that lead one of this node's groups.
     pub(super) leaders: BTreeSet<u64>,
     /// The groups that this node leads, by their voter sets.
-    pub(super) led: BTreeMap<Vec<BTreeSet<u64>>, Vec<Led>>,
+    pub(super) led_groups: BTreeMap<Vec<BTreeSet<u64>>, Vec<LedGroup>>,
 }
 
-/// A group that this node leads. It may be the group 0.
-pub(super) struct Led {
+/// A group that this node leads, which may be group 0.
+pub(super) struct LedGroup {
     pub(super) group: u64,
     pub(super) term: u64,
 }
 
-/// Changes when the peers may have changed.
+/// Changes whenever the peers may have changed.
 #[derive(PartialEq)]
 struct Revision {
-    of_groups: Option<u64>,
-    // The rest is that of the group 0.
+    other_groups: Option<u64>,
+    // The remaining fields describe group 0.
     membership: Option<LogId<u64>>,
     vote: Vote<u64>,
     leader: Option<u64>,
-    takes_part: bool,
+    is_active: bool,
 }
 
-fn takes_part(metrics: &Metrics) -> bool {
+/// Whether the replica has neither failed nor been removed.
+fn is_active(metrics: &Metrics) -> bool {
     metrics.fatal.is_none() && !metrics.removed
 }
 
 impl Peers {
+    /// Rebuilds the summary if anything has changed. `node` must be the replica of group 0.
     pub(super) fn update(&mut self, node: &Replica) {
-        let own = node.raft.metrics();
+        let group_0 = node.raft.metrics();
         let revision = Some(Revision {
-            of_groups: node.host.groups().map(|groups| groups.revision()),
-            membership: own.membership.log_id,
-            vote: own.vote,
-            leader: own.current_leader,
-            takes_part: takes_part(&own),
+            other_groups: node.host.groups().map(|groups| groups.revision()),
+            membership: group_0.membership.log_id,
+            vote: group_0.vote,
+            leader: group_0.current_leader,
+            is_active: is_active(&group_0),
         });
         if revision == self.revision {
             return;
         }
+
         *self = Self { revision, ..Self::default() };
-        self.add(0, &own);
+        self.add_group(0, &group_0);
         for (group, raft) in node.host.running_groups() {
-            self.add(group, &raft.metrics());
+            self.add_group(group, &raft.metrics());
         }
-        // A node that has moved tells the group 0 first.
-        for (id, member) in own.membership.membership.nodes() {
+        // Prefer the addresses in group 0, because a node that has moved updates that group first.
+        for (id, member) in group_0.membership.membership.nodes() {
             if let Some(address) = self.addresses.get_mut(id) {
                 address.clone_from(&member.node.addr);
             }
         }
     }
 
-    fn add(&mut self, group: u64, metrics: &Metrics) {
-        if !takes_part(metrics) {
+    fn add_group(&mut self, group: u64, metrics: &Metrics) {
+        if !is_active(metrics) {
             return;
         }
-        let (me, membership) = (metrics.id, &metrics.membership.membership);
+        let me = metrics.id;
+        let membership = &metrics.membership.membership;
         for (id, member) in membership.nodes().iter().filter(|(id, _)| **id != me) {
-            let leads = metrics.current_leader == Some(*id);
-            if leads || (membership.is_voter(&me) && membership.is_voter(id)) {
+            let is_leader = metrics.current_leader == Some(*id);
+            let is_fellow_voter = membership.is_voter(&me) && membership.is_voter(id);
+            if is_leader || is_fellow_voter {
                 self.addresses.entry(*id).or_insert_with(|| member.node.addr.clone());
-                self.leaders.extend(leads.then_some(*id));
+            }
+            if is_leader {
+                self.leaders.insert(*id);
             }
         }
         if metrics.leads() {
-            let led = Led { group, term: metrics.vote.term };
-            self.led.entry(membership.voters().to_vec()).or_default().push(led);
+            let led = LedGroup { group, term: metrics.vote.term };
+            self.led_groups.entry(membership.voters().to_vec()).or_default().push(led);
         }
     }
 }

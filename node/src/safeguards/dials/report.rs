@@ -1,4 +1,4 @@
-//! What this node knows of dials, and what it tells the others of itself.
+//! Builds the [`Report`] that this node gives its peers, and answers other modules' questions about the dials.
 
 use std::collections::BTreeSet;
 
@@ -11,88 +11,108 @@ use crate::budget::disk::Space;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::peers::report::{Place, Report};
-use crate::safeguards::room::Capacity;
-use crate::safeguards::room::shortages::space;
+use crate::safeguards::room::{Capacity, shortages};
 
 /// See [`RaftNode::undialled_nodes`](crate::RaftNode::undialled_nodes).
 pub(crate) fn undialled_nodes(node: &Replica) -> BTreeSet<u64> {
     Dials::on(&node.host).lock().undialled()
 }
 
-/// If this replica knows a leader and has no connection to it: the reason.
+/// If this replica knows a leader but has no working connection to it, returns the reason.
 pub(crate) fn why_cut_off(node: &Replica, metrics: &Metrics) -> Option<String> {
-    Dials::on(&node.host).lock().why_cut_off(metrics.current_leader?)
+    let leader = metrics.current_leader?;
+    Dials::on(&node.host).lock().why_cut_off(leader)
 }
 
 /// See [`RaftNode::state_limit_of`](crate::RaftNode::state_limit_of).
 pub(crate) fn state_limit_of(node: &Replica, id: u64) -> Option<u64> {
-    match id == node.raft.replica().node_id {
-        true => own_state_limit(node),
-        false => Dials::on(&node.host).lock().state_limits.get(&id).copied(),
+    if id == node.raft.replica().node_id {
+        return local_state_limit(node);
     }
+    Dials::on(&node.host).lock().state_limits.get(&id).copied()
 }
 
-fn own_state_limit(node: &Replica) -> Option<u64> {
+fn local_state_limit(node: &Replica) -> Option<u64> {
     Capacity::on(&node.host).states.as_ref()?.limit()
 }
 
-/// Where to reach the member `id`, which the membership has at `address`. If it has not answered there yet, the address may be a
-/// typing error, so the last one at which it did answer is tried too. Nodes set their addresses in the other groups themselves.
+/// Returns where to try member `id` first, and a fallback if there is one. The membership lists it at `address`.
+///
+/// An address at which the member has not answered yet may be a typo. So this also returns the last address at which it did
+/// answer, or else the one that this node was started with. That applies only to group 0, because nodes set their own
+/// addresses in the other groups.
 pub(crate) fn addresses_of(node: &Replica, id: u64, address: &str) -> (String, Option<String>) {
-    let Some(own) = node.own() else { return (address.to_owned(), None) };
-    let known = Dials::on(&node.host).lock();
-    match known
-        .answered_at
-        .get(&id)
-        .or(own.listed.get(&id).map(|given| &given.addr))
-        .filter(|former| *former != address)
-    {
-        Some(former) if known.has_failed(id) => (former.clone(), Some(address.to_owned())),
-        former => (address.to_owned(), former.cloned()),
+    let Some(group_0) = node.own() else { return (address.to_owned(), None) };
+    let results = Dials::on(&node.host).lock();
+    let configured = group_0.listed.get(&id).map(|listed| &listed.addr);
+    let previous = results.last_working_addresses.get(&id).or(configured);
+    let Some(previous) = previous.filter(|previous| *previous != address) else {
+        return (address.to_owned(), None);
+    };
+    if results.has_failed(id) {
+        (previous.clone(), Some(address.to_owned()))
+    } else {
+        (address.to_owned(), Some(previous.clone()))
     }
 }
 
+/// What this node currently reports about itself and its dials.
 pub(crate) fn dial_report(node: &Replica) -> Report {
-    let (id, cluster_id) = (node.raft.replica().node_id, node.cluster_id());
-    let (cluster_name, replaces) = (Some(node.host.cluster_name.clone()), node.host.replaced_clusters());
-    let (space, is_disk_full) = (space(&node.host), node.host.budget.is_full());
-    let (alone, known) = (place_if_alone(node), Dials::on(&node.host).lock());
-    let (dials, round) = (known.dials(node.host.env.now()), known.round);
-    let is_disk_slow = known.own_disk.is_slow(node.host.env.now());
+    let host = &node.host;
+    let cluster_id = node.cluster_id();
+    let replaces = host.replaced_clusters();
+    let space = shortages::space(host);
+    let is_disk_full = host.budget.is_full();
+    let alone = place_if_alone(node);
+
+    let results = Dials::on(host).lock();
     Report {
-        id,
+        id: node.raft.replica().node_id,
         cluster_id,
-        cluster_name,
+        cluster_name: Some(host.cluster_name.clone()),
         replaces,
         alone,
         is_vacant: false,
+        dials: results.dials(host.env.now()),
+        round: results.round_duration,
+        is_disk_slow: results.local_disk.is_slow(host.env.now()),
+        is_disk_full,
         spare_bytes: space.as_ref().map(Space::for_new_data),
         space,
-        replica_limit: node.host.budget.files.replica_limit(),
-        state_limit: own_state_limit(node),
-        is_disk_full,
-        is_disk_slow,
-        dials,
-        round,
+        replica_limit: host.budget.files.replica_limit(),
+        state_limit: local_state_limit(node),
     }
 }
 
-/// This node, if a claim could stop it or keep it from forming a cluster.
-pub(crate) fn place_if_alone(replica: &Replica) -> Option<Place> {
-    let (host, me) = (&replica.host, replica.raft.replica());
+/// Describes this node, if a leader's claim could stop it or keep it from bootstrapping a cluster.
+pub(crate) fn place_if_alone(node: &Replica) -> Option<Place> {
+    let host = &node.host;
     let first_start = host.rejoining.alone.first_start.borrow().clone();
     let is_alone = match first_start {
         FirstStart::Listens => true,
         FirstStart::Waits { is_confirmed, .. } => !is_confirmed,
-        FirstStart::Over => {
-            let (metrics, node) = (replica.raft.metrics(), BasicNode::new(&host.address));
-            let is_formed_alone = |id| formation::is_formed_alone(id, me, &host.cluster_name, &node);
-            metrics.fatal.is_none()
-                && metrics.votes_alone()
-                && replica.cluster_id().is_some_and(is_formed_alone)
-        }
+        FirstStart::Over => is_sole_founder(node),
     };
-    let (cluster_name, address) = (host.cluster_name.clone(), host.address.clone());
-    let (id, store_id) = (me.node_id, me.store_id);
-    is_alone.then(|| Place { cluster_name, id, member_name: host.name_of(id), address, store_id })
+    if !is_alone {
+        return None;
+    }
+    let me = node.raft.replica();
+    Some(Place {
+        cluster_name: host.cluster_name.clone(),
+        id: me.node_id,
+        member_name: host.name_of(me.node_id),
+        address: host.address.clone(),
+        store_id: me.store_id,
+    })
+}
+
+/// Whether this node bootstrapped its cluster alone, has not failed, and is still the only voter.
+fn is_sole_founder(node: &Replica) -> bool {
+    let metrics = node.raft.metrics();
+    if metrics.fatal.is_some() || !metrics.votes_alone() {
+        return false;
+    }
+    let Some(cluster_id) = node.cluster_id() else { return false };
+    let founder = BasicNode::new(&node.host.address);
+    formation::is_formed_alone(cluster_id, node.raft.replica(), &node.host.cluster_name, &founder)
 }

@@ -1,4 +1,7 @@
-//! The task that dials the leaders, asks the other voters for their dials, and hands over.
+//! The task that dials the leaders, collects the peers' reports, and transfers leaderships.
+//!
+//! The task holds the node only weakly, so that it does not keep it running. A report affects free space and leadership
+//! decisions only if it comes from the expected node of this cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -12,327 +15,451 @@ use openraft_client::api::{Code, ErrorBody};
 use openraft_client::exchange::{Answer, NoAnswer};
 use openraft_engine::ClusterId;
 
-use super::judge::{Complaints, Transfers, WhyStillLeads};
-use super::knowledge::{Dials, ReportedDials, second_cluster};
-use super::peers::{Led, Peers};
+use super::judge::{Complaints, Transfers, WhyStillLeads, staying_voters};
+use super::knowledge::{Dials, ReportedDials, second_cluster_message};
+use super::peers::Peers;
 use crate::base::sets::named;
+use crate::erased::raft::AnyRaft;
 use crate::host::replica::Replica;
 use crate::host::{Host, Phase};
 use crate::peers::forward::Forwarder;
 use crate::peers::report::{Dial, Report};
 use crate::safeguards::room::{Capacity, shortages};
 
-/// From the beginning of a round to that of the next, while all dials succeed, and otherwise.
+/// The time from the start of one round to the start of the next, while all dials succeed.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+/// The same while any dial fails, here or on a peer.
 const ROUND_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// How long an answer may take, unless the election timeout is longer. The dialer has its own limits for the
-/// connection, because a name may have several addresses.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// How many groups are handed over at the same time, and in one round. The next round has newer reports.
-const AT_ONCE: usize = 64;
-const IN_A_ROUND: usize = 512;
-/// How long a node that shuts down waits for its dials. A closed port is known much sooner.
-const LAST_DIALS_WITHIN: Duration = Duration::from_millis(500);
+/// How long an answer may take, unless the election timeout is longer. This does not include connecting: the dialer has its
+/// own limits for that, because a name may have several addresses.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many leadership transfers run at the same time.
+const TRANSFER_CONCURRENCY: usize = 64;
+/// How many transfers a round starts for each of the two reasons. The rest wait for the next round, which has newer reports.
+const MAX_TRANSFERS_PER_ROUND: usize = 512;
+/// How long a node that is shutting down waits for its dials. A closed port is detected much sooner.
+const SHUTDOWN_DIALS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Starts the task. It ends when the node begins to close, which hands over all groups anyway.
+/// Starts the task. It ends when the node begins to close, which transfers all leaderships anyway.
 pub(crate) fn start_dialling(node: &Arc<Replica>) {
     let host = &*node.host;
     let dials = Dials::on(host).clone();
-    dials.lock().dials_others = true;
+    dials.lock().is_enabled = true;
     node.raft.avoid_as_leaders(Arc::new(move || dials.lock().avoided()));
-    let rounds = Rounds {
+    let task = DialTask {
         me: node.raft.replica().node_id,
         host: Arc::downgrade(&node.host),
         env: host.env.clone(),
         forwarder: host.forwarder.clone(),
         dials: Dials::on(host).clone(),
-        within: ANSWER_WITHIN.max(Duration::from_millis(host.config.election_timeout_max_ms)),
+        answer_timeout: ANSWER_TIMEOUT.max(Duration::from_millis(host.config.election_timeout_max_ms)),
         peers: Peers::default(),
         transfers: Transfers::default(),
     };
-    let (closing, rounds) = (host.reached(Phase::Closing), rounds.run(Arc::downgrade(node)).boxed());
+    let closing = host.reached(Phase::Closing);
+    let rounds = task.run(Arc::downgrade(node)).boxed();
     host.env.spawn("dials", async move {
         tokio::select! {
             biased;
             () = closing => {}
-            _ = rounds => {}
+            () = rounds => {}
         }
     });
 }
 
-/// Dials the other voters before this node hands over at its shutdown. One that shuts down too still
-/// answers on its open connections, and would get a leadership that nobody can reach.
+/// Dials all peers before this node transfers its leaderships during shutdown. A peer that is shutting down too still answers
+/// on its open connections, and would otherwise be given a leadership that nobody can reach.
 pub(crate) async fn dial_successors(node: &Replica) {
     let host = &*node.host;
-    let is_dialling = Dials::on(host).lock().dials_others;
-    let Some(cluster_id) = node.cluster_id().filter(|_| is_dialling) else { return };
+    let is_enabled = Dials::on(host).lock().is_enabled;
+    let Some(cluster_id) = node.cluster_id() else { return };
+    if !is_enabled {
+        return;
+    }
     let mut peers = Peers::default();
     peers.update(node);
-    let dial = async |id: u64, address: String| {
-        let answer = host.forwarder.dial(&address, ANSWER_WITHIN).await;
-        let failure = dials_of(id, cluster_id, answer).err();
-        Dials::on(host).lock().note_dial(host.env.now(), id, false, failure);
-    };
-    let dials: Vec<_> = peers.addresses.into_iter().map(|(id, address)| dial(id, address).boxed()).collect();
-    // A node that has not answered by then counts as before.
-    let _ = host.env.timeout(LAST_DIALS_WITHIN, join_all(dials)).await;
+    let dials: Vec<_> = peers
+        .addresses
+        .iter()
+        .map(|(id, address)| dial_successor(host, cluster_id, *id, address).boxed())
+        .collect();
+    // For a peer that has not answered by then, the previous result stands.
+    let _ = host.env.timeout(SHUTDOWN_DIALS_TIMEOUT, join_all(dials)).await;
 }
 
-struct Rounds {
+async fn dial_successor(host: &Host, cluster_id: ClusterId, id: u64, address: &str) {
+    let answer = host.forwarder.dial(address, ANSWER_TIMEOUT).await;
+    let failure = check_answer(id, cluster_id, answer).err().map(|error| error.to_string());
+    Dials::on(host).lock().record_dial(host.env.now(), id, false, failure);
+}
+
+/// The state of the task.
+struct DialTask {
     me: u64,
     host: Weak<Host>,
     env: Env,
     forwarder: Forwarder,
     dials: Dials,
-    /// The time for each answer.
-    within: Duration,
+    answer_timeout: Duration,
     peers: Peers,
     transfers: Transfers,
 }
 
-impl Rounds {
-    /// Returns when the node has ended.
-    async fn run(mut self, weak: Weak<Replica>) -> Option<()> {
-        let mut next = self.env.now() + ROUND_INTERVAL;
+/// A leadership transfer that the current round will start.
+struct PlannedTransfer {
+    group: u64,
+    target: u64,
+}
+
+impl DialTask {
+    /// Runs rounds until the node is gone.
+    async fn run(mut self, weak_node: Weak<Replica>) {
+        let mut next_round_at = self.env.now() + ROUND_INTERVAL;
         loop {
-            self.env.sleep_until(next).await;
-            let begun = self.env.now();
-            let cluster_id = {
-                let node = weak.upgrade()?;
-                self.peers.update(&node);
-                self.look_at_disk(&node.host);
-                node.cluster_id()
-            };
+            self.env.sleep_until(next_round_at).await;
+            let started_at = self.env.now();
+
+            let Some(node) = weak_node.upgrade() else { return };
+            self.peers.update(&node);
+            self.check_local_disk(&node.host);
+            let cluster_id = node.cluster_id();
+            drop(node);
+
             if let Some(cluster_id) = cluster_id {
-                self.dial_and_ask(cluster_id).await;
-                self.peers.update(&*weak.upgrade()?);
-                let transfers = self.decide().into_iter().chain(self.leave_full_disk());
-                let transfers = transfers
-                    .map(|(group, to)| hand_over(weak.clone(), group, to).map(move |()| group).boxed());
-                let transfers: Vec<_> = transfers.collect();
-                let mut ended = stream::iter(transfers).buffer_unordered(AT_ONCE);
-                while let Some(group) = ended.next().await {
-                    self.transfers.end(self.env.now(), group);
-                }
+                self.contact_peers(cluster_id).await;
+
+                // Leaderships may have changed while this node waited for the answers.
+                let Some(node) = weak_node.upgrade() else { return };
+                self.peers.update(&node);
+                drop(node);
+
+                let mut planned = self.plan_transfers_for_failed_dials();
+                planned.extend(self.plan_transfers_for_full_disk());
+                self.run_transfers(&weak_node, planned).await;
             }
-            next = begun
-                + if self.dials.lock().undialled().is_empty() {
-                    ROUND_INTERVAL
-                } else {
-                    ROUND_INTERVAL_AFTER_FAILURE
-                };
+
+            let has_failures = !self.dials.lock().undialled().is_empty();
+            let interval = if has_failures { ROUND_INTERVAL_AFTER_FAILURE } else { ROUND_INTERVAL };
+            next_round_at = started_at + interval;
         }
     }
 
-    fn look_at_disk(&self, Host { budget, config, .. }: &Host) {
-        let disk = budget.probe();
-        let patience = 2 * Duration::from_millis(config.election_timeout_min_ms);
-        let (write, syncs) = (disk.unfinished_write(), disk.sync_times().unwrap_or_default());
-        self.dials.lock().own_disk.look(self.env.now(), patience, write, &syncs);
+    fn check_local_disk(&self, host: &Host) {
+        let disk = host.budget.probe();
+        let threshold = 2 * Duration::from_millis(host.config.election_timeout_min_ms);
+        let write_number = disk.unfinished_write();
+        let syncs = disk.sync_times().unwrap_or_default();
+        self.dials.lock().local_disk.check(self.env.now(), threshold, write_number, &syncs);
     }
 
-    async fn dial_and_ask(&self, cluster_id: ClusterId) {
-        let begun = self.env.now();
-        let known = self.peers.addresses.keys().copied().collect();
-        let due = self.dials.lock().plan_dials(&known, &self.peers.leaders);
-        let mut work = Vec::new();
+    /// Asks every peer for its report and dials those that are due, all concurrently.
+    async fn contact_peers(&self, cluster_id: ClusterId) {
+        let started_at = self.env.now();
+        let peer_ids = self.peers.addresses.keys().copied().collect();
+        let due = self.dials.lock().plan_dials(&peer_ids, &self.peers.leaders);
+        let mut requests = Vec::new();
         for (id, address) in &self.peers.addresses {
-            work.push(self.ask(cluster_id, *id, address).boxed());
+            requests.push(self.fetch_report(cluster_id, *id, address).boxed());
             if due.contains(id) {
-                work.push(self.dial(cluster_id, *id, address).boxed());
+                requests.push(self.dial(cluster_id, *id, address).boxed());
             }
         }
-        join_all(work).await;
-        self.dials.lock().round = self.env.now().since(begun);
+        join_all(requests).await;
+        let round_duration = self.env.now().since(started_at);
+        self.dials.lock().round_duration = round_duration;
     }
 
+    /// Opens a new connection to peer `id`, and records the result. Logs when a leader is lost, and when it is back.
     async fn dial(&self, cluster_id: ClusterId, id: u64, address: &str) {
-        let answer = self.forwarder.dial(address, self.within).await;
-        let failure = dials_of(id, cluster_id, answer).err().map(|why| format!("{address} {why}"));
-        let mut known = self.dials.lock();
-        let (was_lost, connected) = (known.lost_leaders().contains_key(&id), failure.is_none());
-        known.note_dial(self.env.now(), id, self.peers.leaders.contains(&id), failure);
-        match known.lost_leaders().get(&id) {
+        let answer = self.forwarder.dial(address, self.answer_timeout).await;
+        let failure = check_answer(id, cluster_id, answer).err().map(|error| format!("{address} {error}"));
+        let has_connected = failure.is_none();
+
+        let mut results = self.dials.lock();
+        let was_lost = results.lost_leaders().contains_key(&id);
+        results.record_dial(self.env.now(), id, self.peers.leaders.contains(&id), failure);
+        match results.lost_leaders().get(&id) {
             Some(why) if !was_lost => tracing::warn!(id = self.me, "{why}"),
-            None if was_lost && connected => tracing::info!(id = self.me, "can connect to node {id} again"),
+            None if was_lost && has_connected => {
+                tracing::info!(id = self.me, "can connect to node {id} again")
+            }
             _ => {}
         }
     }
 
-    async fn ask(&self, cluster_id: ClusterId, id: u64, address: &str) {
-        let asked = self.host.upgrade().map(|host| Capacity::on(&host).ledger.lock().watermark());
-        let answer = self.forwarder.ask_for_dials(address, self.within).await;
-        let report: Option<Report> =
-            answer.as_ref().ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
-        if let Some((host, asked)) = self.host.upgrade().zip(asked) {
-            let ours =
-                report.as_ref().filter(|report| (report.id, report.cluster_id) == (id, Some(cluster_id)));
-            let spare_bytes = ours.and_then(|report| report.spare_bytes);
-            Capacity::on(&host).ledger.lock().record(self.env.now(), id, asked, ours.and_then(Report::space));
-            let is_bad = spare_bytes == Some(0) || ours.is_some_and(|report| report.is_disk_slow);
-            let mut known = self.dials.lock();
-            known.with_bad_disks.remove(&id);
-            known.with_bad_disks.extend(is_bad.then_some(id));
-            if let Some(report) = ours {
-                known.note_answer(id, address);
-                known.state_limits.remove(&id);
-                known.state_limits.extend(report.state_limit.map(|bytes| (id, bytes)));
-            }
-        }
-        match dials_of(id, cluster_id, answer) {
-            Ok((dials, round)) => {
-                self.dials.lock().heard.insert(id, ReportedDials { at: self.env.now(), dials, round })
-            }
-            Err(_) => self.dials.lock().heard.remove(&id),
+    /// Asks peer `id` for its report, on an existing connection if there is one, and records what it says.
+    async fn fetch_report(&self, cluster_id: ClusterId, id: u64, address: &str) {
+        let watermark = self.host.upgrade().map(|host| Capacity::on(&host).ledger.lock().watermark());
+        let answer = self.forwarder.ask_for_dials(address, self.answer_timeout).await;
+        let report: Option<Report> = match &answer {
+            Ok(answer) => serde_json::from_slice(&answer.body).ok(),
+            Err(_) => None,
         };
-        self.note_cluster(cluster_id, id, report.unwrap_or_default()).await;
-    }
 
-    /// Notes what the node at the address of the node `id` has said of its cluster. This node's is `ours`.
-    async fn note_cluster(&self, ours: ClusterId, id: u64, report: Report) {
-        let Some(host) = self.host.upgrade() else { return };
-        let is_namesake = report.id == id && report.cluster_name.as_ref() == Some(&host.cluster_name);
-        // A lone node may be this member without its directory, whatever it calls itself now.
-        let is_related = is_namesake || report.alone.is_some() || report.replaces.contains(&ours);
+        if let Some(host) = self.host.upgrade()
+            && let Some(watermark) = watermark
         {
-            let mut known = self.dials.lock();
-            known.alone.remove(&id);
-            known.alone.extend(report.alone.map(|_| id));
-            let before = known.in_second_cluster.remove(&id);
-            if let Some(theirs) = report.cluster_id.filter(|theirs| is_related && *theirs != ours) {
-                known.in_second_cluster.insert(id, theirs);
-                if before != Some(theirs) {
-                    tracing::error!(id = self.me, "{}", second_cluster(id, theirs));
-                }
+            let peer_report =
+                report.as_ref().filter(|report| report.id == id && report.cluster_id == Some(cluster_id));
+            let space = peer_report.and_then(Report::space);
+            Capacity::on(&host).ledger.lock().record(self.env.now(), id, watermark, space);
+            self.record_peer_status(id, address, peer_report);
+        }
+
+        match check_answer(id, cluster_id, answer) {
+            Ok(PeerDials { dials, round_duration }) => {
+                let reported = ReportedDials { received_at: self.env.now(), dials, round_duration };
+                self.dials.lock().reports.insert(id, reported);
+            }
+            Err(_) => {
+                self.dials.lock().reports.remove(&id);
             }
         }
-        if report.cluster_id == Some(ours) {
+
+        let Some(host) = self.host.upgrade() else { return };
+        // An empty report clears whatever was found at this address before.
+        let report = report.unwrap_or_default();
+        self.record_occupant(&host, cluster_id, id, &report);
+        if report.cluster_id == Some(cluster_id) {
             host.learn_replaced_clusters(report.replaces).await;
         }
     }
 
-    /// Returns the groups to hand over, each with its target. Notes why the node keeps others of which voters
-    /// complain.
-    fn decide(&mut self) -> Vec<(u64, u64)> {
-        // The reports have aged during this round. A voter pauses between its rounds, and its present one may
-        // be slower than the last.
-        let (now, just) = (
-            self.env.now(),
-            self.dials.lock().round.max(self.within) + ROUND_INTERVAL_AFTER_FAILURE + self.within,
-        );
-        let complaints = Complaints::about(self.me, &self.dials.lock().heard, now, just);
+    /// Records the condition of the disk of peer `id`, its address and its state limit. Without a `report`, the disk is
+    /// assumed to be fine, and the last known address and limit stay.
+    fn record_peer_status(&self, id: u64, address: &str, report: Option<&Report>) {
+        let mut results = self.dials.lock();
+        if report.is_some_and(|report| report.spare_bytes == Some(0) || report.is_disk_slow) {
+            results.with_bad_disks.insert(id);
+        } else {
+            results.with_bad_disks.remove(&id);
+        }
+        if let Some(report) = report {
+            results.note_answer(id, address);
+            match report.state_limit {
+                Some(bytes) => results.state_limits.insert(id, bytes),
+                None => results.state_limits.remove(&id),
+            };
+        }
+    }
+
+    /// Records whether the node that answered at the address of member `id` is alone, or belongs to a second cluster.
+    fn record_occupant(&self, host: &Host, our_cluster: ClusterId, id: u64, report: &Report) {
+        let mut results = self.dials.lock();
+        if report.alone.is_some() {
+            results.lone_nodes.insert(id);
+        } else {
+            results.lone_nodes.remove(&id);
+        }
+
+        let previous = results.in_second_cluster.remove(&id);
+        if let Some(their_cluster) = second_cluster(host, our_cluster, id, report) {
+            results.in_second_cluster.insert(id, their_cluster);
+            if previous != Some(their_cluster) {
+                tracing::error!(id = self.me, "{}", second_cluster_message(id, their_cluster));
+            }
+        }
+    }
+
+    /// Chooses the leaderships to transfer because a quorum cannot dial this node. Also records why it keeps other groups in
+    /// which voters complain.
+    fn plan_transfers_for_failed_dials(&mut self) -> Vec<PlannedTransfer> {
+        let now = self.env.now();
+        let max_dial_age = self.max_dial_age();
+        let complaints = Complaints::about(self.me, &self.dials.lock().reports, now, max_dial_age);
         self.transfers.forget_old(now);
-        let (mut handed, mut stays) = (Vec::new(), BTreeMap::<WhyStillLeads, BTreeSet<u64>>::new());
-        for (voter_sets, groups) in &self.peers.led {
-            let complaining = complaints.among(voter_sets);
-            if complaining.is_empty() {
+
+        let mut planned = Vec::new();
+        let mut voters_by_reason: BTreeMap<WhyStillLeads, BTreeSet<u64>> = BTreeMap::new();
+        for (voter_sets, groups) in &self.peers.led_groups {
+            let complaining_voters = complaints.among(voter_sets);
+            if complaining_voters.is_empty() {
                 continue;
             }
-            let mut stay = |why| stays.entry(why).or_default().extend(&complaining);
-            let Ok(targets) = complaints.targets(voter_sets).map_err(&mut stay) else { continue };
-            for Led { group, term } in groups {
-                if handed.len() == IN_A_ROUND {
+            let targets = match complaints.targets(voter_sets) {
+                Ok(targets) => targets,
+                Err(why) => {
+                    voters_by_reason.entry(why).or_default().extend(&complaining_voters);
+                    continue;
+                }
+            };
+            for led in groups {
+                if planned.len() == MAX_TRANSFERS_PER_ROUND {
                     break;
                 }
-                match self.transfers.begin(now, *group, *term, &targets) {
-                    Ok(to) => handed.push((*group, to)),
-                    Err(why) => stay(why),
+                match self.transfers.begin(now, led.group, led.term, &targets) {
+                    Ok(target) => planned.push(PlannedTransfer { group: led.group, target }),
+                    Err(why) => voters_by_reason.entry(why).or_default().extend(&complaining_voters),
                 }
             }
         }
-        if !handed.is_empty() {
+
+        if !planned.is_empty() {
             tracing::warn!(
                 id = self.me,
-                groups = handed.len(),
+                groups = planned.len(),
                 "a quorum cannot connect to this node: transferring leadership"
             );
         }
-        self.note_stays(stays);
-        handed
+        self.record_reasons_for_leading(&voters_by_reason);
+        planned
     }
 
-    /// Returns the groups to hand over because this node has no room. It could neither store nor apply what the others take.
-    fn leave_full_disk(&mut self) -> Vec<(u64, u64)> {
-        if self.peers.led.is_empty()
-            || self.host.upgrade().is_none_or(|host| shortages::spare_bytes(&host) != Some(0))
-        {
-            return Vec::new();
+    /// How old a peer's dial can be while it is still the latest one, apart from the duration of that peer's last round.
+    fn max_dial_age(&self) -> Duration {
+        // The reports have aged during this node's round.
+        let local_round = self.dials.lock().round_duration.max(self.answer_timeout);
+        // The peer pauses between its rounds, and its current round may be slower than its last.
+        local_round + ROUND_INTERVAL_AFTER_FAILURE + self.answer_timeout
+    }
+
+    /// Stores one message per reason for the status, and logs those that are new.
+    fn record_reasons_for_leading(&self, voters_by_reason: &BTreeMap<WhyStillLeads, BTreeSet<u64>>) {
+        let mut messages = Vec::new();
+        for (why, voters) in voters_by_reason {
+            messages.push(format!(
+                "{} cannot connect to this node. It is still the leader, because {}",
+                named("node", voters),
+                why.reason()
+            ));
         }
-        let able = {
-            let known = self.dials.lock();
-            &known.heard.keys().copied().collect() - &known.avoided()
-        };
-        let (now, mut handed) = (self.env.now(), Vec::new());
-        for (voter_sets, groups) in &self.peers.led {
-            let targets: Vec<u64> =
-                voter_sets.last().into_iter().flat_map(|staying| staying & &able).collect();
-            let begun = groups.iter().filter_map(|Led { group, term }| {
-                Some((*group, self.transfers.begin(now, *group, *term, &targets).ok()?))
-            });
-            let left = IN_A_ROUND - handed.len();
-            handed.extend(begun.take(left));
+        let mut results = self.dials.lock();
+        for message in &messages {
+            if !results.reasons_for_leading.contains(message) {
+                tracing::warn!(id = self.me, "{message}");
+            }
         }
-        if !handed.is_empty() {
+        results.reasons_for_leading = messages;
+    }
+
+    /// Chooses the leaderships to transfer because this node's disk is full. It could neither store nor apply the writes that
+    /// the other voters have space for.
+    fn plan_transfers_for_full_disk(&mut self) -> Vec<PlannedTransfer> {
+        let mut planned = Vec::new();
+        if self.peers.led_groups.is_empty() || !self.is_disk_full() {
+            return planned;
+        }
+        let candidates = self.peers_fit_to_lead();
+        let now = self.env.now();
+        for (voter_sets, groups) in &self.peers.led_groups {
+            let targets: Vec<u64> = staying_voters(voter_sets).filter(|id| candidates.contains(id)).collect();
+            for led in groups {
+                if planned.len() == MAX_TRANSFERS_PER_ROUND {
+                    break;
+                }
+                if let Ok(target) = self.transfers.begin(now, led.group, led.term, &targets) {
+                    planned.push(PlannedTransfer { group: led.group, target });
+                }
+            }
+        }
+
+        if !planned.is_empty() {
             tracing::warn!(
                 id = self.me,
-                groups = handed.len(),
+                groups = planned.len(),
                 "this node's disk is full: transferring leadership"
             );
         }
-        handed
+        planned
     }
 
-    fn note_stays(&self, stays: BTreeMap<WhyStillLeads, BTreeSet<u64>>) {
-        let sentence = |(why, voters): (WhyStillLeads, BTreeSet<u64>)| {
-            format!(
-                "{} cannot connect to this node. It is still the leader, because {}",
-                named("node", &voters),
-                why.reason()
-            )
-        };
-        let stays: Vec<String> = stays.into_iter().map(sentence).collect();
-        let mut known = self.dials.lock();
-        for new in stays.iter().filter(|sentence| !known.stays.contains(sentence)) {
-            tracing::warn!(id = self.me, "{new}");
+    fn is_disk_full(&self) -> bool {
+        self.host.upgrade().is_some_and(|host| shortages::spare_bytes(&host) == Some(0))
+    }
+
+    /// The peers that answer, and that there is no reason to avoid as leaders.
+    fn peers_fit_to_lead(&self) -> BTreeSet<u64> {
+        let results = self.dials.lock();
+        let avoided = results.avoided();
+        results.reports.keys().copied().filter(|id| !avoided.contains(id)).collect()
+    }
+
+    /// Runs the `planned` transfers concurrently, and records when each one ends.
+    async fn run_transfers(&mut self, weak_node: &Weak<Replica>, planned: Vec<PlannedTransfer>) {
+        let mut transfers = Vec::new();
+        for PlannedTransfer { group, target } in planned {
+            transfers
+                .push(transfer_leadership(weak_node.clone(), group, target).map(move |()| group).boxed());
         }
-        known.stays = stays;
+        let mut ended = stream::iter(transfers).buffer_unordered(TRANSFER_CONCURRENCY);
+        while let Some(group) = ended.next().await {
+            self.transfers.end(self.env.now(), group);
+        }
     }
 }
 
-async fn hand_over(node: Weak<Replica>, group: u64, to: u64) {
-    let raft = node.upgrade().and_then(|node| match group {
-        0 => Some(node.raft.clone()),
-        _ => Some(node.host.groups()?.replica(group)?.raft),
-    });
-    let Some(raft) = raft else { return };
+async fn transfer_leadership(weak_node: Weak<Replica>, group: u64, to: u64) {
+    let Some(raft) = running_replica(&weak_node, group) else { return };
     if let Err(error) = raft.transfer_leader(Some(to)).await {
         tracing::debug!(group, to, %error, "the leadership is not handed over");
-        // The target may lead anyway, and cannot say so. A quiescent leader would ask only after minutes.
+        // The target may have been elected anyway, but cannot connect to this node to say so. A quiescent leader would find
+        // out only after minutes.
         let _ = raft.trigger_heartbeat().await;
     }
 }
 
-/// The dials of the node `id` and the time of its last round, if that node has answered. The error follows
-/// its address in a sentence.
-fn dials_of(
+fn running_replica(weak_node: &Weak<Replica>, group: u64) -> Option<Arc<dyn AnyRaft>> {
+    let node = weak_node.upgrade()?;
+    if group == 0 {
+        return Some(node.raft.clone());
+    }
+    Some(node.host.groups()?.replica(group)?.raft)
+}
+
+/// If the `report` from the address of member `id` reveals a second version of this cluster, returns its id. An unrelated
+/// cluster that merely reuses the address does not count.
+fn second_cluster(host: &Host, our_cluster: ClusterId, id: u64, report: &Report) -> Option<ClusterId> {
+    let their_cluster = report.cluster_id?;
+    let has_same_identity = report.id == id && report.cluster_name.as_ref() == Some(&host.cluster_name);
+    // A lone node may be this member without its directory, whatever it calls itself now.
+    let is_related = has_same_identity || report.alone.is_some() || report.replaces.contains(&our_cluster);
+    if is_related && their_cluster != our_cluster { Some(their_cluster) } else { None }
+}
+
+/// What a peer has reported about its dials. It is empty for a release that does not report them.
+#[derive(Debug, Default, PartialEq)]
+struct PeerDials {
+    dials: BTreeMap<u64, Dial>,
+    round_duration: Duration,
+}
+
+/// Why a request did not reach the expected node. In messages, the text follows the address.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum DialError {
+    #[error(transparent)]
+    NoAnswer(#[from] NoAnswer),
+    #[error("is the address of node {0}")]
+    OtherNode(u64),
+    #[error("is the address of a node that is not in this cluster")]
+    OtherCluster,
+    #[error("responded: {0}")]
+    Refused(String),
+    #[error("responded with {0}, which is not a node's response")]
+    NotANode(StatusCode),
+}
+
+/// Checks that `answer` comes from node `id` of the cluster `cluster_id`, and returns the dials that it reports.
+fn check_answer(
     id: u64,
     cluster_id: ClusterId,
     answer: Result<Answer, NoAnswer>,
-) -> Result<(BTreeMap<u64, Dial>, Duration), String> {
-    let answer = answer.map_err(|error| error.to_string())?;
+) -> Result<PeerDials, DialError> {
+    let answer = answer?;
     if let Ok(report) = serde_json::from_slice::<Report>(&answer.body) {
-        return match report.cluster_id == Some(cluster_id) {
-            true if report.id == id => Ok((report.dials, report.round)),
-            true => Err(format!("is the address of node {}", report.id)),
-            false => Err("is the address of a node that is not in this cluster".to_owned()),
-        };
+        if report.cluster_id != Some(cluster_id) {
+            return Err(DialError::OtherCluster);
+        }
+        if report.id != id {
+            return Err(DialError::OtherNode(report.id));
+        }
+        return Ok(PeerDials { dials: report.dials, round_duration: report.round });
     }
     match ErrorBody::of(&answer.body) {
-        // An earlier release, with the routes for clients or without them.
-        Some(ErrorBody { code: Code::UnknownRoute, .. }) => Ok(Default::default()),
-        None if answer.status == StatusCode::NOT_FOUND && answer.body.is_empty() => Ok(Default::default()),
-        Some(error) => Err(format!("responded: {}", error.message)),
-        None => Err(format!("responded with {}, which is not a node's response", answer.status)),
+        // An earlier release does not know the route. How it says so depends on whether it has the routes for clients.
+        Some(ErrorBody { code: Code::UnknownRoute, .. }) => Ok(PeerDials::default()),
+        None if answer.status == StatusCode::NOT_FOUND && answer.body.is_empty() => Ok(PeerDials::default()),
+        Some(error) => Err(DialError::Refused(error.message)),
+        None => Err(DialError::NotANode(answer.status)),
     }
 }
 
@@ -346,36 +473,41 @@ mod tests {
 
     use super::*;
 
-    /// What comes of a dial of node 2 of the cluster 5, if `server` listens at its address.
-    async fn dialled(server: Router) -> Result<(BTreeMap<u64, Dial>, Duration), String> {
+    /// The result of dialling node 2 of cluster 5, if `server` listens at its address.
+    async fn dialled(server: Router) -> Result<PeerDials, DialError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, long) = (listener.local_addr().unwrap().to_string(), Duration::from_secs(60));
+        let address = listener.local_addr().unwrap().to_string();
+        let timeout = Duration::from_secs(60);
         tokio::spawn(axum::serve(listener, server).into_future());
-        let forwarder = Forwarder::new(Env::tokio(), Dialer::new(None, long), None, Default::default());
-        dials_of(2, ClusterId(5), forwarder.dial(&address, long).await)
+        let forwarder = Forwarder::new(Env::tokio(), Dialer::new(None, timeout), None, Default::default());
+        check_answer(2, ClusterId(5), forwarder.dial(&address, timeout).await)
+    }
+
+    fn node(id: u64, cluster: u128) -> Router {
+        let report = Json(Report { id, cluster_id: Some(ClusterId(cluster)), ..Report::default() });
+        Router::new().fallback(async move || report)
+    }
+
+    fn other_server(status: StatusCode, body: &'static str) -> Router {
+        Router::new().fallback(async move || (status, body))
     }
 
     #[tokio::test]
-    async fn a_dial_succeeds_if_the_node_that_is_meant_answers_or_one_of_an_earlier_release() {
-        let node = |id, cluster| {
-            let report = Json(Report { id, cluster_id: Some(ClusterId(cluster)), ..Report::default() });
-            Router::new().fallback(async move || report)
-        };
-        let other = |status, body: &'static str| Router::new().fallback(async move || (status, body));
+    async fn a_dial_succeeds_if_the_expected_node_or_an_earlier_release_answers() {
         let no_token = r#"{"code":"unauthorized","message":"it requires its token"}"#;
         for (server, failure) in [
             (node(2, 5), None),
             (Router::new().fallback(crate::http::admin::error::unknown_route), None),
-            (other(StatusCode::NOT_FOUND, ""), None),
+            (other_server(StatusCode::NOT_FOUND, ""), None),
             (node(3, 5), Some("of node 3")),
             (node(2, 6), Some("not in this cluster")),
-            (other(StatusCode::UNAUTHORIZED, no_token), Some("its token")),
-            (other(StatusCode::BAD_GATEWAY, ""), Some("502")),
-            (other(StatusCode::NOT_FOUND, "<html>"), Some("404")),
+            (other_server(StatusCode::UNAUTHORIZED, no_token), Some("its token")),
+            (other_server(StatusCode::BAD_GATEWAY, ""), Some("502")),
+            (other_server(StatusCode::NOT_FOUND, "<html>"), Some("404")),
         ] {
             match (dialled(server).await, failure) {
-                (Ok((dials, _)), None) if dials.is_empty() => {}
-                (Err(why), Some(words)) if why.contains(words) => {}
+                (Ok(reported), None) if reported.dials.is_empty() => {}
+                (Err(error), Some(words)) if error.to_string().contains(words) => {}
                 (found, _) => panic!("{found:?} instead of {failure:?}"),
             }
         }
@@ -387,7 +519,7 @@ mod tests {
     #[async_trait::async_trait]
     impl Connect for SecondAddress {
         async fn connect(&self, _: &str, _: HttpVersion) -> Result<Box<dyn Stream>, String> {
-            tokio::time::sleep(2 * ANSWER_WITHIN).await;
+            tokio::time::sleep(2 * ANSWER_TIMEOUT).await;
             let (near, mut far) = tokio::io::duplex(1024);
             tokio::spawn(async move {
                 while far.read(&mut [0; 1024]).await.is_ok_and(|read| read > 0) {
@@ -401,10 +533,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_may_take_as_long_as_the_dialer_allows() {
         let forwarder = Forwarder::new(Env::tokio(), SecondAddress, None, Default::default());
-        let dialled = forwarder.dial("node:1", ANSWER_WITHIN).await;
-        let asked = forwarder.ask_for_dials("node:1", ANSWER_WITHIN).await;
+        let dialled = forwarder.dial("node:1", ANSWER_TIMEOUT).await;
+        let asked = forwarder.ask_for_dials("node:1", ANSWER_TIMEOUT).await;
         for answer in [dialled, asked] {
-            assert_eq!(dials_of(2, ClusterId(5), answer), Ok(Default::default()));
+            assert_eq!(check_answer(2, ClusterId(5), answer), Ok(PeerDials::default()));
         }
     }
 }
