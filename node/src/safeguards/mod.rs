@@ -1,10 +1,16 @@
-//! What watches over a running node. Each feature here keeps one kind of fault from doing harm, and forwards no request.
+//! The safeguards of a running node. Each one keeps one kind of fault from doing harm. None of them forwards requests.
 //!
-//! - `room`: full disks. `dials`: leaders that nobody can reach. `comparison`: states that differ.
-//! - `shutdown`: how a node ends without an outage, also when one of the following stops it.
-//! - `app_version`: programs that are too old for a command. `token`: nodes without the token.
-//! - `duplicates`: a member that has formed a second cluster. `succession`: a cluster that was replaced.
-//! - `vacancy`: a restore at the address of a live member.
+//! | module | protects against |
+//! |---|---|
+//! | `room` | Full disks |
+//! | `dials` | A leader that the other nodes cannot connect to |
+//! | `comparison` | Replicas whose states have diverged |
+//! | `shutdown` | An outage when a node stops, whether on request or because a safeguard stops it |
+//! | `app_version` | An application that is too old for a command |
+//! | `token` | Nodes without the cluster's token |
+//! | `duplicates` | A member that has bootstrapped a second cluster |
+//! | `succession` | A node that keeps serving after its cluster was replaced |
+//! | `vacancy` | A restore at the address of a member of a running cluster |
 
 pub(crate) mod app_version;
 pub(crate) mod comparison;

@@ -1,8 +1,8 @@
-//! How a node ends in order: it hands over its leaderships, finishes the requests of its clients, and stops
-//! its replicas.
+//! Graceful shutdown. The node transfers its leaderships, then closes its port and finishes its clients' requests, and
+//! finally stops its replicas.
 //!
-//! The order matters. A leader whose port is closed still sends heartbeats, so nobody else is elected, and
-//! nobody can pass a write on to it.
+//! The order matters. A leader whose port is closed still sends heartbeats, so no other node is elected, but nobody can
+//! forward a write to it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,60 +19,79 @@ use crate::erased::raft::AnyRaft;
 use crate::host::Phase;
 use crate::host::replica::Replica;
 
-/// How many groups are handed over at the same time.
-const AT_ONCE: usize = 64;
-/// How long the node hands over before it closes its port anyway. It then goes on handing over.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
-/// How long the replicas may take to stop before the node logs what it waits for.
-const WARN_AFTER: Duration = Duration::from_secs(5);
+/// How many leadership transfers run at the same time.
+const TRANSFER_CONCURRENCY: usize = 64;
+/// How long the node transfers leaderships before it closes its port anyway. Transfers continue after that.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the replicas may take to stop before the node logs what it is waiting for.
+const SLOW_STOP_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 /// See [`RaftNode::shutdown`](crate::RaftNode::shutdown).
 pub(crate) fn run(node: &Replica) -> BoxFuture<'_, Result<(), Fatal>> {
     Box::pin(async move {
         let host = &*node.host;
         host.enter(Phase::Closing);
-        // What is left is handed over below.
-        let _ = host.env.timeout(HAND_OVER_WITHIN, hand_over_all(node)).await;
+        // Any leaderships that remain after the timeout are transferred while the server drains.
+        let _ = host.env.timeout(TRANSFER_TIMEOUT, transfer_all_leaderships(node)).await;
+
         host.enter(Phase::Draining);
-        // The server keeps the store open. It stays in its place, because this call may be cancelled.
-        let server = host.open().as_ref().and_then(|open| Some(open.server.as_ref()?.ended.clone()));
-        if let Some(ended) = server {
-            tokio::select! {
-                biased;
-                // An error means that the server has panicked. Then it has ended too.
-                _ = ended => {}
-                never = keep_handing_over(node) => match never {},
-            }
-        }
-        let groups = async {
-            if let Some(groups) = host.groups() {
-                groups.shutdown().await;
-            }
-        };
-        let replicas = async { tokio::join!(node.raft.shutdown(), groups) };
-        let (ended, ()) = tokio::select! {
+        wait_for_server(node).await;
+
+        let result = tokio::select! {
             biased;
-            ended = replicas => ended,
+            result = stop_replicas_concurrently(node) => result,
             never = warn_if_slow(node) => match never {},
         };
         host.close();
-        host.own_cause().map_or(ended, Err)
+        match host.own_cause() {
+            Some(cause) => Err(cause),
+            None => result,
+        }
     })
 }
 
-/// Stops the replicas, which [serve nobody](crate::host::Host::wrong_cluster) already. The groups stop first: the program
-/// may start the node again as soon as the core has ended.
-pub(crate) async fn stop_all_replicas(node: &Replica) {
-    if let Some(groups) = node.host.groups() {
-        groups.shutdown().await;
+/// Waits until the server has ended, because it keeps the store open.
+async fn wait_for_server(node: &Replica) {
+    // Leave the server in the host instead of taking it out, because the shutdown may be cancelled.
+    let server_ended = node.host.open().as_ref().and_then(|open| Some(open.server.as_ref()?.ended.clone()));
+    let Some(server_ended) = server_ended else { return };
+    tokio::select! {
+        biased;
+        // An error means that the server has panicked, in which case it has ended too.
+        _ = server_ended => {}
+        never = keep_transferring_leaderships(node) => match never {},
     }
-    // It may have ended already.
+}
+
+/// Stops group 0 and the other groups at the same time, and returns the result of group 0.
+async fn stop_replicas_concurrently(node: &Replica) -> Result<(), Fatal> {
+    let (result, ()) = tokio::join!(node.raft.shutdown(), stop_other_groups(node));
+    result
+}
+
+/// Stops the replicas of a node that already [refuses all requests](crate::host::Host::wrong_cluster).
+///
+/// Group 0 stops last, because the application may restart the node as soon as that core has ended.
+pub(crate) async fn stop_all_replicas(node: &Replica) {
+    debug_assert!(
+        node.host.wrong_cluster.get().is_some(),
+        "replica {} must refuse requests before it stops",
+        node.raft.replica()
+    );
+    stop_other_groups(node).await;
+    // The core may have ended already.
     let _ = node.raft.shutdown().await;
 }
 
-/// A replica stops only when its files are closed, and the application's code cannot be interrupted.
+async fn stop_other_groups(node: &Replica) {
+    if let Some(groups) = node.host.groups() {
+        groups.shutdown().await;
+    }
+}
+
+/// Stopping can be slow: a replica must close its files first, and the application's code cannot be interrupted.
 async fn warn_if_slow(node: &Replica) -> Infallible {
-    node.host.env.sleep(WARN_AFTER).await;
+    node.host.env.sleep(SLOW_STOP_WARNING_AFTER).await;
     tracing::warn!(
         id = node.raft.replica().node_id,
         "shutdown is still waiting for replicas: the disk may be slow, or a command, a snapshot, or a query \
@@ -81,47 +100,56 @@ async fn warn_if_slow(node: &Replica) -> Infallible {
     std::future::pending().await
 }
 
-/// A node whose port is closed may still be elected, or get a group from another node that shuts down.
-async fn keep_handing_over(node: &Replica) -> Infallible {
+/// A node whose port is closed can still win an election, or receive a leadership from another node that is shutting down.
+async fn keep_transferring_leaderships(node: &Replica) -> Infallible {
     loop {
-        node.host.env.sleep(Duration::from_millis(node.host.config.election_timeout_max_ms)).await;
-        hand_over_all(node).await;
+        node.host.env.sleep(election_timeout(node)).await;
+        transfer_all_leaderships(node).await;
     }
 }
 
-/// Tries once for each group that this node leads, the group 0 first.
-async fn hand_over_all(node: &Replica) {
-    let mut led = vec![node.raft.clone()];
-    led.extend(node.host.running_groups().map(|(_, raft)| raft));
-    led.retain(|raft| raft.metrics().leads());
-    if !led.is_empty() {
+/// Makes one attempt for each group that this node leads, starting with group 0.
+async fn transfer_all_leaderships(node: &Replica) {
+    let mut led_groups = vec![node.raft.clone()];
+    led_groups.extend(node.host.running_groups().map(|(_, raft)| raft));
+    led_groups.retain(|raft| raft.metrics().leads());
+    if !led_groups.is_empty() {
         dial_successors(node).await;
     }
-    let transfers: Vec<_> = led.iter().map(|raft| hand_over(node, raft.clone()).boxed()).collect();
-    stream::iter(transfers).buffer_unordered(AT_ONCE).collect::<()>().await;
-    await_entries_of_successors(node, led).await;
+    let transfers: Vec<_> =
+        led_groups.iter().map(|raft| transfer_leadership(node, raft.clone()).boxed()).collect();
+    stream::iter(transfers).buffer_unordered(TRANSFER_CONCURRENCY).collect::<()>().await;
+    wait_for_replication_from_successors(node, led_groups).await;
 }
 
-/// The last requests need the entries of the next leaders. These come on another connection than
-/// heartbeats do, and soon no connection is accepted any more. All groups share it, so one read for each
-/// successor shows that it is open.
-async fn await_entries_of_successors(node: &Replica, handed_over: Vec<Arc<dyn AnyRaft>>) {
-    let following = handed_over.into_iter().filter(|raft| raft.metrics().follows());
-    let by_leader: BTreeMap<_, _> = following.map(|raft| (raft.metrics().current_leader, raft)).collect();
-    let reads: Vec<_> =
-        by_leader.values().map(|raft| raft.ensure_linearizable(ReadPolicy::Follower)).collect();
-    let within = Duration::from_millis(node.host.config.election_timeout_max_ms);
-    // If a read fails, those requests may fail too.
-    let _ = node.host.env.timeout(within, join_all(reads)).await;
-}
-
-/// Also waits until this node has heard from the next leader.
-async fn hand_over(node: &Replica, raft: Arc<dyn AnyRaft>) {
+/// Transfers one leadership, and waits until this node has heard from the new leader.
+async fn transfer_leadership(node: &Replica, raft: Arc<dyn AnyRaft>) {
     if let Err(error) = raft.transfer_leader(None).await {
-        return tracing::debug!(replica = %raft.replica(), %error, "the leadership is not handed over");
+        tracing::debug!(replica = %raft.replica(), %error, "the leadership is not handed over");
+        return;
     }
-    let followed = raft.wait_for_event(Metrics::follows);
-    let within = Duration::from_millis(node.host.config.election_timeout_max_ms);
-    // Without a leader, those requests fail as on any other node.
-    let _ = node.host.env.timeout(within, followed).await;
+    let new_leader_known = raft.wait_for_event(Metrics::follows);
+    // If no leader appears, the remaining requests fail as they would on any other node.
+    let _ = node.host.env.timeout(election_timeout(node), new_leader_known).await;
+}
+
+/// Waits until each new leader has opened its replication connection to this node.
+///
+/// The remaining requests need entries from the new leaders. Entries use a different connection than heartbeats, and this
+/// node is about to stop accepting connections. All groups share that connection, so one read per new leader shows that it
+/// is open.
+async fn wait_for_replication_from_successors(node: &Replica, formerly_led: Vec<Arc<dyn AnyRaft>>) {
+    let group_per_leader: BTreeMap<_, _> = formerly_led
+        .into_iter()
+        .filter(|raft| raft.metrics().follows())
+        .map(|raft| (raft.metrics().current_leader, raft))
+        .collect();
+    let reads: Vec<_> =
+        group_per_leader.values().map(|raft| raft.ensure_linearizable(ReadPolicy::Follower)).collect();
+    // If a read fails, the remaining requests may fail too.
+    let _ = node.host.env.timeout(election_timeout(node), join_all(reads)).await;
+}
+
+fn election_timeout(node: &Replica) -> Duration {
+    Duration::from_millis(node.host.config.election_timeout_max_ms)
 }
