@@ -1,7 +1,10 @@
-//! Tells a replica that is about to delete rows whether their owner still has them.
+//! Lets a replica that is about to delete rows ask whether their current owner still has them.
 //!
-//! The driver checks that before it proposes a deletion. But a replica may apply the entry much later, when it catches up
+//! The driver checks this before it proposes a deletion. But a replica may apply the entry much later, when it catches up
 //! or replays its log in a recovery, and the owner may have lost the rows by then.
+//!
+//! Rows count as [safe](Rows::Safe) only if, under a confirmed plan, every owner answers that it has all of its slots and
+//! has recorded no loss in them that the replica does not know about.
 
 use std::time::Duration;
 
@@ -18,64 +21,95 @@ use crate::plan::stored::copies::SlotCopy;
 use crate::plan::stored::holdings::{HOLDINGS, Holdings, RowChange, may_be_the_only_copy};
 use crate::plan::stored::rows;
 
-/// The pauses between questions to an owner that does not answer.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+/// The pauses between attempts to reach an owner.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// Slots whose rows a replica is about to delete.
+///
+/// The constructors take the replica's own plan `table`, and return `None` if there is nothing to ask about.
 pub(crate) struct Departure {
     pub(crate) slots: SlotSet,
+    /// The replica's owned-slots row before the deletion. It lists the losses that the replica knows about.
     pub(crate) former: Holdings,
 }
 
 impl Departure {
-    /// What a replica with this `table` deletes if its next entry has these `edits`.
+    /// The slots that the replica deletes if its next entry has these `edits`.
     pub(crate) fn by_entry(table: &PlanTable, edits: &[u8]) -> Option<Self> {
-        let RowChange { deleted, .. } = RowChange::decode(&table.attachment(edits)?).ok()?;
-        (!deleted.is_empty())
-            .then(|| Self { slots: deleted, former: rows::read(table, HOLDINGS).unwrap_or_default() })
+        let attachment = table.attachment(edits)?;
+        let RowChange { deleted, .. } = RowChange::decode(&attachment).ok()?;
+        if deleted.is_empty() {
+            return None;
+        }
+        Some(Self { slots: deleted, former: holdings_or_default(table) })
     }
 
-    /// What it gives up for a snapshot with the table `new`.
-    pub(crate) fn by_snapshot(table: &PlanTable, new: &PlanTable) -> Option<Self> {
-        let read = |table| rows::read::<Holdings>(table, HOLDINGS).zip(SlotCopy::in_table(table));
-        let (later, copies) = read(new).filter(|(later, _)| later.epoch > 0)?;
-        let (former, held) = match read(table) {
-            Some((former, copies)) => (former, SlotCopy::slots(&copies, |_| true)),
-            None => (Holdings::default(), SlotSet::all()),
+    /// The slots whose rows the replica gives up if it installs a snapshot with `snapshot_table`.
+    pub(crate) fn by_snapshot(table: &PlanTable, snapshot_table: &PlanTable) -> Option<Self> {
+        let snapshot_holdings: Holdings = rows::read(snapshot_table, HOLDINGS)?;
+        if snapshot_holdings.epoch == 0 {
+            return None;
+        }
+        let former = holdings_or_default(table);
+        let held = match SlotCopy::in_table(table) {
+            Some(copies) => SlotCopy::slots(&copies, |_| true),
+            // The replica does not check keys yet, so it may have rows of any slot.
+            None => SlotSet::all(),
         };
-        // Slots may have left, and come back without their rows.
-        let slots = &held - &(&SlotCopy::slots(&copies, SlotCopy::is_whole) - &later.lost_since(&former));
-        (!slots.is_empty()).then_some(Self { slots, former })
+
+        let whole_in_snapshot = SlotCopy::slots(&SlotCopy::in_table(snapshot_table)?, SlotCopy::is_whole);
+        // Slots may have left the group, and come back without their rows.
+        let intact_in_snapshot = &whole_in_snapshot - &snapshot_holdings.lost_since(&former);
+        let slots = &held - &intact_in_snapshot;
+        if slots.is_empty() {
+            return None;
+        }
+        Some(Self { slots, former })
     }
 
-    /// What its unapplied entries may hold, if its group has been in a move since. They may have brought it any slot.
-    pub(crate) fn of_log(table: &PlanTable, new: &PlanTable) -> Option<Self> {
-        let former: Holdings = rows::read(table, HOLDINGS).unwrap_or_default();
-        let later: Holdings = rows::read(new, HOLDINGS)?;
-        (later.epoch > former.epoch).then_some(Self { slots: SlotSet::all(), former })
+    /// The slots that may be in the unapplied entries which a snapshot discards. If the group has taken part in a move
+    /// since `table`, those entries may have brought it any slot.
+    pub(crate) fn of_log(table: &PlanTable, snapshot_table: &PlanTable) -> Option<Self> {
+        let former = holdings_or_default(table);
+        let snapshot_holdings: Holdings = rows::read(snapshot_table, HOLDINGS)?;
+        if snapshot_holdings.epoch <= former.epoch {
+            return None;
+        }
+        Some(Self { slots: SlotSet::all(), former })
     }
 
-    /// What a replica without a usable state may have, if its group has been in a move from index `checkpoint_end` on.
-    /// `table` is the last one that the state has shown, or empty.
-    pub(crate) fn of_unusable_state(table: &PlanTable, new: &PlanTable, checkpoint_end: u64) -> Option<Self> {
-        let later: Holdings = rows::read(new, HOLDINGS)?;
-        (later.epoch > 0 && new.generation(HOLDINGS) >= Some(checkpoint_end))
-            .then(|| Self { slots: SlotSet::all(), former: rows::read(table, HOLDINGS).unwrap_or_default() })
+    /// The slots that a replica without a usable state may have: all of them, if its group has taken part in a move at
+    /// index `checkpoint_end` or later. `table` is the last one that the state has published, or empty.
+    pub(crate) fn of_unusable_state(
+        table: &PlanTable,
+        snapshot_table: &PlanTable,
+        checkpoint_end: u64,
+    ) -> Option<Self> {
+        let snapshot_holdings: Holdings = rows::read(snapshot_table, HOLDINGS)?;
+        let written_at = snapshot_table.generation(HOLDINGS)?;
+        if snapshot_holdings.epoch == 0 || written_at < checkpoint_end {
+            return None;
+        }
+        Some(Self { slots: SlotSet::all(), former: holdings_or_default(table) })
     }
 
-    /// `None` if an owner does not answer, or does not have the slots at the moment.
+    /// Asks the current owners of the slots, one after the other.
+    ///
+    /// Returns `None` if there is no answer yet: the plan cannot be confirmed, or an owner is unreachable, has not been
+    /// reconciled after a recovery, or does not have its slots at the moment.
     pub(crate) async fn judge(&self, node: &Replica, planning: &Planning) -> Option<Rows> {
-        let view = planning.confirmed_view(node).await.ok()??;
-        for (group, owned) in view.layout.slots.owners() {
-            let slots = &self.slots & &owned;
+        let Ok(Some(view)) = planning.confirmed_view(node).await else { return None };
+        for (owner, owned_slots) in view.layout.slots.owners() {
+            let slots = &self.slots & &owned_slots;
             if slots.is_empty() {
                 continue;
             }
-            let owner = survey(node, &view, group, Vec::new()).await.ok()?.reconciled()?;
-            if !(&slots - &owner.whole()).is_empty() {
+            let owner_holdings = survey(node, &view, owner, Vec::new()).await.ok()?.reconciled()?;
+            let missing_at_owner = &slots - &owner_holdings.whole();
+            if !missing_at_owner.is_empty() {
                 return None;
             }
-            if may_be_the_only_copy(&slots, &self.former, &owner) {
+            if may_be_the_only_copy(&slots, &self.former, &owner_holdings) {
                 return Some(Rows::MayBeLost);
             }
         }
@@ -83,54 +117,68 @@ impl Departure {
     }
 }
 
-/// What has become of the rows at their owner.
+/// A group that does not check keys yet is at epoch 0, and knows of no loss.
+fn holdings_or_default(table: &PlanTable) -> Holdings {
+    rows::read(table, HOLDINGS).unwrap_or_default()
+}
+
+/// What has become of the rows at their owners.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rows {
+    /// The owners have them, so the replica may delete its copy.
     Safe,
+    /// An owner has recorded a new loss in these slots, so the replica may have the last copy.
     MayBeLost,
 }
 
-type Question = (Departure, oneshot::Sender<Rows>);
+struct Request {
+    departure: Departure,
+    reply_tx: oneshot::Sender<Rows>,
+}
 
-/// Takes questions from a node's state machines, which start before the node can reach other groups.
+/// Queues the requests of a node's state machines, which start before the node can reach other groups.
 pub(crate) struct Departures {
-    asked: mpsc::UnboundedSender<Question>,
-    open: Mutex<mpsc::UnboundedReceiver<Question>>,
+    tx: mpsc::UnboundedSender<Request>,
+    /// Locked for as long as [`run`] runs.
+    rx: Mutex<mpsc::UnboundedReceiver<Request>>,
 }
 
 impl Default for Departures {
     fn default() -> Self {
-        let (asked, open) = mpsc::unbounded_channel();
-        Self { asked, open: Mutex::new(open) }
+        let (tx, rx) = mpsc::unbounded_channel();
+        Self { tx, rx: Mutex::new(rx) }
     }
 }
 
 impl Departures {
-    /// The answer takes as long as an owner is down.
+    /// Queues a request immediately. The future stays pending while an owner is down, and yields `None` if the node
+    /// drops the request as it stops.
     pub(crate) fn ask(&self, departure: Departure) -> impl Future<Output = Option<Rows>> + Send + use<> {
-        let (tell, answer) = oneshot::channel();
-        // This value has the receiver.
-        let _ = self.asked.send((departure, tell));
-        answer.map(Result::ok)
+        let (reply_tx, reply_rx) = oneshot::channel();
+        // This cannot fail, because `self` owns the receiver.
+        let _ = self.tx.send(Request { departure, reply_tx });
+        reply_rx.map(Result::ok)
     }
 }
 
-/// Answers the questions of this node's replicas.
+/// Answers the requests of this node's replicas, all concurrently.
 pub(crate) async fn run(node: &Replica, planning: &Planning) {
     let keyed = planning.keyed.as_ref().expect("only an application with keys gets here");
-    let mut open = keyed.departures().open.lock().await;
-    let questions = stream::poll_fn(|context| open.poll_recv(context));
-    questions.for_each_concurrent(None, |question| answer(node, planning, question)).await;
+    let mut rx = keyed.departures().rx.lock().await;
+    let requests = stream::poll_fn(|context| rx.poll_recv(context));
+    requests.for_each_concurrent(None, |request| answer(node, planning, request)).await;
 }
 
-async fn answer(node: &Replica, planning: &Planning, (departure, tell): Question) {
-    let mut pauses = PAUSES;
-    while !tell.is_closed() {
+/// Retries until the owners answer, or the replica stops waiting.
+async fn answer(node: &Replica, planning: &Planning, request: Request) {
+    let Request { departure, reply_tx } = request;
+    let mut backoff = RETRY_BACKOFF;
+    while !reply_tx.is_closed() {
         if let Some(rows) = departure.judge(node, planning).await {
             // The replica may have stopped meanwhile.
-            let _ = tell.send(rows);
+            let _ = reply_tx.send(rows);
             return;
         }
-        node.host.env.sleep(pauses.next_pause()).await;
+        node.host.env.sleep(backoff.next_pause()).await;
     }
 }
