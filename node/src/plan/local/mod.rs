@@ -8,6 +8,7 @@
 //! - For recoveries, `checks` reads the surviving replicas, and `replaced` finds those that must halt. `earlier_history` says
 //!   which new groups must begin above the terms of a lost one.
 
+mod answering;
 pub(crate) mod calls;
 pub(crate) mod checks;
 #[cfg(feature = "sled")]
