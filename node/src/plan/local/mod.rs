@@ -75,7 +75,7 @@ pub(crate) struct Planning {
     pub(super) obstacle: Mutex<Option<String>>,
     replaced: Mutex<replaced::LastAnswer>,
     pub(super) heard: replaced::Heard,
-    checks: checks::Checks,
+    checks: Mutex<checks::Checks>,
     own_groups: own_groups::Record,
     #[cfg(feature = "sled")]
     removed_replicas: removed::RemovedReplicas,
