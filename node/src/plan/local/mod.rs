@@ -73,7 +73,7 @@ pub(crate) struct Planning {
     pub(super) settings: PlanSettings,
     /// Why this node has not begun the plan, as the leader or at the program's call.
     pub(super) obstacle: Mutex<Option<String>>,
-    replaced: Mutex<replaced::LastAnswer>,
+    replaced_ids: Mutex<replaced::CachedResponse>,
     pub(super) heard: replaced::Heard,
     checks: Mutex<checks::Checks>,
     own_groups: own_groups::Record,
@@ -99,7 +99,7 @@ impl Planning {
             groups_of_ids: Default::default(),
             settings,
             obstacle: Mutex::default(),
-            replaced: Mutex::default(),
+            replaced_ids: Mutex::default(),
             heard: Default::default(),
             checks: Default::default(),
             own_groups: Default::default(),

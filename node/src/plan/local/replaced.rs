@@ -1,5 +1,8 @@
-//! Tells the keeper which ids a recovery has replaced, on a node that gets no plan any more. The lost members of a
-//! group may be a majority of it. If they came back, they would serve another history.
+//! Finds the replicas that a recovery has replaced, on a node that may no longer receive the plan.
+//!
+//! The lost members of a recovered group may be a majority of its old membership. If they came back, they would serve a
+//! second history. So such a node asks the other members which group ids were replaced. It closes those replicas
+//! immediately, and leaves it to the reconciler to halt them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,24 +20,27 @@ use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::peers::members::ask_each;
 use crate::peers::whois::Found;
+use crate::plan::stored::view::View;
 
-/// Where a node tells the ids that its plan has replaced.
+/// The route on which a node lists the replaced ids in its plan.
 pub(crate) const REPLACED_PATH: &str = "/node/v1/replaced";
 
-/// The pause after each round doubles, from the first of these to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How many replicas are halted at the same time.
-const AT_ONCE: usize = 64;
+/// The pauses between two rounds of requests.
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
+const MAX_CONCURRENT_HALTS: usize = 64;
 
-/// Groups, each with an id that a recovery has replaced or is replacing.
-type Replaced = Vec<(u64, ClusterId)>;
+/// Group numbers, each with an id that a recovery has replaced or is replacing. This is a wire format.
+type ReplacedIds = Vec<(u64, ClusterId)>;
 
-/// The last answer of a node, and the table from which it was read.
+/// This node's last response on [`REPLACED_PATH`]. It is valid until the plan changes.
 #[derive(Default)]
-pub(crate) struct LastAnswer(PlanTable, Arc<Replaced>);
+pub(crate) struct CachedResponse {
+    /// The plan from which `ids` were read.
+    table: PlanTable,
+    ids: Arc<ReplacedIds>,
+}
 
-/// The replicas of this node that other members have called replaced, until the keeper has tried to halt them.
+/// The local replicas that other members have reported as replaced, and that the reconciler has not yet tried to halt.
 #[derive(Default)]
 pub(crate) struct Heard {
     ids: Mutex<BTreeSet<(u64, ClusterId)>>,
@@ -42,14 +48,15 @@ pub(crate) struct Heard {
 }
 
 impl Heard {
-    fn add(&self, ids: Replaced) {
+    fn add(&self, ids: ReplacedIds) {
         if !ids.is_empty() {
             self.ids.lock().extend(ids);
             self.added.notify_one();
         }
     }
 
-    pub(crate) async fn next(&self) -> Replaced {
+    /// Waits until there are replicas to halt, and returns them. Only [`halt_all`] removes them, so this is safe to cancel.
+    pub(crate) async fn next(&self) -> ReplacedIds {
         while self.ids.lock().is_empty() {
             self.added.notified().await;
         }
@@ -57,73 +64,110 @@ impl Heard {
     }
 }
 
-pub(crate) fn replaced_ids(node: &Replica) -> Arc<Replaced> {
+/// Answers a request on [`REPLACED_PATH`] from the plan that this node has applied.
+pub(crate) fn replaced_ids(node: &Replica) -> Arc<ReplacedIds> {
     let Some((planning, cluster)) = Planning::on(&node.host).zip(node.cluster_id()) else {
         return Arc::default();
     };
-    let mut last = planning.replaced.lock();
-    if let Some(view) = planning.present_view(node).filter(|view| !view.table.is_same_as(&last.0)) {
-        let ids = view.groups().flat_map(|(group, row)| {
-            let present = row.id().filter(|_| row.recovery_in(cluster).is_some());
-            row.replaced.into_iter().chain(present).map(move |id| (group, id))
-        });
-        *last = LastAnswer(view.table.clone(), Arc::new(ids.collect()));
+    let mut cached = planning.replaced_ids.lock();
+    if let Some(view) = planning.present_view(node)
+        && !view.table.is_same_as(&cached.table)
+    {
+        *cached = CachedResponse { table: view.table.clone(), ids: Arc::new(replaced_in(&view, cluster)) };
     }
-    last.1.clone()
+    cached.ids.clone()
 }
 
-/// Only a voter notices that its leader is silent. A node that was told of its removal still has its old membership.
-fn may_get_no_plan(metrics: &Metrics) -> bool {
-    metrics.current_leader.is_none()
-        || metrics.removed
-        || !metrics.membership.membership.is_voter(&metrics.id)
+/// The ids that finished recoveries have replaced, and the current id of each group that `cluster` is recovering.
+fn replaced_in(view: &View, cluster: ClusterId) -> ReplacedIds {
+    let mut ids = Vec::new();
+    for (group, row) in view.groups() {
+        ids.extend(row.replaced.iter().map(|id| (group, *id)));
+        if row.recovery_in(cluster).is_some()
+            && let Some(current_id) = row.id()
+        {
+            ids.push((group, current_id));
+        }
+    }
+    ids
 }
 
-/// Asks the other members at the start of this node, and then whenever it may get no plan. Ends with the replica.
+/// Whether this node may be missing updates of the plan.
+///
+/// A learner always may, because only a voter notices that its leader is silent. A node that was notified of its removal
+/// may still be a voter in its stale membership.
+fn may_miss_plan(metrics: &Metrics) -> bool {
+    let is_voter = metrics.membership.membership.is_voter(&metrics.id);
+    metrics.current_leader.is_none() || metrics.removed || !is_voter
+}
+
+/// Polls the other members when this node starts, and then whenever it may miss the plan. Ends when `node` stops.
 pub(crate) async fn watch(node: &Replica, planning: &Planning) {
-    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut backoff = POLL_BACKOFF;
     for round in 0.. {
-        let metrics = node.raft.metrics();
-        let mut others = metrics.other_members();
-        // A cluster may have many learners, and these ask for ever. So they ask one member after the other.
-        if round > 0 && metrics.current_leader.is_some() && !metrics.removed && !others.is_empty() {
-            others = vec![others.swap_remove(round % others.len())];
+        let members = members_to_ask(&node.raft.metrics(), round);
+        let has_running_replica = node.host.running_groups().next().is_some();
+        if has_running_replica {
+            // Each response takes effect when it arrives, so a silent member does not delay the others.
+            ask_each(&node.host.env, members, None, |_, address| async move {
+                ask_and_close(node, &planning.heard, &address).await;
+            })
+            .await;
         }
-        if node.host.running_groups().next().is_some() {
-            // Each answer is used as soon as it comes.
-            let hear = |_, address: String| async move { ask(node, &planning.heard, &address).await };
-            ask_each(&node.host.env, others, None, hear).await;
-        }
+
         node.host.env.sleep(backoff.next_pause()).await;
-        if !may_get_no_plan(&node.raft.metrics()) {
-            backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-            if node.raft.wait_for_event(may_get_no_plan).await.is_err() {
+        if !may_miss_plan(&node.raft.metrics()) {
+            backoff = POLL_BACKOFF;
+            if node.raft.wait_for_event(may_miss_plan).await.is_err() {
                 return;
             }
         }
     }
 }
 
-/// A node tells only what it has applied, and the ids are random. So its word is enough.
-async fn ask(node: &Replica, heard: &Heard, address: &str) {
-    let Found::Node(replaced) = node.host.forwarder.ask::<Replaced>(address, REPLACED_PATH).await else {
+/// The id and address of each member to ask in this `round`.
+fn members_to_ask(metrics: &Metrics, round: usize) -> Vec<(u64, String)> {
+    let mut others = metrics.other_members();
+    let is_urgent = round == 0 || metrics.current_leader.is_none() || metrics.removed;
+    if is_urgent || others.is_empty() {
+        return others;
+    }
+    // A cluster may have many learners, and they never stop polling. So each asks one member per round, in turn.
+    vec![others.swap_remove(round % others.len())]
+}
+
+/// Asks the member at `address` for its replaced ids, and closes the local replicas that have one of them.
+///
+/// One member's response is enough: it reports only what it has applied, and group ids are random.
+async fn ask_and_close(node: &Replica, heard: &Heard, address: &str) {
+    let Found::Node(reported) = node.host.forwarder.ask::<ReplacedIds>(address, REPLACED_PATH).await else {
         return;
     };
     let Some(groups) = node.host.groups() else { return };
-    let runs =
-        |(group, id): &(u64, ClusterId)| groups.replica(*group).is_some_and(|it| it.named_group == Some(*id));
-    let replaced: Replaced = replaced.into_iter().filter(runs).collect();
-    // The keeper reads each replica before it stops it, and that takes long.
-    replaced.iter().for_each(|(group, id)| groups.close(*group, *id));
-    heard.add(replaced);
+    let mut running_here = *reported;
+    running_here.retain(|&(group, id)| runs_with_id(&*groups, group, id));
+
+    // Halting is slow, because the reconciler reads each replica first. They must not serve meanwhile.
+    for &(group, id) in &running_here {
+        groups.close(group, id);
+    }
+    heard.add(running_here);
 }
 
-/// What is not halted now is heard of again, after the keeper has had time for its other work.
-pub(crate) async fn halt_all(groups: &dyn AnyGroups, heard: &Heard, replaced: Replaced) {
+fn runs_with_id(groups: &dyn AnyGroups, group: u64, id: ClusterId) -> bool {
+    groups.replica(group).is_some_and(|replica| replica.named_group == Some(id))
+}
+
+/// Tries once to halt each replica in `replaced`, and then empties `heard`.
+///
+/// A replica that is still running is reported again by a later poll. That leaves the reconciler time for its other work.
+pub(crate) async fn halt_all(groups: &dyn AnyGroups, heard: &Heard, replaced: ReplacedIds) {
     let halts: Vec<_> = replaced.into_iter().map(|(group, id)| groups.halt(group, id)).collect();
-    let mut halts = stream::iter(halts).buffer_unordered(AT_ONCE);
-    while let Some(halted) = halts.next().await {
-        halted.unwrap_or_else(|error| tracing::debug!(%error, "a replaced replica is not halted yet"));
+    let mut results = stream::iter(halts).buffer_unordered(MAX_CONCURRENT_HALTS);
+    while let Some(result) = results.next().await {
+        if let Err(error) = result {
+            tracing::debug!(%error, "a replaced replica is not halted yet");
+        }
     }
     heard.ids.lock().clear();
 }
