@@ -1,8 +1,16 @@
-//! What the plan forbids to replicas, to the program and to operators.
+//! What the plan forbids: which replicas may serve, which may join a group, and what the application and operators
+//! may not do to planned groups.
+//!
+//! - A group that the plan created serves only once its own log says that it is open. Until then the plan may abandon
+//!   it, and any acknowledged write would be lost.
+//! - A planned group admits only a store that its node has claimed in the plan, so that removing the node voids it.
+//!
+//! Every check reads what this node has applied, and none waits for group 0's leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use openraft_client::SlotSet;
 use openraft_engine::{ClusterId, ClusterVersion, Replica as Store};
 use openraft_multi::GroupError;
 
@@ -17,25 +25,33 @@ use crate::erased::metrics::Metrics;
 use crate::host::Host;
 use crate::host::replica::{Replica, WhichGroup};
 use crate::plan::stored::holdings::{Gate, HOLDINGS};
-use crate::plan::stored::rows::{self, GROUP, GroupRow, NodeState, OPEN, Stage, is_marked};
+use crate::plan::stored::rows::{self, NodeState, OPEN, Stage, is_marked};
 use crate::plan::stored::view::View;
 
 impl Planning {
-    /// Whether this node's replica of `group` has applied that the group may take data.
+    /// Whether this node's replica of `group` has applied the entry that lets the group accept data.
     pub(crate) fn is_open(&self, group: u64) -> bool {
         self.tables.table(group).get(OPEN).is_some()
     }
 
-    /// Whether the application may use this node's replica of `group`, which has this id. A planned group may be
-    /// given up until it is complete, unless the plan has adopted it. Another group with its number is a duplicate.
+    /// Whether the application may use this node's replica of `group`, which has the id `group_id`.
     pub(crate) fn lets_serve(&self, group: u64, group_id: Option<ClusterId>) -> bool {
-        let fits = |row: GroupRow| group_id.is_some_and(|id| row.stage == Stage::Complete(id));
-        self.is_open(group)
-            || (!group_id.is_some_and(is_marked)
-                && rows::read(&self.tables.table(0), (GROUP, group)).is_none_or(fits))
+        if self.is_open(group) {
+            return true;
+        }
+        // The plan created this group, and may abandon it until it is complete.
+        if group_id.is_some_and(is_marked) {
+            return false;
+        }
+        match self.group_row(group) {
+            // The group is outside the plan.
+            None => true,
+            // An adopted group keeps serving. Any other group with its number is a duplicate.
+            Some(row) => group_id.is_some_and(|id| row.stage == Stage::Complete(id)),
+        }
     }
 
-    /// Waits until it may.
+    /// Waits until this node's replica of `group` [may serve](Self::lets_serve), and has its owned slots if it needs them.
     pub(crate) async fn until_it_serves(&self, group: u64, group_id: Option<ClusterId>) {
         if !self.lets_serve(group, group_id) {
             self.tables.until_row(group, OPEN).await;
@@ -45,91 +61,119 @@ impl Planning {
         }
     }
 
-    /// Whether `group` may admit the replica `new`. `own` are the metrics of this node in the group 0.
+    /// Checks whether `group` may admit the replica `joining`. `cluster` has this node's metrics in group 0.
     pub(crate) fn admits(
         &self,
-        own: &Metrics,
+        cluster: &Metrics,
         group: u64,
         group_id: ClusterId,
-        new: Store<u64>,
+        joining: Store<u64>,
     ) -> Result<(), String> {
-        let (me, node) = (own.id, new.node_id);
-        let view = View::of(self.tables.table(0), own.membership.clone());
+        let view = View::of(self.tables.table(0), cluster.membership.clone());
         let row = view.as_ref().and_then(|view| view.group(group)).filter(|row| row.id() == Some(group_id));
-        if row.is_some() || is_marked(group_id) || self.is_open(group) {
-            return match view.zip(row).and_then(|(view, row)| view.claimed(&row, node)) == Some(new.store_id)
-            {
-                true => Ok(()),
-                false => Err(format!("the plan on node {me} does not list this replica of node {node}")),
-            };
+
+        // This node's plan may lag, so the group's id and its own log count as evidence too.
+        let is_planned = row.is_some() || is_marked(group_id) || self.is_open(group);
+        if !is_planned {
+            return check_is_cluster_member(cluster, joining.node_id);
         }
-        // A node that has lost its cluster knows only old members. Its groups must still be able to move away.
-        let knows_cluster =
-            !own.removed && own.misfit.is_none() && own.fatal.is_none() && own.current_leader.is_some();
-        match knows_cluster && !own.membership.membership.nodes().contains_key(&node) {
-            true => Err(format!("node {node} is not a member of the cluster, as far as node {me} knows")),
-            false => Ok(()),
+
+        if let Some(view) = view
+            && let Some(row) = row
+            && view.claimed(&row, joining.node_id) == Some(joining.store_id)
+        {
+            return Ok(());
         }
+        Err(format!("the plan on node {} does not list this replica of node {}", cluster.id, joining.node_id))
     }
 }
 
-fn present_plan(node: &Replica) -> Option<View> {
+/// A group outside the plan admits only members of the cluster.
+fn check_is_cluster_member(cluster: &Metrics, node_id: u64) -> Result<(), String> {
+    // A node that is cut off from its cluster has a stale membership. Its groups must still be able to move away.
+    let is_cut_off = cluster.removed
+        || cluster.misfit.is_some()
+        || cluster.fatal.is_some()
+        || cluster.current_leader.is_none();
+    if is_cut_off || cluster.membership.membership.nodes().contains_key(&node_id) {
+        return Ok(());
+    }
+    Err(format!("node {node_id} is not a member of the cluster, as far as node {} knows", cluster.id))
+}
+
+/// The plan as far as `node` has applied it.
+fn applied_plan(node: &Replica) -> Option<View> {
     Planning::on(&node.host)?.present_view(node)
 }
 
 pub(crate) fn has_plan(node: &Replica) -> bool {
-    present_plan(node).is_some()
+    applied_plan(node).is_some()
 }
 
-/// Refuses a call of the program that would create, join, leave or destroy a group of the plan.
+/// Refuses to let the application create, join, leave or destroy a planned group.
 pub(crate) fn check_not_planned(node: &Replica, group: u64) -> Result<(), GroupError> {
-    let Some(planning) = Planning::on(&node.host) else { return Ok(()) };
-    let wished = planning.settings.size().map(|size| size.groups);
-    let last = |view: View| view.former_groups().last().unwrap_or(*view.layout.groups().end());
-    match present_plan(node).map(last).or(wished.map(u64::from)) {
-        Some(last) if (1..=last).contains(&group) => Err(GroupError::Refused {
-            group,
-            reason: format!(
-                "groups 1 to {last} are managed by the plan: use higher numbers for your own groups"
-            ),
-        }),
-        _ => Ok(()),
+    if let Some(last) = last_reserved_group(node)
+        && (1..=last).contains(&group)
+    {
+        let reason =
+            format!("groups 1 to {last} are managed by the plan: use higher numbers for your own groups");
+        return Err(GroupError::Refused { group, reason });
+    }
+    Ok(())
+}
+
+/// The highest group number that the plan uses or has used. Before the plan starts, the highest that it will use.
+fn last_reserved_group(node: &Replica) -> Option<u64> {
+    let planning = Planning::on(&node.host)?;
+    match planning.present_view(node) {
+        Some(view) => Some(view.former_groups().last().unwrap_or(*view.layout.groups().end())),
+        None => planning.settings.size().map(|size| u64::from(size.groups)),
     }
 }
 
-/// Refuses a call of the program that would create a replica of `group` here.
+/// Refuses to let the application create a replica of a planned group, or any replica on a draining or drained node.
 pub(crate) fn check_may_create(node: &Replica, group: u64) -> Result<(), GroupError> {
     check_not_planned(node, group)?;
-    let state = present_plan(node).and_then(|view| view.state_of(node.raft.replica().node_id));
-    match state.is_none_or(|state| state == NodeState::Up) {
-        true => Ok(()),
-        false => Err(GroupError::Refused { group, reason: "this node is being drained".to_owned() }),
+    let state = applied_plan(node).and_then(|view| view.state_of(node.raft.replica().node_id));
+    match state {
+        None | Some(NodeState::Up) => Ok(()),
+        Some(NodeState::Draining | NodeState::Drained) => {
+            Err(GroupError::Refused { group, reason: "this node is being drained".to_owned() })
+        }
     }
 }
 
-/// The replica of `group` on `host`, if one runs and the application may use it.
+/// The replica of `group` on `host`, if one is running and the application may use it.
 pub(crate) fn serving_replica(host: &Arc<Host>, group: u64) -> Option<Replica> {
-    replica_if(host, group, |planning, id| {
-        planning.lets_serve(group, id) && planning.knows_its_slots(group, id)
+    replica_if(host, group, |planning, group_id| {
+        planning.lets_serve(group, group_id) && planning.knows_its_slots(group, group_id)
     })
 }
 
-/// The same, but it need not know its slots.
+/// Like [`serving_replica`], but the replica need not know its slots yet.
 pub(crate) fn open_replica(host: &Arc<Host>, group: u64) -> Option<Replica> {
-    replica_if(host, group, |planning, id| planning.lets_serve(group, id))
+    replica_if(host, group, |planning, group_id| planning.lets_serve(group, group_id))
 }
 
+/// The running replica of `group`, unless `is_allowed` rejects its id. A node that cannot follow a plan allows all.
 fn replica_if(
     host: &Arc<Host>,
     group: u64,
-    allows: impl Fn(&Planning, Option<ClusterId>) -> bool,
+    is_allowed: impl Fn(&Planning, Option<ClusterId>) -> bool,
 ) -> Option<Replica> {
     let AnyGroupReplica { raft, standing, waiting, named_group, .. } = host.groups()?.replica(group)?;
-    if Planning::on(host).is_some_and(|planning| !allows(planning, named_group)) {
+    if let Some(planning) = Planning::on(host)
+        && !is_allowed(planning, named_group)
+    {
         return None;
     }
-    let (arrival, of) = (Waiting::Joining(waiting), WhichGroup::Other(group));
-    Some(Replica { host: host.clone(), raft, standing, arrival, of })
+    Some(Replica {
+        host: host.clone(),
+        raft,
+        standing,
+        arrival: Waiting::Joining(waiting),
+        of: WhichGroup::Other(group),
+    })
 }
 
 impl Placement for Planning {
@@ -141,48 +185,26 @@ impl Placement for Planning {
         rows::read(&self.tables.table(group), OPEN)
     }
 
-    fn is_awaited(&self, own: &Replica) -> bool {
-        self.settings.wish.is_some() && self.present_view(own).is_none()
+    fn is_awaited(&self, node: &Replica) -> bool {
+        self.settings.wish.is_some() && self.present_view(node).is_none()
     }
 
-    fn planned_groups(&self, own: &Replica) -> BTreeMap<u64, Planned> {
-        let Some(view) = self.present_view(own) else { return BTreeMap::new() };
-        let replicas = view.node_ids().count().min(view.layout.replicas.into());
-        let (owners, cluster) =
-            (view.layout.moves.as_ref().map(|_| view.layout.slots.owners()), own.cluster_id());
-        let has_slots = |group| {
-            owners.as_ref().is_none_or(|owners| owners.get(&group).is_some_and(|slots| !slots.is_empty()))
-        };
-        let planned = |group| {
-            let row =
-                view.group(group).filter(|row| row.is_complete() && view.layout.groups().contains(&group))?;
-            Some(Planned {
-                id: row.id(),
-                holders: view.holders(&row),
-                replicas,
-                is_settled: view.is_settled(&row),
-                is_spare: false,
-                obsolete: row.obsolete_ids(),
-                awaits_slots: view.awaits_slots(group, cluster) && has_slots(group),
-            })
-        };
-        let unfinished = |group| Planned {
-            is_spare: !has_slots(group),
-            obsolete: view.group(group).unwrap_or_default().obsolete_ids(),
-            ..Planned::default()
-        };
+    fn planned_groups(&self, node: &Replica) -> BTreeMap<u64, Planned> {
+        let Some(view) = self.present_view(node) else { return BTreeMap::new() };
+        let summary = PlanSummary::new(&view, node.cluster_id());
         let groups = view.layout.groups().chain(view.former_groups());
-        groups.map(|group| (group, planned(group).unwrap_or_else(|| unfinished(group)))).collect()
+        groups.map(|group| (group, summary.of_group(group))).collect()
     }
 
     fn awaits_slots(&self, group: u64) -> bool {
-        Gate::of(&self.tables.table(group), || self.tables.cuts(group))
-            .is_some_and(|gate| !gate.is_reconciled)
+        let gate = Gate::of(&self.tables.table(group), || self.tables.cuts(group));
+        gate.is_some_and(|gate| !gate.is_reconciled)
     }
 
-    fn may_have_own_groups(&self, own: &Replica) -> bool {
-        // An older cluster keeps no record of them.
-        own.raft.metrics().membership.membership.version() < ClusterVersion::PLAN || may_have_own_groups(own)
+    fn may_have_own_groups(&self, node: &Replica) -> bool {
+        // An older cluster does not record which nodes have such groups.
+        let version = node.raft.metrics().membership.membership.version();
+        version < ClusterVersion::PLAN || may_have_own_groups(node)
     }
 
     fn has_keys(&self) -> bool {
@@ -191,23 +213,69 @@ impl Placement for Planning {
 
     fn check_drained(
         &self,
-        own: &Replica,
+        node: &Replica,
         inventory: &Inventory,
         leaving: &BTreeSet<u64>,
     ) -> Result<(), String> {
-        let Some(view) = self.present_view(own) else { return Ok(()) };
-        let is_in_use = |node: &u64| {
-            let runs = inventory.answers_with(*node, view.store_of(*node));
-            runs && view.state_of(*node).is_some_and(|state| state != NodeState::Drained)
-        };
-        let in_use: BTreeSet<u64> = leaving.iter().copied().filter(is_in_use).collect();
-        match in_use.is_empty() {
-            true => Ok(()),
-            false => Err(format!(
-                "the plan still uses {}: run `raftctl drain` first. To remove it anyway, use --despite-groups \
-                 (?despite_groups=true)",
-                named("node", &in_use)
-            )),
+        let Some(view) = self.present_view(node) else { return Ok(()) };
+        let mut in_use = BTreeSet::new();
+        for &node_id in leaving {
+            let is_running = inventory.answers_with(node_id, view.store_of(node_id));
+            if is_running && view.state_of(node_id).is_some_and(|state| state != NodeState::Drained) {
+                in_use.insert(node_id);
+            }
+        }
+        if in_use.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the plan still uses {}: run `raftctl drain` first. To remove it anyway, use --despite-groups \
+             (?despite_groups=true)",
+            named("node", &in_use)
+        ))
+    }
+}
+
+/// Describes the plan's groups for an inventory. It computes what they have in common only once.
+struct PlanSummary<'a> {
+    view: &'a View,
+    cluster: Option<ClusterId>,
+    /// How many voters each group should have in a cluster of this size.
+    replicas: usize,
+    /// The slots of each group. `None` if slots cannot move, in which case every group has some.
+    owners: Option<BTreeMap<u64, SlotSet>>,
+}
+
+impl<'a> PlanSummary<'a> {
+    fn new(view: &'a View, cluster: Option<ClusterId>) -> Self {
+        let replicas = view.node_ids().count().min(view.layout.replicas.into());
+        let owners = if view.layout.moves.is_some() { Some(view.layout.slots.owners()) } else { None };
+        Self { view, cluster, replicas, owners }
+    }
+
+    fn has_slots(&self, group: u64) -> bool {
+        match &self.owners {
+            None => true,
+            Some(owners) => owners.get(&group).is_some_and(|slots| !slots.is_empty()),
+        }
+    }
+
+    fn of_group(&self, group: u64) -> Planned {
+        let view = self.view;
+        let row = view.group(group).unwrap_or_default();
+        let obsolete = row.obsolete_ids();
+        if !row.is_complete() || !view.layout.groups().contains(&group) {
+            // The group is being created, or has been removed.
+            return Planned { is_spare: !self.has_slots(group), obsolete, ..Planned::default() };
+        }
+        Planned {
+            id: row.id(),
+            holders: view.holders(&row),
+            replicas: self.replicas,
+            is_settled: view.is_settled(&row),
+            is_spare: false,
+            obsolete,
+            awaits_slots: view.awaits_slots(group, self.cluster) && self.has_slots(group),
         }
     }
 }

@@ -1,11 +1,15 @@
-//! What a node does for an application with keys, before a request reaches a group's log or state.
+//! What a node checks for an application with keys, before a request reaches a group's log or state.
+//!
+//! A group *checks keys* once it has its owned-slots row: `apply` then refuses commands for other groups' slots. Before
+//! that, the node compares each key with its plan before it proposes the command. That is enough only while no slot has
+//! ever moved, so after the first move, a group without the row does not serve.
 
 use std::any::Any;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use openraft_adapters::{ClientSession, SessionError};
+use openraft_adapters::{ClientSession, SessionError, codec};
 use openraft_client::{Consistency, Key, ReadError, SlotSet, WriteError};
 use openraft_engine::ClusterId;
 
@@ -15,21 +19,24 @@ use crate::plan::stored::copies::Copies;
 use crate::plan::stored::holdings::HOLDINGS;
 use crate::plan::stored::layout::Layout;
 use crate::plan::stored::messages::{FeedAnswer, FeedRequest, Look};
-use crate::plan::stored::rows::{self, GROUP, GroupRow};
+use crate::plan::stored::rows::LAYOUT;
 
-/// What a caller is told whose request has no key, and names no group.
+/// The error for a request that has no key and does not name a group.
 pub(crate) const NAMES_NO_GROUP: &str =
     "the cluster has a group plan, but the request has no key: name its group";
 
-/// The states of an application with keys, without its types. Requests and results are in postcard.
+/// The states of an application with keys, with its types erased. Requests and results are encoded with postcard.
 #[async_trait]
 pub(crate) trait Keyed: Send + Sync {
+    /// Writes `command` in the group of `replica`, and returns the reply.
     async fn write(
         &self,
         replica: &Replica,
         session: Option<ClientSession>,
         command: &[u8],
     ) -> Result<Vec<u8>, WriteError>;
+
+    /// Runs `query` on the state of `replica`.
     async fn read(
         &self,
         replica: &Replica,
@@ -37,94 +44,100 @@ pub(crate) trait Keyed: Send + Sync {
         consistency: Consistency,
     ) -> Result<Vec<u8>, ReadError>;
 
-    /// Waits up to `patience` for the next events of a change feed.
+    /// Waits up to `timeout` for the next events of a change feed.
     async fn follow(
         &self,
         replica: &Replica,
         request: &FeedRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<FeedAnswer, ReadError>;
 
+    /// `None` if `command` has no key, or is not of the application's command type.
     fn key_of(&self, command: &dyn Any) -> Option<Key>;
 
+    /// Whether the local state of `group` is stored in the library's tables.
     fn has_tables(&self, group: u64) -> bool;
 
-    /// False if the state of `group` is corrupt, missing or fenced, or if its replica does not run.
+    /// False if the state of `group` is corrupt, missing or fenced, or if its replica is not running.
     #[cfg(feature = "sled")]
     fn is_usable(&self, group: u64) -> bool;
 
+    /// The queue in which the states ask before they delete rows.
     #[cfg(feature = "sled")]
     fn departures(&self) -> &super::departures::Departures;
 
-    /// Looks at the state of `group` as it is now.
+    /// Reads the local state of `group`. For a linearizable result, the caller must confirm the read first.
     async fn look(&self, group: u64, look: Look) -> Result<Vec<u8>, ReadError>;
 
-    /// Writes the rows that `group` has of `slots` to a file in `dir`. Fails with `Refused` if the file cannot be written, and
-    /// with another error if the state cannot be read.
+    /// Writes the rows of `slots` in the state of `group` to a file in `dir`. Fails with `Refused` if the file cannot be
+    /// written, and with another error if the state cannot be read.
     async fn set_aside(&self, group: u64, slots: SlotSet, dir: PathBuf) -> Result<(), ReadError>;
 
-    /// The same for its log entries from index `first` on.
+    /// Writes the log entries of `group` to a file, starting at index `first`.
     #[cfg(feature = "sled")]
     async fn set_aside_entries(&self, group: u64, first: u64) -> Result<(), String>;
 }
 
-/// Whether the requests of this node go to the groups of their keys. That is so from the start if a plan is to come.
+/// See [`Planning::routes_by_key`].
 pub(crate) fn routes_by_key(node: &Replica) -> bool {
     Planning::on(&node.host).is_some_and(|planning| planning.routes_by_key())
 }
 
-/// Whether slots may move in the plan that this node has applied. Then all members have keys too.
+/// Whether slots may move in the plan that this node has applied. If so, all other members have keys too.
 #[cfg(feature = "routes")]
 pub(crate) fn slots_may_move(node: &Replica) -> bool {
-    Planning::on(&node.host)
-        .and_then(|planning| planning.layout())
-        .is_some_and(|layout| layout.moves.is_some())
+    let layout = Planning::on(&node.host).and_then(|planning| planning.layout());
+    layout.is_some_and(|layout| layout.moves.is_some())
 }
 
-/// Refuses a command for another group, as long as `apply` does not.
+/// Refuses a command whose key belongs to another group, unless the group of `replica` checks keys itself.
 pub(crate) async fn check_key(replica: &Replica, key: Key) -> Result<(), WriteError> {
     let Some(planning) = Planning::on(&replica.host) else { return Ok(()) };
-    let checked = match (planning.check_key(replica.group().unwrap_or(0), key), replica.group()) {
-        // This node may lag in both groups.
-        (Err(_), Some(group)) => {
-            let confirmed = replica.confirm(Consistency::Linearizable).await;
-            confirmed.map_err(|error| WriteError::NotWritten { reason: error.to_string() })?;
-            planning.check_key(group, key)
-        }
-        (checked, _) => checked,
+    let Some(group) = replica.group() else {
+        return planning.check_key(0, key).map_err(|reason| WriteError::Refused { reason });
     };
-    checked.map_err(|reason| WriteError::Refused { reason })
+    if planning.check_key(group, key).is_ok() {
+        return Ok(());
+    }
+
+    // This node may lag both in group 0 and in `group`, which may own the slot by now. Catch up before refusing.
+    if let Err(error) = replica.confirm(Consistency::Linearizable).await {
+        return Err(WriteError::NotWritten { reason: error.to_string() });
+    }
+    planning.check_key(group, key).map_err(|reason| WriteError::Refused { reason })
 }
 
-/// The key of `command`, for a caller that does not know the application.
+/// The key of `command`, for a caller that does not know the application's types.
 pub(crate) fn key_of(replica: &Replica, command: &dyn Any) -> Option<Key> {
     Planning::on(&replica.host)?.keyed.as_ref()?.key_of(command)
 }
 
 impl Planning {
+    /// Whether this node sends each request to the group of its key. If the application asks for a plan, it does so even
+    /// before that plan has started.
     pub(crate) fn routes_by_key(&self) -> bool {
-        self.keyed.is_some()
-            && (self.settings.wish.is_some() || self.tables.table(0).get(rows::LAYOUT).is_some())
+        self.keyed.is_some() && (self.settings.wish.is_some() || self.tables.table(0).get(LAYOUT).is_some())
     }
 
-    /// [`check_key`] by what this node has applied.
+    /// Like [`check_key`], but relies on what this node has applied and never waits.
     pub(crate) fn check_key(&self, group: u64, key: Key) -> Result<(), String> {
         if self.checks_keys(group) || !self.routes_by_key() {
             return Ok(());
         }
-        let slot = key.slot();
-        match self.layout().map(|layout| (layout.slots.group_of(slot), layout)) {
-            _ if group == 0 => {
-                Err("a command with a key must go to a planned group, not to group 0".to_owned())
-            }
-            Some((owner, layout)) if owner != group && layout.groups().contains(&group) => Err(format!(
-                "the command's key is in slot {slot}, which belongs to group {owner}, not group {group}"
-            )),
-            _ => Ok(()),
+        if group == 0 {
+            return Err("a command with a key must go to a planned group, not to group 0".to_owned());
         }
+        let Some(layout) = self.layout() else { return Ok(()) };
+        let slot = key.slot();
+        let owner = layout.slots.group_of(slot);
+        // A group outside the plan accepts any key.
+        if owner == group || !layout.groups().contains(&group) {
+            return Ok(());
+        }
+        Err(format!("the command's key is in slot {slot}, which belongs to group {owner}, not group {group}"))
     }
 
-    /// What the state of this node's replica has. `None` if it does not check keys.
+    /// The slots of which the local replica of `group` has all rows. `None` if it does not check keys.
     pub(crate) fn copies(&self, group: u64) -> Option<Copies> {
         Copies::in_table(&self.tables.table(group))
     }
@@ -133,40 +146,45 @@ impl Planning {
         self.tables.table(group).get(HOLDINGS).is_some()
     }
 
-    /// Whether `group` must not serve, because it does not check keys although slots may have moved. That is so for a new
-    /// group, and for one that a recovery has taken back to before the check.
+    /// Whether `group` must not serve, because it does not check keys although slots may have moved. This happens to a
+    /// new group, and to one that a recovery has rolled back to before its key checks began.
     pub(crate) fn lacks_holdings(&self, group: u64) -> bool {
         self.keyed.is_some()
             && !self.checks_keys(group)
             && self.layout().is_some_and(|layout| layout.epoch() > 0 && layout.groups().contains(&group))
     }
 
-    /// Whether the application may use a replica with this id. If it does not check keys, this node's plan must be new
-    /// enough to say that it need not.
+    /// Whether the local replica of `group`, which has the id `group_id`, knows enough about its slots to serve.
     pub(crate) fn knows_its_slots(&self, group: u64, group_id: Option<ClusterId>) -> bool {
-        let is_in_plan = || {
-            rows::read(&self.tables.table(0), (GROUP, group)).is_none_or(|row: GroupRow| row.id() == group_id)
-        };
-        self.keyed.is_none() || self.checks_keys(group) || (!self.lacks_holdings(group) && is_in_plan())
+        if self.keyed.is_none() || self.checks_keys(group) {
+            return true;
+        }
+        if self.lacks_holdings(group) {
+            return false;
+        }
+        // This node's plan says that the group needs no key checks. If it has another id for the group, it may be too
+        // stale to tell.
+        self.group_row(group).is_none_or(|row| row.id() == group_id)
     }
 
+    /// The layout that this node has applied. `None` if it has no plan.
     pub(crate) fn layout(&self) -> Option<Layout> {
         Layout::of(&self.tables.table(0))
     }
 }
 
-/// The refusal of a read whose slot the group does not serve.
+/// The error for a read of a slot that the group does not serve.
 pub(crate) fn moved() -> ReadError {
     ReadError::Moved { reason: SessionError::Moved.to_string() }
 }
 
-/// What a state that is not in the library's tables answers to `look`.
+/// Answers `look` for a state that is not stored in the library's tables.
 pub(crate) fn without_tables(look: &Look) -> Result<Vec<u8>, ReadError> {
     let reason =
         "only rows of slotted tables can be moved or listed, and this application is not a `TableApp`"
             .to_owned();
     match look {
-        Look::Obstacle => Ok(openraft_adapters::codec::encode_value(&Some(reason))),
+        Look::Obstacle => Ok(codec::encode_value(&Some(reason))),
         _ => Err(ReadError::Refused { reason }),
     }
 }

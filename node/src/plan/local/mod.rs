@@ -1,12 +1,23 @@
 //! What every node does with the plan: it reads and edits it, guards its replicas, and answers calls for its groups.
 //!
-//! - `settings`: what the application asks for. `own_groups`: which nodes have groups outside the plan.
-//! - `guards`: what the plan forbids. `keyed`: what a node checks before it proposes a command.
-//! - `routes`: what routing needs. `calls` takes a message to any group, and `reports` asks a node for its resources.
-//!   `once` writes in the node's own sessions.
-//! - `departures` asks the owner of rows before a replica deletes them, and `removed` does so for a removed replica.
-//! - For recoveries, `checks` reads the surviving replicas, and `replaced` finds those that must halt. `earlier_history` says
-//!   which new groups must begin above the terms of a lost one.
+//! A node can read the plan in two ways. [`Planning::present_view`] is immediate but may be stale.
+//! [`Planning::confirmed_view`] is linearizable, and needs group 0's leader.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `settings` | The plan that the application asks for |
+//! | `own_groups` | Records which nodes have groups outside the plan |
+//! | `guards` | Decides which replicas may serve or join, and what the application may not do to planned groups |
+//! | `keyed` | Checks a command's key before it is proposed |
+//! | `routes` | Finds a slot's group and a group's replicas |
+//! | `calls`, `answering` | Send a call to any planned group, and answer it there |
+//! | `once` | Writes a command at most once, in one of the node's own sessions |
+//! | `reports` | Asks a node about its resources |
+//! | `departures` | Asks the owner of rows before a replica deletes them |
+//! | `removed` | Does the same before a removed replica is deleted |
+//! | `checks` | Reads the surviving replicas for a recovery |
+//! | `replaced` | Finds the replicas that must halt after a recovery |
+//! | `earlier_history` | Decides which new groups must start above the terms of a lost one |
 
 mod answering;
 pub(crate) mod calls;
@@ -31,47 +42,48 @@ use std::time::Duration;
 use async_trait::async_trait;
 use openraft_adapters::{HistoryCut, PlanEdit, PlanKey, PlanTable};
 use openraft_client::{Consistency, WriteError};
-use openraft_engine::{LogId, LogIdOptionExt};
+use openraft_engine::{ClusterVersion, LogId, LogIdOptionExt};
 use parking_lot::Mutex;
 
 use self::keyed::Keyed;
 use self::settings::PlanSettings;
 use crate::base::message::LeaderRequest;
-use crate::erased::metrics::Metrics;
 use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::plan::stored::rows::{self, LAYOUT, PIN, Pin};
+use crate::plan::stored::rows::{self, GROUP, GroupRow, LAYOUT, PIN, Pin};
 use crate::plan::stored::view::View;
 use crate::request::submit;
 use crate::routing::replicas::Failures;
 
-/// The size of the edits in one entry. An order of this size is read by every node.
-const ENTRY_BYTES: u64 = 32 << 10;
+/// The limit on the edits in one log entry. Every node accepts a forwarded request of this size.
+const MAX_ENTRY_BYTES: u64 = 32 << 10;
 
-/// The tables that the state machines of a node have applied.
+/// What the state machines on this node have applied, by group.
 #[async_trait]
 pub(crate) trait Tables: Send + Sync {
-    /// That of a group. Empty if no replica runs.
+    /// The plan table of `group`. It is empty if no replica is running.
     fn table(&self, group: u64) -> PlanTable;
 
-    /// Waits until that of a group has this row.
+    /// Waits until the table of `group` has the row `key`. Never returns if no replica is running at the call.
     async fn until_row(&self, group: u64, key: PlanKey);
 
+    /// The history cuts of `group`, oldest first.
     fn cuts(&self, group: u64) -> Vec<HistoryCut>;
 
+    /// The size of the state of `group` in bytes, if it is known.
     fn size(&self, group: u64) -> Option<u64>;
 }
 
 /// A node's part in the plan. Every node with an application and a store for groups has one, so that it follows
-/// the plan of its cluster whatever its own settings are.
+/// its cluster's plan regardless of its own settings.
 pub(crate) struct Planning {
     pub(super) tables: Box<dyn Tables>,
     /// `None` if the application has no keys.
     pub(super) keyed: Option<Box<dyn Keyed>>,
     failures: Failures,
-    groups_of_ids: routes::GroupsOfIds,
+    group_by_id: routes::GroupByIdCache,
     pub(super) settings: PlanSettings,
-    /// Why this node has not begun the plan, as the leader or at the program's call.
+    /// Why this node's last attempt to start the plan failed, whether it tried as the leader or for the application.
     pub(super) obstacle: Mutex<Option<String>>,
     replaced_ids: Mutex<replaced::CachedResponse>,
     pub(super) heard: replaced::Heard,
@@ -82,7 +94,7 @@ pub(crate) struct Planning {
 }
 
 impl Planning {
-    /// `None` if the state machine is the program's own, or the node can have only its own group.
+    /// `None` if the application supplies its own state machine, or the node can run only group 0.
     pub(crate) fn on(host: &Host) -> Option<&Arc<Self>> {
         host.features.get::<Option<Arc<Self>>>().as_ref()
     }
@@ -96,63 +108,123 @@ impl Planning {
             tables: Box::new(tables),
             keyed,
             failures: Default::default(),
-            groups_of_ids: Default::default(),
+            group_by_id: Default::default(),
             settings,
             obstacle: Mutex::default(),
             replaced_ids: Mutex::default(),
             heard: Default::default(),
-            checks: Default::default(),
+            checks: Mutex::default(),
             own_groups: Default::default(),
             #[cfg(feature = "sled")]
             removed_replicas: Default::default(),
         })
     }
 
+    /// Waits until this node has applied the entry that starts the plan.
     pub(super) async fn until_begun(&self) {
         self.tables.until_row(0, LAYOUT).await;
     }
 
+    /// The node that an operator or the balancer has chosen to lead `group`.
     pub(crate) fn chosen_leader(&self, group: u64) -> Option<u64> {
         rows::read::<Pin>(&self.tables.table(0), (PIN, group))?.leader
     }
 
-    /// What `node` has applied. It may be old, and its members may not fit it: use it only as a hint.
+    /// The row of `group` in the plan that this node has applied.
+    fn group_row(&self, group: u64) -> Option<GroupRow> {
+        rows::read(&self.tables.table(0), (GROUP, group))
+    }
+
+    /// The plan as far as `node` has applied it. Use it only as a hint: it may be stale, and its rows and members may be
+    /// from different moments.
     pub(crate) fn present_view(&self, node: &Replica) -> Option<View> {
         View::of(self.tables.table(0), node.raft.metrics().membership)
     }
 
-    /// A plan with all that was committed before the call. Its members are committed, and not older than its rows.
-    /// So a claim that is void in it was made by a node that the cluster has removed since.
+    /// The plan with everything that was committed before this call, or `None` if there is no plan.
+    ///
+    /// Its membership is committed, and at least as new as its rows. So if a claim is void in this view, the cluster has
+    /// really removed the node that made it.
     pub(crate) async fn confirmed_view(&self, node: &Replica) -> Result<Option<View>, String> {
-        let read = node.confirmed(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
+        let read_index =
+            node.confirmed(Consistency::Linearizable).await.map_err(|error| error.to_string())?;
         let table = self.tables.table(0);
-        let end = table.rows().iter().map(|row| row.generation + 1).fold(read.next_index(), u64::max);
-        let is_new = |m: &Metrics| m.applied.next_index() >= end && m.membership.log_id <= m.committed;
-        let within = Duration::from_millis(node.host.config.read_timeout_ms);
-        match node.host.env.timeout(within, node.raft.wait_for(is_new)).await {
+
+        // The table may be ahead of both the read index and the metrics, which have the membership.
+        let row_ends = table.rows().iter().map(|row| row.generation + 1);
+        let applied_end = row_ends.fold(read_index.next_index(), u64::max);
+        let caught_up = node.raft.wait_for(|metrics| {
+            metrics.applied.next_index() >= applied_end && metrics.membership.log_id <= metrics.committed
+        });
+
+        let timeout = Duration::from_millis(node.host.config.read_timeout_ms);
+        match node.host.env.timeout(timeout, caught_up).await {
             Ok(Some(metrics)) => Ok(View::of(table, metrics.membership)),
             _ => Err("a cluster membership change is in progress".to_owned()),
         }
     }
 }
 
-/// Has the leader write `edits`. A later [confirmed view](Planning::confirmed_view) shows which have taken effect.
+/// Asks the leader to write `edits` in order, in as many entries as they need.
+///
+/// Success means only that the entries are committed. Each edit is a compare-and-set, and a later
+/// [confirmed view](Planning::confirmed_view) shows which have taken effect.
 pub(super) async fn submit(node: &Replica, edits: Vec<PlanEdit>) -> Result<(), WriteError> {
-    let limit = ENTRY_BYTES.min(node.host.config.max_proposal_bytes / 2);
-    let mut edits = edits.into_iter().peekable();
-    while let Some(first) = edits.next() {
-        let (mut bytes, mut some) = (first.encoded_size(), vec![first]);
-        while let Some(next) = edits.next_if(|next| bytes + next.encoded_size() <= limit) {
-            bytes += next.encoded_size();
-            some.push(next);
-        }
-        let _: LogId<u64> = submit::request(node, LeaderRequest::ChangePlan(some)).await?;
+    let max_bytes = MAX_ENTRY_BYTES.min(node.host.config.max_proposal_bytes / 2);
+    for entry in split_into_entries(edits, max_bytes) {
+        submit::request::<LogId<u64>>(node, LeaderRequest::ChangePlan(entry)).await?;
     }
     Ok(())
 }
 
-/// Why `what` is refused in an older cluster.
-pub(super) fn needs_version(what: &str) -> String {
-    let version = openraft_engine::ClusterVersion::SLOTS;
-    format!("{what} needs cluster version {version}: upgrade all nodes, then run `raftctl raise-version`")
+/// Packs consecutive edits into entries of at most `max_bytes`. A larger edit gets an entry of its own.
+fn split_into_entries(edits: Vec<PlanEdit>, max_bytes: u64) -> Vec<Vec<PlanEdit>> {
+    let mut entries: Vec<Vec<PlanEdit>> = Vec::new();
+    let mut last_entry_bytes = 0;
+    for edit in edits {
+        let edit_bytes = edit.encoded_size();
+        if let Some(last_entry) = entries.last_mut()
+            && last_entry_bytes + edit_bytes <= max_bytes
+        {
+            last_entry.push(edit);
+            last_entry_bytes += edit_bytes;
+        } else {
+            entries.push(vec![edit]);
+            last_entry_bytes = edit_bytes;
+        }
+    }
+    entries
+}
+
+/// The error for an `operation` on slots in a cluster whose version is too old for it.
+pub(super) fn needs_version(operation: &str) -> String {
+    let version = ClusterVersion::SLOTS;
+    format!(
+        "{operation} needs cluster version {version}: upgrade all nodes, then run `raftctl raise-version`"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edits_are_packed_in_order_and_an_oversized_one_gets_its_own_entry() {
+        let table = PlanTable::default();
+        let edits: Vec<PlanEdit> = (1..=5).map(|group| table.edit((GROUP, group), None)).collect();
+        let edit_bytes = edits[0].encoded_size();
+        let cases: [(u64, &[usize]); 4] = [
+            (5 * edit_bytes, &[5]),
+            (2 * edit_bytes, &[2, 2, 1]),
+            (2 * edit_bytes - 1, &[1; 5]),
+            (edit_bytes - 1, &[1; 5]),
+        ];
+        for (max_bytes, expected_lengths) in cases {
+            let entries = split_into_entries(edits.clone(), max_bytes);
+            let lengths: Vec<usize> = entries.iter().map(Vec::len).collect();
+            assert_eq!(lengths, expected_lengths, "at most {max_bytes} bytes");
+            assert_eq!(entries.concat(), edits);
+        }
+        assert!(split_into_entries(Vec::new(), edit_bytes).is_empty());
+    }
 }

@@ -1,4 +1,4 @@
-//! Asks a member for its disk space and other resources.
+//! Asks a member for its free disk space and other resources.
 
 use std::time::Duration;
 
@@ -8,10 +8,15 @@ use crate::plan::stored::view::View;
 use crate::safeguards::dials::report::dial_report;
 use crate::safeguards::room::shortages::report_of;
 
-/// `None` if node `id` does not answer `within` this time.
-pub(crate) async fn report_from(node: &Replica, view: &View, id: u64, within: Duration) -> Option<Report> {
-    match id == node.raft.replica().node_id {
-        true => Some(dial_report(node)),
-        false => report_of(&node.host, id, view.address_of(id)?, within).await,
+/// The report of node `node_id`, which may be this node. `None` if `view` lacks its address, or it does not answer in time.
+pub(crate) async fn report_from(
+    node: &Replica,
+    view: &View,
+    node_id: u64,
+    timeout: Duration,
+) -> Option<Report> {
+    if node_id == node.raft.replica().node_id {
+        return Some(dial_report(node));
     }
+    report_of(&node.host, node_id, view.address_of(node_id)?, timeout).await
 }

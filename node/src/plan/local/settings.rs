@@ -1,4 +1,6 @@
-//! What the application asks of the plan.
+//! The plan that the application asks for, and the limits on it.
+//!
+//! These settings belong to one node. Once the plan has started, its stored layout counts, and not the size given here.
 
 use std::time::Duration;
 
@@ -7,10 +9,11 @@ use openraft_client::SLOTS;
 
 use crate::plan::decide::balancing::Least;
 
-/// The most replicas of one group. More would only make writes slower.
+/// The limit on the replicas of one group. More would only make writes slower.
 const MAX_REPLICAS: u8 = 9;
 const MAX_ZONE_BYTES: usize = 256;
 
+/// How many groups a plan starts with, and how many replicas each has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Size {
     pub(crate) groups: u16,
@@ -20,13 +23,13 @@ pub(crate) struct Size {
 impl Size {
     pub(crate) fn check(self) -> Result<(), String> {
         let Self { groups, replicas } = self;
-        match (1..=SLOTS).contains(&groups) && (1..=MAX_REPLICAS).contains(&replicas) {
-            true => Ok(()),
-            false => Err(format!(
-                "a plan needs 1 to {SLOTS} groups with 1 to {MAX_REPLICAS} replicas each, not {groups} with \
-                 {replicas}"
-            )),
+        if (1..=SLOTS).contains(&groups) && (1..=MAX_REPLICAS).contains(&replicas) {
+            return Ok(());
         }
+        Err(format!(
+            "a plan needs 1 to {SLOTS} groups with 1 to {MAX_REPLICAS} replicas each, not {groups} with \
+             {replicas}"
+        ))
     }
 }
 
@@ -35,14 +38,16 @@ impl Size {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(alias = "placement", alias = "rebalance", alias = "sharding")]
 pub struct GroupPlan {
-    /// `None` if the program begins the plan itself.
+    /// `None` if the application starts the plan itself.
     size: Option<Size>,
     pub(crate) repair_after: Duration,
     pub(crate) split_above: Option<u64>,
     pub(crate) move_bytes: u64,
     pub(crate) move_rate: u64,
     pub(crate) keep_empty_for: Duration,
+    /// How often the balancer measures the loads.
     pub(crate) balance_every: Duration,
+    /// The smallest load that the balancer moves.
     pub(crate) least_shifted: Least,
 }
 
@@ -124,28 +129,34 @@ impl GroupPlan {
     }
 }
 
-/// What the program has said about the plan.
+/// What the application has configured on this node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PlanSettings {
+    /// `None` if the node was built without a plan.
     pub(crate) wish: Option<GroupPlan>,
     pub(crate) zone: Option<String>,
 }
 
 impl PlanSettings {
-    /// A node that asks for no plan follows its cluster's, with the default settings.
+    /// The settings in effect. A node that was built without a plan follows its cluster's plan with the defaults.
     pub(crate) fn plan(&self) -> GroupPlan {
         self.wish.unwrap_or(GroupPlan::deferred())
     }
 
+    /// `None` unless this node should start a plan automatically when it leads.
     pub(crate) fn size(&self) -> Option<Size> {
         self.wish?.size
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.size().map_or(Ok(()), Size::check)?;
-        match self.zone.as_ref().filter(|zone| zone.is_empty() || zone.len() > MAX_ZONE_BYTES) {
-            Some(zone) => Err(format!("a zone name needs 1 to {MAX_ZONE_BYTES} bytes, not {}", zone.len())),
-            None => Ok(()),
+        if let Some(size) = self.size() {
+            size.check()?;
         }
+        if let Some(zone) = &self.zone
+            && !(1..=MAX_ZONE_BYTES).contains(&zone.len())
+        {
+            return Err(format!("a zone name needs 1 to {MAX_ZONE_BYTES} bytes, not {}", zone.len()));
+        }
+        Ok(())
     }
 }
