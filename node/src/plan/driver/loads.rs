@@ -1,21 +1,24 @@
-//! Measures the loads of the nodes once a minute, and writes the change that the balancer picks.
+//! Measures the nodes' loads, once a minute by default, and writes the change that the balancer picks.
+//!
+//! It measures only while every group is settled, so balancing does not add to a repair, a drain or its own last move.
 
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft_engine::ClusterVersion;
 
 use crate::budget::disk::Purpose;
-use crate::cluster::inventory::{self, INVENTORY_WITHIN};
+use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::replica::Replica;
 use crate::plan::decide::balancing::{Balancer, Measured};
 use crate::plan::local::reports::report_from;
 use crate::plan::local::{Planning, submit};
 use crate::plan::stored::view::View;
 
-/// Runs while this node leads the group 0, and never returns.
+/// Never returns. The caller drops it when this node stops leading group 0.
 pub(super) async fn run(node: &Replica, planning: &Planning) {
+    let env = &node.host.env;
     let settings = planning.settings.plan();
-    let (env, mut balancer) = (&node.host.env, Balancer::new(settings.least_shifted));
+    let mut balancer = Balancer::new(settings.least_shifted);
     loop {
         env.sleep(settings.balance_every).await;
         let Some((view, measured)) = measure(node, planning).await else {
@@ -31,27 +34,52 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
     }
 }
 
-/// `None` while a replica moves.
+/// Returns a confirmed plan and the loads. `None` if the plan cannot be confirmed, or does not allow balancing now.
 async fn measure(node: &Replica, planning: &Planning) -> Option<(View, Measured)> {
-    let is_calm = |view: &View| {
-        view.members.membership.version() >= ClusterVersion::SLOTS
-            && view.groups().all(|(_, row)| view.is_settled(&row))
-    };
-    planning.present_view(node).filter(is_calm)?;
+    // Check the local plan first, because an inventory asks every node.
+    if !allows_balancing(&planning.present_view(node)?) {
+        return None;
+    }
     let inventory = inventory::take(node, None, INVENTORY_WITHIN).await;
-    let view = planning.confirmed_view(node).await.ok()?.filter(is_calm)?;
+    let Ok(Some(view)) = planning.confirmed_view(node).await else { return None };
+    if !allows_balancing(&view) {
+        return None;
+    }
+
     let mut measured = Measured::of(&view, &inventory);
-    if measured.loads.values().any(|load| load.bytes >= Some(planning.settings.plan().least_shifted.bytes)) {
-        let ask = async |id: u64| {
-            let report = report_from(node, &view, id, INVENTORY_WITHIN).await?;
-            let has_no_file = report.replica_limit.is_some_and(|limit| inventory.replicas_on(id) >= limit);
-            Some((id, if has_no_file { 0 } else { report.space()?.allowance(Purpose::Move, None) }))
-        };
-        let asked: Vec<_> = view.node_ids().map(|id| ask(id).boxed()).collect();
-        for (id, spare) in join_all(asked).await.into_iter().flatten() {
-            // A full disk may still have room within the files of its states, which a new replica cannot use.
-            measured.spare_bytes.entry(id).or_insert(spare);
-        }
+    let min_bytes = planning.settings.plan().least_shifted.bytes;
+    let has_large_group = measured.loads.values().any(|load| load.bytes >= Some(min_bytes));
+    if has_large_group {
+        add_free_space(node, &view, &inventory, &mut measured).await;
     }
     Some((view, measured))
+}
+
+fn allows_balancing(view: &View) -> bool {
+    view.members.membership.version() >= ClusterVersion::SLOTS
+        && view.groups().all(|(_, row)| view.is_settled(&row))
+}
+
+/// Asks every node how much space it has for new replicas.
+async fn add_free_space(node: &Replica, view: &View, inventory: &Inventory, measured: &mut Measured) {
+    let requests: Vec<_> =
+        view.node_ids().map(|id| space_for_replicas(node, view, inventory, id).boxed()).collect();
+    let responses = join_all(requests).await;
+    for (id, response) in view.node_ids().zip(responses) {
+        if let Some(free_bytes) = response {
+            // A disk that the inventory lists as full stays full. It may have unused space inside the files of its states,
+            // but a new replica cannot use that.
+            measured.spare_bytes.entry(id).or_insert(free_bytes);
+        }
+    }
+}
+
+/// How many bytes a new replica may take on node `id`. `None` if the node does not say.
+async fn space_for_replicas(node: &Replica, view: &View, inventory: &Inventory, id: u64) -> Option<u64> {
+    let report = report_from(node, view, id, INVENTORY_WITHIN).await?;
+    let is_out_of_open_files = report.replica_limit.is_some_and(|limit| inventory.replicas_on(id) >= limit);
+    if is_out_of_open_files {
+        return Some(0);
+    }
+    Some(report.space()?.allowance(Purpose::Move, None))
 }

@@ -1,24 +1,31 @@
-//! The driver: begins the plan and changes it, while this node leads group 0. It changes only the plan and the slots of groups.
+//! The driver starts the plan and edits it while this node leads group 0. It changes only the plan, group 0's voters and
+//! the slots of groups. Each node's reconciler then creates and removes the replicas.
 //!
-//! - `beginning`: the first entries, which may adopt groups that the application has created.
-//! - This file places replicas, with what `watch` finds out. `loads` balances them, and `slots` moves slots.
+//! - `beginning` writes the first entries, which may adopt groups that the application has created.
+//! - This file places replicas, using what `watch` finds out about the nodes.
+//! - `loads` balances the load, and `slots` moves slots.
+//!
+//! A driver lives for one leadership, and inherits nothing but the plan. It decides on a confirmed plan, and each of its
+//! edits is a compare-and-set, so a deposed driver cannot overwrite the work of its successor.
 
 pub(crate) mod beginning;
 mod loads;
 pub(crate) mod slots;
 pub(super) mod watch;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
 use openraft_adapters::PlanEdit;
-use openraft_client::Consistency;
+use openraft_client::{Consistency, WriteError};
 use openraft_engine::{ChangePrecondition, LogId, MembershipChange};
 
 use self::beginning::{Existing, begin_plan};
-use self::watch::{Watch, is_unheard};
+use self::watch::{Activity, Watch, is_unreachable_for_quorum};
 use crate::base::message::VoterCheck;
+use crate::erased::error::ChangeError;
 use crate::erased::metrics::Metrics;
 use crate::host::replica::Replica;
 use crate::plan::decide::hindrances::Hindrances;
@@ -29,17 +36,17 @@ use crate::plan::local::{Planning, submit};
 use crate::plan::stored::rows::NODE;
 use crate::plan::stored::view::View;
 
-/// The pause after an attempt that has failed.
+/// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Ends with the replica.
+/// Runs a new driver each time that this node becomes the leader of group 0. Ends when `node` stops.
 pub(super) async fn run(node: &Replica, planning: &Planning) {
     while node.raft.wait_for_event(Metrics::leads).await.is_ok() {
         let vote = node.raft.metrics().vote;
         tokio::select! {
             biased;
             _ = node.raft.wait_for_event(|metrics| !metrics.leads() || metrics.vote != vote) => {}
-            () = lead(node, planning).boxed() => {}
+            () = place_replicas(node, planning).boxed() => {}
             () = slots::drive(node, planning).boxed() => {}
             () = loads::run(node, planning).boxed() => {}
         }
@@ -48,127 +55,211 @@ pub(super) async fn run(node: &Replica, planning: &Planning) {
     }
 }
 
-async fn lead(node: &Replica, planning: &Planning) {
+/// Starts the plan if necessary, and then keeps its replicas placed. Never returns.
+async fn place_replicas(node: &Replica, planning: &Planning) {
     let env = &node.host.env;
-    let (first, view) = loop {
-        match begin(node, planning).await {
-            Some(begun) => break begun,
+    let start = loop {
+        match confirm_leadership_and_plan(node, planning).await {
+            Some(start) => break start,
             None => env.sleep(RETRY_AFTER).await,
         }
     };
-    let repair_after = planning.settings.plan().repair_after;
-    let silences = Silences::new(&view, repair_after, env.now());
-    let (presences, watch, hindrances) = Default::default();
-    let mut driver = Driver { node, planning, first, silences, watch, idle_at: None, presences, hindrances };
+    let round_pause = pause_of_a_round(start.view.layout.slots.groups);
+    let mut driver = Driver::new(node, planning, &start);
     loop {
-        if let Err(reason) = driver.round().await {
-            tracing::debug!(reason, "the plan is not changed now");
+        if let Err(error) = driver.round().await {
+            tracing::debug!(reason = error.to_string(), "the plan is not changed now");
             env.sleep(RETRY_AFTER).await;
         }
-        env.sleep(pause_of_a_round(view.layout.slots.groups)).await;
+        env.sleep(round_pause).await;
     }
 }
 
-/// Begins the plan, unless there is one. Returns an entry of this leadership, and the plan.
-async fn begin(node: &Replica, planning: &Planning) -> Option<(Option<LogId<u64>>, View)> {
-    match (planning.present_view(node), planning.settings.size()) {
-        // The status shows why this fails.
-        (None, Some(size)) => begin_plan(node, size, Existing::Refused).await.ok()?,
-        (None, None) => planning.until_begun().await,
-        (Some(_), _) => {}
-    }
-    let first = node.confirmed(Consistency::Linearizable).await.ok()?;
-    Some((first, planning.confirmed_view(node).await.ok()??))
+/// What a new driver starts from.
+struct Start {
+    /// An entry of this leadership.
+    leader_entry: Option<LogId<u64>>,
+    view: View,
 }
 
+/// If there is no plan yet, this starts it or waits for someone else to. `None` means that the caller should retry.
+async fn confirm_leadership_and_plan(node: &Replica, planning: &Planning) -> Option<Start> {
+    if planning.present_view(node).is_none() {
+        match planning.settings.size() {
+            // The error is not lost: `begin_plan` stores it for the node's status.
+            Some(size) => begin_plan(node, size, Existing::Refused).await.ok()?,
+            None => planning.until_begun().await,
+        }
+    }
+    let leader_entry = node.confirmed(Consistency::Linearizable).await.ok()?;
+    let Ok(Some(view)) = planning.confirmed_view(node).await else { return None };
+    Some(Start { leader_entry, view })
+}
+
+/// Why a round ended early.
+#[derive(Debug, thiserror::Error)]
+enum RoundError {
+    #[error("there is no plan")]
+    NoPlan,
+    #[error("{0}")]
+    ConfirmPlan(String),
+    #[error("the node has ended")]
+    NodeEnded,
+    #[error("{0}")]
+    Submit(WriteError),
+    #[error("{0}")]
+    ChangeVoters(ChangeError),
+}
+
+/// Decides which nodes have the replicas of each group, and which nodes vote in group 0.
 struct Driver<'a> {
     node: &'a Replica,
     planning: &'a Planning,
-    /// A node that has this entry has answered this leader.
-    first: Option<LogId<u64>>,
+    /// A follower that has this entry has responded to this leader, and not only to an earlier one.
+    leader_entry: Option<LogId<u64>>,
     silences: Silences,
     watch: Watch,
-    /// The plan in which there was nothing to do, with `presences` and `hindrances`.
-    idle_at: Option<View>,
+    /// The plan in which the last decision found nothing to do. It is cleared when `presences` or `hindrances` change,
+    /// which are the decision's other inputs.
+    idle_view: Option<View>,
     presences: Presences,
     hindrances: Hindrances,
 }
 
-impl Driver<'_> {
-    async fn round(&mut self) -> Result<(), String> {
-        let Self { node, planning, .. } = *self;
-        let hint = planning.present_view(node).ok_or("there is no plan")?;
-        self.listen(&hint).await;
-        let is_idle = self.idle_at.as_ref().is_some_and(|idle| idle.is_same_as(&hint));
-        if !is_idle {
-            self.watch.note_moves(&hint, &self.presences, node.host.env.now());
+impl<'a> Driver<'a> {
+    fn new(node: &'a Replica, planning: &'a Planning, start: &Start) -> Self {
+        let repair_after = planning.settings.plan().repair_after;
+        Self {
+            node,
+            planning,
+            leader_entry: start.leader_entry,
+            silences: Silences::new(&start.view, repair_after, node.host.env.now()),
+            watch: Watch::default(),
+            idle_view: None,
+            presences: Presences::default(),
+            hindrances: Hindrances::default(),
         }
-        self.watch.ask(node, &hint, &self.presences, !is_idle).await;
-        let before = std::mem::replace(&mut self.hindrances, self.watch.hindrances());
-        if is_idle && before == self.hindrances {
-            return Ok(());
-        }
-        self.idle_at = None;
-        let view = planning.confirmed_view(node).await?.ok_or("there is no plan")?;
-        if view.members.log_id != hint.members.log_id {
-            return Ok(());
-        }
-        let mut edits = placing::decide(
-            &view,
-            &self.presences,
-            &self.hindrances,
-            node.cluster_id().ok_or("the node has ended")?,
-        );
-        edits.extend(rows_of_removed_nodes(&view));
-        let voters = voters::decide(&view, &self.presences, node.raft.replica().node_id);
-        self.idle_at = (edits.is_empty() && voters.is_none()).then(|| view.clone());
-        submit(node, edits).await.map_err(|error| error.to_string())?;
-        let Some(voters) = voters else { return Ok(()) };
-        let unchanged = view.members.log_id.map(ChangePrecondition::Membership).into_iter().collect();
-        let change = MembershipChange::ReplaceVoters(voters.clone());
-        node.raft
-            .change_membership(change, unchanged, VoterCheck::Ask)
-            .await
-            .map_err(|error| error.to_string())?;
-        tracing::info!(?voters, "the plan changed the cluster's voters");
-        Ok(())
     }
 
-    /// Brings `presences` up to date.
-    async fn listen(&mut self, view: &View) {
-        let (node, env, metrics) = (self.node, &self.node.host.env, self.node.raft.metrics());
-        let answers = |id: u64| {
-            let follower = metrics.followers.get(&id);
-            id == metrics.id
-                || follower.is_some_and(|follower| follower.reachable && follower.matched >= self.first)
-        };
-        let doubted = self.silences.note(view, answers, env.now());
-        let asked: Vec<_> = doubted.iter().map(|silent| is_unheard(node, view, *silent).boxed()).collect();
-        for (silent, is_unheard) in doubted.iter().zip(join_all(asked).await) {
-            self.silences.note_answers(*silent, is_unheard, env.now());
+    /// Observes the nodes, and decides again if anything has changed.
+    async fn round(&mut self) -> Result<(), RoundError> {
+        let hint = self.planning.present_view(self.node).ok_or(RoundError::NoPlan)?;
+        self.update_presences(&hint).await;
+        self.update_hindrances(&hint).await;
+        if self.is_idle(&hint) {
+            return Ok(());
         }
+        self.idle_view = None;
+
+        let view = self.planning.confirmed_view(self.node).await.map_err(RoundError::ConfirmPlan)?;
+        let view = view.ok_or(RoundError::NoPlan)?;
+        if view.members.log_id != hint.members.log_id {
+            // The observations are about another membership. The next round repeats them.
+            return Ok(());
+        }
+        self.decide_and_submit(&view).await
+    }
+
+    /// Whether deciding on `view` is already known to change nothing.
+    fn is_idle(&self, view: &View) -> bool {
+        self.idle_view.as_ref().is_some_and(|idle_view| idle_view.is_same_as(view))
+    }
+
+    /// Finds out which nodes respond, and which are dead.
+    async fn update_presences(&mut self, view: &View) {
+        let node = self.node;
+        let env = &node.host.env;
+        let metrics = node.raft.metrics();
+        let leader_entry = self.leader_entry;
+        let suspects =
+            self.silences.note(view, |id| responds_to_leader(&metrics, id, leader_entry), env.now());
+
+        let polls: Vec<_> =
+            suspects.iter().map(|id| is_unreachable_for_quorum(node, view, *id).boxed()).collect();
+        let results = join_all(polls).await;
+        for (suspect, is_unreachable) in suspects.into_iter().zip(results) {
+            self.silences.note_answers(suspect, is_unreachable, env.now());
+        }
+
         let presences = self.silences.presences(view, env.now());
-        for (id, _) in presences
-            .nodes
-            .iter()
-            .filter(|(id, now)| **now == Presence::Dead && self.presences.of(**id) != **now)
-        {
-            tracing::warn!(
-                node = id,
-                "a node is considered dead: its replicas will be rebuilt on other nodes where possible, \
-                 unless other nodes are unreachable too"
-            );
+        for (&id, &presence) in &presences.nodes {
+            if presence == Presence::Dead && self.presences.of(id) != Presence::Dead {
+                tracing::warn!(
+                    node = id,
+                    "a node is considered dead: its replicas will be rebuilt on other nodes where possible, \
+                     unless other nodes are unreachable too"
+                );
+            }
         }
         if presences != self.presences {
-            (self.presences, self.idle_at) = (presences, None);
+            self.presences = presences;
+            self.idle_view = None;
         }
+    }
+
+    /// Finds out which disks are full, and which replica moves are stuck.
+    async fn update_hindrances(&mut self, view: &View) {
+        let activity = if self.is_idle(view) { Activity::Idle } else { Activity::Placing };
+        if activity == Activity::Placing {
+            self.watch.note_moves(view, &self.presences, self.node.host.env.now());
+        }
+        self.watch.poll_nodes(self.node, view, &self.presences, activity).await;
+
+        let hindrances = self.watch.hindrances();
+        if hindrances != self.hindrances {
+            self.hindrances = hindrances;
+            self.idle_view = None;
+        }
+    }
+
+    /// `view` must be confirmed.
+    async fn decide_and_submit(&mut self, view: &View) -> Result<(), RoundError> {
+        let node = self.node;
+        let cluster = node.cluster_id().ok_or(RoundError::NodeEnded)?;
+        let mut edits = placing::decide(view, &self.presences, &self.hindrances, cluster);
+        edits.extend(delete_rows_of_removed_nodes(view));
+        let new_voters = voters::decide(view, &self.presences, node.raft.replica().node_id);
+        if edits.is_empty() && new_voters.is_none() {
+            self.idle_view = Some(view.clone());
+            return Ok(());
+        }
+
+        submit(node, edits).await.map_err(RoundError::Submit)?;
+        if let Some(voters) = new_voters {
+            replace_voters(node, view, voters).await.map_err(RoundError::ChangeVoters)?;
+        }
+        Ok(())
     }
 }
 
-/// A row stays while its node is a member of a group: a recovery of that group needs the address.
-fn rows_of_removed_nodes(view: &View) -> impl Iterator<Item = PlanEdit> {
-    let keys = view.table.rows().iter().map(|row| row.key).take_while(|(kind, _)| *kind <= NODE);
-    let is_gone =
-        |node: u64| view.store_of(node).is_none() && view.groups().all(|(_, row)| row.seat(node).is_none());
-    keys.filter(move |(kind, node)| *kind == NODE && is_gone(*node)).map(|key| view.table.edit(key, None))
+/// Whether node `id` is the leader itself, or a reachable follower that has its `leader_entry`.
+fn responds_to_leader(leader: &Metrics, id: u64, leader_entry: Option<LogId<u64>>) -> bool {
+    let follower = leader.followers.get(&id);
+    id == leader.id || follower.is_some_and(|follower| follower.reachable && follower.matched >= leader_entry)
+}
+
+/// Replaces the voters of group 0, unless its membership has changed since `view`.
+async fn replace_voters(node: &Replica, view: &View, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
+    let preconditions = view.members.log_id.map(ChangePrecondition::Membership).into_iter().collect();
+    let change = MembershipChange::ReplaceVoters(voters.clone());
+    node.raft.change_membership(change, preconditions, VoterCheck::Ask).await?;
+    tracing::info!(?voters, "the plan changed the cluster's voters");
+    Ok(())
+}
+
+/// The edits that delete the rows of nodes which the cluster has removed.
+///
+/// A row stays while its node is a member of any group, because a recovery of that group needs the address.
+fn delete_rows_of_removed_nodes(view: &View) -> Vec<PlanEdit> {
+    let mut edits = Vec::new();
+    // Rows are sorted by kind, so this skips the many group rows.
+    for plan_row in view.table.rows().iter().take_while(|plan_row| plan_row.key.0 <= NODE) {
+        if let (NODE, node_id) = plan_row.key
+            && view.store_of(node_id).is_none()
+            && view.groups().all(|(_, row)| row.seat(node_id).is_none())
+        {
+            edits.push(view.table.edit(plan_row.key, None));
+        }
+    }
+    edits
 }
