@@ -1,4 +1,14 @@
-//! `Holdings`: the row in which a group keeps its slots. Stored data has these forms: a change needs a new version of the cluster.
+//! The slots that a group owns ([`Holdings`]), and the check that keeps it from serving any others ([`Gate`]).
+//!
+//! Each planned group stores its owned slots in a row of its own table, so they change in log order with its commands.
+//! [`admit`] runs inside `apply`, which gives these guarantees:
+//!
+//! - A command is refused if its slot was frozen by an earlier entry, no matter when the command was proposed.
+//! - After a restore or recovery, the group refuses everything until the driver has reconciled its slots.
+//! - All replicas decide alike, because the decision depends only on replicated state. A replica that cannot make the
+//!   decision panics rather than diverge.
+//!
+//! Changing a serialized type in this module needs a new cluster version.
 
 use bytes::Bytes;
 use openraft_adapters::{HistoryCut, PlanKey, PlanTable, SessionError, codec};
@@ -8,41 +18,43 @@ use serde::{Deserialize, Serialize};
 use super::copying::{CopyStep, Staged};
 use super::losses::{Gap, Losses};
 
-/// A row in the table of a planned group itself. The entry that first writes it switches the check of keys on.
+/// The key of the [`Holdings`] in a planned group's own table. The entry that first writes this row enables key checks.
 pub(crate) const HOLDINGS: PlanKey = (5, 0);
 
-/// Why a replica without tables stops, where it could come to differ from the others.
+/// The reason that a replica without tables gives when it stops, rather than risk diverging from the others.
 pub(crate) const NEEDS_TABLES: &str =
     "this group stores its rows by slot, so the application must be a TableApp";
 
+/// The slots that a group owns, and its part in the current move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Holdings {
-    /// The plan's epoch when this was last written.
+    /// The plan's epoch at the group's last step.
     pub(crate) epoch: u64,
-    /// The [last cut](last_cut) that this was reconciled with. After a later one, the group serves no slot.
+    /// The group's [last history cut](last_cut) when this row was reconciled with the plan. After a later cut, the group
+    /// serves no slots.
     pub(crate) cut: u64,
+    /// The slots for which the group accepts reads and writes.
     pub(crate) served: SlotSet,
     pub(crate) transit: Transit,
     pub(crate) clock: Clock,
-    /// It is about to be removed, and takes no command at all.
+    /// Whether the group is about to be removed. It then refuses all commands, even those without a key.
     pub(crate) is_closed: bool,
-    /// A command may use only the rows of its key. Only tables can tell, so a group that has begun without them does not
-    /// demand this before its first move: its replicas may migrate one by one.
+    /// Whether a command may touch only the rows of its key's slot. Only tables can enforce this. A group that started
+    /// without them does not require it until its first move, so that its replicas can migrate to tables one at a time.
     pub(crate) limits_rows: bool,
     pub(crate) losses: Losses,
 }
 
 impl Holdings {
-    /// The stream that is arriving, and how many bytes of it have.
+    /// The stream of rows that the group is receiving, and how many of its bytes have arrived.
     pub(crate) fn received(&self) -> Option<(Content, u64)> {
-        if let Transit::Arriving { content, received, .. } = self.transit {
-            Some((content, received))
-        } else {
-            None
+        match self.transit {
+            Transit::Arriving { content, received, .. } => Some((content, received)),
+            Transit::None | Transit::Leaving(_) | Transit::Staged(_) => None,
         }
     }
 
-    /// The slots of which some rows have arrived.
+    /// The slots that the group is receiving, in a move or an early copy. Their rows may be incomplete.
     pub(crate) fn arriving(&self) -> SlotSet {
         match &self.transit {
             Transit::Arriving { slots, .. } | Transit::Staged(Staged { slots, .. }) => slots.clone(),
@@ -50,89 +62,110 @@ impl Holdings {
         }
     }
 
+    /// The early copy that the group is receiving.
     pub(crate) fn staged(&self) -> Option<&Staged> {
-        if let Transit::Staged(staged) = &self.transit { Some(staged) } else { None }
+        match &self.transit {
+            Transit::Staged(staged) => Some(staged),
+            Transit::None | Transit::Leaving(_) | Transit::Arriving { .. } => None,
+        }
     }
 
-    /// The slots of which it has all rows.
+    /// The slots for which the group has all rows: those that it serves, and those that it has frozen.
     pub(crate) fn whole(&self) -> SlotSet {
-        if let Transit::Leaving(slots) = &self.transit { &self.served | slots } else { self.served.clone() }
+        match &self.transit {
+            Transit::Leaving(frozen) => &self.served | frozen,
+            Transit::None | Transit::Arriving { .. } | Transit::Staged(_) => self.served.clone(),
+        }
     }
 
-    /// The slots of this group that may lack rows which their `former` group has. The record of what recoveries have lost
-    /// moves with the slots, so a loss that only the owner knows happened after they left.
+    /// The slots of this group that may lack rows which their `former` owner still has.
+    ///
+    /// Loss records move with their slots. So a loss that `former` does not know about happened after the slots left it.
     pub(crate) fn lost_since(&self, former: &Self) -> SlotSet {
-        &self.losses.unknown_to(&former.losses) & &self.whole()
+        let with_new_losses = self.losses.unknown_to(&former.losses);
+        &with_new_losses & &self.whole()
     }
 }
 
-/// Whether the `owner` of `slots` may lack rows that their `former` group has.
+/// Whether the `former` owner of `slots` may have rows that their current `owner` has lost.
 pub(crate) fn may_be_the_only_copy(slots: &SlotSet, former: &Holdings, owner: &Holdings) -> bool {
-    !(&owner.lost_since(former) & slots).is_empty()
+    let at_risk = &owner.lost_since(former) & slots;
+    !at_risk.is_empty()
 }
 
-/// Slots of which the group has rows, and that it does not serve.
+/// The slots that are moving to or from a group. It has rows for them, but does not serve them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Transit {
     #[default]
     None,
-    /// They are frozen.
+    /// The group is the source of a move, and has frozen these slots.
     Leaving(SlotSet),
-    /// So many bytes of their rows have arrived.
+    /// The group is the target of a move, and has `received` this many bytes of the stream `content`.
     Arriving { slots: SlotSet, content: Content, received: u64 },
-    /// Their rows are being copied from a source that may still serve them. Needs cluster version 12.
+    /// The group is the target of an early copy, whose source may still serve the slots. Needs cluster version 12.
     Staged(Staged),
 }
 
-/// Tells one stream of rows from another.
+/// Identifies a stream of rows, so that chunks of different streams are not mixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Content {
     pub(crate) length: u64,
     pub(crate) checksum: u32,
 }
 
-/// Gives each entry a version: the one at the index `at` has `floor`, and they rise with the index.
+/// Maps a group's log indexes to versions. The target of a move advances its clock past the source's, so that a slot's
+/// versions keep rising when it changes groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Clock {
+    /// The version of the entry at index `at`. Each later entry adds one.
     pub(crate) floor: u64,
     pub(crate) at: u64,
 }
 
 impl Clock {
+    /// The version of the entry at `index`, provided that there was no history cut since the clock was set.
     fn version(self, index: u64) -> u64 {
         self.floor + index.saturating_sub(self.at)
     }
 
-    /// The version of the entry at `index`, and the versions that each of the later `cuts` has passed over. The indexes that a cut
-    /// leaves out do not count. Otherwise each would add the time since 1970. The entry at `written_at` stored this clock.
+    /// The version of the entry at `index`, and the versions that were skipped by each of the `cuts` since the clock was
+    /// set. `written_at` is the index of the entry that stored this clock.
+    ///
+    /// The indexes that a cut skips are not added to the version. A cut resumes at an index derived from the current
+    /// time, so each cut would otherwise add the whole time since 1970.
     pub(crate) fn version_over(self, written_at: u64, cuts: &[HistoryCut], index: u64) -> (u64, Vec<Gap>) {
-        let (mut clock, mut gaps) = (self, Vec::new());
+        let mut clock = self;
+        let mut gaps = Vec::new();
         for cut in cuts.iter().filter(|cut| cut.resumed_at > self.at) {
-            let kept = clock.version(cut.last_kept);
-            clock = Self { floor: kept.max(cut.resumed_at), at: cut.resumed_at };
-            // An entry in the gap may have advanced the clock. All that is known then is that no version is below its index.
-            let certainly_kept = if written_at > cut.last_kept { cut.last_kept } else { kept };
-            gaps.push(Gap { kept: certainly_kept, resumed: clock.floor });
+            let last_kept_version = clock.version(cut.last_kept);
+            let resumed = last_kept_version.max(cut.resumed_at);
+            // If the clock was stored after the last kept entry, an entry in the gap may have advanced it. Then we only
+            // know that no entry's version is below its index.
+            let kept = if written_at > cut.last_kept { cut.last_kept } else { last_kept_version };
+            gaps.push(Gap { kept, resumed });
+            clock = Self { floor: resumed, at: cut.resumed_at };
         }
         (clock.version(index), gaps)
     }
 }
 
-/// What happens to the rows when an edit of the holdings takes effect. It is the attachment of that edit.
+/// A change to a group's rows. It is attached to an edit of the [`Holdings`], and either both take effect or neither does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RowChange {
-    /// The edit has no effect if a table that is not slotted has rows. They would stay behind.
+    /// Makes the edit fail if a plain (not slotted) table has rows, because a move would leave them behind.
     pub(crate) needs_all_slotted: bool,
-    /// First, the rows of these slots are deleted.
+    /// The slots whose rows are deleted. This happens before `piece` is imported.
     pub(crate) deleted: SlotSet,
-    /// The next bytes of a stream of rows, and whether they are the last.
+    /// The next chunk of a stream of rows, and whether it is the last one.
     pub(crate) piece: Option<(Bytes, bool)>,
-    /// Needs cluster version 12. It follows the other fields, so that the change keeps its earlier form without it.
+    /// Needs cluster version 12. [`encode`](Self::encode) appends it only if it is present, so that all other changes
+    /// keep the encoding that older releases read.
     #[serde(skip)]
     pub(crate) copy_step: Option<CopyStep>,
 }
 
 impl RowChange {
+    /// A change that consists only of a step of an early copy.
     pub(crate) fn of(step: CopyStep) -> Self {
         Self { copy_step: Some(step), ..Self::default() }
     }
@@ -146,68 +179,83 @@ impl RowChange {
 
     #[cfg_attr(not(feature = "sled"), allow(dead_code))]
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        match postcard::take_from_bytes(bytes).map_err(|error| error.to_string())? {
-            (change, []) => Ok(change),
-            (change, step) => Ok(Self { copy_step: Some(codec::decode_value(step)?), ..change }),
+        let (mut change, rest) =
+            postcard::take_from_bytes::<Self>(bytes).map_err(|error| error.to_string())?;
+        if !rest.is_empty() {
+            change.copy_step = Some(codec::decode_value(rest)?);
         }
+        Ok(change)
     }
 }
 
-/// Where the history of a group has last gone on after a restore or a recovery, or 0.
+/// The index at which a group's log resumed after its last restore or recovery, or 0 if there was none.
 pub(crate) fn last_cut(cuts: &[HistoryCut]) -> u64 {
     cuts.last().map_or(0, |cut| cut.resumed_at)
 }
 
-/// What a group that checks keys lets through.
+/// Decides which requests a group with key checks accepts.
 pub(crate) struct Gate {
     holdings: Holdings,
+    /// False after a history cut, until the driver has decided which slots the group still owns.
     pub(crate) is_reconciled: bool,
 }
 
-/// What a command may use.
+/// The rows that an admitted command may touch, and its version.
 pub(crate) struct Scope {
-    /// `None` if it may use all rows. Otherwise, a replica without tables must stop: see [`NEEDS_TABLES`].
+    /// `None` if the command may touch any row. A replica without tables cannot enforce a limit, so it must stop if there
+    /// is one: see [`NEEDS_TABLES`].
     pub(crate) slots: Option<SlotSet>,
     #[cfg_attr(not(feature = "sled"), expect(dead_code))]
     pub(crate) version: u64,
 }
 
 impl Gate {
-    /// `None` if the group does not check keys.
+    /// Reads the gate from a group's own `table`. Returns `None` if the group does not check keys.
     ///
     /// # Panics
-    /// If the row has an unknown form. A replica that went on without the check would differ from the others.
+    /// If the row cannot be decoded. A replica that continued without the check would diverge from the others.
     pub(crate) fn of(table: &PlanTable, cuts: impl FnOnce() -> Vec<HistoryCut>) -> Option<Self> {
-        let holdings: Holdings = codec::decode_value(&table.get(HOLDINGS)?.value)
+        let row = table.get(HOLDINGS)?;
+        let holdings: Holdings = codec::decode_value(&row.value)
             .expect("another program has written the slots of this group: run that one");
-        Some(Self { is_reconciled: holdings.cut == last_cut(&cuts()), holdings })
+        let is_reconciled = holdings.cut == last_cut(&cuts());
+        Some(Self { holdings, is_reconciled })
     }
 
-    /// The slots whose rows a request with this `key` may use. `None` if the group must refuse it.
+    /// The slots whose rows a request may use: the slot of its `key`, or all served slots if it has no key. Returns `None`
+    /// if the group must refuse the request.
     pub(crate) fn slots_for(&self, key: Option<Key>) -> Option<SlotSet> {
-        let Holdings { served, is_closed, .. } = &self.holdings;
-        match key.map(Key::slot) {
-            _ if !self.is_reconciled || *is_closed => None,
-            Some(slot) => served.contains(slot).then(|| (slot..=slot).into()),
-            None => Some(served.clone()),
+        if !self.is_reconciled || self.holdings.is_closed {
+            return None;
         }
+        let served = &self.holdings.served;
+        let Some(key) = key else { return Some(served.clone()) };
+        let slot = key.slot();
+        if !served.contains(slot) {
+            return None;
+        }
+        Some(SlotSet::from(slot..=slot))
     }
 
-    /// The cut that has lost this `version` of `slot`, in this group or in an earlier one of the slot.
+    /// The history cut that lost this `version` of `slot`, in this group or in a former owner of the slot.
     pub(crate) fn cut(&self, slot: u16, version: u64) -> Option<HistoryCut> {
         self.holdings.losses.cut(slot, version)
     }
 
-    /// By how much the version of an entry exceeds its index.
+    /// How far an entry's version is ahead of its log index.
     pub(crate) fn lead_of_versions(&self) -> u64 {
-        self.holdings.clock.floor.saturating_sub(self.holdings.clock.at)
+        let clock = self.holdings.clock;
+        clock.floor.saturating_sub(clock.at)
     }
 }
 
-/// Decides whether the command at `index` is executed.
+/// Decides whether `apply` executes the command at `index`. `gate` is `None` if the group does not check keys.
+///
+/// # Errors
+/// [`SessionError::Moved`] if the gate refuses the command.
 ///
 /// # Panics
-/// If the group checks keys, and the program has none. Its replica would differ from the others.
+/// If the group checks keys but the application defines none. This replica would diverge from the others.
 pub(crate) fn admit<A: Protocol>(
     gate: Option<&Gate>,
     index: u64,
@@ -216,9 +264,7 @@ pub(crate) fn admit<A: Protocol>(
     let Some(gate) = gate else { return Ok(Scope { slots: None, version: index }) };
     let keys = A::keys()
         .expect("this group checks keys, and this program has none: run one whose `keys` returns them");
-    let slots = gate.slots_for(keys.of_command(command)).ok_or(SessionError::Moved)?;
-    Ok(Scope {
-        slots: gate.holdings.limits_rows.then_some(slots),
-        version: gate.holdings.clock.version(index),
-    })
+    let allowed = gate.slots_for(keys.of_command(command)).ok_or(SessionError::Moved)?;
+    let slots = if gate.holdings.limits_rows { Some(allowed) } else { None };
+    Ok(Scope { slots, version: gate.holdings.clock.version(index) })
 }
