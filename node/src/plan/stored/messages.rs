@@ -1,5 +1,7 @@
-//! What a node asks of a group of which it need not have a replica, and the answers. Add variants only at the end, because nodes of
-//! different releases exchange them.
+//! The requests that any node can send to a planned group, and their responses.
+//!
+//! Nodes of different releases exchange these types, so add variants only at the end. Responses carry no type tag: each
+//! request documents the type that its caller must decode.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -14,33 +16,38 @@ use super::copying::{Cursor, Position};
 use super::holdings::{Content, HOLDINGS, Holdings, RowChange};
 use super::losses::Gap;
 
+/// A request to a planned group. The sender does not need a replica of that group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// A command. Answered with its reply.
+    /// Proposes an encoded command. Returns the application's reply.
     Write(Bytes),
-    /// A query. Answered with its answer.
+    /// Runs an encoded query. Returns the application's answer.
     Read(#[serde(with = "ConsistencyForm")] Consistency, Bytes),
-    /// Edits of the group's own table. Answered with a [`Survey`] from after them.
+    /// Proposes these edits, if any, to the group's own table. Returns a [`Survey`] taken afterwards, which shows whether
+    /// they took effect.
     Survey(Vec<PlanEdit>),
+    /// Reads the group's tables.
     Look(Look),
-    /// Lets this voter lead.
+    /// Transfers leadership to this voter.
     Transfer(u64),
-    /// Answered with the row [`LEFTOVERS`], if there is one. Release 0.4.0 does not know this call or the later ones.
+    /// Returns the [`LEFTOVERS`] row, if it exists. Release 0.4.0 does not support this call or any below it.
     Leftovers,
-    /// Has this replica write its rows of these slots to a file.
+    /// Makes the receiving replica write its rows of these slots to a file, after a linearizable read.
     SetAside(SlotSet),
-    /// The same without a quorum. Answered with why the file cannot be written, if there is a reason.
+    /// Like [`SetAside`](Self::SetAside), but needs no quorum. Returns the reason if the file cannot be written, as an
+    /// `Option<String>`.
     SetAsideStale(SlotSet),
-    /// Answered with whether the group has committed this cluster version. Only for clusters of version 12 or later.
+    /// Returns whether the group has committed this cluster version. Needs cluster version 12.
     HasVersion(u16),
-    /// Answered with a new session of the group.
+    /// Opens a client session in the group, and returns it.
     OpenSession,
-    /// Like [`Write`](Self::Write).
+    /// Like [`Write`](Self::Write), within a client session.
     WriteInSession(ClientSession, Bytes),
-    /// Waits a while for events. Answered with a [`FeedAnswer`].
+    /// Long-polls a change feed. Returns a [`FeedAnswer`].
     Follow(FeedRequest),
 }
 
+/// The wire format of [`Consistency`].
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Consistency")]
 enum ConsistencyForm {
@@ -49,32 +56,35 @@ enum ConsistencyForm {
     Stale,
 }
 
-/// A linearizable read of the tables.
+/// A linearizable read of a group's tables.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Look {
-    /// Answered with why its slots cannot move, if there is a reason.
+    /// Returns the reason if the group's slots cannot move, as an `Option<String>`.
     Obstacle,
-    /// Answered with whether these slots have rows.
+    /// Returns whether any of these slots has rows.
     HasRows(RangeInclusive<u16>),
-    /// Answered with how many of these slots weigh so many bytes at most, and their weight.
+    /// Returns how many of these slots, counting from the first, fit into this many bytes, and their size, as a
+    /// `(u16, u64)`.
     Weigh(RangeInclusive<u16>, u64),
-    /// The rows that are frozen in this epoch, from a byte on. Answered with a [`Part`].
+    /// Returns the [`Part`] that starts at byte `offset` in the stream of the rows that were frozen in `epoch`.
     Export { epoch: u64, offset: u64 },
-    /// Answered with a page, which ends where the slots of the group do.
+    /// Returns one page of a listing. A page never extends beyond the group's slots.
     List(Listing),
-    /// Answered with whether the state's hash is that of all writes. This and the later ones are for cluster version 12 and later.
+    /// Returns whether the state uses the default hash, which covers all writes. This read and all below it need cluster
+    /// version 12.
     HashesWrites,
-    /// Answered with the [`Sizes`] of one page of these slots.
+    /// Returns the [`Sizes`] of these slots in the page that starts at the cursor.
     Measure(RangeInclusive<u16>, Cursor),
-    /// Answered with an [`Update`], or `None` if that journal is gone or was trimmed beyond the position.
+    /// Returns the next [`Update`] of an early copy, or `None` if the journal is gone or was trimmed beyond the requested
+    /// position.
     Update(UpdateRequest),
-    /// Answered with a [`FeedAnswer`] that knows nothing of cuts.
+    /// Returns a [`FeedAnswer`] that does not take history cuts into account.
     Feed(FeedRequest),
-    /// Answered with whether the feed has the request's position.
+    /// Returns whether the feed contains the request's position.
     FeedHas(FeedRequest),
 }
 
-/// Asks for the events of a change feed that follow a position.
+/// Requests the events of a change feed that follow the position `after`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FeedRequest {
     pub(crate) table: String,
@@ -82,94 +92,120 @@ pub(crate) struct FeedRequest {
     pub(crate) after: u64,
 }
 
+/// The response to a [`FeedRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum FeedAnswer {
     /// The next positions, each with all of its events.
     Events(Vec<(u64, Vec<Vec<u8>>)>),
-    /// The events up to this position are gone.
+    /// The events up to this position have been trimmed.
     Trimmed(u64),
-    /// This cut has lost the position.
+    /// The requested position was lost in this history cut.
     Cut { last_kept: u64, resumed_at: u64 },
 }
 
-/// Asks for the [`Update`] that follows `at`, with about so many bytes of changes and of rows.
+/// Requests the next [`Update`] from the source of an early copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct UpdateRequest {
+    /// The id of the source's journal.
     pub(crate) journal: u64,
+    /// Where the update starts.
     pub(crate) at: Position,
+    /// About how many bytes of journaled changes to return.
     pub(crate) change_bytes: u64,
+    /// About how many bytes of rows to return.
     pub(crate) row_bytes: u64,
-    /// How many bytes of the update to skip, because an earlier answer had them.
+    /// How many bytes of the update to skip, because an earlier, truncated response contained them.
     pub(crate) offset: u64,
 }
 
-/// The bytes of each slot that has rows in a page, and where the next page begins.
+/// The size in bytes of each slot that has rows in one page, and the start of the next page, if any.
 pub(crate) type Sizes = (BTreeMap<u16, u64>, Option<Cursor>);
 
-/// The next part of an early copy, from one view of the source: changes from its journal, and then rows.
+/// The next part of an early copy, read from a single view of the source.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Update {
+    /// Changes from the journal, followed by rows.
     pub(crate) bytes: Bytes,
-    /// Whether more bytes follow that did not fit into this answer.
+    /// Whether the update has more bytes, which did not fit into this response.
     pub(crate) is_truncated: bool,
-    /// Where it ends.
+    /// Where the update ends.
     pub(crate) at: Position,
-    /// What the journal holds.
+    /// The positions that the source's journal holds.
     pub(crate) journal: Range<u64>,
 }
 
 impl Update {
-    /// Whether a target that applies it has everything that the source had in that view.
+    /// Whether a target that applies this update has everything that the source had when it was read.
     pub(crate) fn is_complete(&self) -> bool {
         self.at.rows.is_none() && self.at.changes == self.journal.end
     }
 }
 
-/// Some bytes of a stream of rows.
+/// A section of the stream of frozen rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Part {
-    /// Of the whole stream.
+    /// Identifies the whole stream, not just this section.
     pub(crate) content: Content,
     pub(crate) bytes: Bytes,
 }
 
-/// What a group says of its slots, after a linearizable read.
+/// A group's report on its slots, taken after a linearizable read. Edits of the group are based on a survey, and fail if
+/// the group's [`Holdings`] were written since.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Survey {
+    /// The [`HOLDINGS`] row. `None` if the group does not check keys.
     pub(crate) row: Option<PlanRow>,
-    /// Its last cut.
+    /// The group's [last history cut](super::holdings::last_cut).
     pub(crate) cut: u64,
-    /// An applied entry that is not older than the row, and the version of that entry.
+    /// The index of an applied entry that is not older than `row`.
     pub(crate) applied: u64,
+    /// The version of the entry at `applied`.
     pub(crate) version: u64,
-    /// What each cut has passed over since the row was written.
+    /// The versions skipped by each history cut since the group's clock was set.
     pub(crate) gaps: Vec<Gap>,
-    /// Whether it has the cluster version that knows the row.
+    /// Whether the group has committed the cluster version that introduces key checks.
     pub(crate) may_check_keys: bool,
+    /// The size of the responding replica's state in bytes, if it is known.
     pub(crate) size: Option<u64>,
-    /// Whether the state of the replica that answers is in tables.
+    /// Whether the responding replica keeps its state in tables.
     pub(crate) has_tables: bool,
-    /// The answer to [`Call::Leftovers`], if that was asked too.
+    /// Not part of the response. A caller that also sends [`Call::Leftovers`] stores the result here.
     #[serde(skip)]
     pub(crate) leftovers: Option<PlanRow>,
 }
 
 impl Survey {
+    /// The group's owned slots, even if a history cut has invalidated them.
     pub(crate) fn holdings(&self) -> Option<Holdings> {
-        codec::decode_value(&self.row.as_ref()?.value).ok()
+        let row = self.row.as_ref()?;
+        codec::decode_value(&row.value).ok()
     }
 
-    /// `None` unless they count.
+    /// The group's owned slots, unless a history cut has invalidated them.
     pub(crate) fn reconciled(&self) -> Option<Holdings> {
         self.holdings().filter(|holdings| holdings.cut == self.cut)
     }
 
+    /// The group's leftovers. Empty if they were not requested.
     pub(crate) fn leftovers(&self) -> Vec<SlotCopy> {
-        self.leftovers.as_ref().and_then(|row| codec::decode_value(&row.value).ok()).unwrap_or_default()
+        let Some(row) = &self.leftovers else { return Vec::new() };
+        codec::decode_value(&row.value).unwrap_or_default()
     }
 
-    /// Like [`edits`](Self::edits), and they write `leftovers` too. That row never changes without the holdings, so all
-    /// edits take effect or none does.
+    /// The edits that write `holdings` and apply `change`. They have no effect if the group's holdings were written after
+    /// this survey.
+    pub(crate) fn edits(&self, holdings: &Holdings, change: &RowChange) -> Vec<PlanEdit> {
+        let table = PlanTable::of(self.row.iter().cloned().collect()).expect("one row is there once");
+        let write_holdings = table.edit(HOLDINGS, Some(codec::encode_value(holdings)));
+        if *change == RowChange::default() {
+            return vec![write_holdings];
+        }
+        // An attachment must be the first edit in its entry.
+        vec![write_holdings.attachment(change.encode()), write_holdings]
+    }
+
+    /// Like [`edits`](Self::edits), but also writes `leftovers`. That row never changes without the holdings, so either
+    /// all edits take effect or none does.
     pub(crate) fn edits_with(
         &self,
         holdings: &Holdings,
@@ -178,20 +214,18 @@ impl Survey {
     ) -> Vec<PlanEdit> {
         let mut edits = self.edits(holdings, change);
         if leftovers != self.leftovers() {
-            let table = PlanTable::of(self.row.iter().chain(&self.leftovers).cloned().collect());
-            let table = table.expect("the two rows have different keys");
-            let value = (!leftovers.is_empty()).then(|| codec::encode_value(&leftovers));
-            // It must come before the edit of the holdings, whose effect it would see.
-            edits.insert(edits.len() - 1, table.edit(LEFTOVERS, value).relying_on(&table, HOLDINGS));
+            // The edit of the holdings must stay last. It changes that row's generation, which would fail this edit.
+            let before_holdings = edits.len() - 1;
+            edits.insert(before_holdings, self.write_leftovers(leftovers));
         }
         edits
     }
 
-    /// The edits that write `holdings` and make `change`, or do nothing if the row is no longer that of this survey.
-    pub(crate) fn edits(&self, holdings: &Holdings, change: &RowChange) -> Vec<PlanEdit> {
-        let table = PlanTable::of(self.row.iter().cloned().collect()).expect("one row is there once");
-        let edit = table.edit(HOLDINGS, Some(codec::encode_value(holdings)));
-        let attachment = (*change != RowChange::default()).then(|| edit.attachment(change.encode()));
-        attachment.into_iter().chain([edit]).collect()
+    /// The edit that replaces the leftovers, provided that neither they nor the holdings were written after this survey.
+    fn write_leftovers(&self, leftovers: &[SlotCopy]) -> PlanEdit {
+        let rows = self.row.iter().chain(&self.leftovers).cloned().collect();
+        let table = PlanTable::of(rows).expect("the two rows have different keys");
+        let value = if leftovers.is_empty() { None } else { Some(codec::encode_value(&leftovers)) };
+        table.edit(LEFTOVERS, value).relying_on(&table, HOLDINGS)
     }
 }
