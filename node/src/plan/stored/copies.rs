@@ -1,120 +1,149 @@
-//! The slots whose rows a replica has, whether or not it serves them. Recoveries compare them across groups.
+//! The slots whose rows a replica has, whether or not it serves them.
+//!
+//! After a recovery, several groups may have rows of the same slot. Each such *copy* has a [rank](SlotCopy::rank), which
+//! recoveries compare to find the newest. Partial copies are kept apart from whole ones, because they must never be served.
+
+#[cfg(feature = "sled")]
+use std::collections::BTreeMap;
 
 use openraft_adapters::{PlanKey, PlanTable};
+#[cfg(feature = "sled")]
+use openraft_client::SlotMap;
 use openraft_client::SlotSet;
 use serde::{Deserialize, Serialize};
 
 use super::holdings::{HOLDINGS, Holdings};
+#[cfg(feature = "sled")]
+use super::layout::Layout;
 use super::rows;
 
-/// The row in a group's own table that lists its *leftovers*: the rows that a recovery brought back, although the plan gives
-/// their slots to another group. It changes only together with the holdings.
+/// The key of a group's *leftovers* in its own table: the copies that a recovery brought back, although the plan assigns
+/// their slots to another group. This row changes only together with the [`Holdings`].
 pub(crate) const LEFTOVERS: PlanKey = (rows::SETTLING, 0);
 
-/// The rows that a group has of some slots. This is a stored format.
+/// A group's copy of the rows of some slots. Changing this type needs a new cluster version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SlotCopy {
     pub(crate) slots: SlotSet,
-    /// The group's epoch when it last owned or received them.
+    /// The group's epoch when it last owned or received these slots.
     pub(crate) epoch: u64,
     pub(crate) stage: Stage,
 }
 
-/// What the group last did with the rows. Within one epoch, a later stage has everything that an earlier one has.
+/// What the group last did with a copy. Within one epoch, a later stage has everything that an earlier one has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Stage {
-    /// Only some of them are there.
+    /// The group was receiving the rows, and may have only some of them.
     Arriving,
+    /// The group had frozen the slots to move them away.
     Frozen,
     Served,
 }
 
 impl SlotCopy {
-    /// All rows of a group with these `holdings` and `leftovers`.
+    /// All copies in a group with these `holdings` and `leftovers`. Some of them may have no slots.
     pub(crate) fn all(holdings: &Holdings, leftovers: Vec<Self>) -> Vec<Self> {
-        let (frozen, arriving) = (&holdings.whole() - &holdings.served, holdings.arriving());
-        // The first piece of a move has deleted the leftovers of its slots, although their record may still be there.
-        let mut all = Self::without(leftovers, &(&arriving | &holdings.whole()));
-        let own =
-            [(Stage::Arriving, arriving), (Stage::Frozen, frozen), (Stage::Served, holdings.served.clone())];
-        all.extend(own.map(|(stage, slots)| Self { slots, epoch: holdings.epoch, stage }));
-        all
+        let arriving = holdings.arriving();
+        let whole = holdings.whole();
+        let frozen = &whole - &holdings.served;
+
+        // The first chunk of a move deletes any leftovers of its slots, but they may still be listed.
+        let mut copies = Self::without(leftovers, &(&arriving | &whole));
+        let epoch = holdings.epoch;
+        copies.push(Self { slots: arriving, epoch, stage: Stage::Arriving });
+        copies.push(Self { slots: frozen, epoch, stage: Stage::Frozen });
+        copies.push(Self { slots: holdings.served.clone(), epoch, stage: Stage::Served });
+        copies
     }
 
-    /// All rows that a group's own `table` records. `None` if the group does not check keys.
+    /// All copies that a group's own `table` records. `None` if the group does not check keys.
     pub(crate) fn in_table(table: &PlanTable) -> Option<Vec<Self>> {
-        Some(Self::all(&rows::read(table, HOLDINGS)?, rows::read(table, LEFTOVERS).unwrap_or_default()))
+        let holdings = rows::read(table, HOLDINGS)?;
+        let leftovers = rows::read(table, LEFTOVERS).unwrap_or_default();
+        Some(Self::all(&holdings, leftovers))
     }
 
+    /// Whether this copy has all rows of its slots.
     pub(crate) fn is_whole(&self) -> bool {
         self.stage != Stage::Arriving
     }
 
-    /// Of two whole copies of one slot, the one with the greater rank descends from the other.
+    /// Orders the whole copies of a slot: one with a higher rank descends from one with a lower rank.
     pub(crate) fn rank(&self) -> (u64, Stage) {
         (self.epoch, self.stage)
     }
 
-    pub(crate) fn slots(copies: &[Self], counts: impl Fn(&Self) -> bool) -> SlotSet {
-        copies.iter().filter(|copy| counts(copy)).flat_map(|copy| copy.slots.ranges()).collect()
+    /// The slots of all `copies` that match `predicate`.
+    pub(crate) fn slots(copies: &[Self], predicate: impl Fn(&Self) -> bool) -> SlotSet {
+        copies.iter().filter(|copy| predicate(copy)).flat_map(|copy| copy.slots.ranges()).collect()
     }
 
-    /// The slots of which only some rows are there.
+    /// The slots of the partial copies.
     pub(crate) fn partial(copies: &[Self]) -> SlotSet {
         Self::slots(copies, |copy| !copy.is_whole())
     }
 
+    /// Removes `slots` from all `copies`, and drops the copies that have none left.
     pub(crate) fn without(mut copies: Vec<Self>, slots: &SlotSet) -> Vec<Self> {
-        copies.iter_mut().for_each(|copy| copy.slots = &copy.slots - slots);
+        for copy in &mut copies {
+            copy.slots = &copy.slots - slots;
+        }
         copies.retain(|copy| !copy.slots.is_empty());
         copies
     }
 }
 
-/// The slots that each group has until it checks keys, and the plan's epoch, from group 0's `table`. `None` unless the
-/// cluster checks keys.
-#[cfg(feature = "sled")]
-pub(crate) fn first_slots(table: &PlanTable) -> Option<(std::collections::BTreeMap<u64, SlotSet>, u64)> {
-    let layout = super::layout::Layout::of(table).filter(|layout| layout.moves.is_some())?;
-    Some((openraft_client::SlotMap::even(layout.first_groups()).owners(), layout.epoch()))
-}
-
-/// The same slots, from a plan that may be older than the key checks.
-#[cfg(feature = "sled")]
-pub(crate) fn first_slots_of_any_plan(table: &PlanTable) -> Option<std::collections::BTreeMap<u64, SlotSet>> {
-    let layout = super::layout::Layout::of(table)?;
-    Some(openraft_client::SlotMap::even(layout.first_groups()).owners())
-}
-
-/// The plan's epoch and the slots that it assigns to each group. `None` unless the cluster checks keys.
-#[cfg(feature = "sled")]
-pub(crate) fn planned_slots(table: &PlanTable) -> Option<(u64, std::collections::BTreeMap<u64, SlotSet>)> {
-    let layout = super::layout::Layout::of(table).filter(|layout| layout.moves.is_some())?;
-    Some((layout.epoch(), layout.slots.owners()))
-}
-
-/// The whole copies of a replica, each with its epoch.
+/// Either the whole or the partial copies of a replica, each as its epoch and its slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Copies(pub(crate) Vec<(u64, SlotSet)>);
 
 impl Copies {
-    /// The copies that a group's own table records. `None` if the group does not check keys.
+    /// The whole copies that a group's own `table` records. `None` if the group does not check keys.
     pub(crate) fn in_table(table: &PlanTable) -> Option<Self> {
-        Some(Self::of(SlotCopy::in_table(table)?, true))
+        let copies = SlotCopy::in_table(table)?;
+        Some(Self::of(copies.into_iter().filter(SlotCopy::is_whole)))
     }
 
-    /// The partial copies instead: the pieces of a move that had arrived.
+    /// The partial copies that a group's own `table` records: what had arrived of an unfinished move.
     #[cfg(feature = "sled")]
     pub(crate) fn partial_in_table(table: &PlanTable) -> Self {
-        Self::of(SlotCopy::in_table(table).unwrap_or_default(), false)
+        let copies = SlotCopy::in_table(table).unwrap_or_default();
+        Self::of(copies.into_iter().filter(|copy| !copy.is_whole()))
     }
 
-    fn of(all: Vec<SlotCopy>, are_whole: bool) -> Self {
-        let chosen = all.into_iter().filter(|copy| copy.is_whole() == are_whole);
-        Self(chosen.map(|copy| (copy.epoch, copy.slots)).collect())
+    fn of(copies: impl Iterator<Item = SlotCopy>) -> Self {
+        Self(copies.map(|copy| (copy.epoch, copy.slots)).collect())
     }
 
+    /// The slots of all these copies.
     pub(crate) fn slots(&self) -> SlotSet {
         self.0.iter().flat_map(|(_, slots)| slots.ranges()).collect()
     }
+}
+
+/// The slots that each group has until it checks keys, and the plan's current epoch, from group 0's `table`. `None` unless
+/// the cluster checks keys.
+#[cfg(feature = "sled")]
+pub(crate) fn first_slots(table: &PlanTable) -> Option<(BTreeMap<u64, SlotSet>, u64)> {
+    let layout = layout_with_key_checks(table)?;
+    Some((SlotMap::even(layout.first_groups()).owners(), layout.epoch()))
+}
+
+/// The same slots as [`first_slots`], even if the plan dates from before key checks were enabled.
+#[cfg(feature = "sled")]
+pub(crate) fn first_slots_of_any_plan(table: &PlanTable) -> Option<BTreeMap<u64, SlotSet>> {
+    let layout = Layout::of(table)?;
+    Some(SlotMap::even(layout.first_groups()).owners())
+}
+
+/// The plan's epoch and the slots that it assigns to each group. `None` unless the cluster checks keys.
+#[cfg(feature = "sled")]
+pub(crate) fn planned_slots(table: &PlanTable) -> Option<(u64, BTreeMap<u64, SlotSet>)> {
+    let layout = layout_with_key_checks(table)?;
+    Some((layout.epoch(), layout.slots.owners()))
+}
+
+#[cfg(feature = "sled")]
+fn layout_with_key_checks(table: &PlanTable) -> Option<Layout> {
+    Layout::of(table).filter(|layout| layout.moves.is_some())
 }

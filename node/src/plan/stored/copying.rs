@@ -1,4 +1,9 @@
-//! What is stored while the rows of large slots are copied ahead of their move. A change of these forms needs a new cluster version.
+//! The state of an *early copy*, which sends the rows of large slots to their target before the move freezes them.
+//!
+//! The source keeps serving meanwhile, and records its writes to those slots in a *journal*. The plan records the copy
+//! ([`EarlyCopy`]), and the target stores its position together with the rows ([`Staged`]), so any driver can continue.
+//!
+//! Changing a type in this module needs a new cluster version.
 
 use std::ops::RangeInclusive;
 
@@ -8,80 +13,77 @@ use serde::{Deserialize, Serialize};
 
 use super::moves::{Goal, SlotMove};
 
-/// The plan's row with the [`EarlyCopy`].
+/// The key of the [`EarlyCopy`] in the plan.
 pub(crate) const COPY: PlanKey = (11, 0);
-/// The plan's row with the [`Progress`].
+/// The key of the [`Progress`] in the plan.
 pub(crate) const PROGRESS: PlanKey = (11, 1);
 
-/// A copy that runs while the source still serves. It changes no owner, so backups and recoveries ignore it. The row stays until
-/// the move has ended, or until both groups have discarded what they kept for it.
+/// The plan's record of an early copy. It changes no slot's owner, so backups and recoveries ignore it.
+///
+/// The row stays until the move has ended or, if the copy is cancelled, until both groups have discarded their part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EarlyCopy {
     pub(crate) moving: SlotMove,
     pub(crate) is_cancelled: bool,
 }
 
-/// How far the work on a goal has come. It is only for display.
+/// The progress towards a goal. It is only for display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// The plan's count of orders, and its goal.
+    /// Identifies the resize or split: the plan's [count of requests](super::moves::Moves::orders), and its goal.
     pub(crate) of: (u64, Goal),
     pub(crate) moved_bytes: u64,
-    /// An estimate.
+    /// An estimate of all bytes to move, including `moved_bytes`.
     pub(crate) total_bytes: u64,
     pub(crate) bytes_per_s: u64,
 }
 
-/// The target's record of an early copy. It is a partial copy however far it has come, because the source may take more writes.
+/// The target's record of an early copy. The copy counts as partial however far it has come, because the source may accept
+/// more writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Staged {
     pub(crate) slots: SlotSet,
-    /// The source's journal, and its last cut. The copy can continue only while both are the same.
+    /// The id of the source's journal. The copy can continue only from that journal.
     pub(crate) journal: u64,
+    /// The source's last history cut. The copy cannot continue after a later one, which may have lost copied writes.
     pub(crate) cut: u64,
-    /// The end of the last part that has arrived whole.
+    /// The end of the last part that arrived completely.
     pub(crate) at: Position,
-    /// Random for each edit. It shows a driver that the last piece was its own.
+    /// A random number that changes with each chunk. A driver reads it back to confirm that the last chunk was its own.
     pub(crate) mark: u64,
 }
 
-/// The table and the key at which a pass over the rows of some slots continues.
+/// The table name and the key at which a scan over the rows of some slots continues.
 pub(crate) type Cursor = (String, Vec<u8>);
 
+/// How far an early copy has come.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// In the journal.
+    /// The position in the source's journal, in bytes.
     pub(crate) changes: u64,
-    /// `None` once all rows were read.
+    /// Where the scan of the rows continues. `None` once all rows have been read.
     pub(crate) rows: Option<Cursor>,
 }
 
 impl Position {
+    /// The position at which a copy starts.
     pub(crate) fn first() -> Self {
         Self { changes: 0, rows: Some(Cursor::default()) }
     }
 }
 
-/// What an edit of a group's holdings does for an early copy.
+/// A step of an early copy, attached to an edit of the source's or the target's holdings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CopyStep {
-    /// The source records the writes to these slots, until more than `most_bytes` of them are waiting.
-    BeginJournal {
-        id: u64,
-        slots: RangeInclusive<u16>,
-        most_bytes: u64,
-    },
-    /// The target has the writes up to this position.
-    TrimJournal {
-        id: u64,
-        position: u64,
-    },
-    /// The edit has no effect unless the journal exists, and ends at this position or before.
-    CheckJournal {
-        id: u64,
-        position: u64,
-    },
+    /// The source starts to journal its writes to `slots`. It deletes the journal if that grows beyond `most_bytes`.
+    BeginJournal { id: u64, slots: RangeInclusive<u16>, most_bytes: u64 },
+    /// The source drops the journal's writes up to `position`, because the target has them.
+    TrimJournal { id: u64, position: u64 },
+    /// The source's edit has no effect unless this journal exists and ends at or before `position`.
+    CheckJournal { id: u64, position: u64 },
+    /// The source deletes its journal.
     EndJournal,
-    /// The target's piece begins a part. The previous part may have broken off.
+    /// The target's chunk starts a new part. The previous part may have been interrupted, so any incomplete row is
+    /// discarded.
     BeginPart,
 }

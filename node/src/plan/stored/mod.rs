@@ -1,9 +1,17 @@
-//! What is stored, and what nodes send each other. Nothing here has I/O or a clock.
+//! The data that the plan stores, and the messages that nodes exchange about it. Nothing here does I/O or reads a clock.
 //!
-//! - In group 0: the `rows`, and the `layout` with its `moves`. A `view` adds the cluster's members.
-//! - In each planned group: its `holdings` with their `losses`, and the `copies` that they describe.
-//! - `copying`: what the plan and both groups keep while large slots are copied.
-//! - `messages`: what a node asks of a group.
+//! | module | stored in | content |
+//! |---|---|---|
+//! | [`rows`] | group 0 | The row keys, and the rows of nodes and groups |
+//! | [`layout`], [`moves`] | group 0 | Which group owns each slot, and which slots are moving |
+//! | [`view`] | | The plan's rows together with the cluster's members |
+//! | [`holdings`], [`losses`] | each planned group | The slots that it owns, and the versions that recoveries lost |
+//! | [`copies`] | each planned group | All slots whose rows it has, whether or not it owns them |
+//! | [`copying`] | both | The state of an early copy of large slots |
+//! | [`messages`] | | Requests to a group, and their responses |
+//!
+//! Everything is encoded with postcard, which identifies fields and variants by position. Never reorder them. Any
+//! change to a stored type needs a new cluster version.
 
 pub(crate) mod copies;
 pub(crate) mod copying;

@@ -1,4 +1,9 @@
-//! `View`: the plan, with the members of the cluster, which decide what in it still counts.
+//! [`View`]: the plan's rows together with the cluster's members.
+//!
+//! The rows cannot be interpreted without the members. A node's row and its claims name its store in group 0, and are
+//! *void* while that store is not a member. So removing a node from the cluster invalidates all of them in one entry.
+//!
+//! A view may be stale. The edits that it builds are compare-and-set, and fail if their row has changed since.
 
 use std::sync::Arc;
 
@@ -12,160 +17,208 @@ use super::rows::{
     self, GROUP, GroupRow, Members, NODE, NodeRow, NodeState, PIN, Pin, RECONCILED, SETTLING, Seat, Settling,
 };
 
+/// One node's snapshot of the plan.
 #[derive(Clone)]
 pub(crate) struct View {
+    /// Group 0's table.
     pub(crate) table: PlanTable,
+    /// The decoded layout row of `table`.
     pub(crate) layout: Layout,
+    /// Group 0's membership.
     pub(crate) members: Arc<Members>,
 }
 
 impl View {
-    /// `None` if there is no plan.
+    /// Returns `None` if there is no plan.
     pub(crate) fn of(table: PlanTable, members: Arc<Members>) -> Option<Self> {
-        Some(Self { layout: Layout::of(&table)?, table, members })
+        let layout = Layout::of(&table)?;
+        Some(Self { table, layout, members })
     }
 
-    /// Whether neither the rows nor the members have changed. This compares no rows.
+    /// Whether neither the rows nor the members have changed. This is cheap, because it does not compare the rows' contents.
     pub(crate) fn is_same_as(&self, other: &Self) -> bool {
         self.table.is_same_as(&other.table) && self.members.log_id == other.members.log_id
     }
+}
 
-    /// The numbers beyond the layout that have a row: of groups that were removed, or are about to be added.
-    pub(crate) fn former_groups(&self) -> impl Iterator<Item = u64> {
-        let (rows, last) = (self.table.rows(), *self.layout.groups().end());
-        let beyond = rows[rows.partition_point(|row| row.key <= (GROUP, last))..].iter();
-        beyond.take_while(|row| row.key.0 == GROUP && self.layout.moves.is_some()).map(|row| row.key.1)
-    }
-
-    /// `None` until the driver has placed it.
-    pub(crate) fn group(&self, group: u64) -> Option<GroupRow> {
-        rows::read(&self.table, (GROUP, group))
-    }
-
-    pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, GroupRow)> {
-        self.layout.groups().filter_map(|group| Some((group, self.group(group)?)))
-    }
-
+// Nodes.
+impl View {
+    /// The members of the cluster, in ascending order.
     pub(crate) fn node_ids(&self) -> impl Iterator<Item = u64> {
         self.members.membership.nodes().keys().copied()
     }
 
-    /// The store of a member of the cluster, in the group 0.
+    /// The store of `node` in group 0. `None` if it is not a member.
     pub(crate) fn store_of(&self, node: u64) -> Option<StoreId> {
-        Some(self.members.membership.nodes().get(&node)?.store_id)
+        let member = self.members.membership.nodes().get(&node)?;
+        Some(member.store_id)
     }
 
+    /// The address of `node`. `None` if it is not a member.
     pub(crate) fn address_of(&self, node: u64) -> Option<&str> {
-        Some(&self.members.membership.nodes().get(&node)?.node.addr)
+        let member = self.members.membership.nodes().get(&node)?;
+        Some(&member.node.addr)
     }
 
-    /// `None` unless the node is a member and has written its row.
+    /// The row of `node`. `None` unless it is a member, and the row was written for its current store.
     pub(crate) fn node(&self, node: u64) -> Option<NodeRow> {
-        rows::read(&self.table, (NODE, node)).filter(|row: &NodeRow| Some(row.store) == self.store_of(node))
+        self.last_row_of(node).filter(|row| Some(row.store) == self.store_of(node))
+    }
+
+    /// The row of `node`, even if it is void. A group may still name a node that the cluster has removed.
+    pub(crate) fn last_row_of(&self, node: u64) -> Option<NodeRow> {
+        rows::read(&self.table, (NODE, node))
     }
 
     pub(crate) fn state_of(&self, node: u64) -> Option<NodeState> {
         self.node(node).map(|row| row.state)
     }
+}
+
+// Groups and their replicas.
+impl View {
+    /// The row of `group`. `None` until the driver has placed the group.
+    pub(crate) fn group(&self, group: u64) -> Option<GroupRow> {
+        rows::read(&self.table, (GROUP, group))
+    }
+
+    /// The layout's groups that have a row, in ascending order.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, GroupRow)> {
+        self.layout.groups().filter_map(|group| Some((group, self.group(group)?)))
+    }
+
+    /// The groups beyond the layout that have a row. They were removed, or are about to be added.
+    pub(crate) fn former_groups(&self) -> impl Iterator<Item = u64> {
+        let candidates = if self.layout.moves.is_some() {
+            let rows = self.table.rows();
+            let last_group = *self.layout.groups().end();
+            let first_beyond = rows.partition_point(|row| row.key <= (GROUP, last_group));
+            &rows[first_beyond..]
+        } else {
+            // The number of groups changes only in a plan whose slots can move.
+            &[]
+        };
+        candidates.iter().map(|row| row.key).take_while(|(kind, _)| *kind == GROUP).map(|(_, group)| group)
+    }
 
     /// The store that `node` has claimed in a group, unless that claim is void.
     pub(crate) fn claimed(&self, row: &GroupRow, node: u64) -> Option<StoreId> {
         let claim = row.claims.iter().find(|claim| claim.node == node)?;
-        (Some(claim.node_store) == self.store_of(node)).then_some(claim.store)
+        if self.store_of(node) == Some(claim.node_store) { Some(claim.store) } else { None }
     }
 
-    /// Whether no member of the cluster stands for this member of a group.
+    /// The nodes with a valid claim, each with the claimed store. These are the cluster members that may have a replica.
+    pub(crate) fn claimants(&self, row: &GroupRow) -> Vec<(u64, StoreId)> {
+        let mut claimants = Vec::new();
+        for claim in &row.claims {
+            if let Some(store) = self.claimed(row, claim.node) {
+                claimants.push((claim.node, store));
+            }
+        }
+        claimants
+    }
+
+    /// The groups in which `node` has a valid claim, so that its replica is a member or may become one.
+    pub(crate) fn groups_on(&self, node: u64) -> impl Iterator<Item = u64> {
+        self.groups().filter(move |(_, row)| self.claimed(row, node).is_some()).map(|(group, _)| group)
+    }
+
+    /// Whether this member of a group is void: no valid claim names its store.
     pub(crate) fn is_void(&self, row: &GroupRow, seat: &Seat) -> bool {
         self.claimed(row, seat.node) != Some(seat.store)
     }
 
-    /// Whether `node` votes in the group with the store that it has claimed.
+    /// Whether `node` is a voter of the group, with the store that it has claimed.
     pub(crate) fn is_in_place(&self, row: &GroupRow, node: u64) -> bool {
         row.seat(node).is_some_and(|seat| seat.votes && !self.is_void(row, seat))
     }
 
-    /// The members of the cluster that are members of the group.
+    /// The group's voters and learners, except void ones.
     pub(crate) fn holders(&self, row: &GroupRow) -> Vec<u64> {
         row.seats.iter().filter(|seat| !self.is_void(row, seat)).map(|seat| seat.node).collect()
     }
 
-    /// The members of the cluster that vote in `group`.
+    /// The voters of `group`, except void ones.
     pub(crate) fn voters(&self, group: u64) -> Vec<u64> {
         let row = self.group(group).unwrap_or_default();
         self.holders(&row).into_iter().filter(|node| self.is_in_place(&row, *node)).collect()
     }
 
-    /// The holders in the order in which they are asked: voters first, and among them the one that should lead.
+    /// The [holders](Self::holders) in the order in which requests try them: voters before learners, and within each kind
+    /// the preferred leader first.
     pub(crate) fn holders_in_order(&self, group: u64, row: &GroupRow) -> Vec<u64> {
-        let (mut holders, first) = (self.holders(row), self.leader_of(group, row));
-        holders.sort_by_key(|node| (!self.is_in_place(row, *node), Some(*node) != first));
+        let preferred_leader = self.leader_of(group, row);
+        let mut holders = self.holders(row);
+        holders.sort_by_key(|&node| {
+            let is_voter = self.is_in_place(row, node);
+            let is_preferred = Some(node) == preferred_leader;
+            // `false` sorts first.
+            (!is_voter, !is_preferred)
+        });
         holders
     }
 
-    /// Whether `cluster` may create the group while it is not complete.
+    /// Whether `cluster` may create the group, as long as it is incomplete.
     pub(crate) fn may_create(&self, row: &GroupRow, cluster: ClusterId) -> bool {
         self.layout.begun_by == Some(cluster) || row.emptied_by == Some(cluster)
     }
 
-    /// The members of the cluster that may have a replica, each with its store.
-    pub(crate) fn claimants(&self, row: &GroupRow) -> Vec<(u64, StoreId)> {
-        row.claims.iter().filter_map(|claim| Some((claim.node, self.claimed(row, claim.node)?))).collect()
-    }
-
-    /// The last row of a node, also if the cluster has removed it and a group still names it.
-    pub(crate) fn last_row_of(&self, node: u64) -> Option<NodeRow> {
-        rows::read(&self.table, (NODE, node))
-    }
-
-    /// Whether the group has the wanted nodes as voters, and no other members.
+    /// Whether the group is complete, has all wanted nodes as voters, and has no other members.
     pub(crate) fn is_settled(&self, row: &GroupRow) -> bool {
         row.is_complete()
             && row.seats.len() == row.wanted.len()
             && row.wanted.iter().all(|node| self.is_in_place(row, *node))
     }
 
-    /// The groups in which a replica of `node` is a member, or may become one.
-    pub(crate) fn groups_on(&self, node: u64) -> impl Iterator<Item = u64> {
-        self.groups().filter(move |(_, row)| self.claimed(row, node).is_some()).map(|(group, _)| group)
-    }
-
     pub(crate) fn pin(&self, group: u64) -> Pin {
         rows::read(&self.table, (PIN, group)).unwrap_or_default()
     }
 
-    /// The node that should lead the group.
+    /// The node that should lead the group: the pinned one if it is a member, and otherwise the default choice.
     pub(crate) fn leader_of(&self, group: u64, row: &GroupRow) -> Option<u64> {
-        let chosen = self.pin(group).leader.filter(|node| row.seat(*node).is_some());
-        chosen.or_else(|| {
-            openraft_multi::preferred_leader(group, &row.seats.iter().map(|seat| seat.node).collect())
-        })
+        if let Some(pinned) = self.pin(group).leader
+            && row.seat(pinned).is_some()
+        {
+            return Some(pinned);
+        }
+        let members = row.seats.iter().map(|seat| seat.node).collect();
+        openraft_multi::preferred_leader(group, &members)
     }
+}
 
+// Slots.
+impl View {
     pub(crate) fn settling(&self, group: u64) -> Option<Settling> {
         rows::read(&self.table, (SETTLING, group))
     }
 
-    /// `None` unless the plan says who has which slot in this `cluster`.
+    /// The state of slot moves, if the plan's slot assignment is valid in `cluster`.
     pub(crate) fn agreed_moves(&self, cluster: Option<ClusterId>) -> Option<&Moves> {
-        self.layout.moves.as_ref().filter(|moves| moves.agreed_in.is_some() && moves.agreed_in == cluster)
+        let cluster = cluster?;
+        self.layout.moves.as_ref().filter(|moves| moves.agreed_in == Some(cluster))
     }
 
-    /// Whether `group` knows its slots under its present id.
+    /// Whether `group` has learned its slots under its current id.
     pub(crate) fn is_reconciled(&self, group: u64) -> bool {
-        let id = rows::read::<ClusterId>(&self.table, (RECONCILED, group));
-        id.is_some() && id == self.group(group).and_then(|row| row.id())
+        let Some(reconciled_id) = rows::read::<ClusterId>(&self.table, (RECONCILED, group)) else {
+            return false;
+        };
+        self.group(group).is_some_and(|row| row.id() == Some(reconciled_id))
     }
 
-    /// Whether `group` refuses its slots until it is reconciled.
+    /// Whether `group` refuses requests for its slots until the driver has reconciled it.
     pub(crate) fn awaits_slots(&self, group: u64, cluster: Option<ClusterId>) -> bool {
         let Some(moves) = &self.layout.moves else { return false };
-        let is_of_another_cluster = moves.agreed_in.is_some() && moves.agreed_in != cluster;
-        // Without a move so far, a group that was never reconciled serves as before.
-        let is_gated = moves.epoch > 0 || self.table.get((RECONCILED, group)).is_some();
-        is_of_another_cluster || (is_gated && !self.is_reconciled(group))
+        let was_agreed_in_another_cluster = moves.agreed_in.is_some() && moves.agreed_in != cluster;
+        if was_agreed_in_another_cluster {
+            return true;
+        }
+        // Until the first move, a group that was never reconciled keeps serving the slots that it started with.
+        let must_be_reconciled = moves.epoch > 0 || self.table.get((RECONCILED, group)).is_some();
+        must_be_reconciled && !self.is_reconciled(group)
     }
 
-    /// Whether slots of any size can move.
+    /// Whether the cluster version supports early copies, which let slots of any size move.
     pub(crate) fn copies_early(&self) -> bool {
         self.members.membership.version() >= ClusterVersion::LARGE_SLOTS
     }
@@ -174,13 +227,17 @@ impl View {
         rows::read(&self.table, COPY)
     }
 
-    /// `None` unless it is about the present goal.
+    /// The progress towards the current goal. `None` if the stored progress belongs to an earlier goal or request.
     pub(crate) fn progress(&self) -> Option<Progress> {
         let moves = self.layout.moves.as_ref()?;
-        rows::read(&self.table, PROGRESS)
-            .filter(|it: &Progress| Some(it.of) == moves.goal.map(|goal| (moves.orders, goal)))
+        let goal = moves.goal?;
+        let progress: Progress = rows::read(&self.table, PROGRESS)?;
+        if progress.of == (moves.orders, goal) { Some(progress) } else { None }
     }
+}
 
+// Edits. Each has no effect if its row has changed since this view.
+impl View {
     pub(crate) fn set_layout(&self, layout: &Layout) -> PlanEdit {
         layout.edit(&self.table)
     }
