@@ -1,20 +1,27 @@
-//! Drains a node: the plan moves its replicas and its vote to other nodes.
+//! Starts or cancels the drain of a node, and reports its progress.
+//!
+//! The request only marks the node as draining. The plan then moves its replicas and its vote in group 0 to other nodes, and
+//! the node finally marks itself as drained. A drain that could not finish is refused at the start.
 
 use std::collections::BTreeSet;
 
+use openraft_adapters::PlanEdit;
 use openraft_client::WriteError;
+use openraft_engine::StoreId;
 use serde::{Deserialize, Serialize};
 
+use super::attempts::attempts;
+use super::{NO_PLAN_TO_MOVE_GROUPS, refused};
 use crate::base::sets::named;
 use crate::cluster::inventory::{self, INVENTORY_WITHIN, Inventory};
 use crate::host::replica::Replica;
-use crate::plan::local::{Planning, submit};
+use crate::plan::local::Planning;
 use crate::plan::stored::rows::{NODE, NodeRow, NodeState};
 use crate::plan::stored::view::View;
 use crate::request::hears::hears;
 
-/// How often the row is written. An attempt fails if the row of any node has changed meanwhile.
-const ATTEMPTS: u32 = 5;
+/// How often a request tries to write the node's row. A write fails if the row of any node has changed since it was read.
+const WRITES_MAX: u32 = 5;
 
 /// The progress of draining a node. Returned by [`RaftNode::drain`](crate::RaftNode::drain).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,100 +40,159 @@ pub struct Drain {
     pub answers: bool,
 }
 
-fn refused(reason: String) -> WriteError {
-    WriteError::Refused { reason }
+/// Why the drain of a node could not finish.
+#[derive(Debug, thiserror::Error)]
+enum DrainBlocker {
+    #[error(
+        "node {node} is in {}, outside the plan: the application must move unplanned groups off the node \
+         first",
+        named("group", .groups)
+    )]
+    UnplannedGroups { node: u64, groups: BTreeSet<u64> },
+    #[error(
+        "there is nowhere to move the replicas of node {node}: each group needs {replicas}, but only \
+         {available} of the other nodes are reachable, accept replicas and have free space. Add a node \
+         first"
+    )]
+    TooFewNodes { node: u64, replicas: usize, available: usize },
+    #[error("no other node can replace node {node} as a voter: promote one first")]
+    NoOtherVoter { node: u64 },
 }
 
-/// See [`RaftNode::drain`](crate::RaftNode::drain). With `false`, the node gets its share again. With `None`, this
-/// only looks.
+/// Implements [`RaftNode::drain`](crate::RaftNode::drain).
+///
+/// `drains` is `Some(true)` to start draining `node`, `Some(false)` to let it receive replicas again, and `None` to only
+/// report the progress.
 pub(crate) async fn set_draining(
     replica: &Replica,
     node: u64,
     drains: Option<bool>,
 ) -> Result<Drain, WriteError> {
-    let no_plan = || match Planning::on(&replica.host).and_then(|planning| planning.settings.wish) {
-        Some(_) => refused("the group plan has not started yet: the leader's status shows why".to_owned()),
-        None => {
-            refused("the cluster has no group plan, so the application must move groups itself".to_owned())
-        }
-    };
-    let planning = Planning::on(&replica.host).ok_or_else(no_plan)?;
-    for attempt in 0..=ATTEMPTS {
-        let unconfirmed = |reason| match attempt {
-            0 => WriteError::NotWritten { reason },
-            _ => WriteError::OutcomeUnknown { reason },
-        };
-        let view = planning.confirmed_view(replica).await.map_err(unconfirmed)?.ok_or_else(no_plan)?;
+    let planning = Planning::on(&replica.host).ok_or_else(|| refused(NO_PLAN_TO_MOVE_GROUPS))?;
+    for attempt in attempts(WRITES_MAX) {
+        let view = attempt.read_plan(replica, planning).await?.ok_or_else(|| no_plan(planning))?;
         let store = view.store_of(node).ok_or_else(|| refused(format!("node {node} is not a member")))?;
-        let row = view.node(node).unwrap_or(NodeRow {
-            store,
-            address: view.address_of(node).unwrap_or_default().to_owned(),
-            zone: None,
-            may_vote: false,
-            state: NodeState::Up,
-        });
-        let Some(drains) = drains.filter(|drains| *drains != (row.state != NodeState::Up)) else {
-            let answers = hears(
-                &*replica.raft,
-                &replica.host,
-                openraft_engine::Replica { node_id: node, store_id: store },
-            );
-            return Ok(progress(&view, node, row.state, answers.await));
+        let row = view.node(node).unwrap_or_else(|| row_of_unregistered(&view, node, store));
+
+        let Some(state) = state_to_write(row.state, drains) else {
+            let member = openraft_engine::Replica { node_id: node, store_id: store };
+            let answers = hears(&*replica.raft, &replica.host, member).await;
+            return Ok(Drain {
+                node,
+                state: row.state,
+                groups: view.groups_on(node).collect(),
+                votes: view.members.membership.is_voter(&node),
+                answers,
+            });
         };
-        if drains {
-            check(&view, &inventory::take(replica, None, INVENTORY_WITHIN).await, node).map_err(refused)?;
+        if state == NodeState::Draining {
+            let inventory = inventory::take(replica, None, INVENTORY_WITHIN).await;
+            check_can_finish(&view, &inventory, node).map_err(refused)?;
         }
-        let state = if drains { NodeState::Draining } else { NodeState::Up };
-        // Two drains must not each count on the other's node.
-        let edit = view.set_node(node, &NodeRow { state, ..row });
-        let edit = view.node_ids().fold(edit, |edit, other| edit.relying_on(&view.table, (NODE, other)));
-        if attempt < ATTEMPTS {
-            submit(replica, vec![edit]).await?;
-        }
+        let edit = write_node_row(&view, node, &NodeRow { state, ..row });
+        attempt.submit(replica, vec![edit]).await?;
     }
     Err(WriteError::OutcomeUnknown {
         reason: "the plan's node records kept changing during the request: try again".to_owned(),
     })
 }
 
-fn progress(view: &View, node: u64, state: NodeState, answers: bool) -> Drain {
-    let groups = view.groups_on(node).collect();
-    Drain { node, state, groups, votes: view.members.membership.is_voter(&node), answers }
+fn no_plan(planning: &Planning) -> WriteError {
+    if planning.settings.wish.is_some() {
+        refused("the group plan has not started yet: the leader's status shows why")
+    } else {
+        refused(NO_PLAN_TO_MOVE_GROUPS)
+    }
 }
 
-/// Fails with the reason if the drain of `node` could not end.
-fn check(view: &View, inventory: &Inventory, node: u64) -> Result<(), String> {
-    let own = inventory.groups().into_iter().filter(|group| !view.layout.groups().contains(&group.number));
-    let own = own.filter(|group| !inventory.has_ended(group));
-    let own = own
-        .filter(|group| group.has_member(node) || group.replicas.get(&node).is_some_and(|it| it.has_data()));
-    let own: BTreeSet<u64> = own.map(|group| group.number).collect();
-    if !own.is_empty() {
-        return Err(format!(
-            "node {node} is in {}, outside the plan: the application must move unplanned groups off the node \
-             first",
-            named("group", &own)
-        ));
+/// The row to assume for a member that has not written its own yet.
+fn row_of_unregistered(view: &View, node: u64, store: StoreId) -> NodeRow {
+    let address = view.address_of(node).unwrap_or_default().to_owned();
+    NodeRow { store, address, zone: None, may_vote: false, state: NodeState::Up }
+}
+
+/// The state that a request must write. `None` if it has nothing to change.
+fn state_to_write(current: NodeState, drains: Option<bool>) -> Option<NodeState> {
+    let should_drain = drains?;
+    match current {
+        NodeState::Up if should_drain => Some(NodeState::Draining),
+        NodeState::Draining | NodeState::Drained if !should_drain => Some(NodeState::Up),
+        _ => None,
     }
-    let takes_replicas = |other: &u64| {
-        let runs = inventory.answers_with(*other, view.store_of(*other));
-        let shortages = inventory.answers.get(other).map(|node_inventory| &node_inventory.shortages);
-        let has_room = shortages.is_some_and(|it| it.disk_bytes.is_none() && it.waiting.is_empty());
-        *other != node && runs && has_room && view.state_of(*other) == Some(NodeState::Up)
-    };
-    let (places, replicas) = (view.node_ids().filter(takes_replicas).count(), view.layout.replicas.into());
-    if places < replicas {
-        return Err(format!(
-            "there is nowhere to move the replicas of node {node}: each group needs {replicas}, but only \
-             {places} of the other nodes are reachable, accept replicas and have free space. Add a node \
-             first"
-        ));
+}
+
+/// The edit fails if the row of any member has changed. Otherwise two concurrent drains could each count on the other's node
+/// to take their replicas.
+fn write_node_row(view: &View, node: u64, row: &NodeRow) -> PlanEdit {
+    let mut edit = view.set_node(node, row);
+    for member in view.node_ids() {
+        edit = edit.relying_on(&view.table, (NODE, member));
     }
-    let may_vote = |other: u64| {
-        view.members.membership.is_voter(&other) || view.node(other).is_some_and(|row| row.may_vote)
-    };
-    match view.node_ids().filter(takes_replicas).any(may_vote) {
-        true => Ok(()),
-        false => Err(format!("no other node can replace node {node} as a voter: promote one first")),
+    edit
+}
+
+/// Checks that other nodes can take over everything that `node` has.
+fn check_can_finish(view: &View, inventory: &Inventory, node: u64) -> Result<(), DrainBlocker> {
+    let groups = unplanned_groups_on(view, inventory, node);
+    if !groups.is_empty() {
+        return Err(DrainBlocker::UnplannedGroups { node, groups });
+    }
+
+    let successors: Vec<u64> =
+        view.node_ids().filter(|&other| other != node && accepts_replicas(view, inventory, other)).collect();
+    let replicas = usize::from(view.layout.replicas);
+    if successors.len() < replicas {
+        return Err(DrainBlocker::TooFewNodes { node, replicas, available: successors.len() });
+    }
+    if !successors.iter().any(|&successor| may_vote(view, successor)) {
+        return Err(DrainBlocker::NoOtherVoter { node });
+    }
+    Ok(())
+}
+
+/// The live groups outside the plan of which `node` is a member or has data. The plan does not move them.
+fn unplanned_groups_on(view: &View, inventory: &Inventory, node: u64) -> BTreeSet<u64> {
+    let mut unplanned = BTreeSet::new();
+    for group in inventory.groups() {
+        if view.layout.groups().contains(&group.number) || inventory.has_ended(&group) {
+            continue;
+        }
+        if group.has_member(node) || group.replicas.get(&node).is_some_and(|replica| replica.has_data()) {
+            unplanned.insert(group.number);
+        }
+    }
+    unplanned
+}
+
+/// Whether `node` is reachable, has free disk space, and is not being drained.
+fn accepts_replicas(view: &View, inventory: &Inventory, node: u64) -> bool {
+    let Some(answer) = inventory.answers.get(&node) else { return false };
+    let has_free_space = answer.shortages.disk_bytes.is_none() && answer.shortages.waiting.is_empty();
+    inventory.answers_with(node, view.store_of(node))
+        && has_free_space
+        && view.state_of(node) == Some(NodeState::Up)
+}
+
+/// Whether `node` is a voter of group 0, or may be promoted to one.
+fn may_vote(view: &View, node: u64) -> bool {
+    view.members.membership.is_voter(&node) || view.node(node).is_some_and(|row| row.may_vote)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NodeState::{Drained, Draining, Up};
+    use super::*;
+
+    #[test]
+    fn a_request_writes_only_if_it_starts_or_cancels_a_drain() {
+        let table = [
+            (Some(true), [Some(Draining), None, None]),
+            (Some(false), [None, Some(Up), Some(Up)]),
+            (None, [None, None, None]),
+        ];
+        for (drains, expected) in table {
+            let written = [Up, Draining, Drained].map(|current| state_to_write(current, drains));
+            assert_eq!(written, expected, "{drains:?}");
+        }
     }
 }

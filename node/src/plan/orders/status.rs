@@ -1,11 +1,13 @@
-//! The plan as programs and operators see it.
+//! The plan as applications and operators see it.
+//!
+//! These reports come from what this node has applied. They need no quorum, and may be stale.
 
 use openraft_client::SlotMap;
 use serde::{Deserialize, Serialize};
 
 use crate::host::replica::Replica;
 use crate::plan::local::Planning;
-use crate::plan::stored::rows::{GroupRow, NodeState};
+use crate::plan::stored::rows::NodeState;
 use crate::plan::stored::view::View;
 
 /// The group plan, as far as one node has applied it. Returned by [`RaftNode::plan`](crate::RaftNode::plan).
@@ -54,50 +56,55 @@ pub struct PlannedGroup {
     pub is_pinned: bool,
 }
 
-impl View {
-    fn status(&self) -> PlanStatus {
-        let node = |id| self.node(id).map(|row| PlannedNode { id, zone: row.zone, state: row.state });
-        let group = |group| {
-            let row: GroupRow = self.group(group).unwrap_or_default();
-            let voters =
-                row.seats.iter().map(|seat| seat.node).filter(|node| self.is_in_place(&row, *node)).collect();
-            let (is_complete, is_settled) = (row.is_complete(), self.is_settled(&row));
-            PlannedGroup {
-                group,
-                is_complete,
-                wanted: row.wanted,
-                voters,
-                is_settled,
-                is_pinned: self.pin(group).is_by_operator,
-            }
-        };
-        PlanStatus {
-            slots: self.layout.slots.clone(),
-            replicas: self.layout.replicas,
-            nodes: self.node_ids().filter_map(node).collect(),
-            groups: self.layout.groups().map(group).collect(),
-        }
+/// Implements [`RaftNode::plan`](crate::RaftNode::plan).
+pub(crate) fn plan_status(node: &Replica) -> Option<PlanStatus> {
+    let view = Planning::on(&node.host)?.present_view(node)?;
+    Some(PlanStatus {
+        slots: view.layout.slots.clone(),
+        replicas: view.layout.replicas,
+        nodes: view.node_ids().filter_map(|id| planned_node(&view, id)).collect(),
+        groups: view.layout.groups().map(|group| planned_group(&view, group)).collect(),
+    })
+}
+
+fn planned_node(view: &View, id: u64) -> Option<PlannedNode> {
+    let row = view.node(id)?;
+    Some(PlannedNode { id, zone: row.zone, state: row.state })
+}
+
+fn planned_group(view: &View, group: u64) -> PlannedGroup {
+    let row = view.group(group).unwrap_or_default();
+    let members = row.seats.iter().map(|seat| seat.node);
+    PlannedGroup {
+        group,
+        is_complete: row.is_complete(),
+        voters: members.filter(|node| view.is_in_place(&row, *node)).collect(),
+        is_settled: view.is_settled(&row),
+        is_pinned: view.pin(group).is_by_operator,
+        wanted: row.wanted,
     }
 }
 
-/// See [`RaftNode::plan`](crate::RaftNode::plan).
-pub(crate) fn plan_status(node: &Replica) -> Option<PlanStatus> {
-    Some(Planning::on(&node.host)?.present_view(node)?.status())
-}
-
-/// For the status: why the cluster does not have the plan that this program asks for.
+/// Why the cluster does not have the plan that this application asks for. The text completes the sentence "the node is
+/// waiting ..." in the status of group 0.
 pub(crate) fn waits_for_plan(node: &Replica) -> Option<String> {
-    let planning = Planning::on(&node.host).filter(|_| node.group().is_none())?;
+    let planning = Planning::on(&node.host)?;
+    if node.group().is_some() {
+        return None;
+    }
     let Some(View { layout, .. }) = planning.present_view(node) else {
         return planning.obstacle.lock().as_ref().map(|reason| format!("to start the group plan: {reason}"));
     };
-    let wish = planning.settings.size()?;
-    let (groups, replicas) = (layout.first_groups(), layout.replicas);
-    ((groups, replicas) != (wish.groups, wish.replicas)).then(|| {
-        format!(
-            "for an application that asks for the cluster's existing plan, which stays in effect: {groups} \
-             groups of {replicas} replicas, not {} of {}",
-            wish.groups, wish.replicas
-        )
-    })
+    let requested = planning.settings.size()?;
+    // An application keeps asking for the original number of groups after a resize.
+    let groups = layout.first_groups();
+    let replicas = layout.replicas;
+    if groups == requested.groups && replicas == requested.replicas {
+        return None;
+    }
+    Some(format!(
+        "for an application that asks for the cluster's existing plan, which stays in effect: {groups} \
+         groups of {replicas} replicas, not {} of {}",
+        requested.groups, requested.replicas
+    ))
 }

@@ -1,4 +1,8 @@
-//! Saves the rows that a survivor still has, although the recovery source has deleted them after a move.
+//! Saves rows that a recovery would lose by choosing one survivor over the others.
+//!
+//! The recovery source is the most up-to-date survivor. It may have deleted the rows of slots that moved away, while a
+//! lagging survivor still has them. If the new owner of those slots has lost them too, that is the last copy. So each such
+//! survivor writes them to a file before the recovery is recorded.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -6,6 +10,7 @@ use std::time::Duration;
 use openraft_client::SlotSet;
 
 use crate::cluster::inventory::Inventory;
+use crate::cluster::node_inventory::HeldReplica;
 use crate::host::replica::Replica;
 use crate::plan::decide::recovery::findings::best;
 use crate::plan::decide::recovery::lost::{LostGroup, LostState};
@@ -14,58 +19,113 @@ use crate::plan::stored::messages::Call;
 use crate::plan::stored::view::View;
 use crate::routing::{Route, Target};
 
-/// How long a request waits for a file. The node keeps writing, and the next request finds it.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
+/// How long a request waits for a file. After that, the survivor keeps writing it, and the next request finds it.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Such rows on one node.
+/// The rows that one survivor has and the recovery source lacks.
 pub(super) struct UnchosenRows {
     node: u64,
+    /// Leads only to the survivor's replica.
     route: Route,
     slots: SlotSet,
 }
 
-/// Finds them, and names them in the details of `lost`.
+/// A survivor has not saved its rows, so the recovery must not start.
+#[derive(Debug, thiserror::Error)]
+#[error("node {node} must first set aside its rows of slots {slots}, but {cause}. Then rerun this command")]
+pub(super) struct Unsaved {
+    node: u64,
+    slots: SlotSet,
+    cause: UnsavedCause,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum UnsavedCause {
+    /// The survivor reported that it cannot write the file.
+    #[error("{0}")]
+    CannotWrite(String),
+    /// The call failed or timed out. The survivor may still be writing.
+    #[error("it has not finished yet ({0})")]
+    NoAnswer(String),
+}
+
+impl Unsaved {
+    /// Whether simply retrying may succeed.
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self.cause, UnsavedCause::NoAnswer(_))
+    }
+}
+
+/// Finds the rows that must be saved before `lost` is recovered, and describes them in its `detail`.
 pub(super) fn announce(view: &View, inventory: &Inventory, lost: &mut LostGroup) -> Vec<UnchosenRows> {
-    let is_concerned = lost.state == LostState::Recoverable && view.layout.epoch() > 0;
-    let Some((source, _)) = best(&lost.survivors).filter(|_| is_concerned) else { return Vec::new() };
+    let may_have_moved_slots = view.layout.epoch() > 0;
+    if lost.state != LostState::Recoverable || !may_have_moved_slots {
+        return Vec::new();
+    }
+    let Some((source, _)) = best(&lost.survivors) else { return Vec::new() };
     let group = lost.group;
-    let replica =
-        |node: u64| inventory.answers.get(&node)?.groups.iter().find(|held| held.info.group == group);
-    let copies = |node: u64| replica(node)?.readable()?.copies.clone();
-    let kept = copies(source).unwrap_or_else(|| view.layout.resting_slots_of(group));
-    let rows_on = |node: u64| {
-        let (held, slots) = (replica(node).filter(|held| held.takes_part())?, &copies(node)? - &kept);
-        // The group may have removed this replica.
-        let targets = vec![Target { node, address: view.address_of(node)?.to_owned() }];
-        let route = Route { id: held.group_id, targets, ..view.route(group) };
-        (!slots.is_empty()).then_some(UnchosenRows { node, route, slots })
+    // If the source does not report its slots, assume that it has just those that the plan gives it and is not moving.
+    let source_slots = match replica_on(inventory, source, group).and_then(slots_with_rows) {
+        Some(slots) => slots.clone(),
+        None => view.layout.resting_slots_of(group),
     };
-    let all: Vec<_> = view.node_ids().filter_map(rows_on).collect();
-    for UnchosenRows { node, slots, .. } in &all {
+
+    let mut unchosen = Vec::new();
+    for node in view.node_ids() {
+        let Some(rows) = unchosen_rows_on(view, inventory, node, group, &source_slots) else { continue };
+        let slots = &rows.slots;
+        // Writing to a string cannot fail.
         let _ = write!(
             lost.detail,
             ". Node {node} has older rows of slots {slots}, which node {source} lacks. It first writes them to \
              set-aside-rows-group-{group}-*.jsonl"
         );
+        unchosen.push(rows);
     }
-    all
+    unchosen
 }
 
-/// Returns whether `all` are in files. Otherwise `lost` is refused, with the reason.
-pub(super) async fn save(asking: &Replica, all: Vec<UnchosenRows>, lost: &mut LostGroup) -> bool {
-    for UnchosenRows { node, route, slots } in all {
-        let call = Call::SetAsideStale(slots.clone());
-        let (cause, is_pending) =
-            match ask_along::<Option<String>>(asking, route, &call, WRITTEN_WITHIN).await {
-                Ok(None) => continue,
-                Ok(Some(obstacle)) => (obstacle, false),
-                Err(cause) => (format!("it has not finished yet ({cause})"), true),
-            };
-        (lost.state, lost.is_pending) = (LostState::Refused, is_pending);
-        lost.detail = format!(
-            "node {node} must first set aside its rows of slots {slots}, but {cause}. Then rerun this command"
-        );
-        return false;
+/// The rows that the replica of `group` on `node` has outside `source_slots`, if any.
+fn unchosen_rows_on(
+    view: &View,
+    inventory: &Inventory,
+    node: u64,
+    group: u64,
+    source_slots: &SlotSet,
+) -> Option<UnchosenRows> {
+    let replica = replica_on(inventory, node, group)?;
+    if !replica.takes_part() {
+        return None;
     }
-    true
+    let slots = slots_with_rows(replica)? - source_slots;
+    if slots.is_empty() {
+        return None;
+    }
+    // The group may have removed this replica, in which case the plan's route does not include it.
+    let target = Target { node, address: view.address_of(node)?.to_owned() };
+    let route = Route { id: replica.group_id, targets: vec![target], ..view.route(group) };
+    Some(UnchosenRows { node, route, slots })
+}
+
+fn replica_on(inventory: &Inventory, node: u64, group: u64) -> Option<&HeldReplica> {
+    inventory.answers.get(&node)?.groups.iter().find(|replica| replica.info.group == group)
+}
+
+/// The slots whose rows `replica` has. `None` if it was not read, or did not report them.
+fn slots_with_rows(replica: &HeldReplica) -> Option<&SlotSet> {
+    replica.readable()?.copies.as_ref()
+}
+
+/// Asks each survivor in turn to write its rows to a file. Stops at the first one that does not.
+pub(super) async fn save(sender: &Replica, unchosen: Vec<UnchosenRows>) -> Result<(), Unsaved> {
+    for UnchosenRows { node, route, slots } in unchosen {
+        let call = Call::SetAsideStale(slots.clone());
+        let cause = match ask_along::<Option<String>>(sender, route, &call, SAVE_TIMEOUT).await {
+            Ok(None) => continue,
+            Ok(Some(reason)) => UnsavedCause::CannotWrite(reason),
+            Err(reason) => UnsavedCause::NoAnswer(reason),
+        };
+        return Err(Unsaved { node, slots, cause });
+    }
+    Ok(())
 }
