@@ -10,13 +10,13 @@
 //! [`Node::resize`](crate::Node::resize) splits and merges groups while they keep serving. See
 //! `docs/groups.md` in the repository for a guide.
 
-// `docs/internals/plan.md` has the rules of the plan and the reasons for them. Each layer imports only from earlier ones:
+// `docs/internals/plan.md` explains the rules of the plan. Each layer imports only from earlier ones:
 //
 // 1. `stored`: the rows and messages.
 // 2. `decide`: pure decisions.
 // 3. `local`: what every node does to read the plan, guard its replicas and answer calls.
-// 4. `driver` changes the plan on group 0's leader. `keeper` makes each node's replicas follow it.
-// 5. `orders`: the calls for operators.
+// 4. `driver` edits the plan on group 0's leader. `keeper`, the reconciler, makes each node's replicas follow it.
+// 5. `orders`: admin requests.
 
 pub(crate) mod decide;
 pub(crate) mod driver;
@@ -40,11 +40,14 @@ pub use self::stored::rows::NodeState;
 use self::local::{Planning, own_groups, replaced};
 use crate::host::replica::Replica;
 
-/// Starts the tasks, which end when the node begins to close. Driver and keeper cost nothing without a plan.
+/// Spawns the plan's background tasks. They end when the node starts to close.
 pub(crate) fn start_planning(replica: &Replica) {
     let Some(planning) = Planning::on(&replica.host).cloned() else { return };
-    let recording = planning.clone();
-    replica.run_until_closing("own-groups", |node| async move { own_groups::run(&node, &recording).await });
+    {
+        let planning = planning.clone();
+        replica
+            .run_until_closing("own-groups", |node| async move { own_groups::run(&node, &planning).await });
+    }
     #[cfg(feature = "sled")]
     if planning.keyed.is_some() {
         let planning = planning.clone();
@@ -52,11 +55,18 @@ pub(crate) fn start_planning(replica: &Replica) {
             futures::join!(local::departures::run(&node, &planning), local::removed::run(&node, &planning));
         });
     }
-    replica.run_until_closing("plan", |node| async move {
-        if planning.settings.wish.is_none() {
-            planning.until_begun().await;
-        }
-        let (driver, keeper) = (driver::run(&node, &planning), keeper::run(&node, &planning));
-        futures::join!(driver.boxed(), keeper.boxed(), replaced::watch(&node, &planning).boxed());
-    });
+    replica.run_until_closing("plan", |node| async move { run_plan(&node, &planning).await });
+}
+
+/// Runs the driver, the reconciler, and the watch for replaced replicas.
+async fn run_plan(node: &Replica, planning: &Planning) {
+    // A node that does not ask for a plan still follows one that another node starts. Until then, this task costs nothing.
+    if planning.settings.wish.is_none() {
+        planning.until_begun().await;
+    }
+    futures::join!(
+        driver::run(node, planning).boxed(),
+        keeper::run(node, planning).boxed(),
+        replaced::watch(node, planning).boxed()
+    );
 }
