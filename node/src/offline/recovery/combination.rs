@@ -9,7 +9,7 @@ use openraft_engine::{ClusterId, LogId};
 use serde::Serialize;
 
 use super::comparison::{Choice, Comparison};
-use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
+use super::plan::{GroupPlan, RecoveryPlan, SnapshotStep, Taken};
 use super::slots::{Replica, Replicas, SlotInventory};
 use super::unused_rows::UnusedRows;
 use super::{RecoveryError, Survivor};
@@ -52,17 +52,6 @@ pub struct Combination {
     /// Whether a replica in `dir` gives way to an older one, or to one with another id. `losses` has neither case.
     #[serde(skip)]
     replaces_more: bool,
-}
-
-/// A group that comes from another directory. Sources are indexes into the other directories, and the
-/// one behind them is the target.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Taken {
-    pub(super) source: usize,
-    pub(super) group_id: Option<ClusterId>,
-    /// The source of the snapshot, and its last entry.
-    pub(super) snapshot: Option<(usize, LogId<u64>)>,
-    pub(super) kept: KeptState,
 }
 
 fn refused(reason: String) -> RecoveryError {
@@ -308,12 +297,6 @@ fn has_majority(replica: &GroupExamination, found: &[&Examination]) -> bool {
 }
 
 impl Taken {
-    /// Whether something is read from this source.
-    pub(super) fn uses(&self, source: usize) -> bool {
-        self.snapshot.is_some_and(|(from, _)| from == source)
-            || self.kept.fills.iter().any(|(_, from)| *from == source)
-    }
-
     /// `plan` is that of `sources[source]`, and keeps the group.
     fn of(
         group: u64,

@@ -9,7 +9,7 @@ use openraft_engine::{LogId, LogIdOptionExt};
 use serde::Serialize;
 
 use super::Survivor;
-use super::plan::{RecoveryPlan, entries};
+use super::plan::{RecoveryPlan, describe_entries};
 use super::slots::{Replica, SlotInventory, SlotReport};
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
@@ -225,7 +225,7 @@ impl Choice {
                  member in common"
             )
         } else if last > kept && theirs.holds(kept) {
-            format!("{} of {dir}", entries(&(Some(kept).next_index()..Some(last).next_index())))
+            format!("{} of {dir}", describe_entries(&(Some(kept).next_index()..Some(last).next_index())))
         } else if last > kept {
             format!("the entries of {dir} up to {} (term {})", last.index, last.leader_id.term)
         } else if committed.is_some_and(lacks)

@@ -10,8 +10,7 @@ use openraft_adapters::{
 use openraft_engine::{LogId, LogIdOptionExt, SavedVote, StoreId};
 use openraft_storage_sled::SnapshotWriter;
 
-use super::combination::Taken;
-use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep};
+use super::plan::{GroupPlan, KeptState, RecoveryPlan, SnapshotStep, Taken};
 use super::{Survivor, states};
 use crate::arrival::rejoining::NOTE_FILE;
 use crate::base::any_types::{AnyTypes, Store};
@@ -23,12 +22,12 @@ use crate::offline::examination::reading::{examine, has_ended};
 
 /// Notes in `store` what the plan may erase, before anything else is changed.
 pub(super) async fn mark(plan: &RecoveryPlan, store: &Store) -> Result<(), StorageError> {
-    if plan.keeps_contradiction() && !store.is_recovering() {
+    if plan.must_mark_contradicted() && !store.is_recovering() {
         let log = store.log(GROUP);
         let vote = SavedVote::contradicted(log.log_state().await?.vote.vote);
         flushed(|io| log.save_vote(vote, io)).await?;
     }
-    if plan.sets_back() && !store.is_recovering() {
+    if plan.rolls_back() && !store.is_recovering() {
         // If the recovery ends early, the node must not count in its old cluster with fewer entries than it
         // has acknowledged.
         store.mark_set_back().await?;
@@ -46,7 +45,7 @@ pub(super) async fn carry_out(
         match group_plan {
             GroupPlan::Kept(kept) => mend(store, *group, kept, sources).await?,
             GroupPlan::Taken(taken) => take(store, *group, taken, sources).await?,
-            GroupPlan::Empty | GroupPlan::GivenUp(_) => remove(store, *group).await?,
+            GroupPlan::Empty | GroupPlan::Abandoned(_) => remove(store, *group).await?,
         }
     }
     forget_removed(store).await

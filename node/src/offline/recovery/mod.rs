@@ -8,7 +8,9 @@
 
 pub(crate) mod combination;
 pub(crate) mod comparison;
+mod extent;
 mod keep;
+mod lineage;
 mod mend;
 mod plan;
 mod slots;
@@ -283,7 +285,7 @@ impl Survivor {
     /// The recovery may already have started. Repeat the call.
     pub async fn found_new_cluster(self, address: Option<&str>) -> Result<(), RecoveryError> {
         let recovery = self.with_own_snapshots().prepare(address, Vec::new()).await?;
-        if recovery.plan.gives_up() {
+        if recovery.plan.loses_data() {
             let reason =
                 format!("{}. Use Survivor::prepare to recover what remains", recovery.changes.join("; "));
             return Err(RecoveryError::Damaged { dir: recovery.survivor.dir, reason });
@@ -384,7 +386,7 @@ impl Survivor {
         GroupStore::records(&*self.store)?;
         let make_plan = if self.unfinished { RecoveryPlan::within_own_logs } else { RecoveryPlan::of };
         let mut plan = make_plan(&self.examination, &examined);
-        plan.take(taken, &self.dir);
+        plan.apply_overrides(taken, &self.dir);
         if let Some(reason) = plan.needs_application() {
             return Err(RecoveryError::Damaged {
                 dir: self.dir,
@@ -403,7 +405,7 @@ impl Survivor {
         if !answering.is_empty() {
             return Err(RecoveryError::MembersAnswer { answering });
         }
-        let copy = (self.examination.is_damaged() || plan.gives_up() || plan.fills_from_itself)
+        let copy = (self.examination.is_damaged() || plan.loses_data() || plan.reads_safety_copy)
             .then(|| keep::free_place(&self.dir));
         let (last_log_id, changes) = (plan.last_kept(GROUP), plan.describe());
         Ok(Recovery {
@@ -488,7 +490,7 @@ impl Recovery {
         // Opening for writing may already reuse damaged files, so the copy comes first.
         if let Some(copy) = copy {
             keep::copy(&dir, &copy).await?;
-            if plan.fills_from_itself {
+            if plan.reads_safety_copy {
                 sources.push(Survivor::open_with(copy, opener.as_ref()).await?);
             }
         }

@@ -1,541 +1,558 @@
-//! What a recovery makes of each group of a directory, so that the node can start.
+//! Decides what a recovery does with each group of one directory, so that a node can start on it. Everything here is a
+//! pure function.
 //!
-//! A state is a snapshot and the entries after it, without a gap. The plan chooses the snapshot with which
-//! the state reaches furthest. It takes what is damaged from other directories: within one group, entries
-//! with the same log id are equal. At the first entry that nobody has, it cuts the log off, because the later
-//! ones would be applied to another state than they were.
+//! A group needs a snapshot and the entries after it, without a gap. The plan chooses the snapshot from which the log
+//! reaches furthest, and repairs corruption from other directories, which are called *sources*.
+//!
+//! - An entry is repaired only from the same group of the same cluster, and only by an entry with the same log id. Such
+//!   entries are equal.
+//! - The log is truncated at the first corrupt entry that no source has, because the later entries would be applied to
+//!   a different state than they originally were.
+//! - A source's snapshot extends a log beyond its end only if the directory has lost data, and no two directories
+//!   contradict each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use openraft_engine::{LogId, LogIdOptionExt, LogIds};
+use openraft_engine::{ClusterId, LogId, LogIdOptionExt, LogIds};
 
-use super::combination::Taken;
 use crate::base::requirements::GROUP;
 use crate::base::sets::named;
-use crate::base::status::MemberStatus;
 use crate::offline::examination::Examination;
-use crate::offline::examination::group::{GroupExamination, LogFault, StateExamination};
-use crate::plan::stored::rows::generation;
+use crate::offline::examination::group::{GroupExamination, LogFault};
 
-type Id = LogId<u64>;
+/// The position of a directory among the sources with which a plan was made.
+pub(super) type SourceIndex = usize;
 
-/// What becomes of each group. A *source* is an index into the other directories that were given.
+/// What becomes of each group of one directory.
 pub(super) struct RecoveryPlan {
     pub(super) groups: BTreeMap<u64, GroupPlan>,
     sources: Vec<PathBuf>,
-    /// Whether a replica that is replaced has what its successor lacks. That is read from the copy of the directory.
-    pub(super) fills_from_itself: bool,
-    /// Whether the directory had lost something before: the end of its log, a vote, or records.
+    /// Whether a replica that is replaced is needed to repair its replacement. It is then read from the directory's
+    /// safety copy, which is the last source.
+    pub(super) reads_safety_copy: bool,
+    /// Whether the directory had already lost data: the end of a log, a vote, or records.
     is_incomplete: bool,
-    /// Two of the directories that may be of different histories.
+    /// Two of the directories that may belong to different histories.
     fork: Option<[PathBuf; 2]>,
-    /// The groups that take a snapshot from a source that has purged all that they have.
+    /// The groups whose snapshot comes from a source that has purged all their entries, so that a fork would go
+    /// unnoticed.
     uncompared: BTreeSet<u64>,
-    /// A group whose state on disk must be read before anything is changed, and was not.
+    /// A group whose state on disk must be read before anything is changed, but was not.
     unexamined: Option<u64>,
 }
 
+/// What becomes of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum GroupPlan {
+    /// The replica stays, and is repaired or truncated if necessary.
     Kept(KeptState),
-    /// The replica has received nothing. It would wait for the old members for ever, so it is removed.
+    /// The replica has received nothing. It is removed, because it would wait for the old members forever.
     Empty,
-    /// The replica is removed with what it holds, for this reason.
-    GivenUp(&'static str),
-    /// Another directory has more of the group. Its replica takes the place of this one, if there is one.
+    /// The replica is removed with all its data.
+    Abandoned(AbandonReason),
+    /// A replica is copied from another directory, and replaces the local one if there is any.
     Taken(Taken),
 }
 
-/// How a group gets a state without a gap.
+/// Why nothing of a replica can be kept. The text follows "because".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum AbandonReason {
+    #[error("this node has left it, or it was destroyed")]
+    Ended,
+    #[error("its snapshot is corrupt or missing")]
+    NoSnapshot,
+    #[error("its first entry is corrupt or missing")]
+    NoFirstEntry,
+}
+
+/// How a replica gets a snapshot and a log without a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeptState {
-    /// If the replica's snapshot has replaced its log: the index from which the entries of that log do not
-    /// count.
+    /// If the replica's snapshot has replaced its log: the index from which the entries of that log are invalid.
     pub(super) replaced_from: Option<u64>,
     pub(super) snapshot: SnapshotStep,
-    /// The snapshot covers damaged entries, so the log is purged up to here.
-    pub(super) purge: Option<Id>,
-    /// Damaged entries, and the source that has them.
-    pub(super) fills: Vec<(Range<u64>, usize)>,
-    /// The last entry of the state.
-    pub(super) last: Id,
-    /// The entries after it that the replica had.
+    /// If the snapshot covers corrupt entries: its last entry, up to which the log is purged.
+    pub(super) purge: Option<LogId<u64>>,
+    /// The runs of corrupt entries that are repaired, in ascending order, each with the source that has them.
+    pub(super) fills: Vec<(Range<u64>, SourceIndex)>,
+    /// The last entry that is kept.
+    pub(super) last: LogId<u64>,
+    /// The entries after `last` that the replica had, and loses.
     pub(super) cut: Range<u64>,
 }
 
+/// What happens to a replica's snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotStep {
+    /// It stays as it is, if there is one.
     Keep,
-    /// It is damaged, and the log begins with the first entry.
+    /// It is corrupt, but not needed, because nothing was purged from the log.
     Remove,
-    TakeFrom(usize),
+    /// It is replaced by the snapshot of this source.
+    TakeFrom(SourceIndex),
+}
+
+/// A replica that a combination copies from another directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Taken {
+    /// The directory that has the replica.
+    pub(super) source: SourceIndex,
+    pub(super) group_id: Option<ClusterId>,
+    /// The source of the snapshot, and the last entry that the snapshot covers.
+    pub(super) snapshot: Option<(SourceIndex, LogId<u64>)>,
+    /// What a recovery of `source` would keep of the replica.
+    pub(super) kept: KeptState,
+}
+
+/// Whether a source's snapshot may extend a replica beyond the end of its log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extension {
+    /// The snapshot may replace a lost end of the log. So a recovery that was interrupted while it copied a snapshot
+    /// takes that snapshot again.
+    Allowed,
+    Forbidden,
 }
 
 impl RecoveryPlan {
-    /// The plan for `own`. Of `sources`, it uses only the same groups of the same cluster.
-    pub(super) fn of(own: &Examination, sources: &[&Examination]) -> Self {
-        // If any two are of different histories, nothing shows which of them `own` would have followed.
-        Self::new(own, sources, own.is_incomplete() && fork_among(own, sources).is_none())
+    /// The plan for `dir`. Of `sources`, it uses only the same groups of the same cluster.
+    pub(super) fn of(dir: &Examination, sources: &[&Examination]) -> Self {
+        // If any two directories belong to different histories, nothing shows which of them `dir` would have followed.
+        let may_extend = is_incomplete(dir) && find_fork(dir, sources).is_none();
+        Self::new(dir, sources, if may_extend { Extension::Allowed } else { Extension::Forbidden })
     }
 
-    /// A plan that takes nothing from beyond the end of a log. It also finishes a recovery that was interrupted
-    /// after it had begun the new cluster, because that step erases the marks of contradictions.
-    pub(super) fn within_own_logs(own: &Examination, sources: &[&Examination]) -> Self {
-        Self::new(own, sources, false)
+    /// A plan that takes nothing from beyond the end of a log.
+    ///
+    /// A recovery that was interrupted while it created the new cluster must use this, because that step erases the
+    /// marks of contradictions.
+    pub(super) fn within_own_logs(dir: &Examination, sources: &[&Examination]) -> Self {
+        Self::new(dir, sources, Extension::Forbidden)
     }
 
-    /// `continues` tells whether the snapshots of the sources may replace what `own` has lost at the end of its logs.
-    fn new(own: &Examination, sources: &[&Examination], continues: bool) -> Self {
-        let group_plan = |group: &GroupExamination| {
-            let same = sources.iter().enumerate().filter_map(|(source, other)| {
-                let found = other.group(group.group).filter(|found| found.is_of_same_group(group))?;
-                own.is_of_same_cluster(other).then_some((source, found))
-            });
-            (group.group, GroupPlan::of(group, &same.collect::<Vec<_>>(), continues))
-        };
-        let groups: BTreeMap<_, _> = own.groups.iter().map(group_plan).collect();
-        let is_in_doubt = |group: &&GroupExamination| {
-            let is_plain = match &groups[&group.group] {
-                GroupPlan::Kept(kept) => kept.snapshot == SnapshotStep::Keep && kept.cut.is_empty(),
-                GroupPlan::Empty | GroupPlan::Taken(_) => true,
-                GroupPlan::GivenUp(_) => false,
-            };
-            // Otherwise the state may have entries that the log lacks.
-            let is_within_log =
-                |state: &StateExamination| is_plain && !own.is_incomplete() && !state.lacks_checkpoint;
-            group.state.as_ref().is_some_and(|state| !state.examined && !is_within_log(state))
-        };
-        let is_uncompared = |group: &&GroupExamination| match &groups[&group.group] {
-            GroupPlan::Kept(KeptState { snapshot: SnapshotStep::TakeFrom(source), .. }) => {
-                sources[*source].group(group.group).is_some_and(|theirs| theirs.has_purged_all_of(group))
+    fn new(dir: &Examination, sources: &[&Examination], extension: Extension) -> Self {
+        let is_incomplete = is_incomplete(dir);
+        let mut groups = BTreeMap::new();
+        let mut uncompared = BTreeSet::new();
+        let mut unexamined = None;
+        for replica in &dir.groups {
+            let group_plan = GroupPlan::of(replica, &Peer::all(dir, replica, sources), extension);
+            if group_plan.takes_uncompared_snapshot(replica, sources) {
+                uncompared.insert(replica.group);
             }
-            _ => false,
-        };
+            if unexamined.is_none()
+                && let Some(state) = &replica.state
+                && !state.examined
+            {
+                // A state that nobody has read is safe to keep only if it cannot be ahead of the log.
+                let may_be_ahead =
+                    is_incomplete || state.lacks_checkpoint || !group_plan.keeps_log_and_snapshot();
+                if may_be_ahead {
+                    unexamined = Some(replica.group);
+                }
+            }
+            groups.insert(replica.group, group_plan);
+        }
         Self {
-            uncompared: own.groups.iter().filter(is_uncompared).map(|group| group.group).collect(),
-            unexamined: own.groups.iter().find(is_in_doubt).map(|group| group.group),
             groups,
-            fills_from_itself: false,
             sources: sources.iter().map(|source| source.dir.clone()).collect(),
-            is_incomplete: own.is_incomplete(),
-            fork: fork_among(own, sources),
+            reads_safety_copy: false,
+            is_incomplete,
+            fork: find_fork(dir, sources),
+            uncompared,
+            unexamined,
         }
     }
 
-    /// Why no node could start on the directory, whatever is cut off.
+    /// Replaces the plans of some groups, for example by those that a combination has chosen. The sources of
+    /// `overrides` are those of this plan, followed by its directory `dir`. Call this at most once.
+    pub(super) fn apply_overrides(&mut self, overrides: BTreeMap<u64, GroupPlan>, dir: &Path) {
+        let safety_copy = self.sources.len();
+        for (group, group_plan) in overrides {
+            if let GroupPlan::Taken(taken) = &group_plan {
+                debug_assert!(
+                    group != GROUP && taken.source < safety_copy,
+                    "group {group} cannot be taken from source {} of {safety_copy}",
+                    taken.source
+                );
+                self.reads_safety_copy |= taken.uses(safety_copy);
+            }
+            self.groups.insert(group, group_plan);
+        }
+        if self.reads_safety_copy {
+            self.sources.push(dir.to_owned());
+        }
+    }
+
+    /// Why no node could start on the directory, however much is truncated.
     pub(super) fn obstacle(&self) -> Option<String> {
+        if let Some(reason) = self.needs_application() {
+            return Some(reason);
+        }
         let reason = match self.groups.get(&GROUP) {
-            _ if self.unexamined.is_some() => return self.needs_application(),
             Some(GroupPlan::Kept(_) | GroupPlan::Taken(_)) => return None,
-            Some(GroupPlan::GivenUp(reason)) => reason,
-            Some(GroupPlan::Empty) | None => "its log is empty",
+            Some(GroupPlan::Abandoned(reason)) => reason.to_string(),
+            Some(GroupPlan::Empty) | None => "its log is empty".to_owned(),
         };
         Some(format!("group 0 is unusable, because {reason}"))
     }
 
     /// Why only the application can recover the directory, if that is so.
     pub(super) fn needs_application(&self) -> Option<String> {
-        self.unexamined.map(|group| {
-            format!(
-                "the state on disk of group {group} may have entries that its log lacks, and only the \
-                 application can read it: use the application's own `recover` command"
-            )
-        })
+        let group = self.unexamined?;
+        Some(format!(
+            "the state on disk of group {group} may have entries that its log lacks, and only the \
+             application can read it: use the application's own `recover` command"
+        ))
     }
 
     /// The last entry of `group` that the new cluster will have.
-    pub(super) fn last_kept(&self, group: u64) -> Option<Id> {
+    pub(super) fn last_kept(&self, group: u64) -> Option<LogId<u64>> {
         match self.groups.get(&group)? {
             GroupPlan::Kept(kept) | GroupPlan::Taken(Taken { kept, .. }) => Some(kept.last),
-            GroupPlan::Empty | GroupPlan::GivenUp(_) => None,
+            GroupPlan::Empty | GroupPlan::Abandoned(_) => None,
         }
     }
 
-    /// Whether the new cluster lacks something that the directory had.
-    pub(super) fn gives_up(&self) -> bool {
-        self.groups.values().any(|group_plan| match group_plan {
-            GroupPlan::Kept(kept) => !kept.cut.is_empty(),
-            GroupPlan::Empty | GroupPlan::Taken(_) => false,
-            GroupPlan::GivenUp(_) => true,
-        })
+    /// Whether a log is truncated or a group is abandoned, so that the new cluster lacks data that the directory had.
+    pub(super) fn loses_data(&self) -> bool {
+        self.groups.values().any(GroupPlan::loses_data)
     }
 
-    /// Whether the directory has less than it had, for ever or at some step of the plan. If a snapshot has
-    /// replaced a log, only that snapshot has its last entries, and they are missing from its removal until
-    /// the copy of another one is complete.
-    pub(super) fn sets_back(&self) -> bool {
-        let removes_only_copy = |group_plan: &GroupPlan| matches!(group_plan, GroupPlan::Kept(kept) if kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep);
-        let takes = |group_plan: &GroupPlan| matches!(group_plan, GroupPlan::Taken(_));
-        self.gives_up() || self.groups.values().any(removes_only_copy) || self.groups.values().any(takes)
+    /// Whether the directory will have less than it has acknowledged, permanently or at some step of the recovery.
+    pub(super) fn rolls_back(&self) -> bool {
+        self.loses_data() || self.groups.values().any(GroupPlan::removes_data_before_copying)
     }
 
-    /// Whether the directory must be marked as contradicted first. Its changes may erase the entries that show
-    /// a contradiction, and a plan after an interruption would then continue its logs from the other history.
-    pub(super) fn keeps_contradiction(&self) -> bool {
-        self.fork.is_some() && (self.is_incomplete || self.sets_back())
+    /// Whether the directory must be marked as contradicted first.
+    ///
+    /// The recovery may erase the entries that show a fork. After an interruption, the next plan would then extend the
+    /// directory's logs from the other history.
+    pub(super) fn must_mark_contradicted(&self) -> bool {
+        self.fork.is_some() && (self.is_incomplete || self.rolls_back())
     }
 
-    /// Adopts what a combination has chosen for these groups. The directory `own` is their last source.
-    pub(super) fn take(&mut self, taken: BTreeMap<u64, GroupPlan>, own: &Path) {
-        self.fills_from_itself =
-            taken.values().any(|it| matches!(it, GroupPlan::Taken(taken) if taken.uses(self.sources.len())));
-        self.sources.extend(self.fills_from_itself.then(|| own.to_owned()));
-        self.groups.extend(taken);
-    }
-
-    /// The directories from which something is taken.
+    /// The directories from which the kept replicas are repaired.
     pub(super) fn used_sources(&self) -> Vec<PathBuf> {
-        let is_used = |source| {
-            self.groups.values().any(|group_plan| {
-                matches!(group_plan, GroupPlan::Kept(kept) if kept.snapshot == SnapshotStep::TakeFrom(source)
-                    || kept.fills.iter().any(|(_, from)| *from == source))
-            })
-        };
-        (0..self.sources.len())
-            .filter(|source| is_used(*source))
-            .map(|source| self.sources[source].clone())
-            .collect()
+        let mut used = Vec::new();
+        for (source, dir) in self.sources.iter().enumerate() {
+            if self.groups.values().any(|plan| matches!(plan, GroupPlan::Kept(kept) if kept.uses(source))) {
+                used.push(dir.clone());
+            }
+        }
+        used
     }
 
     /// The changes, as sentences for an operator.
     pub(super) fn describe(&self) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut changes = Vec::new();
         if self.is_incomplete {
-            said.push(
+            changes.push(
                 "part of the store is lost, possibly including acknowledged writes, unless an interrupted \
                  recovery only marked it as rolled back; what remains is kept"
                     .to_owned(),
             );
-            said.extend(self.fork.iter().map(|[one, other]| {
-                format!(
+            if let Some([first, second]) = &self.fork {
+                changes.push(format!(
                     "{} and {} contradict each other, so the lost part is not filled from another directory: \
                      leave out the one whose node continued from an old copy",
-                    one.display(),
-                    other.display()
-                )
-            }));
+                    first.display(),
+                    second.display()
+                ));
+            }
         }
         for (group, group_plan) in &self.groups {
             let steps = match group_plan {
-                GroupPlan::Kept(kept) => self.describe_steps(*group, kept),
+                GroupPlan::Kept(kept) | GroupPlan::Taken(Taken { kept, .. }) => {
+                    self.describe_steps(*group, kept)
+                }
                 GroupPlan::Empty => {
                     vec!["it is left out, because this node never received any of its data".to_owned()]
                 }
-                GroupPlan::Taken(Taken { kept, .. }) => self.describe_steps(*group, kept),
-                GroupPlan::GivenUp(reason) => vec![format!("it is abandoned, because {reason}")],
+                GroupPlan::Abandoned(reason) => vec![format!("it is abandoned, because {reason}")],
             };
-            said.extend(steps.into_iter().map(|step| format!("group {group}: {step}")));
+            changes.extend(steps.into_iter().map(|step| format!("group {group}: {step}")));
         }
         if !self.uncompared.is_empty() {
-            said.push(format!(
+            changes.push(format!(
                 "in {}, the directory that provides the snapshot has purged all entries that remain here, so \
                  the two cannot be compared. Leave it out if its node continued from an old copy",
                 named("group", &self.uncompared)
             ));
         }
-        said
+        changes
     }
 
-    fn describe_steps(
-        &self,
-        group: u64,
-        KeptState { snapshot, purge, fills, cut, .. }: &KeptState,
-    ) -> Vec<String> {
-        let mut said = Vec::new();
-        match snapshot {
+    fn describe_steps(&self, group: u64, kept: &KeptState) -> Vec<String> {
+        let mut steps = Vec::new();
+        match kept.snapshot {
             SnapshotStep::Keep => {}
             SnapshotStep::Remove => {
-                said.push("the corrupt snapshot is removed; the log is used instead".to_owned())
+                steps.push("the corrupt snapshot is removed; the log is used instead".to_owned());
             }
             SnapshotStep::TakeFrom(source) => {
-                let source = self.sources[*source].display();
-                said.push(format!(
-                    "the snapshot is taken from {source}, and replaces everything that it covers here"
+                let dir = self.sources[source].display();
+                steps.push(format!(
+                    "the snapshot is taken from {dir}, and replaces everything that it covers here"
                 ));
             }
         }
-        if let Some(upto) = purge {
-            said.push(format!(
+        if let Some(covered) = kept.purge {
+            steps.push(format!(
                 "the snapshot replaces the log up to entry {}, which contains corrupt entries",
-                upto.index
+                covered.index
             ));
         }
-        for (indexes, source) in fills {
-            said.push(format!(
-                "the corruption in {} is repaired from {}",
-                entries(indexes),
-                self.sources[*source].display()
-            ));
+        for (indexes, source) in &kept.fills {
+            let dir = self.sources[*source].display();
+            steps.push(format!("the corruption in {} is repaired from {dir}", describe_entries(indexes)));
         }
-        if !cut.is_empty() {
-            let settings = match group {
-                GROUP => {
+        if !kept.cut.is_empty() {
+            let mut step =
+                format!("the log is truncated at the corruption, losing {}", describe_entries(&kept.cut));
+            if group == GROUP {
+                step.push_str(
                     ". If that undoes a raise of the cluster version, rerun `raftctl raise-version`. If \
                      `raftctl status` no longer shows that the nodes require the token, rerun \
-                     `raftctl require-token`"
-                }
-                _ => "",
-            };
-            said.push(format!("the log is truncated at the corruption, losing {}{settings}", entries(cut)));
+                     `raftctl require-token`",
+                );
+            }
+            steps.push(step);
         }
-        said
+        steps
     }
 }
 
-/// Two of these directories that may be of different histories.
-fn fork_among(own: &Examination, sources: &[&Examination]) -> Option<[PathBuf; 2]> {
-    let all = [&[own], sources].concat();
-    let mut pairs =
-        all.iter().enumerate().flat_map(|(at, one)| all[at + 1..].iter().map(move |other| [one, other]));
-    pairs.find(|[one, other]| one.contradicts(other)).map(|pair| pair.map(|it| it.dir.clone()))
+/// Whether `dir` has lost the end of a log, a vote, or records.
+fn is_incomplete(dir: &Examination) -> bool {
+    dir.groups.iter().any(|replica| matches!(replica.fault, Some(LogFault::LostVote | LogFault::SetBack)))
 }
 
-/// Names the entries with these indexes, of which there is at least one.
-pub(super) fn entries(indexes: &Range<u64>) -> String {
+/// The first two directories, among `dir` and `sources`, that may belong to different histories.
+fn find_fork(dir: &Examination, sources: &[&Examination]) -> Option<[PathBuf; 2]> {
+    let all = [&[dir], sources].concat();
+    for (position, first) in all.iter().enumerate() {
+        for second in &all[position + 1..] {
+            if first.contradicts(second) {
+                return Some([first.dir.clone(), second.dir.clone()]);
+            }
+        }
+    }
+    None
+}
+
+/// "entry 5" or "entries 5 to 7". The range must not be empty.
+pub(super) fn describe_entries(indexes: &Range<u64>) -> String {
     match indexes.end - indexes.start {
         1 => format!("entry {}", indexes.start),
         _ => format!("entries {} to {}", indexes.start, indexes.end - 1),
     }
 }
 
+/// A source's replica of the group that is being planned.
+struct Peer<'a> {
+    source: SourceIndex,
+    replica: &'a GroupExamination,
+    log_ids: LogIds<u64>,
+}
+
+impl<'a> Peer<'a> {
+    /// The replicas in `sources` that belong to the same cluster as `dir`, and to the same group as `replica`.
+    fn all(dir: &Examination, replica: &GroupExamination, sources: &[&'a Examination]) -> Vec<Self> {
+        let mut peers = Vec::new();
+        for (source, source_dir) in sources.iter().enumerate() {
+            if let Some(theirs) = source_dir.group(replica.group)
+                && theirs.is_of_same_group(replica)
+                && dir.is_of_same_cluster(source_dir)
+            {
+                peers.push(Self { source, replica: theirs, log_ids: theirs.log_ids() });
+            }
+        }
+        peers
+    }
+
+    /// Whether this peer can read the entry at `index`, and it is the one with `log_id`.
+    ///
+    /// Only the id in its log counts, not that of its snapshot: a replaced log may have another entry at the same
+    /// index.
+    fn has_entry(&self, index: u64, log_id: Option<LogId<u64>>) -> bool {
+        self.replica.can_read(index) && self.log_ids.get(index) == log_id
+    }
+}
+
+/// A snapshot from which a replica could continue, or the empty state before the first entry.
+#[derive(Clone, Copy)]
+struct StartingPoint {
+    step: SnapshotStep,
+    /// The last entry that the snapshot covers. `None` for the empty state.
+    covered: Option<LogId<u64>>,
+}
+
+impl StartingPoint {
+    /// All starting points for `replica`. The one that needs no other directory comes first.
+    fn all(replica: &GroupExamination, peers: &[Peer<'_>], extension: Extension) -> Vec<Self> {
+        let mut points = Vec::from_iter(Self::local(replica));
+        let end = replica.last_log_id.next_index().max(replica.snapshot.next_index());
+        for peer in peers {
+            let Some(covered) = peer.replica.copyable_snapshot() else { continue };
+            let covers_purged_entries = Some(covered) >= replica.purged;
+            let replaces_lost_end = extension == Extension::Allowed && covered.index >= end;
+            if covers_purged_entries && (replica.holds(covered) || replaces_lost_end) {
+                points.push(Self { step: SnapshotStep::TakeFrom(peer.source), covered: Some(covered) });
+            }
+        }
+        points
+    }
+
+    /// The starting point in the replica itself. `None` if no usable snapshot covers its purged entries.
+    fn local(replica: &GroupExamination) -> Option<Self> {
+        if !replica.snapshot_is_damaged && replica.snapshot >= replica.purged {
+            Some(Self { step: SnapshotStep::Keep, covered: replica.snapshot })
+        } else if replica.has_own_snapshot {
+            // The application stores the snapshot elsewhere.
+            Some(Self { step: SnapshotStep::Keep, covered: replica.purged })
+        } else if replica.purged.is_none() {
+            Some(Self { step: SnapshotStep::Remove, covered: None })
+        } else {
+            None
+        }
+    }
+}
+
 impl GroupPlan {
-    /// If `continues`, the snapshot of a source may also end beyond the log of `own`. So a recovery
-    /// that was interrupted while it copied a snapshot takes that snapshot again.
-    fn of(own: &GroupExamination, sources: &[(usize, &GroupExamination)], continues: bool) -> Self {
-        if own.has_ended {
-            return Self::GivenUp("this node has left it, or it was destroyed");
+    /// Keeps as much of `replica` as possible. If several starting points reach equally far, the first one wins.
+    fn of(replica: &GroupExamination, peers: &[Peer<'_>], extension: Extension) -> Self {
+        if replica.has_ended {
+            return Self::Abandoned(AbandonReason::Ended);
         }
-        // Each way to begin, with what its snapshot covers. Those that need no other directory come first.
-        let mut beginnings = Vec::new();
-        if !own.snapshot_is_damaged && own.snapshot >= own.purged {
-            beginnings.push((SnapshotStep::Keep, own.snapshot));
-        } else if own.has_own_snapshot {
-            beginnings.push((SnapshotStep::Keep, own.purged));
-        } else if own.purged.is_none() {
-            beginnings.push((SnapshotStep::Remove, None));
+        let starting_points = StartingPoint::all(replica, peers, extension);
+        let mut longest: Option<KeptState> = None;
+        for start in &starting_points {
+            let Some(kept) = KeptState::starting_from(*start, replica, peers) else { continue };
+            // Compare indexes, not log ids: a replaced log may have entries of a later leader.
+            if longest.as_ref().is_none_or(|longest| kept.last.index > longest.last.index) {
+                longest = Some(kept);
+            }
         }
-        let end = own.last_log_id.next_index().max(own.snapshot.next_index());
-        for (source, other) in sources {
-            let has_what_is_lost = |covered: &Id| continues && covered.index >= end;
-            let fits = other.copyable_snapshot().filter(|covered| {
-                Some(*covered) >= own.purged && (own.holds(*covered) || has_what_is_lost(covered))
-            });
-            beginnings.extend(fits.map(|covered| (SnapshotStep::TakeFrom(*source), Some(covered))));
-        }
-        let ways =
-            beginnings.iter().filter_map(|(step, covered)| KeptState::after(own, sources, *step, *covered));
-        // By index: a log that the snapshot has replaced may have entries of a later leader.
-        match ways.reduce(|best, way| if way.last.index > best.last.index { way } else { best }) {
+        match longest {
             Some(kept) => Self::Kept(kept),
-            None if own.reach().is_none() && !own.snapshot_is_damaged => Self::Empty,
-            None if beginnings.is_empty() => Self::GivenUp("its snapshot is corrupt or missing"),
-            None => Self::GivenUp("its first entry is corrupt or missing"),
+            None if replica.reach().is_none() && !replica.snapshot_is_damaged => Self::Empty,
+            None if starting_points.is_empty() => Self::Abandoned(AbandonReason::NoSnapshot),
+            None => Self::Abandoned(AbandonReason::NoFirstEntry),
         }
+    }
+
+    fn loses_data(&self) -> bool {
+        match self {
+            Self::Kept(kept) => !kept.cut.is_empty(),
+            Self::Empty | Self::Taken(_) => false,
+            Self::Abandoned(_) => true,
+        }
+    }
+
+    /// Whether some entries are missing from the directory until a copy from a source is complete.
+    fn removes_data_before_copying(&self) -> bool {
+        match self {
+            // If a snapshot has replaced the log, only that snapshot has the last entries.
+            Self::Kept(kept) => kept.replaced_from.is_some() && kept.snapshot != SnapshotStep::Keep,
+            Self::Taken(_) => true,
+            Self::Empty | Self::Abandoned(_) => false,
+        }
+    }
+
+    /// Whether the group keeps its snapshot and loses no entries.
+    fn keeps_log_and_snapshot(&self) -> bool {
+        match self {
+            Self::Kept(kept) => kept.snapshot == SnapshotStep::Keep && kept.cut.is_empty(),
+            Self::Empty | Self::Taken(_) => true,
+            Self::Abandoned(_) => false,
+        }
+    }
+
+    /// Whether the snapshot comes from a source that has purged all entries of `replica`.
+    fn takes_uncompared_snapshot(&self, replica: &GroupExamination, sources: &[&Examination]) -> bool {
+        let Self::Kept(KeptState { snapshot: SnapshotStep::TakeFrom(source), .. }) = self else {
+            return false;
+        };
+        sources[*source].group(replica.group).is_some_and(|theirs| theirs.has_purged_all_of(replica))
     }
 }
 
 impl KeptState {
-    /// The longest state that begins with a snapshot up to `covered`; `None` if it has no entry.
-    fn after(
-        own: &GroupExamination,
-        sources: &[(usize, &GroupExamination)],
-        snapshot: SnapshotStep,
-        covered: Option<Id>,
-    ) -> Option<Self> {
-        let first = covered.next_index();
-        let mut end = own.end_of_log().max(first);
-        let mut fills: Vec<(Range<u64>, usize)> = Vec::new();
-        let damaged =
-            own.damaged_entries.iter().flat_map(|damaged| damaged.start.max(first)..damaged.end.min(end));
-        let own_log = own.log_ids();
-        // Not the ids of their snapshots: a log that a snapshot has replaced has other entries.
-        let logs: Vec<_> = sources.iter().map(|(source, other)| (source, other, other.log_ids())).collect();
-        let mut gap = None;
-        for index in damaged {
-            let found = logs
-                .iter()
-                .find(|(_, other, log)| other.can_read(index) && log.get(index) == own_log.get(index));
-            match (found.map(|(source, ..)| **source), fills.last_mut()) {
-                (Some(source), Some((run, from))) if run.end == index && *from == source => run.end += 1,
-                (Some(source), _) => fills.push((index..index + 1, source)),
-                (None, _) => {
-                    gap = Some(index);
-                    break;
-                }
-            }
-        }
-        end = gap.unwrap_or(end);
-        let last = covered.filter(|_| end == first).or_else(|| own.log_id_at(end.checked_sub(1)?))?;
-        let covers_damage = own.damaged_entries.first().is_some_and(|damaged| damaged.start < first);
-        let purge = covered.filter(|_| covers_damage);
-        let replaced_from = own.replacing_snapshot().map(|_| own.end_of_log());
+    /// The most that `replica` can keep if it continues from `start`. `None` if that is not even one entry.
+    fn starting_from(start: StartingPoint, replica: &GroupExamination, peers: &[Peer<'_>]) -> Option<Self> {
+        let first = start.covered.next_index();
+        let valid_log_end = replica.valid_log_end();
+        let Repairs { fills, end } = Repairs::plan(replica, peers, first..valid_log_end.max(first));
+        let last = if end > first { replica.log_id_at(end - 1)? } else { start.covered? };
+        debug_assert_eq!(Some(last).next_index(), end, "{last:?} is not the last entry of {first}..{end}");
+
+        let covers_corruption = replica.damaged_entries.first().is_some_and(|range| range.start < first);
+        let is_log_replaced = replica.replacing_snapshot().is_some();
         Some(Self {
-            replaced_from,
-            snapshot,
-            purge,
+            replaced_from: if is_log_replaced { Some(valid_log_end) } else { None },
+            snapshot: start.step,
+            purge: if covers_corruption { start.covered } else { None },
             fills,
             last,
-            cut: end..own.reach().next_index().max(end),
+            cut: end..replica.reach().next_index().max(end),
         })
     }
+
+    /// Whether the snapshot or any repaired entry comes from `source`.
+    fn uses(&self, source: SourceIndex) -> bool {
+        self.snapshot == SnapshotStep::TakeFrom(source) || self.repairs_entries_from(source)
+    }
+
+    fn repairs_entries_from(&self, source: SourceIndex) -> bool {
+        self.fills.iter().any(|(_, fill_source)| *fill_source == source)
+    }
 }
 
-impl Examination {
-    /// Whether the directory has lost the end of a log, a vote, or records.
-    fn is_incomplete(&self) -> bool {
-        self.groups.iter().any(|group| matches!(group.fault, Some(LogFault::LostVote | LogFault::SetBack)))
+impl Taken {
+    /// Whether the snapshot or any repaired entry comes from `source`.
+    pub(super) fn uses(&self, source: SourceIndex) -> bool {
+        self.snapshot.is_some_and(|(snapshot_source, _)| snapshot_source == source)
+            || self.kept.repairs_entries_from(source)
     }
+}
 
-    /// Whether the two directories may be of different histories. One group is enough, because a node that
-    /// went on from an old copy did so in all its groups, and purged entries cannot be compared.
-    fn contradicts(&self, other: &Self) -> bool {
-        let differs = |own: &GroupExamination| {
-            let theirs = other.group(own.group).filter(|theirs| theirs.is_of_same_group(own));
-            theirs.is_some_and(|theirs| own.contradicts(theirs))
-        };
-        self.groups.iter().chain(&other.groups).any(|group| group.fault == Some(LogFault::Contradicted))
-            || self.groups.iter().any(differs)
-    }
+/// How far a part of a log can be repaired, and from where.
+struct Repairs {
+    /// See [`KeptState::fills`]. They all lie before `end`.
+    fills: Vec<(Range<u64>, SourceIndex)>,
+    /// The first corrupt entry that no peer has, or else the end of the part.
+    end: u64,
+}
 
-    /// If the id of the cluster is lost, the ids of the stores show it: they are random, and each belongs to
-    /// one cluster.
-    pub(super) fn is_of_same_cluster(&self, other: &Self) -> bool {
-        if self.has_lost_cluster_id() || other.has_lost_cluster_id() {
-            return self.cluster == other.cluster && (self.has_member(other) || other.has_member(self));
+impl Repairs {
+    /// Repairs each corrupt entry within `indexes` from the first peer that has it, until no peer has one.
+    fn plan(replica: &GroupExamination, peers: &[Peer<'_>], indexes: Range<u64>) -> Self {
+        let log_ids = replica.log_ids();
+        let mut repairs = Self { fills: Vec::new(), end: indexes.end };
+        for corrupt in &replica.damaged_entries {
+            for index in corrupt.start.max(indexes.start)..corrupt.end.min(indexes.end) {
+                let Some(peer) = peers.iter().find(|peer| peer.has_entry(index, log_ids.get(index))) else {
+                    repairs.end = index;
+                    return repairs;
+                };
+                repairs.add(index, peer.source);
+            }
         }
-        (&self.cluster, &self.cluster_id) == (&other.cluster, &other.cluster_id)
+        repairs
     }
 
-    pub(super) fn has_lost_cluster_id(&self) -> bool {
-        self.cluster_id.is_none() && !self.damage.is_empty()
-    }
-
-    pub(super) fn has_member(&self, other: &Self) -> bool {
-        let mut members = self.group(GROUP).into_iter().flat_map(|group| &group.members);
-        members.any(|member| member.store_id.as_ref() == Some(&other.store_id))
-    }
-}
-
-impl GroupExamination {
-    /// If both have lost the id of the group, the ids of the members' stores show it: each belongs to one
-    /// group.
-    pub(super) fn is_of_same_group(&self, other: &Self) -> bool {
-        let shares = |own: &MemberStatus| other.members.iter().any(|theirs| theirs.store_id == own.store_id);
-        self.id == other.id && (self.id.is_some() || self.group == GROUP || self.members.iter().any(shares))
-    }
-
-    /// Whether two replicas of one group are of different histories, as far as they show that.
-    pub(super) fn contradicts(&self, other: &Self) -> bool {
-        self.denies_committed_of(other) || other.denies_committed_of(self)
-    }
-
-    pub(super) fn generation(&self) -> usize {
-        self.id.map_or(0, generation).into()
-    }
-
-    /// Whether this log continues a state that is made from `own` and ends with `kept`, with entries that are all
-    /// known not to be application writes.
-    pub(super) fn adds_no_writes(&self, own: Option<&Self>, kept: Option<Id>) -> bool {
-        let agrees = |own: &Self| {
-            let is_contradicted = [own, self].iter().any(|one| one.fault == Some(LogFault::Contradicted));
-            self.is_of_same_group(own) && !is_contradicted && !self.contradicts(own)
-        };
-        !self.has_ended
-            && own.is_none_or(agrees)
-            && kept.is_none_or(|kept| self.holds(kept))
-            && self.reach() == self.last_log_id
-            && self.history.no_writes_from <= kept.next_index()
-    }
-
-    /// Whether `other` ends before the first entry of which this replica still knows the id.
-    pub(super) fn has_purged_all_of(&self, other: &Self) -> bool {
-        other.reach().is_some() && other.reach().next_index() < self.purged.next_index()
-    }
-
-    /// Whether the two replicas disagree about what is committed. They do if their committed ids cannot be in
-    /// one log, or if the committed part of the log of `other` has another id where this replica has a
-    /// committed one.
-    fn denies_committed_of(&self, other: &Self) -> bool {
-        let denies = |theirs: Id| {
-            // Along a log, the ids rise with the index.
-            let is_out_of_order = |own: Id| own.index.cmp(&theirs.index) != own.cmp(&theirs);
-            self.known_committed().any(|own| {
-                let is_before = own.index < theirs.index && own.index < other.end_of_log();
-                is_out_of_order(own)
-                    || (is_before && other.log_ids().get(own.index).is_some_and(|id| id != own))
-            })
-        };
-        other.known_committed().any(denies)
-    }
-
-    /// The entries that the replica has noted as committed, has in its snapshot, and has purged last.
-    fn known_committed(&self) -> impl Iterator<Item = Id> {
-        [self.committed.filter(|hint| self.holds(*hint)), self.snapshot, self.purged].into_iter().flatten()
-    }
-
-    /// The last entry of log or snapshot, whether it can be read or not.
-    pub(super) fn reach(&self) -> Option<Id> {
-        self.replacing_snapshot().or(self.last_log_id.max(self.snapshot))
-    }
-
-    /// The last entry of a snapshot, sound or damaged, to which the log does not lead.
-    fn replacing_snapshot(&self) -> Option<Id> {
-        self.snapshot
-            .filter(|covered| covered.index >= self.purged.next_index() && !self.log_ids().holds(covered))
-    }
-
-    /// The index after the last entry of the log that counts. A log that a snapshot has replaced may differ
-    /// from the true one anywhere behind what it knew to be committed, and behind the entries of the
-    /// snapshot's last leader.
-    fn end_of_log(&self) -> u64 {
-        let end = self.last_log_id.next_index();
-        let Some(covered) = self.replacing_snapshot() else { return end };
-        let of_that_leader = self.leader_starts.iter().position(|start| start.leader_id == covered.leader_id);
-        let agrees = of_that_leader.map(|at| self.leader_starts.get(at + 1).map_or(end, |next| next.index));
-        let committed = self.committed.filter(|hint| self.log_ids().holds(hint));
-        committed.max(self.purged).next_index().max(agrees.unwrap_or(0)).min(covered.index)
-    }
-
-    fn log_ids(&self) -> LogIds<u64> {
-        LogIds::new(self.purged, self.leader_starts.clone(), self.last_log_id)
-    }
-
-    /// The last entry that can be read, in the log or as a part of the snapshot.
-    pub(super) fn last_readable(&self) -> Option<Id> {
-        let end = self.end_of_log();
-        let damaged_end =
-            self.damaged_entries.iter().find(|damaged| damaged.start < end && end <= damaged.end);
-        let last = damaged_end.map_or(end, |damaged| damaged.start).checked_sub(1);
-        let in_log = last.filter(|last| self.can_read(*last)).and_then(|last| self.log_id_at(last));
-        let replacing = self.replacing_snapshot().and(self.sound_snapshot());
-        let last = replacing.or(in_log.max(self.sound_snapshot()));
-        last.max(self.purged.filter(|_| self.has_own_snapshot))
-    }
-
-    /// The log id at `index`, if the log has it, or the snapshot or the purged entries end there.
-    pub(super) fn log_id_at(&self, index: u64) -> Option<Id> {
-        self.snapshot.filter(|covered| covered.index == index).or_else(|| self.log_ids().get(index))
-    }
-
-    pub(super) fn holds(&self, id: Id) -> bool {
-        self.log_id_at(id.index) == Some(id)
-    }
-
-    fn can_read(&self, index: u64) -> bool {
-        let before = self.damaged_entries.partition_point(|damaged| damaged.end <= index);
-        (self.purged.next_index()..self.last_log_id.next_index()).contains(&index)
-            && !self.damaged_entries.get(before).is_some_and(|damaged| damaged.contains(&index))
-    }
-
-    /// A checkpoint has no state in it, and only the application can copy the state itself.
-    fn copyable_snapshot(&self) -> Option<Id> {
-        self.sound_snapshot()
-            .filter(|_| self.state.as_ref().is_none_or(|state| state.is_used || state.is_stored_whole))
-    }
-
-    fn sound_snapshot(&self) -> Option<Id> {
-        self.snapshot.filter(|_| !self.snapshot_is_damaged)
+    /// Adds one entry, extending the last run if that is adjacent and has the same source.
+    fn add(&mut self, index: u64, source: SourceIndex) {
+        debug_assert!(
+            self.fills.last().is_none_or(|(run, _)| run.end <= index),
+            "entry {index} does not follow the repairs {:?}",
+            self.fills
+        );
+        match self.fills.last_mut() {
+            Some((run, run_source)) if run.end == index && *run_source == source => run.end += 1,
+            _ => self.fills.push((index..index + 1, source)),
+        }
     }
 }

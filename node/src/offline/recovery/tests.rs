@@ -148,7 +148,7 @@ fn a_damaged_snapshot_gives_way_to_the_whole_log_or_to_a_snapshot_that_the_log_c
     let taken = KeptState { snapshot: SnapshotStep::TakeFrom(0), ..upto(20) };
     assert_eq!(group_plan(own().purged(8), Some(log(0, 20).with_snapshot(8))), GroupPlan::Kept(taken));
     for source in [None, Some(log(0, 20).with_snapshot(7)), Some(own())] {
-        assert!(matches!(group_plan(own().purged(8), source), GroupPlan::GivenUp(_)));
+        assert!(matches!(group_plan(own().purged(8), source), GroupPlan::Abandoned(_)));
     }
 }
 
@@ -276,7 +276,7 @@ fn damage_is_not_filled_from_a_replaced_log_although_its_snapshot_ends_with_that
 #[test]
 fn a_node_is_marked_as_set_back_before_the_only_copy_of_its_last_entries_is_removed() {
     let source = dir("b", [log(0, 20).with_snapshot(15)]);
-    for (own, gives_up, sets_back) in [
+    for (own, loses_data, rolls_back) in [
         (log(0, 20).next_term(10).with_damaged_snapshot(15), false, true),
         (log(0, 8).with_damaged_snapshot(15), false, true),
         (log(0, 20).next_term(10).with_snapshot(15), false, false),
@@ -284,7 +284,7 @@ fn a_node_is_marked_as_set_back_before_the_only_copy_of_its_last_entries_is_remo
         (log(0, 30).damaged(25..26), true, true),
     ] {
         let plan = RecoveryPlan::of(&dir("a", [own.clone()]), &[&source]);
-        assert_eq!((plan.gives_up(), plan.sets_back()), (gives_up, sets_back), "{own:?}");
+        assert_eq!((plan.loses_data(), plan.rolls_back()), (loses_data, rolls_back), "{own:?}");
     }
 }
 
@@ -453,7 +453,7 @@ fn no_source_continues_a_log_while_any_two_directories_contradict_each_other() {
     for last in [4, 9] {
         let own = dir("a", [own(last)]);
         let plan = RecoveryPlan::of(&own, &[&good, &forked]);
-        assert!(plan.last_kept(0) == Some(id(1, last)) && plan.keeps_contradiction());
+        assert!(plan.last_kept(0) == Some(id(1, last)) && plan.must_mark_contradicted());
         assert!(plan.describe().concat().contains("and c contradict each other"), "{:?}", plan.describe());
         assert_eq!(RecoveryPlan::of(&own, &[&good]).last_kept(0), Some(id(1, 15)));
     }

@@ -251,15 +251,15 @@ impl Case<'_> {
                     let reads_copy = state_source == Some(others.len())
                         || taken.kept.fills.iter().any(|(_, source)| *source == others.len());
                     assert!(
-                        plan.fills_from_itself || !reads_copy,
+                        plan.reads_safety_copy || !reads_copy,
                         "{taken:?} needs a copy that is not opened"
                     );
-                    assert!(plan.sets_back(), "a replica is replaced, but the directory is not marked");
+                    assert!(plan.rolls_back(), "a replica is replaced, but the directory is not marked");
                     self.assemble(group, &taken.kept, origin, &sources)
                 }
-                GroupPlan::Empty | GroupPlan::GivenUp(_) => {
+                GroupPlan::Empty | GroupPlan::Abandoned(_) => {
                     assert!(own.replicas[&group].states().is_empty(), "usable group {group} is abandoned");
-                    assert!(plan.gives_up(), "group {group} is abandoned without a copy");
+                    assert!(plan.loses_data(), "group {group} is abandoned without a copy");
                     self.situations.reach("a group is abandoned");
                     continue;
                 }
@@ -503,7 +503,7 @@ impl Case<'_> {
                 self.check_recommendation(&preview, &previewed, own);
             }
             if !sources.is_empty() {
-                plan.take(
+                plan.apply_overrides(
                     plans_that_keep_rows(&own.examination, &examinations(&sources)),
                     &own.examination.dir,
                 );
@@ -551,7 +551,7 @@ impl Case<'_> {
         assert_eq!(own.examination.dir, combination.dir);
         let others = self.others(own);
         let mut plan = RecoveryPlan::of(&own.examination, &examinations(&others));
-        plan.take(combination.taken.clone(), &own.examination.dir);
+        plan.apply_overrides(combination.taken.clone(), &own.examination.dir);
         let cluster = self.carry_out(&plan, own, &others);
         let origins = cluster.range(1..).map(|(group, kept)| (*group, kept.origin.examination.dir.clone()));
         assert_eq!(combination.groups, origins.collect(), "the preview names other directories");
