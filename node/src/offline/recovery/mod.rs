@@ -442,6 +442,10 @@ impl Survivor {
     }
 }
 
+fn examinations(survivors: &[Survivor]) -> Vec<&Examination> {
+    survivors.iter().map(|survivor| &survivor.examination).collect()
+}
+
 /// A recovery that has been checked, but has not changed anything yet. Returned by [`Survivor::prepare`]. Its
 /// fields are only for display.
 #[non_exhaustive]
