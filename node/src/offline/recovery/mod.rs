@@ -317,7 +317,7 @@ impl Survivor {
                 (all.map(|it| &it.examination).collect(), &recovery.survivor.examination);
             let report = SlotInventory::of(&dirs).report(own, &Replica::all(own, &dirs, &recovery.plan));
             recovery.slot_warnings = [report.losses, report.cautions].concat();
-            recovery.copy = recovery.copy.or_else(|| report.needs_a_copy.then(|| keep::free_place(&own.dir)));
+            recovery.copy = recovery.copy.or_else(|| report.needs_a_copy.then(|| keep::unused_path(&own.dir)));
         }
         Ok(recovery)
     }
@@ -336,7 +336,7 @@ impl Survivor {
         let (needs_a_copy, Combination { target, taken, unused, .. }) =
             (combination.needs_a_copy(), combination);
         let recovery = survivors.remove(target).prepare_with(address, survivors, taken).await?;
-        let copy = recovery.copy.clone().or_else(|| needs_a_copy.then(|| keep::free_place(&recovery.dir)));
+        let copy = recovery.copy.clone().or_else(|| needs_a_copy.then(|| keep::unused_path(&recovery.dir)));
         Ok(Recovery { copy, unused, ..recovery })
     }
 
@@ -354,7 +354,7 @@ impl Survivor {
         }
         let has_own_snapshots = target.examination.groups.iter().any(|group| group.has_own_snapshot);
         let (store_id, opener) = (target.examination.store_id.clone(), target.opener.clone());
-        for place in keep::copies(&without.dir) {
+        for place in keep::existing_copies(&without.dir) {
             // Other copies are from the recovery of an earlier cluster.
             let copy = Self::open_with(place, opener.as_ref()).await;
             let Some(copy) = copy.ok().filter(|copy| copy.examination.store_id == store_id) else { continue };
@@ -406,7 +406,7 @@ impl Survivor {
             return Err(RecoveryError::MembersAnswer { answering });
         }
         let copy = (self.examination.is_damaged() || plan.loses_data() || plan.reads_safety_copy)
-            .then(|| keep::free_place(&self.dir));
+            .then(|| keep::unused_path(&self.dir));
         let (last_log_id, changes) = (plan.last_kept(GROUP), plan.describe());
         Ok(Recovery {
             id: self.id,
@@ -500,14 +500,14 @@ impl Recovery {
         }
         drop(read_only);
         let store = open(&dir, SledStore::open_existing).await??;
-        let requires_token = token::note_if_required(&store).await?;
-        mend::mark(&plan, &store).await?;
+        let requires_token = token::record_requirement(&store).await?;
+        mend::write_safety_marks(&plan, &store).await?;
         states::prepare(&plan, &examination, &store, opener.as_ref()).await?;
-        mend::carry_out(&plan, &store, &sources).await?;
-        mend::forget_notes(&store).await?;
+        mend::execute(&plan, &store, &sources).await?;
+        mend::remove_old_markers(&store).await?;
         store.found_new_cluster_with(BasicNode::new(address), requires_token).await?;
         if requires_token {
-            token::remove_note(&store).await?;
+            token::remove_marker(&store).await?;
         }
         Ok(())
     }

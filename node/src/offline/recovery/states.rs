@@ -1,67 +1,100 @@
-//! What a recovery does with states on disk, before it changes a log.
+//! Prepares the states on disk for the new cluster, and copies them between directories.
+//!
+//! [`prepare`] runs before any entry or snapshot is repaired. It deletes no state: one that cannot be used is set
+//! aside.
 
 use openraft_adapters::system::thread::spawn_blocking;
-use openraft_adapters::{SnapshotStore, StorageError};
-use openraft_storage_sled::StatePlace;
+use openraft_adapters::{SnapshotMetaOf, SnapshotStore, StorageError};
+use openraft_engine::LogId;
+use openraft_storage_sled::{SnapshotWriter, StateOwner, StatePlace};
 use tokio::sync::oneshot;
 
+use super::mend::replacement_snapshot_writer;
 use super::plan::{GroupPlan, RecoveryPlan, SnapshotStep};
-use crate::base::any_types::Store;
-use crate::base::pipe;
+use crate::base::any_types::{AnyTypes, Store};
+use crate::base::pipe::{self, Chunks};
 use crate::offline::examination::Examination;
 use crate::offline::examination::state::stored_state;
 use crate::state::disk::checkpoint;
 use crate::state::disk::database::StateOpener;
 use crate::state::disk::error::StateError;
 
-/// Gives each state that is kept to the new cluster, and moves the others aside. A state that was examined gets a
-/// checkpoint, so that the store knows how far it is.
+/// Hands the state of each kept replica over to the new cluster, or sets it aside if the plan does not use it.
+///
+/// If the state was examined, it also gets a checkpoint, so that the store knows how far it has applied the log.
 pub(super) async fn prepare(
     plan: &RecoveryPlan,
-    found: &Examination,
+    examination: &Examination,
     store: &Store,
     opener: Option<&StateOpener>,
 ) -> Result<(), StorageError> {
-    for group in &found.groups {
-        let (Some(state), Some(GroupPlan::Kept(kept))) = (&group.state, plan.groups.get(&group.group)) else {
-            continue;
-        };
-        let (place, owner) = (StatePlace::new(store.dir(), group.group), state.owner);
+    for replica in &examination.groups {
+        let group = replica.group;
+        let Some(state) = &replica.state else { continue };
+        let Some(GroupPlan::Kept(kept)) = plan.groups.get(&group) else { continue };
+        let place = StatePlace::new(store.dir(), group);
         let action = format!("recovering the state in {}", place.dir().display());
-        if kept.snapshot != SnapshotStep::Keep || (state.examined && !state.is_used) {
-            let set_aside =
-                move || Ok(place.numbers()?.into_iter().try_for_each(|it| place.set_aside(it).map(drop))?);
-            blocking(&action, set_aside).await?;
+        let is_unusable = state.examined && !state.is_used;
+        if is_unusable || kept.snapshot != SnapshotStep::Keep {
+            blocking(&action, move || set_aside_all(&place)).await?;
             continue;
         }
         if let Some(opener) = opener {
-            let on_disk = stored_state(store, group.group, opener)?;
-            let position = blocking(&action, move || on_disk.sync()).await?;
-            if position.applied != state.applied {
-                return Err(StorageError::message(
-                    action,
-                    "it has changed since it was examined: run the command again",
-                ));
-            }
-            let snapshots = store.snapshots(group.group);
-            // The state is behind its checkpoint, and the log has the rest.
-            if snapshots.current().is_some_and(|stored| stored.meta.last_log_id > position.applied) {
-                snapshots.remove_all().await?;
-            }
-            if position.applied.is_some() {
-                checkpoint::write(SnapshotStore::writer(&snapshots, &position.meta())).await?;
-            }
+            sync_and_checkpoint(store, group, opener, state.applied, &action).await?;
         }
-        blocking(&action, move || {
-            owner.map_or(Ok(()), |owner| place.add_former_owner(owner))?;
-            Ok(place.note_checkpoint()?)
-        })
-        .await?;
+        let owner = state.owner;
+        blocking(&action, move || hand_over(&place, owner)).await?;
     }
     Ok(())
 }
 
-/// Stores the state of `group` in `from` as a whole snapshot in `to`. The node restores that when it starts.
+fn set_aside_all(place: &StatePlace) -> Result<(), StateError> {
+    for number in place.numbers()? {
+        place.set_aside(number)?;
+    }
+    Ok(())
+}
+
+/// Makes the state of `group` durable, and stores a checkpoint for it. Fails unless its last applied entry is still
+/// `examined_applied`, on which the plan is based.
+async fn sync_and_checkpoint(
+    store: &Store,
+    group: u64,
+    opener: &StateOpener,
+    examined_applied: Option<LogId<u64>>,
+    action: &str,
+) -> Result<(), StorageError> {
+    let state = stored_state(store, group, opener)?;
+    let position = blocking(action, move || state.sync()).await?;
+    if position.applied != examined_applied {
+        return Err(StorageError::message(
+            action,
+            "it has changed since it was examined: run the command again",
+        ));
+    }
+    let snapshots = store.snapshots(group);
+    // If the state is behind its checkpoint, the log has the rest, and the checkpoint must go.
+    if snapshots.current().is_some_and(|stored| stored.meta.last_log_id > position.applied) {
+        snapshots.remove_all().await?;
+    }
+    if position.applied.is_some() {
+        checkpoint::write(SnapshotStore::writer(&snapshots, &position.meta())).await?;
+    }
+    Ok(())
+}
+
+/// Lets the recovered replica use the state, although it gets another store id than `owner`. Also records that the
+/// state is not waiting for a checkpoint.
+fn hand_over(place: &StatePlace, owner: Option<StateOwner>) -> Result<(), StateError> {
+    if let Some(owner) = owner {
+        place.add_former_owner(owner)?;
+    }
+    place.note_checkpoint()?;
+    Ok(())
+}
+
+/// Exports the state of `group` in `from`, and stores it as a whole snapshot in `to`. The node restores its state from
+/// that snapshot when it starts.
 pub(super) async fn export(
     from: &Store,
     to: &Store,
@@ -69,34 +102,46 @@ pub(super) async fn export(
     opener: &StateOpener,
 ) -> Result<(), StorageError> {
     let action = format!("copying the state from {}", from.dir().display());
-    let (on_disk, (tell, described), (out, mut chunks)) =
-        (stored_state(from, group, opener)?, oneshot::channel(), pipe::writer());
+    let state = stored_state(from, group, opener)?;
+    let (meta_tx, meta_rx) = oneshot::channel();
+    let (chunk_writer, chunks) = pipe::writer();
     let exporting = blocking(&action, move || {
-        on_disk.export(|meta| {
-            // If nobody listens, the first write fails.
-            let _ = tell.send(meta);
-            out
+        state.export(|meta| {
+            // If the receiver is gone, the first write fails.
+            let _ = meta_tx.send(meta);
+            chunk_writer
         })
     });
-    let storing = async move {
-        let Ok(meta) = described.await else { return Ok(None) };
-        let mut writer = super::mend::writer_in_place_of_own(to, group, meta).await?;
-        while let Some(chunk) = chunks.recv().await {
-            writer.write(chunk).await?;
-        }
-        Ok::<_, StorageError>(Some(writer))
-    };
-    // If storing fails, exporting does too, and says less.
-    let (writer, exported) = futures::join!(storing, exporting);
-    let writer = writer?;
+    let storing = store_chunks(to, group, meta_rx, chunks);
+    let (stored, exported) = futures::join!(storing, exporting);
+    // If storing fails, the export fails too, but with a less useful error.
+    let writer = stored?;
     exported?;
     writer.expect("an export that succeeds has a description").finish().await
 }
 
+/// Writes the chunks of an export to a new snapshot in `to`. Returns `None` if the export failed before it began.
+///
+/// The chunks also end if the export fails later, so only the caller can know whether to finish the snapshot.
+async fn store_chunks(
+    to: &Store,
+    group: u64,
+    meta_rx: oneshot::Receiver<SnapshotMetaOf<AnyTypes>>,
+    mut chunks: Chunks,
+) -> Result<Option<SnapshotWriter<AnyTypes>>, StorageError> {
+    let Ok(meta) = meta_rx.await else { return Ok(None) };
+    let mut writer = replacement_snapshot_writer(to, group, meta).await?;
+    while let Some(chunk) = chunks.recv().await {
+        writer.write(chunk).await?;
+    }
+    Ok(Some(writer))
+}
+
+/// Runs `work` on a blocking thread. An error or a panic is reported as a failure of `action`.
 pub(super) async fn blocking<T: Send + 'static>(
     action: &str,
     work: impl FnOnce() -> Result<T, StateError> + Send + 'static,
 ) -> Result<T, StorageError> {
-    let done = spawn_blocking(work).await.unwrap_or_else(|panic| Err(panic.into()));
-    done.map_err(|error| StorageError::message(action, error))
+    let result = spawn_blocking(work).await.unwrap_or_else(|panic| Err(panic.into()));
+    result.map_err(|error| StorageError::message(action, error))
 }

@@ -1,6 +1,10 @@
-//! A recovery keeps the requirement of the token, also if it cuts off the entry that states it.
+//! Keeps a cluster's token requirement across a recovery.
+//!
+//! The requirement is part of group 0's membership, and a recovery may truncate the entry that states it. So it is
+//! first recorded in a marker file, from which the next run learns of it if this one is interrupted.
 
 use std::io;
+use std::path::Path;
 
 use openraft_adapters::system::thread::spawn_blocking;
 use openraft_adapters::{IdentityStore, StorageError};
@@ -9,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::any_types::Store;
 use crate::base::requirements::GROUP;
-use crate::directory::notes::{self, read_note, write_note};
+use crate::directory::notes::{read_note, remove_note, write_note};
 
-/// It is in the directory while a recovery has yet to require the token. A crash may leave it there for longer.
+/// The marker file. It exists until the new cluster requires the token, or longer after a crash.
 const FILE: &str = "recovery-requires-token";
 
-/// The last membership of the group 0 in a store.
+/// Identifies the last membership of group 0 in a store. The marker file contains the one that required the token.
 #[derive(Serialize, Deserialize)]
 struct LastMembership {
     store_id: StoreId,
@@ -22,40 +26,56 @@ struct LastMembership {
 }
 
 impl LastMembership {
-    /// Whether the store has lost this one. If it has a later one, also that of a finished recovery, the later one counts.
-    fn is_cut_off(&self, now: &Self) -> bool {
-        self.store_id == now.store_id && now.log_id < self.log_id
+    /// Whether this membership was truncated from the store whose last one is `current`.
+    ///
+    /// Otherwise `current` is the same or supersedes it, for example because a recovery has finished.
+    fn was_truncated(&self, current: &Self) -> bool {
+        self.store_id == current.store_id && current.log_id < self.log_id
     }
 }
 
-/// Whether the last membership of the group 0 requires the token, or one did that an interrupted recovery has cut off.
-/// If so, that is durable when this returns.
-pub(super) async fn note_if_required(store: &Store) -> Result<bool, StorageError> {
-    let (last, dir) = (store.membership(GROUP).await?, store.dir().to_owned());
-    let now = LastMembership { store_id: store.identity().replica.store_id, log_id: last.log_id };
-    let is_stated = last.membership.requires_token();
-    in_directory(move || {
-        // A note that cannot be read must not open the cluster.
-        let was_stated = read_note::<LastMembership>(&dir, FILE)
-            .map_or(true, |noted| noted.is_some_and(|noted| noted.is_cut_off(&now)));
-        match (was_stated, is_stated) {
-            (true, _) => Ok(true),
-            (false, true) => write_note(&dir, FILE, &now).map(|()| true),
-            (false, false) => notes::remove_note(&dir, FILE).map(|()| false),
+/// Returns whether the new cluster must require the token. If so, that is durable on return.
+///
+/// It must if group 0's last membership requires the token, or an interrupted recovery has truncated one that did.
+pub(super) async fn record_requirement(store: &Store) -> Result<bool, StorageError> {
+    let last = store.membership(GROUP).await?;
+    let dir = store.dir().to_owned();
+    let current = LastMembership { store_id: store.identity().replica.store_id, log_id: last.log_id };
+    let current_requires_token = last.membership.requires_token();
+    update_marker(move || {
+        if was_requirement_truncated(&dir, &current) {
+            Ok(true)
+        } else if current_requires_token {
+            write_note(&dir, FILE, &current)?;
+            Ok(true)
+        } else {
+            remove_note(&dir, FILE)?;
+            Ok(false)
         }
     })
     .await
 }
 
-/// Call this when the new cluster requires the token.
-pub(super) async fn remove_note(store: &Store) -> Result<(), StorageError> {
-    let dir = store.dir().to_owned();
-    in_directory(move || notes::remove_note(&dir, FILE)).await
+/// Whether the marker in `dir` names a membership that the store has lost. This blocks.
+fn was_requirement_truncated(dir: &Path, current: &LastMembership) -> bool {
+    match read_note::<LastMembership>(dir, FILE) {
+        Ok(Some(recorded)) => recorded.was_truncated(current),
+        Ok(None) => false,
+        // An unreadable marker must not leave the cluster unprotected.
+        Err(_) => true,
+    }
 }
 
-async fn in_directory<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+/// Removes the marker. Call this once the new cluster requires the token.
+pub(super) async fn remove_marker(store: &Store) -> Result<(), StorageError> {
+    let dir = store.dir().to_owned();
+    update_marker(move || remove_note(&dir, FILE)).await
+}
+
+/// Runs `update` on a blocking thread, and names the marker file in any error.
+async fn update_marker<T: Send + 'static>(
+    update: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, StorageError> {
-    let done = spawn_blocking(work).await.map_err(io::Error::from).and_then(|done| done);
-    done.map_err(|error| StorageError::new(format!("updating the file {FILE}"), &error))
+    let result = spawn_blocking(update).await.unwrap_or_else(|panic| Err(panic.into()));
+    result.map_err(|error| StorageError::new(format!("updating the file {FILE}"), &error))
 }
