@@ -1,10 +1,22 @@
-//! Recovery after a majority is permanently lost: reads the surviving directories, and makes a new cluster
-//! from one.
+//! Recovery after a majority is permanently lost: reads the surviving directories, and turns one into a new cluster.
 //!
-//! `plan` decides what becomes of each group of a directory, `comparison` which directory to take, and
-//! `combination` which to take each group from. `slots` finds the rows that a choice loses. They only compute. `keep`
-//! copies a damaged directory, `unused_rows` saves those rows, and then `mend` carries out the plan, with
-//! `states` for those on disk.
+//! [`Survivor::prepare`] and [`Survivor::combine`] decide everything without changing a directory. Only
+//! [`Recovery::carry_out`] modifies one: the directory that becomes the node. An interrupted recovery does not resume
+//! its plan: the next run makes a new one from what it finds.
+//!
+//! These modules are pure:
+//!
+//! - `extent` and `lineage` say how far a replica's data reaches, and whether two replicas share a history.
+//! - `plan` decides what becomes of each group of one directory.
+//! - `comparison` decides which directory to recover, and `combination` which one to take each group from.
+//! - `slots` finds the rows that a choice loses.
+//!
+//! These do the I/O, in this order:
+//!
+//! - `probe` checks that no member of the old cluster is running.
+//! - `unused_rows` saves the rows that the new cluster cannot use, and `keep` makes a safety copy of the directory.
+//! - `token` records whether the new cluster must require the token.
+//! - `mend` executes the plan in the store, with `states` for the states on disk.
 
 pub(crate) mod combination;
 pub(crate) mod comparison;
@@ -13,6 +25,7 @@ mod keep;
 mod lineage;
 mod mend;
 mod plan;
+mod probe;
 mod slots;
 mod states;
 #[cfg(test)]
@@ -23,23 +36,19 @@ mod unused_rows;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use futures::future::join_all;
 use openraft_adapters::{GroupStore, StorageError};
 use openraft_engine::{BasicNode, LogId};
-use openraft_network_http::Dialer;
 use openraft_storage_sled::{OpenError, SledStore};
 
 use self::combination::Combination;
 use self::plan::{GroupPlan, RecoveryPlan};
-use self::slots::{Replica, SlotInventory, plans_that_keep_rows};
+use self::slots::{Replica, SlotInventory, SlotReport, plans_that_keep_rows};
 use self::unused_rows::UnusedRows;
 use super::examination::{Examination, open};
 use crate::base::any_types::Store;
 use crate::base::check;
 use crate::base::requirements::GROUP;
-use crate::base::status::{MemberStatus, NodeStatus};
-use crate::peers::forward::Forwarder;
-use crate::peers::whois::{self, Found};
+use crate::base::status::MemberStatus;
 use crate::state::disk::database::StateOpener;
 
 /// The directory of a node whose cluster has permanently lost its majority.
@@ -82,8 +91,9 @@ pub struct Survivor {
     pub unfinished: bool,
     /// The details of all groups in the directory, including any corruption.
     pub examination: Examination,
-    /// It is opened read-only.
+    /// The directory's store, opened read-only.
     store: Store,
+    /// Opens the application's states on disk, if the caller has provided that.
     opener: Option<StateOpener>,
 }
 
@@ -172,17 +182,17 @@ impl Survivor {
         let dir = dir.as_ref().to_owned();
         let store = open(&dir, SledStore::open_read_only).await??;
         let examination = Examination::of(&dir, &store, opener).await?;
-        let own = examination.group(GROUP).cloned().unwrap_or_default();
-        if own.members.is_empty() && !examination.is_damaged() {
+        let group_0 = examination.group(GROUP).cloned().unwrap_or_default();
+        if group_0.members.is_empty() && !examination.is_damaged() {
             return Err(RecoveryError::NoCluster { dir });
         }
         Ok(Self {
             id: examination.id,
             cluster: examination.cluster.clone(),
-            last_log_id: own.reach(),
-            committed: own.committed.max(own.snapshot),
-            snapshot: own.snapshot,
-            members: own.members,
+            last_log_id: group_0.reach(),
+            committed: group_0.committed.max(group_0.snapshot),
+            snapshot: group_0.snapshot,
+            members: group_0.members,
             unfinished: store.is_recovering(),
             examination,
             dir,
@@ -195,7 +205,9 @@ impl Survivor {
     /// that no snapshot in the directory covers then do not count as corruption.
     #[must_use]
     pub fn with_own_snapshots(mut self) -> Self {
-        self.examination.groups.iter_mut().for_each(|group| group.assume_own_snapshot());
+        for replica in &mut self.examination.groups {
+            replica.assume_own_snapshot();
+        }
         self
     }
 
@@ -209,56 +221,7 @@ impl Survivor {
     /// address that accepts the connection but then sends nothing is included, because it may be a hung
     /// member.
     pub async fn answering(&self) -> Vec<String> {
-        self.answering_with(&[]).await
-    }
-
-    /// The same, also for the members that only `sources` know: a log that has lost its end may have lost
-    /// memberships with it.
-    async fn answering_with(&self, sources: &[Self]) -> Vec<String> {
-        let mut others = BTreeMap::new();
-        for known in sources.iter().chain([self]) {
-            // The group 0 comes last, so that its store ids count: a node's status shows no others.
-            let members = known.examination.groups.iter().rev().flat_map(|group| &group.members);
-            for member in members.filter(|member| member.id != self.id) {
-                others.insert((member.id, &member.address), (known, member));
-            }
-        }
-        let asked: Vec<_> = others.into_values().map(|(known, member)| known.ask(member)).collect();
-        join_all(asked).await.into_iter().flatten().collect()
-    }
-
-    /// Says what answers at the address of `member`, if it may be a node of the old cluster.
-    async fn ask(&self, member: &MemberStatus) -> Option<String> {
-        let MemberStatus { id, address, store_id, .. } = member;
-        let is_of_old_cluster = |status: &NodeStatus| {
-            let is_same = if self.examination.has_lost_cluster_id() {
-                status.cluster == self.examination.cluster
-            } else {
-                status.cluster_id == self.examination.cluster_id
-            };
-            Some(&status.store_id) == store_id.as_ref() || (status.cluster_id.is_some() && is_same)
-        };
-        let dialer = Dialer::new(None, whois::WITHIN);
-        dialer.look_up(address).await;
-        match Forwarder::new(openraft_adapters::Env::tokio(), dialer, None, Default::default())
-            .whois(address)
-            .await
-        {
-            Found::Node(status) if is_of_old_cluster(&status) => {
-                Some(format!("node {} is running at {address}", status.id))
-            }
-            Found::Silent => Some(format!(
-                "something accepts connections at {address}, the address of node {id}, but does not respond"
-            )),
-            Found::Closed => Some(format!(
-                "a node that requires TLS or a token is running at {address}, the address of node {id}"
-            )),
-            Found::Unavailable(reason) => Some(format!(
-                "a node is running at {address}, the address of node {id}, and answers: {reason}"
-            )),
-            // A new node that waits there for its cluster holds nothing of the old one.
-            Found::Node(_) | Found::Other | Found::Nobody => None,
-        }
+        probe::running_members(&self.examination, &[]).await
     }
 
     /// Makes this node the only member of a new cluster that keeps the old cluster's logs and snapshots.
@@ -304,21 +267,17 @@ impl Survivor {
     /// # Errors
     /// See [`RecoveryError`]. Returns `Damaged` if group 0 has no usable data.
     pub async fn prepare(self, address: Option<&str>, sources: Vec<Self>) -> Result<Recovery, RecoveryError> {
-        let older = if self.unfinished {
-            BTreeMap::new()
-        } else {
-            let examined: Vec<_> = sources.iter().map(|source| &source.examination).collect();
-            plans_that_keep_rows(&self.examination, &examined)
-        };
-        let mut recovery = self.prepare_with(address, sources, older).await?;
-        if !recovery.survivor.unfinished {
-            let all = recovery.sources.iter().chain([&recovery.survivor]);
-            let (dirs, own): (Vec<_>, _) =
-                (all.map(|it| &it.examination).collect(), &recovery.survivor.examination);
-            let report = SlotInventory::of(&dirs).report(own, &Replica::all(own, &dirs, &recovery.plan));
-            recovery.slot_warnings = [report.losses, report.cautions].concat();
-            recovery.copy = recovery.copy.or_else(|| report.needs_a_copy.then(|| keep::unused_path(&own.dir)));
+        if self.unfinished {
+            // The interrupted run has already chosen the replicas, and reported the slots.
+            return self.prepare_with(address, sources, BTreeMap::new()).await;
         }
+        let overrides = plans_that_keep_rows(&self.examination, &examinations(&sources));
+        let mut recovery = self.prepare_with(address, sources, overrides).await?;
+        let report = recovery.slot_report();
+        if report.needs_a_copy {
+            recovery.require_safety_copy();
+        }
+        recovery.slot_warnings = [report.losses, report.cautions].concat();
         Ok(recovery)
     }
 
@@ -333,11 +292,14 @@ impl Survivor {
     pub async fn combine(mut survivors: Vec<Self>, address: Option<&str>) -> Result<Recovery, RecoveryError> {
         Self::add_copy_of_interrupted(&mut survivors).await;
         let combination = Combination::of(&survivors)?;
-        let (needs_a_copy, Combination { target, taken, unused, .. }) =
-            (combination.needs_a_copy(), combination);
-        let recovery = survivors.remove(target).prepare_with(address, survivors, taken).await?;
-        let copy = recovery.copy.clone().or_else(|| needs_a_copy.then(|| keep::unused_path(&recovery.dir)));
-        Ok(Recovery { copy, unused, ..recovery })
+        let needs_a_copy = combination.needs_a_copy();
+        let target = survivors.remove(combination.target);
+        let mut recovery = target.prepare_with(address, survivors, combination.taken).await?;
+        if needs_a_copy {
+            recovery.require_safety_copy();
+        }
+        recovery.unused = combination.unused;
+        Ok(recovery)
     }
 
     /// Adds the safety copy left by an interrupted [combination](Self::combine) to `survivors`, if that
@@ -347,98 +309,130 @@ impl Survivor {
     /// replacement, but it copies the directory first. `combine` calls this automatically. Call it yourself
     /// before [`Combination::of`], so that both report the same result.
     pub async fn add_copy_of_interrupted(survivors: &mut Vec<Self>) {
-        let Ok(without) = Combination::of(survivors) else { return };
-        let target = &survivors[without.target];
+        let Ok(without_copy) = Combination::of(survivors) else { return };
+        let target = &survivors[without_copy.target];
+        // A combination marks its target as rolled back before it removes a replica. Once it has begun to create the
+        // new cluster, it has copied everything that it needs.
         if target.unfinished || !target.store.is_set_back() {
             return;
         }
-        let has_own_snapshots = target.examination.groups.iter().any(|group| group.has_own_snapshot);
-        let (store_id, opener) = (target.examination.store_id.clone(), target.opener.clone());
-        for place in keep::existing_copies(&without.dir) {
-            // Other copies are from the recovery of an earlier cluster.
-            let copy = Self::open_with(place, opener.as_ref()).await;
-            let Some(copy) = copy.ok().filter(|copy| copy.examination.store_id == store_id) else { continue };
+        let has_own_snapshots = target.examination.groups.iter().any(|replica| replica.has_own_snapshot);
+        let store_id = target.examination.store_id.clone();
+        let opener = target.opener.clone();
+        for path in keep::existing_copies(&without_copy.dir) {
+            let Ok(copy) = Self::open_with(path, opener.as_ref()).await else { continue };
+            // A copy with another store id is left over from the recovery of an earlier cluster.
+            if copy.examination.store_id != store_id {
+                continue;
+            }
             survivors.push(if has_own_snapshots { copy.with_own_snapshots() } else { copy });
-            if Combination::of(survivors).is_ok_and(|with| with.keeps_more_than(&without)) {
+            if Combination::of(survivors).is_ok_and(|with_copy| with_copy.keeps_more_than(&without_copy)) {
                 return;
             }
             survivors.pop();
         }
     }
 
+    /// Plans the recovery, with `overrides` in place of the plans for those groups, and checks that it is safe.
     async fn prepare_with(
         self,
         address: Option<&str>,
         sources: Vec<Self>,
-        taken: BTreeMap<u64, GroupPlan>,
+        overrides: BTreeMap<u64, GroupPlan>,
     ) -> Result<Recovery, RecoveryError> {
-        if self.needs_no_recovery() && taken.is_empty() {
+        if self.needs_no_recovery() && overrides.is_empty() {
             return Err(RecoveryError::OnlyVoter { id: self.id });
         }
-        let examined: Vec<_> = sources.iter().map(|source| &source.examination).collect();
-        // An unfinished recovery has taken what it needs, and may have the id of the new cluster already.
-        if let Some(other) = examined.iter().find(|other| !self.examination.is_of_same_cluster(other))
-            && !self.unfinished
-        {
-            return Err(RecoveryError::OtherCluster { dir: other.dir.clone() });
-        }
-        // The recovery rewrites the records, and could not be finished without them.
+        let source_dirs = examinations(&sources);
+        self.check_same_cluster(&source_dirs)?;
+        // The recovery rewrites the group records, so it could not finish if they are unreadable.
         GroupStore::records(&*self.store)?;
-        let make_plan = if self.unfinished { RecoveryPlan::within_own_logs } else { RecoveryPlan::of };
-        let mut plan = make_plan(&self.examination, &examined);
-        plan.apply_overrides(taken, &self.dir);
+        let plan = self.plan(&source_dirs, overrides)?;
+        let address = self.new_address(address, &sources)?;
+        let answering = probe::running_members(&self.examination, &source_dirs).await;
+        if !answering.is_empty() {
+            return Err(RecoveryError::MembersAnswer { answering });
+        }
+        let needs_a_copy = self.examination.is_damaged() || plan.loses_data() || plan.reads_safety_copy;
+        let mut recovery = Recovery {
+            id: self.id,
+            dir: self.dir.clone(),
+            address,
+            last_log_id: plan.last_kept(GROUP),
+            changes: plan.describe(),
+            slot_warnings: Vec::new(),
+            copy: None,
+            unused: Vec::new(),
+            plan,
+            survivor: self,
+            sources,
+        };
+        if needs_a_copy {
+            recovery.require_safety_copy();
+        }
+        Ok(recovery)
+    }
+
+    fn check_same_cluster(&self, sources: &[&Examination]) -> Result<(), RecoveryError> {
+        // An unfinished recovery has already copied what it needs, and may have the id of the new cluster.
+        if self.unfinished {
+            return Ok(());
+        }
+        match sources.iter().find(|source| !self.examination.is_of_same_cluster(source)) {
+            Some(foreign) => Err(RecoveryError::OtherCluster { dir: foreign.dir.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes the plan. Fails if no node could start on its result.
+    fn plan(
+        &self,
+        sources: &[&Examination],
+        overrides: BTreeMap<u64, GroupPlan>,
+    ) -> Result<RecoveryPlan, RecoveryError> {
+        let mut plan = if self.unfinished {
+            RecoveryPlan::within_own_logs(&self.examination, sources)
+        } else {
+            RecoveryPlan::of(&self.examination, sources)
+        };
+        plan.apply_overrides(overrides, &self.dir);
         if let Some(reason) = plan.needs_application() {
-            return Err(RecoveryError::Damaged {
-                dir: self.dir,
-                reason: format!("{reason}. Nothing was changed"),
-            });
+            let reason = format!("{reason}. Nothing was changed");
+            return Err(RecoveryError::Damaged { dir: self.dir.clone(), reason });
         }
         if let Some(obstacle) = plan.obstacle() {
             let reason = format!(
                 "{obstacle}. Nothing was changed. Fill it from another node's directory, recover that \
                  directory instead, or restore a backup"
             );
-            return Err(RecoveryError::Damaged { dir: self.dir, reason });
+            return Err(RecoveryError::Damaged { dir: self.dir.clone(), reason });
         }
-        let address = self.new_address(address, &sources)?;
-        let answering = self.answering_with(&sources).await;
-        if !answering.is_empty() {
-            return Err(RecoveryError::MembersAnswer { answering });
-        }
-        let copy = (self.examination.is_damaged() || plan.loses_data() || plan.reads_safety_copy)
-            .then(|| keep::unused_path(&self.dir));
-        let (last_log_id, changes) = (plan.last_kept(GROUP), plan.describe());
-        Ok(Recovery {
-            id: self.id,
-            dir: self.dir.clone(),
-            address,
-            last_log_id,
-            changes,
-            slot_warnings: Vec::new(),
-            copy,
-            unused: Vec::new(),
-            plan,
-            survivor: self,
-            sources,
-        })
+        Ok(plan)
     }
 
+    /// The node's address in the new cluster: the `given` one, or else its old one.
     fn new_address(&self, given: Option<&str>, sources: &[Self]) -> Result<String, RecoveryError> {
-        let mut elsewhere = sources.iter().flat_map(|source| &source.members);
-        let own = self.members.iter().find(|member| member.id == self.id).or_else(|| {
-            elsewhere.find(|member| member.store_id.as_ref() == Some(&self.examination.store_id))
-        });
-        let address = given.or(own.map(|member| member.address.as_str())).ok_or_else(|| {
+        let Some(address) = given.or_else(|| self.old_address(sources)) else {
             let reason = format!(
                 "node {} is no longer in the membership, so its address is unknown: specify the address at \
                  which other nodes will reach it",
                 self.id
             );
-            RecoveryError::Address { reason }
-        })?;
+            return Err(RecoveryError::Address { reason });
+        };
         check::reachable(&format!("node {}", self.id), address)
             .map_err(|error| RecoveryError::Address { reason: error.into_reason() })?;
         Ok(address.to_owned())
+    }
+
+    /// The node's address according to its own membership, or else to a source that lists its store.
+    fn old_address<'a>(&'a self, sources: &'a [Self]) -> Option<&'a str> {
+        if let Some(member) = self.members.iter().find(|member| member.id == self.id) {
+            return Some(&member.address);
+        }
+        let mut members = sources.iter().flat_map(|source| &source.members);
+        let member = members.find(|member| member.store_id.as_ref() == Some(&self.examination.store_id))?;
+        Some(&member.address)
     }
 }
 
@@ -468,9 +462,11 @@ pub struct Recovery {
     /// Where the whole directory is copied before anything is changed. A copy is made if the directory is
     /// corrupt, or has data that the new cluster may lack.
     pub copy: Option<PathBuf>,
+    /// The rows that the new cluster cannot use. They are written to files first.
     unused: Vec<UnusedRows>,
     plan: RecoveryPlan,
     survivor: Survivor,
+    /// The other directories, in the order in which `plan` refers to them.
     sources: Vec<Survivor>,
 }
 
@@ -491,7 +487,7 @@ impl Recovery {
             rows.save(source, &survivor.dir).await?;
         }
         let Survivor { dir, store: read_only, examination, opener, .. } = survivor;
-        // Opening for writing may already reuse damaged files, so the copy comes first.
+        // Opening the store for writing may already reuse corrupt files, so the copy comes first.
         if let Some(copy) = copy {
             keep::copy(&dir, &copy).await?;
             if plan.reads_safety_copy {
@@ -500,15 +496,34 @@ impl Recovery {
         }
         drop(read_only);
         let store = open(&dir, SledStore::open_existing).await??;
+
+        // Record what the repairs may erase, so that the next run still knows it after a crash.
         let requires_token = token::record_requirement(&store).await?;
         mend::write_safety_marks(&plan, &store).await?;
+
         states::prepare(&plan, &examination, &store, opener.as_ref()).await?;
         mend::execute(&plan, &store, &sources).await?;
         mend::remove_old_markers(&store).await?;
+
         store.found_new_cluster_with(BasicNode::new(address), requires_token).await?;
         if requires_token {
             token::remove_marker(&store).await?;
         }
         Ok(())
+    }
+
+    /// Chooses a path for the safety copy, unless there already is one.
+    fn require_safety_copy(&mut self) {
+        if self.copy.is_none() {
+            self.copy = Some(keep::unused_path(&self.dir));
+        }
+    }
+
+    /// What the plan does to the slots. This is not meant for a combination, because it ignores copied replicas.
+    fn slot_report(&self) -> SlotReport {
+        let target = &self.survivor.examination;
+        let mut dirs = examinations(&self.sources);
+        dirs.push(target);
+        SlotInventory::of(&dirs).report(target, &Replica::all(target, &dirs, &self.plan))
     }
 }
