@@ -543,6 +543,39 @@ fn the_heir_is_chosen_when_all_survivors_have_halted_and_a_later_term_counts_mor
 }
 
 #[test]
+fn a_recovery_source_needs_all_reports_and_at_least_the_accepted_entry() {
+    use recovering::SourceChoice::{Best, LessThanAccepted, NoData, WaitingFor};
+
+    let bench = Bench::new(1, 3, 0);
+    let short = LogId::new(2, 1, 40);
+    let long = LogId::new(2, 1, 90);
+    // Each case has the reports of nodes 1, 2 and 3 so far, and the entry that the operator accepted.
+    let table = [
+        (vec![], None, WaitingFor(vec![1, 2, 3])),
+        (vec![Some(long), None], Some(long), WaitingFor(vec![3])),
+        (vec![Some(short), Some(long), None], Some(long), Best(2)),
+        (vec![Some(short), Some(long), None], Some(short), Best(2)),
+        (vec![None, Some(short), Some(short)], None, Best(2)),
+        (
+            vec![Some(short), None, None],
+            Some(long),
+            LessThanAccepted { node: 1, last: short, accepted: long },
+        ),
+        (vec![None, None, None], Some(long), NoData),
+    ];
+    for (reports, accepted, expected) in table {
+        let halted = (101..).map(store).zip(reports).collect();
+        let recovery =
+            Recovering { ordered_by: CLUSTER, may_be_empty: false, halted, heir: None }.naming(accepted);
+        assert_eq!(
+            recovering::choose_source(&bench.view, &on(&[1, 2, 3]), &recovery),
+            expected,
+            "{recovery:?}"
+        );
+    }
+}
+
+#[test]
 fn an_heir_without_the_data_does_not_pass_for_the_group_and_each_id_is_later_than_those_before() {
     let bench = Bench::new(1, 3, 0);
     let row = recovering::inherited(in_recovery(&[]), me(1), 500, 1);
@@ -702,8 +735,8 @@ fn an_heir_that_finds_damage_steps_back_also_if_the_order_has_named_no_entry() {
     };
     let row = recorded(recovering::of_halted(&bench.view, &row, me(1), &damaged));
     let recovery = row.recovery.clone().unwrap();
-    let less = recovering::Choice::Less { node: 1, last: cut, named: whole };
-    assert_eq!((recovery.heir, recovering::choice(&bench.view, &row, &recovery)), (None, less));
+    let less = recovering::SourceChoice::LessThanAccepted { node: 1, last: cut, accepted: whole };
+    assert_eq!((recovery.heir, recovering::choose_source(&bench.view, &row, &recovery)), (None, less));
     assert_eq!(recovering::of_halted(&bench.view, &row, me(1), &damaged), None);
 }
 

@@ -1,4 +1,4 @@
-//! What an operator is told about a group that may need recovery.
+//! The public description of a group that may need recovery.
 
 use std::collections::BTreeMap;
 

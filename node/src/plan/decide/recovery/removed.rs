@@ -1,5 +1,7 @@
-//! Where removed nodes are that groups still have as members. A recovery is refused while one of them answers, or cannot
-//! be asked.
+//! Locates the nodes that the cluster has removed, but that are still members of a group.
+//!
+//! If such a node is still running, the old group could continue there alongside the recovered one. So `blockers` refuses a
+//! recovery while one of them answers, or cannot be asked because its address is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,63 +9,93 @@ use openraft_engine::StoreId;
 
 use crate::cluster::inventory::Inventory;
 use crate::cluster::node_inventory::{HeldReplica, NodeInventory};
-use crate::plan::stored::rows::GroupRow;
+use crate::plan::stored::rows::NodeRow;
 use crate::plan::stored::view::View;
 
-/// Where the removed `node` may be. If another node has joined under its id, the plan has the address of that
-/// one, and only the replicas in `inventory` know earlier ones.
-pub(crate) fn addresses_of(view: &View, inventory: &Inventory, node: u64) -> Vec<String> {
-    let known = replicas(inventory).filter_map(|held| held.elsewhere.get(&node)).cloned();
-    let last = view.last_row_of(node).filter(|row| Some(row.store) != view.store_of(node));
-    known.chain(last.map(|row| row.address)).collect::<BTreeSet<_>>().into_iter().collect()
-}
-
-fn replicas(inventory: &Inventory) -> impl Iterator<Item = &HeldReplica> {
-    inventory.answers.values().flat_map(|node_inventory| &node_inventory.groups)
-}
-
-/// All such nodes, with each of their addresses.
+/// Every removed node that is still a member of a group, paired with each address at which it may be running.
 pub(crate) fn addresses(view: &View, inventory: &Inventory) -> BTreeSet<(u64, String)> {
-    let void = |row: GroupRow| {
-        Vec::from_iter(row.seats.iter().filter(|seat| view.is_void(&row, seat)).map(|seat| seat.node))
+    let mut removed_nodes = BTreeSet::new();
+    for (_, row) in view.groups() {
+        let void_seats = row.seats.iter().filter(|seat| view.is_void(&row, seat));
+        removed_nodes.extend(void_seats.map(|seat| seat.node));
+    }
+
+    let mut addresses = BTreeSet::new();
+    for node in removed_nodes {
+        for address in addresses_of(view, inventory, node) {
+            addresses.insert((node, address));
+        }
+    }
+    addresses
+}
+
+/// The addresses at which the removed `node` may be running, sorted and without duplicates.
+///
+/// If another machine has joined under the same id, the plan has that machine's address. Earlier addresses then remain only
+/// in the memberships of the replicas in `inventory`.
+pub(super) fn addresses_of(view: &View, inventory: &Inventory, node: u64) -> Vec<String> {
+    let replicas = inventory.answers.values().flat_map(|answer| &answer.groups);
+    let mut addresses: BTreeSet<String> =
+        replicas.filter_map(|held| held.elsewhere.get(&node)).cloned().collect();
+    if let Some(node_row) = view.last_row_of(node)
+        && describes_removed_machine(view, node, &node_row)
+    {
+        addresses.insert(node_row.address);
+    }
+    addresses.into_iter().collect()
+}
+
+fn describes_removed_machine(view: &View, node: u64, node_row: &NodeRow) -> bool {
+    view.store_of(node) != Some(node_row.store)
+}
+
+/// Whether the plan has the address of the machine that ran `node` with `node_store` in group 0.
+///
+/// If that store is unknown, the plan's address counts unless it belongs to a current member that has reused the id.
+pub(super) fn plan_knows_address(view: &View, node: u64, node_store: Option<StoreId>) -> bool {
+    let Some(node_row) = view.last_row_of(node) else {
+        return false;
     };
-    let removed: BTreeSet<u64> = view.groups().flat_map(|(_, row)| void(row)).collect();
-    let with_addresses =
-        |node| addresses_of(view, inventory, node).into_iter().map(move |address| (node, address));
-    removed.into_iter().flat_map(with_addresses).collect()
+    match node_store {
+        Some(store) => node_row.store == store,
+        None => describes_removed_machine(view, node, &node_row),
+    }
 }
 
-/// Whether the plan has the address of the machine that had `node_store` in the group 0. If that store is not known, the
-/// address counts unless the cluster has the id again.
-pub(crate) fn is_in_the_plan(view: &View, node: u64, node_store: Option<StoreId>) -> bool {
-    view.last_row_of(node).is_some_and(|row| {
-        node_store.map_or(Some(row.store) != view.store_of(node), |store| store == row.store)
-    })
-}
-
-/// Whether a replica knows the address of the member with this `store`. Either it has told that, or a member of the cluster
-/// has it now. Release 0.3.0 tells neither addresses nor the entry of its membership.
-pub(crate) fn is_in_a_membership(held: &HeldReplica, node: u64, store: StoreId) -> bool {
+/// Whether the replica `held` knows the address of its group's member `node` with this `store`.
+///
+/// If so, it has either reported the address, or a current member of the cluster has that address. Release 0.3.0 reports no
+/// addresses, and is recognized by not reporting the log id of its membership either.
+pub(super) fn replica_knows_address(held: &HeldReplica, node: u64, store: StoreId) -> bool {
     held.membership.is_some() && held.stores.get(&node) == Some(&store)
 }
 
-/// Puts together what answers at the addresses of each node. `None` stands for a process that does not say what
-/// it has, and counts before any other answer.
+/// Merges the answers from all addresses of each removed node.
+///
+/// An outer `None` in `answers` means that no node is at the address. An inner `None` is a process that does not report its
+/// replicas. It could be running any of them, so it overrides the node's other answers.
 pub(crate) fn merged(
     answers: Vec<Option<(u64, Option<NodeInventory>)>>,
 ) -> BTreeMap<u64, Option<NodeInventory>> {
-    let mut merged: BTreeMap<u64, Option<NodeInventory>> = BTreeMap::new();
-    for (node, found) in answers.into_iter().flatten() {
-        if found.as_ref().is_some_and(|found| found.id != node) {
+    let mut by_node: BTreeMap<u64, Option<NodeInventory>> = BTreeMap::new();
+    for (node, answer) in answers.into_iter().flatten() {
+        let Some(answer) = answer else {
+            by_node.insert(node, None);
+            continue;
+        };
+        if answer.id != node {
+            // A different node has taken over the address.
             continue;
         }
-        match (merged.get_mut(&node), found) {
-            (Some(Some(before)), Some(found)) => before.groups.extend(found.groups),
-            (Some(None), _) => {}
-            (_, found) => _ = merged.insert(node, found),
+        match by_node.get_mut(&node) {
+            Some(Some(earlier)) => earlier.groups.extend(answer.groups),
+            Some(None) => {}
+            None => {
+                by_node.insert(node, Some(answer));
+            }
         }
     }
-    merged
+    by_node
 }
 
 #[cfg(test)]
@@ -76,12 +108,12 @@ mod tests {
     fn a_replica_knows_an_address_only_if_it_reports_a_membership_with_that_store() {
         let stores = BTreeMap::from([(4, StoreId(40))]);
         let of_0_3_0 = HeldReplica { stores, ..HeldReplica::default() };
-        assert!(!is_in_a_membership(&of_0_3_0, 4, StoreId(40)));
+        assert!(!replica_knows_address(&of_0_3_0, 4, StoreId(40)));
 
         let held = HeldReplica { membership: Some(LogId::new(1, 1, 5)), ..of_0_3_0 };
-        assert!(is_in_a_membership(&held, 4, StoreId(40)));
-        assert!(!is_in_a_membership(&held, 4, StoreId(41)));
-        assert!(!is_in_a_membership(&held, 5, StoreId(40)));
+        assert!(replica_knows_address(&held, 4, StoreId(40)));
+        assert!(!replica_knows_address(&held, 4, StoreId(41)));
+        assert!(!replica_knows_address(&held, 5, StoreId(40)));
     }
 
     /// Node `id` answers at an address of node `asked`, and has one replica.
