@@ -1,4 +1,12 @@
-//! Decides the next step of a move, and what a group has after each. It has no I/O and no clock.
+//! Decides the next step of a slot move, and each group's owned slots after a step. Everything here is a pure function.
+//!
+//! A move normally runs `Freeze`, `Copy`, `Record`, `Drop`, `Finish`. The step is derived from what the plan and both groups
+//! have stored, so any driver can resume a move. `docs/internals/slots.md` has the full rules. The ones kept here are:
+//!
+//! - The target receives its last chunk, and starts serving, only after the source has stopped serving the slots.
+//! - The source deletes its rows only after the target serves the slots and the plan names the target.
+//! - No step is taken under a plan that is older than either group's last step.
+//! - The target continues above the source's versions, and inherits the record of lost versions.
 
 use bytes::Bytes;
 use openraft_client::SlotSet;
@@ -14,19 +22,65 @@ use crate::plan::stored::moves::SlotMove;
 pub(crate) enum Step {
     /// The source stops serving the slots, or declines the move.
     Freeze,
-    /// The target gets the rows, and serves the slots with the last piece.
+    /// The target receives the rows, and starts serving the slots with the last chunk.
     Copy,
-    /// The source has dropped the rows, and a recovery of the target has lost them.
+    /// The target starts serving the slots without rows: the source has deleted them, and a recovery of the target lost them.
     BeginEmpty,
-    /// The plan names the target.
+    /// The plan names the target as the owner.
     Record,
     /// The source deletes the rows.
     Drop,
+    /// The plan ends the move, which was either completed or declined.
     Finish,
 }
 
-/// The next step of the move that `layout` has. A group that does not answer has no holdings here. `None` if the move must wait for it,
-/// or `layout` is outdated.
+/// How far the source of a move has come.
+#[derive(Clone, Copy)]
+enum SourceState {
+    /// It serves the slots, and has not yet taken a step in this move.
+    Serving,
+    /// It serves the slots, and will not freeze them in this move.
+    Declined,
+    /// It has the rows, but no longer serves them.
+    Frozen,
+    /// It no longer has the rows.
+    Dropped,
+}
+
+impl SourceState {
+    fn of(source: &Holdings, moving: &SlotMove, epoch: u64) -> Self {
+        if source.served.contains(moving.first) {
+            if source.epoch < epoch { Self::Serving } else { Self::Declined }
+        } else if matches!(source.transit, Transit::Leaving(_)) {
+            Self::Frozen
+        } else {
+            Self::Dropped
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TargetState {
+    /// It did not answer.
+    Unknown,
+    /// It has not received the last chunk.
+    NotServing,
+    Serving,
+}
+
+impl TargetState {
+    fn of(target: Option<&Holdings>, moving: &SlotMove) -> Self {
+        match target {
+            None => Self::Unknown,
+            Some(target) if target.served.contains(moving.first) => Self::Serving,
+            Some(_) => Self::NotServing,
+        }
+    }
+}
+
+/// The next step of `moving`, which is the active move in `layout`. `source` or `target` is `None` if that group did not answer.
+///
+/// Returns `None` if the move has to wait for such a group, or if `layout` is outdated.
 pub(crate) fn next(
     layout: &Layout,
     moving: &SlotMove,
@@ -34,27 +88,31 @@ pub(crate) fn next(
     target: Option<&Holdings>,
 ) -> Option<Step> {
     let epoch = layout.epoch();
-    if source.iter().chain(&target).any(|holdings| holdings.epoch > epoch) {
+    let is_layout_outdated = source.into_iter().chain(target).any(|holdings| holdings.epoch > epoch);
+    if is_layout_outdated {
         return None;
     }
-    let is_active = target.is_some_and(|target| target.served.contains(moving.first));
-    if is_active && layout.slots.group_of(moving.first) != moving.to {
+
+    // Clients cannot reach the slots until the plan names the target, so this step does not wait for the source.
+    let target_state = TargetState::of(target, moving);
+    if target_state == TargetState::Serving && layout.slots.group_of(moving.first) != moving.to {
         return Some(Step::Record);
     }
-    let source = source?;
-    if source.served.contains(moving.first) {
-        return Some(if source.epoch < epoch { Step::Freeze } else { Step::Finish });
+
+    let source_state = SourceState::of(source?, moving, epoch);
+    match (source_state, target_state) {
+        (SourceState::Serving, _) => Some(Step::Freeze),
+        (SourceState::Declined, _) => Some(Step::Finish),
+        (SourceState::Frozen | SourceState::Dropped, TargetState::Unknown) => None,
+        (SourceState::Frozen, TargetState::NotServing) => Some(Step::Copy),
+        (SourceState::Frozen, TargetState::Serving) => Some(Step::Drop),
+        (SourceState::Dropped, TargetState::NotServing) => Some(Step::BeginEmpty),
+        (SourceState::Dropped, TargetState::Serving) => Some(Step::Finish),
     }
-    target?;
-    Some(match (matches!(source.transit, Transit::Leaving(_)), is_active) {
-        (true, false) => Step::Copy,
-        (true, true) => Step::Drop,
-        (false, false) => Step::BeginEmpty,
-        (false, true) => Step::Finish,
-    })
 }
 
 impl Holdings {
+    /// The source after it has frozen the slots of `moving`.
     pub(crate) fn frozen(&self, epoch: u64, moving: &SlotMove) -> Self {
         Self {
             epoch,
@@ -65,13 +123,15 @@ impl Holdings {
         }
     }
 
-    /// The slots stay. No freeze that was decided before can take effect after this.
+    /// The source after it has declined the move. It keeps its slots, and a freeze that was decided earlier can no longer
+    /// take effect.
     pub(crate) fn declining(&self, epoch: u64) -> Self {
         Self { epoch, ..self.clone() }
     }
 
-    /// The target of an early copy from `source`. It learns what the slots have lost so far, so that only a later loss makes its
-    /// rows worth saving.
+    /// The target at the start of an early copy from `source`.
+    ///
+    /// It records the losses that the slots have had so far. That way, only a later loss makes its partial copy worth saving.
     pub(crate) fn staging(&self, epoch: u64, source: &Self, staged: Staged) -> Self {
         Self {
             epoch,
@@ -83,30 +143,34 @@ impl Holdings {
         }
     }
 
-    /// The target of a cancelled copy.
+    /// The target after its early copy was cancelled, and the deletion of the partial copy.
     pub(crate) fn unstaged(&self) -> (Self, RowChange) {
-        let Some(staged) = self.staged() else { return (self.clone(), RowChange::default()) };
-        (
-            Self { transit: Transit::None, losses: self.losses.of(&self.served), ..self.clone() },
-            RowChange { deleted: staged.slots.clone(), ..RowChange::default() },
-        )
+        match self.staged() {
+            Some(staged) => self.without_transit(staged.slots.clone()),
+            None => (self.clone(), RowChange::default()),
+        }
     }
 
+    /// The source after [`Step::Drop`], and the deletion of the moved rows.
     pub(crate) fn dropped(&self, moving: &SlotMove) -> (Self, RowChange) {
-        (
-            Self { transit: Transit::None, losses: self.losses.of(&self.served), ..self.clone() },
-            RowChange { deleted: moving.slots(), ..RowChange::default() },
-        )
+        self.without_transit(moving.slots())
+    }
+
+    /// Ends a transit by deleting the rows of the `deleted` slots. Losses are kept only for the slots that are still served.
+    fn without_transit(&self, deleted: SlotSet) -> (Self, RowChange) {
+        let holdings = Self { transit: Transit::None, losses: self.losses.of(&self.served), ..self.clone() };
+        (holdings, RowChange { deleted, ..RowChange::default() })
     }
 }
 
-/// The rows of a move, as the source has frozen them.
+/// Describes the rows that the source has frozen, for the target that receives them.
 pub(crate) struct Shipment {
     epoch: u64,
     slots: SlotSet,
     content: Content,
-    /// No command for these slots has had a greater one.
+    /// No command for these slots has had a higher version.
     version: u64,
+    /// The source's record of lost versions, for all of its slots.
     losses: Losses,
 }
 
@@ -116,7 +180,7 @@ impl Shipment {
         Self { epoch, slots: moving.slots(), content, version: source.version, losses }
     }
 
-    /// The `target` of this `survey` with the `bytes` from `offset` on.
+    /// The `target` after it has received the chunk `bytes` at `offset`, and the change to its rows. `survey` is the target's.
     pub(crate) fn piece(
         &self,
         survey: &Survey,
@@ -124,25 +188,83 @@ impl Shipment {
         offset: u64,
         bytes: Bytes,
     ) -> (Holdings, RowChange) {
-        let (slots, content, received) = (self.slots.clone(), self.content, offset + bytes.len() as u64);
-        // An earlier attempt may have left rows.
-        let deleted = if offset == 0 { slots.clone() } else { SlotSet::default() };
-        let (is_last, transit) = (received == content.length, Transit::Arriving { slots, content, received });
-        let holdings =
-            if is_last { self.served(survey, target) } else { Holdings { transit, ..self.opened(target) } };
+        let received = offset + bytes.len() as u64;
+        let is_last = received == self.content.length;
+        let holdings = if is_last {
+            self.served(survey, target)
+        } else {
+            let transit = Transit::Arriving { slots: self.slots.clone(), content: self.content, received };
+            Holdings { transit, ..self.receiving(target) }
+        };
+        // The first chunk deletes any rows that an earlier attempt has left.
+        let deleted = if offset == 0 { self.slots.clone() } else { SlotSet::default() };
         (holdings, RowChange { deleted, piece: Some((bytes, is_last)), ..RowChange::default() })
     }
 
-    /// The `target` of this `survey` once it has all rows.
+    /// The `target` once it has all rows, and serves the slots. `survey` is the target's.
     pub(crate) fn served(&self, survey: &Survey, target: &Holdings) -> Holdings {
-        let (mut holdings, slots) = (self.opened(target), self.slots.clone());
-        (holdings.served, holdings.transit) = (&target.served | &slots, Transit::None);
-        holdings.clock = Clock { floor: survey.version.max(self.version), at: survey.applied };
-        holdings.losses = holdings.losses.with(&self.losses, &slots);
-        holdings
+        Holdings {
+            served: &target.served | &self.slots,
+            transit: Transit::None,
+            // Versions must not go backwards, neither for the arriving slots nor for the target's own.
+            clock: Clock { floor: survey.version.max(self.version), at: survey.applied },
+            losses: target.losses.clone().with(&self.losses, &self.slots),
+            ..self.receiving(target)
+        }
     }
 
-    fn opened(&self, target: &Holdings) -> Holdings {
+    /// What every chunk changes in the `target`.
+    fn receiving(&self, target: &Holdings) -> Holdings {
         Holdings { epoch: self.epoch, is_closed: false, limits_rows: true, ..target.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_client::SlotMap;
+
+    use super::*;
+
+    const EPOCH: u64 = 5;
+    const MOVING: SlotMove = SlotMove { first: 0, last: 9, from: 1, to: 2 };
+
+    #[test]
+    fn the_next_step_follows_from_both_groups_and_the_owner_in_the_plan() {
+        let layout =
+            Layout { slots: SlotMap::even(2), replicas: 3, begun_by: None, is_adopted: false, moves: None };
+        let names_source = layout.with_moves(|moves| moves.epoch = EPOCH);
+        let names_target = names_source.with_owner(&MOVING);
+
+        let serving = Holdings { epoch: EPOCH - 1, served: MOVING.slots(), ..Holdings::default() };
+        let declined = serving.declining(EPOCH);
+        let frozen = serving.frozen(EPOCH, &MOVING);
+        let (dropped, _) = frozen.dropped(&MOVING);
+        let empty = Holdings::default();
+        let arrived = Holdings { epoch: EPOCH, served: MOVING.slots(), ..Holdings::default() };
+        let in_later_move = Holdings { epoch: EPOCH + 1, ..Holdings::default() };
+
+        let table = [
+            (&names_source, Some(&serving), Some(&empty), Some(Step::Freeze)),
+            (&names_source, Some(&serving), None, Some(Step::Freeze)),
+            (&names_source, Some(&declined), None, Some(Step::Finish)),
+            (&names_source, Some(&frozen), Some(&empty), Some(Step::Copy)),
+            (&names_source, Some(&frozen), None, None),
+            (&names_source, None, Some(&empty), None),
+            (&names_source, Some(&frozen), Some(&arrived), Some(Step::Record)),
+            (&names_source, None, Some(&arrived), Some(Step::Record)),
+            (&names_target, None, Some(&arrived), None),
+            (&names_target, Some(&frozen), Some(&arrived), Some(Step::Drop)),
+            (&names_target, Some(&dropped), Some(&arrived), Some(Step::Finish)),
+            // A recovery of the target has lost the rows.
+            (&names_target, Some(&frozen), Some(&empty), Some(Step::Copy)),
+            (&names_target, Some(&dropped), Some(&empty), Some(Step::BeginEmpty)),
+            (&names_target, Some(&dropped), None, None),
+            // The driver's plan is outdated.
+            (&names_source, Some(&in_later_move), Some(&arrived), None),
+            (&names_source, Some(&frozen), Some(&in_later_move), None),
+        ];
+        for (case, (layout, source, target, expected)) in table.into_iter().enumerate() {
+            assert_eq!(next(layout, &MOVING, source, target), expected, "case {case}");
+        }
     }
 }
