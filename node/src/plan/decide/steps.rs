@@ -1,4 +1,12 @@
-//! Decides the next step of one node for one group. It has no I/O and no clock.
+//! Decides one node's next step for one group. Everything here is a pure function of the plan and the local replica.
+//!
+//! The reconciler calls [`without_replica`], [`with_replica`] or [`with_useless_replica`], depending on what the node has.
+//! `docs/internals/plan.md` has the full rules. The ones kept here are:
+//!
+//! - A store id is claimed before its replica is created, and is never used twice.
+//! - An incomplete group that loses a replica restarts under a new id. A complete group never does.
+//! - A new group becomes complete only once all desired nodes vote, and it has the plan's cluster version.
+//! - The leader records its membership in the plan before it changes that membership.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,107 +23,141 @@ use crate::plan::stored::view::View;
 #[derive(Clone, Copy)]
 pub(crate) struct Me {
     pub(crate) id: u64,
-    /// In the group 0.
+    /// Its store in group 0.
     pub(crate) store: StoreId,
     pub(crate) cluster_id: ClusterId,
-    /// Whether its row lets it create replicas.
+    /// Whether its row in the plan allows it to create replicas.
     pub(crate) is_up: bool,
 }
 
 impl Me {
+    /// This node's claim for a replica with this `store`.
     pub(crate) fn claim(&self, store: StoreId) -> Claim {
         Claim { node: self.id, node_store: self.store, store }
     }
 }
 
-/// A replica that runs on this node.
+/// A replica that is running on this node.
 #[derive(Clone)]
 pub(crate) struct Held {
     pub(crate) group_id: Option<ClusterId>,
     pub(crate) store: StoreId,
-    /// Empty until it has got the log.
+    /// Empty until the replica has received the log.
     pub(crate) members: Arc<Members>,
-    /// Whether they are committed, and no change is under way.
+    /// Whether `members` is committed, and is not a joint membership.
     pub(crate) are_final: bool,
     pub(crate) leader: Option<u64>,
     /// On the leader: the members that are known not to answer.
     pub(crate) unreachable: Vec<u64>,
-    /// Whether it has applied that its group may take data.
+    /// Whether it has applied the entry that allows its group to accept data.
     pub(crate) is_open: bool,
-    /// Whether its state may have rows of slots.
+    /// Whether its state may have rows of any slot.
     pub(crate) has_slots: bool,
-    /// Whether it has waited for the log for so long that the nodes which it asks may be gone.
+    /// Whether it has waited for the log so long that the nodes it asks for admission may be gone.
     pub(crate) is_overdue: bool,
+}
+
+impl Held {
+    fn awaits_log(&self) -> bool {
+        self.members.membership.is_empty()
+    }
+
+    fn has_plan_version(&self) -> bool {
+        self.members.membership.version() >= ClusterVersion::PLAN
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // A round has few steps, and keeps none.
 pub(crate) enum Step {
-    /// Write this row.
+    /// Write this row to the plan.
     Record(GroupRow),
-    /// Claim a replica, and then create the group.
+    /// Claim a store, and then create the group.
     Found,
-    /// Claim a replica, and then ask these nodes to admit it.
+    /// Claim a store, and then ask these nodes to admit the replica.
     Join(Vec<u64>),
+    /// Delete the replica of this abandoned group id.
     DropAbandoned(ClusterId),
+    /// Delete the replica, which has not received the log.
     DropEmpty,
-    /// The plan no longer has this replica. Ask its group, and delete it if that has removed it.
+    /// The plan no longer lists the replica. Ask its group, and delete it if the group has removed it.
     DropIfRemoved,
-    /// Note in the group's own log that it may take data.
+    /// Record in the group's own log that it may accept data.
     Open,
-    /// These wanted learners would not become voters by themselves.
+    /// Promote one of these desired learners, which would not become voters automatically.
     Promote(BTreeSet<u64>),
     RemoveLearners(BTreeSet<u64>),
+    /// Find out which members have caught up, and remove the voters that may then leave.
     Retire(Retirement),
-    /// Ask this leader to hand over, or first for a vote. It may be unable to read the plan.
+    /// Ask this leader, which may be unable to read the plan, to transfer leadership. A learner first asks to be promoted.
     AskToLead(u64),
     Recover(RecoveryStep),
-    /// A change of the group's members is under way, or the replica waits for the log. Look again soon.
+    /// Check again soon, for example because the membership is changing or the replica is waiting for the log.
     Wait,
 }
 
-/// The step of a node that has no replica of the group.
+/// The next step of a node that has no replica of the group.
 pub(crate) fn without_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
     if row.declined.contains(&me.id) {
+        // The unusable replica is gone, so this node is available again.
         return Some(Step::Record(row.with_declined(me.id, false)));
     }
     if view.claimed(row, me.id).is_some() {
-        // A store id is used once: that replica may have existed, and voted.
-        let claims = row.claims.iter().copied().filter(|claim| claim.node != me.id).collect();
-        return Some(Step::Record(if row.is_complete() || row.recovery_in(me.cluster_id).is_some() {
-            GroupRow { claims, ..row.clone() }
-        } else {
-            row.begun_anew()
-        }));
+        return Some(Step::Record(without_stale_claim(row, me)));
     }
-    // A group refuses a node for good while it has an earlier replica of it.
-    if !me.is_up
-        || row.recovery_in(me.cluster_id).is_some()
-        || !row.wanted.contains(&me.id)
-        || row.seat(me.id).is_some()
-    {
+
+    let is_wanted = me.is_up && row.wanted.contains(&me.id);
+    let is_recovering = row.recovery_in(me.cluster_id).is_some();
+    // A group permanently refuses a new replica while an earlier one from the same node is still a member.
+    let has_earlier_member = row.seat(me.id).is_some();
+    if !is_wanted || is_recovering || has_earlier_member {
         return None;
     }
+    if !row.is_complete() && !view.may_create(row, me.cluster_id) {
+        return None;
+    }
+
     match row.stage {
-        Stage::Planned | Stage::Created(_) if !view.may_create(row, me.cluster_id) => None,
-        Stage::Planned => (row.wanted[0] == me.id).then_some(Step::Found),
-        _ => Some(view.holders(row)).filter(|holders| !holders.is_empty()).map(Step::Join),
+        Stage::Planned if row.wanted.first() == Some(&me.id) => Some(Step::Found),
+        Stage::Planned => None,
+        Stage::Created(_) | Stage::Complete(_) => {
+            let holders = view.holders(row);
+            if holders.is_empty() { None } else { Some(Step::Join(holders)) }
+        }
     }
 }
 
-/// The step of a node whose replica has failed, takes no part, or is of another group. If the group waits for this
-/// node, the driver must choose another one. Whether a voter is given up is left to an operator.
-pub(crate) fn with_useless_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
-    let is_awaited = row.wanted.contains(&me.id) && !(row.is_complete() && view.is_in_place(row, me.id));
-    (is_awaited && !row.declined.contains(&me.id)).then(|| Step::Record(row.with_declined(me.id, true)))
+/// Gives up a claim that has no replica. The store id is not used again, because that replica may have existed and voted.
+fn without_stale_claim(row: &GroupRow, me: Me) -> GroupRow {
+    if !row.is_complete() && row.recovery_in(me.cluster_id).is_none() {
+        return row.begun_anew();
+    }
+    let mut updated = row.clone();
+    updated.claims.retain(|claim| claim.node != me.id);
+    updated
 }
 
-/// The step of a node whose replica runs. `held` must have been read before `view` was confirmed: then the plan
-/// has the claim of each of its members, unless that is void.
+/// The next step of a node whose replica has failed, is quarantined, or belongs to another group with the same number.
+///
+/// If the group is waiting for this node, the node declines, so that the driver picks another. Only an operator gives up a
+/// voter of a complete group.
+pub(crate) fn with_useless_replica(view: &View, row: &GroupRow, me: Me) -> Option<Step> {
+    let is_established_voter = row.is_complete() && view.is_in_place(row, me.id);
+    let is_awaited = row.wanted.contains(&me.id) && !is_established_voter;
+    if !is_awaited || row.declined.contains(&me.id) {
+        return None;
+    }
+    Some(Step::Record(row.with_declined(me.id, true)))
+}
+
+/// The next step of a node whose replica is running.
+///
+/// `held` must have been read before `view` was confirmed. Then `view` has the claim of each member in `held`, unless that
+/// claim is void.
 pub(crate) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
     let Some(group_id) = held.group_id else {
-        // The program had let it join, before the plan adopted the group.
-        return (row.is_complete() && held.members.membership.is_empty()).then_some(Step::DropEmpty);
+        // The application started this join before the plan adopted the group.
+        return if row.is_complete() && held.awaits_log() { Some(Step::DropEmpty) } else { None };
     };
     if let Some(step) = recovery::steps::of_running(view, row, me, held) {
         return Some(step);
@@ -126,114 +168,181 @@ pub(crate) fn with_replica(view: &View, row: &GroupRow, me: Me, held: &Held) -> 
     if row.abandoned.contains(&group_id) && !held.is_open {
         return Some(Step::DropAbandoned(group_id));
     }
-    if row.id() != Some(group_id) {
-        // A recovered replica may not have applied yet that it is open.
-        let waits = held.group_id == Some(me.cluster_id) && !held.is_open && row.emptied_by != held.group_id;
-        let declined = || if waits { Some(Step::Wait) } else { with_useless_replica(view, row, me) };
-        return adoption(view, row, me, held).map(Step::Record).or_else(declined);
-    }
-    if row.declined.contains(&me.id) {
-        return Some(Step::Record(row.with_declined(me.id, false)));
-    }
-    let (is_wanted, is_claimed) = (row.wanted.contains(&me.id), view.claimed(row, me.id) == Some(held.store));
-    let is_reported = row.seat(me.id).is_some_and(|seat| seat.store == held.store);
-    if held.members.membership.is_empty() {
-        let gives_up = !is_wanted || !is_claimed || (held.is_overdue && !is_reported);
-        return Some(if gives_up { Step::DropEmpty } else { Step::Wait });
-    }
-    if is_wanted && is_reported && !is_claimed {
-        // The cluster has removed the node, and then added it again as it was.
-        return Some(Step::Record(row.clone().with_claim(me.claim(held.store))));
-    }
-    if !is_claimed && !is_reported && held.leader != Some(me.id) {
-        return Some(Step::DropIfRemoved);
-    }
-    let stays = |node: u64| row.wanted.contains(&node) && view.claimed(row, node).is_some();
-    match held.leader? {
-        leader if leader == me.id => as_leader(view, row, me, held),
-        leader => {
-            // A leader that the cluster has removed promotes nobody, and records nothing.
-            let is_orphan = row.is_complete() && is_claimed && view.claimed(row, leader).is_none();
-            let may_lead = view.is_in_place(row, me.id) || is_orphan;
-            (!stays(leader) && is_wanted && may_lead).then_some(Step::AskToLead(leader))
-        }
-    }
-}
-
-/// Only a plan in which slots move gives up a group that was open, and only an empty one. A replica that was down while
-/// its slots left is set aside, because their new group may have lost them since.
-pub(crate) fn of_removed_group(view: &View, row: &GroupRow, held: &Held) -> Option<Step> {
-    let id = held.group_id.filter(|id| view.layout.moves.is_some() && row.abandoned.contains(id))?;
-    Some(if held.is_open && held.has_slots {
-        Step::Recover(RecoveryStep::Halt(id))
+    if row.id() == Some(group_id) {
+        with_current_id(view, row, me, held)
     } else {
-        Step::DropAbandoned(id)
-    })
+        with_other_id(view, row, me, held)
+    }
 }
 
-/// A recovery has made this node the only member of a new cluster, and of each group that it had. These have the
-/// id of the cluster.
-fn adoption(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<GroupRow> {
-    let has_other_replicas = row.claims.iter().any(|claim| view.claimed(row, claim.node).is_some());
-    // One that is not open has none of the data, and must not pass for the group.
-    if held.group_id != Some(me.cluster_id) || !(held.is_open || view.layout.is_adopted) || has_other_replicas
-    {
+/// The step for a replica of an abandoned id, in a plan whose slots can move. Only such a plan abandons a group that was open,
+/// and only once the group is empty.
+///
+/// A replica that was down while its slots left still has their rows. It is halted and then set aside instead of deleted,
+/// because the new owner may have lost those rows since.
+pub(crate) fn of_removed_group(view: &View, row: &GroupRow, held: &Held) -> Option<Step> {
+    let group_id = held.group_id?;
+    if view.layout.moves.is_none() || !row.abandoned.contains(&group_id) {
         return None;
     }
-    let (stage, wanted, claims) = (Stage::Complete(me.cluster_id), vec![me.id], vec![me.claim(held.store)]);
-    Some(GroupRow { stage, wanted, claims, ..GroupRow::default() }.with_members(&held.members))
+    if held.is_open && held.has_slots {
+        Some(Step::Recover(RecoveryStep::Halt(group_id)))
+    } else {
+        Some(Step::DropAbandoned(group_id))
+    }
 }
 
+/// The step for a replica whose group id is not the one in the plan.
+fn with_other_id(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+    // A restore or full-cluster recovery makes this node the only member of a new cluster, and of each group in its
+    // directory. Those groups get the cluster's id, and have to be entered into the plan.
+    let is_from_cluster_recovery = held.group_id == Some(me.cluster_id);
+    if is_from_cluster_recovery {
+        // A replica that is not open has none of the data, and must not pass for the group. Adopted groups are the
+        // exception, because they had data before the plan existed.
+        let may_have_data = held.is_open || view.layout.is_adopted;
+        if may_have_data && view.claimants(row).is_empty() {
+            return Some(Step::Record(row_of_recovered_replica(me, held)));
+        }
+        // It may still have to apply the entry that opens it, unless this cluster has decided to create the group afresh.
+        if !held.is_open && row.emptied_by != Some(me.cluster_id) {
+            return Some(Step::Wait);
+        }
+    }
+    with_useless_replica(view, row, me)
+}
+
+fn row_of_recovered_replica(me: Me, held: &Held) -> GroupRow {
+    let row = GroupRow {
+        stage: Stage::Complete(me.cluster_id),
+        wanted: vec![me.id],
+        claims: vec![me.claim(held.store)],
+        ..GroupRow::default()
+    };
+    row.with_members(&held.members)
+}
+
+/// The step for a replica that has the group id in the plan.
+fn with_current_id(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+    if row.declined.contains(&me.id) {
+        // The replica works, so this node is available again.
+        return Some(Step::Record(row.with_declined(me.id, false)));
+    }
+    let is_wanted = row.wanted.contains(&me.id);
+    let is_claimed = view.claimed(row, me.id) == Some(held.store);
+    let is_listed_member = row.seat(me.id).is_some_and(|seat| seat.store == held.store);
+    let is_leader = held.leader == Some(me.id);
+
+    if held.awaits_log() {
+        let was_never_admitted = held.is_overdue && !is_listed_member;
+        let gives_up = !is_wanted || !is_claimed || was_never_admitted;
+        return Some(if gives_up { Step::DropEmpty } else { Step::Wait });
+    }
+    if !is_claimed && is_listed_member && is_wanted {
+        // The cluster removed this node, and then added it again with the same data.
+        return Some(Step::Record(row.clone().with_claim(me.claim(held.store))));
+    }
+    if !is_claimed && !is_listed_member && !is_leader {
+        return Some(Step::DropIfRemoved);
+    }
+    if is_leader { as_leader(view, row, me, held) } else { as_follower(view, row, me, held) }
+}
+
+/// A desired node asks for the leadership if the leader has to leave the group.
+fn as_follower(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
+    let leader = held.leader?;
+    let leader_has_claim = view.claimed(row, leader).is_some();
+    let leader_stays = leader_has_claim && row.wanted.contains(&leader);
+    if leader_stays || !row.wanted.contains(&me.id) {
+        return None;
+    }
+    // A leader that the cluster has removed promotes nobody and records nothing, so even a learner has to ask.
+    let is_orphaned = row.is_complete() && !leader_has_claim && view.claimed(row, me.id) == Some(held.store);
+    if view.is_in_place(row, me.id) || is_orphaned { Some(Step::AskToLead(leader)) } else { None }
+}
+
+/// The leader opens the group, keeps the row up to date, and changes the membership towards the desired nodes.
 fn as_leader(view: &View, row: &GroupRow, me: Me, held: &Held) -> Option<Step> {
-    let mut now = row.clone().with_members(&held.members);
-    // A leader that was replaced may not know it yet.
-    if !held.are_final || now.stated < row.stated {
+    let updated = updated_by_leader(view, row, held);
+    // If the plan has a later membership, this leader was deposed and may not know it yet.
+    if !held.are_final || updated.stated < row.stated {
         return Some(Step::Wait);
     }
-    let counts = |claim: &Claim| {
-        let is_needed =
-            row.wanted.contains(&claim.node) || held.members.membership.nodes().contains_key(&claim.node);
-        is_needed && view.claimed(row, claim.node).is_some()
-    };
-    now.claims.retain(counts);
-    // A group without the version cannot open, and gets it only while all its members answer.
-    let has_version = held.members.membership.version() >= ClusterVersion::PLAN;
-    if let Stage::Created(id) = now.stage
-        && has_version
-        && now.wanted.iter().all(|node| view.is_in_place(&now, *node))
-    {
-        now.stage = Stage::Complete(id);
-    }
-    // An adopted group may not have the version yet, and gets it only when its dead members are gone.
-    if row.is_complete() && !held.is_open && has_version {
+    let must_open = row.is_complete() && !held.is_open;
+    // An adopted group may lack the version until its dead members are gone, so the steps below must not wait for this one.
+    if must_open && held.has_plan_version() {
         return Some(Step::Open);
     }
-    if (&now.seats, &now.claims, now.stage) != (&row.seats, &row.claims, row.stage) {
-        return Some(Step::Record(now));
+    if updated.seats != row.seats || updated.claims != row.claims || updated.stage != row.stage {
+        debug_assert!(
+            updated.id() == row.id() && (updated.is_complete() || !row.is_complete()),
+            "a leader may only complete its group, but {:?} became {:?}",
+            row.stage,
+            updated.stage
+        );
+        return Some(Step::Record(updated));
     }
-    let must_go =
-        now.seats.iter().filter(|seat| view.is_void(&now, seat) || !now.wanted.contains(&seat.node));
-    let learners: BTreeSet<u64> = must_go.filter(|seat| !seat.votes).map(|seat| seat.node).collect();
-    if !learners.is_empty() {
-        return Some(Step::RemoveLearners(learners));
+
+    let unwanted = unwanted_learners(view, &updated);
+    if !unwanted.is_empty() {
+        return Some(Step::RemoveLearners(unwanted));
     }
-    let stays_learner = |node: &u64| {
-        let member = held.members.membership.nodes().get(node);
-        now.seat(*node).is_some_and(|seat| !seat.votes)
-            && member.is_some_and(|member| !member.promote)
-            && !held.unreachable.contains(node)
-    };
-    let waiting: BTreeSet<u64> = now.wanted.iter().copied().filter(stays_learner).collect();
-    if !waiting.is_empty() {
-        return Some(Step::Promote(waiting));
+    let promotable = learners_to_promote(&updated, held);
+    if !promotable.is_empty() {
+        return Some(Step::Promote(promotable));
     }
-    let waits = (row.is_complete() && !held.is_open).then_some(Step::Wait);
-    possible_retirement(view, &now, me.id, held).map(Step::Retire).or(waits)
+    if let Some(retirement) = possible_retirement(view, &updated, me.id, held) {
+        return Some(Step::Retire(retirement));
+    }
+    if must_open { Some(Step::Wait) } else { None }
 }
 
-/// `None` if no voter could go, even if all members that answer the leader `me` have caught up.
+/// The row with the leader's membership, without void or unneeded claims, and complete if the group has become so.
+fn updated_by_leader(view: &View, row: &GroupRow, held: &Held) -> GroupRow {
+    let members = held.members.membership.nodes();
+    let mut updated = row.clone().with_members(&held.members);
+    updated.claims.retain(|claim| {
+        let is_needed = row.wanted.contains(&claim.node) || members.contains_key(&claim.node);
+        is_needed && view.claimed(row, claim.node).is_some()
+    });
+    // A group cannot open without the version, and can get it only while all members answer. Until it is complete, it can
+    // still restart if one of them dies.
+    if let Stage::Created(group_id) = updated.stage
+        && held.has_plan_version()
+        && updated.wanted.iter().all(|node| view.is_in_place(&updated, *node))
+    {
+        updated.stage = Stage::Complete(group_id);
+    }
+    updated
+}
+
+/// The learners that are void, or that the plan does not want.
+fn unwanted_learners(view: &View, row: &GroupRow) -> BTreeSet<u64> {
+    let learners = row.seats.iter().filter(|seat| !seat.votes);
+    learners
+        .filter(|seat| view.is_void(row, seat) || !row.wanted.contains(&seat.node))
+        .map(|seat| seat.node)
+        .collect()
+}
+
+/// The desired learners that are reachable, and did not join with automatic promotion.
+fn learners_to_promote(row: &GroupRow, held: &Held) -> BTreeSet<u64> {
+    let members = held.members.membership.nodes();
+    let mut learners = BTreeSet::new();
+    for &node in &row.wanted {
+        let is_learner = row.seat(node).is_some_and(|seat| !seat.votes);
+        let needs_promotion = members.get(&node).is_some_and(|member| !member.promote);
+        if is_learner && needs_promotion && !held.unreachable.contains(&node) {
+            learners.insert(node);
+        }
+    }
+    learners
+}
+
+/// The retirement for the leader `me` to attempt. `None` if no voter could be removed even in the best case.
 pub(crate) fn possible_retirement(view: &View, row: &GroupRow, me: u64, held: &Held) -> Option<Retirement> {
     let retirement = Retirement::of(view, row);
-    let at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me);
-    (!at_best.is_empty()).then_some(retirement)
+    // In the best case, every reachable member catches up, and every void voter other than the leader is silent.
+    let removable_at_best = retirement.removable(|node| !held.unreachable.contains(&node), |node| node != me);
+    if removable_at_best.is_empty() { None } else { Some(retirement) }
 }
